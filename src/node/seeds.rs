@@ -4,6 +4,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
@@ -82,7 +84,7 @@ impl Seeds {
         for name in names(text) {
             check_name(name).map_err(|why| refused(name, why))?;
         }
-        Ok(resolve_all(text, network).await)
+        Ok(resolve_all(text, network, Self::RESOLVE_FIRST).await)
     }
 
     /// What is tried to find peers, for people.
@@ -110,7 +112,7 @@ impl Seeds {
             loop {
                 sleep(pause).await;
                 pause = (pause * 2).min(Self::RESOLVE_EVERY);
-                let addresses = resolve_all(&text, &*network).await;
+                let addresses = resolve_all(&text, &*network, pause).await;
                 if !addresses.is_empty() && found.send(addresses).await.is_err() {
                     return;
                 }
@@ -153,23 +155,34 @@ fn names(text: &str) -> impl Iterator<Item = &str> {
     text.split(|c: char| c == ',' || c.is_whitespace()).filter(|name| !name.is_empty())
 }
 
-/// What the names stand for now. One that stands for nothing does not keep the others from being found.
-async fn resolve_all(text: &str, network: &dyn Network) -> Vec<SocketAddr> {
+/// The addresses that the names stand for now. A name that stands for nothing, or whose name server hangs, does not keep
+/// the others from being found: once one has an address, the rest are waited for only for `patience`.
+async fn resolve_all(text: &str, network: &dyn Network, patience: Duration) -> Vec<SocketAddr> {
+    let mut pending: FuturesUnordered<_> = names(text).map(|name| resolve(name, network)).collect();
     let mut all = Vec::new();
-    for name in names(text) {
-        match network.resolve(name).await {
-            Ok(found) if found.is_empty() => {
-                tracing::warn!(target: "handover::gossip", name, "a seed's name stands for no address so far; trying on");
-            }
-            Ok(found) => all.extend(found),
-            Err(error) => {
-                tracing::warn!(target: "handover::gossip", name, %error, "a seed's name cannot be resolved so far; trying on");
-            }
-        }
+    while all.is_empty()
+        && let Some(found) = pending.next().await
+    {
+        all = found;
     }
+    all.extend(pending.take_until(sleep(patience)).concat().await);
     all.sort_unstable();
     all.dedup();
     all
+}
+
+async fn resolve(name: &str, network: &dyn Network) -> Vec<SocketAddr> {
+    let found = network.resolve(name).await;
+    match &found {
+        Ok(found) if found.is_empty() => {
+            tracing::warn!(target: "handover::gossip", name, "a seed's name stands for no address so far; trying on");
+        }
+        Ok(_) => {}
+        Err(error) => {
+            tracing::warn!(target: "handover::gossip", name, %error, "a seed's name cannot be resolved so far; trying on");
+        }
+    }
+    found.unwrap_or_default()
 }
 
 /// Whether a text can be `HOST:PORT`.
@@ -181,7 +194,9 @@ fn check_name(name: &str) -> Result<(), &'static str> {
     if host.contains(char::is_control) {
         return Err("its host has control characters in it");
     }
-    let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
+    let address = host.trim_matches(['[', ']']);
+    // An IPv6 address may name its interface.
+    let address = address.split_once('%').map_or(address, |(address, _)| address).parse::<IpAddr>();
     if address.as_ref().is_ok_and(IpAddr::is_unspecified) {
         return Err("its host stands for every address, not for a node");
     }
@@ -209,6 +224,7 @@ mod tests {
             "10.0.0.1:1",
             "[::1]:7000",
             "[fdaa::3]:7000",
+            "[fe80::3%2]:7000",
             "bücher.example:1",
         ] {
             assert_eq!(check_name(good), Ok(()), "{good}");

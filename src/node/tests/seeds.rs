@@ -35,6 +35,9 @@ impl Network for Names {
     }
 
     async fn resolve(&self, name: &str) -> io::Result<Vec<SocketAddr>> {
+        if name == "hangs:7946" {
+            return std::future::pending().await;
+        }
         if name == "gone:7946" {
             return Err(io::Error::other("no such name"));
         }
@@ -128,6 +131,15 @@ async fn a_name_that_stands_for_somebody_only_after_the_start_is_resolved_again(
     late.leave().await.unwrap();
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_name_server_that_hangs_does_not_hold_the_other_seeds_up() {
+    let (names, there) = (Names::default(), ["127.0.0.1:9".parse().unwrap()]);
+    names.stand_for(&there);
+    let seeds = Seeds::Dns("hangs:7946, gone:7946, shop-headless:7946".into());
+    let found = timeout(Duration::from_secs(2), seeds.resolve(&names)).await;
+    assert_eq!(found.unwrap().unwrap(), there);
+}
+
 /// Where nobody is known yet, the address that others reach is the one the default route has.
 #[tokio::test]
 async fn a_first_node_that_listens_everywhere_needs_a_route_out_or_an_address_to_advertise() {
@@ -188,10 +200,13 @@ async fn voters_that_are_started_one_after_another_all_come_up() {
     // One that is replaced finds the others, and is no reason to go on before it is ready.
     let last = nodes.pop().unwrap();
     last.leave().await.unwrap();
+    let begun = Instant::now();
     let again = named("c", &names).mode(Mode::Quorum).voters(["a", "b", "c"]);
     let again = again.timing(voters()).start().await.unwrap();
     until("it is ready, or says so", || again.may_next_start()).await;
     assert!(again.is_ready());
+    // With `podManagementPolicy: Parallel` nothing but the probe keeps the next voter from restarting.
+    assert!(begun.elapsed() >= voters().silence_floor, "it gives no votes yet");
     for node in nodes.into_iter().chain([again]) {
         node.close().await;
     }
