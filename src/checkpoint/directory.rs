@@ -114,6 +114,10 @@ struct Identity {
     /// That process would have said so. Builds before this field do not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     tells_end: bool,
+    /// Processes in a row that began to open the checkpoints and did not get through. A build before this field drops
+    /// the count when it starts, so that its own good start does not leave a stale one behind.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    opening: Option<u32>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -172,6 +176,7 @@ impl DataDirectory {
         let (lock, alive_ms) = lock(path)?;
         let known = read(path)?;
         let revision = known.as_ref().and_then(|known| known.revision.clone());
+        let opening = known.as_ref().and_then(|known| known.opening);
         let last = known.as_ref().map_or(nonce, |known| known.nonce);
         if let Some(known) = &known {
             if known.node != *node {
@@ -206,6 +211,7 @@ impl DataDirectory {
             revision,
             ended: inheritance.ended,
             tells_end: inheritance.ended || inheritance.killed,
+            opening,
         };
         write(path, &identity).map_err(unusable)?;
         let directory = Self { path: path.to_owned(), identity: Mutex::new(identity), lock };
@@ -215,6 +221,21 @@ impl DataDirectory {
     /// Where the checkpoints are.
     pub(crate) fn checkpoints(&self) -> PathBuf {
         self.path.join(CHECKPOINTS)
+    }
+
+    /// Has the checkpoints opened, and tells `open` how many processes in a row have died doing that.
+    ///
+    /// # Errors
+    /// As the system says.
+    pub(crate) fn opening<T>(&self, open: impl FnOnce(u32) -> T) -> Result<T, DirectoryError> {
+        let mut died = 0;
+        self.save(|identity| {
+            died = identity.opening.unwrap_or(0);
+            identity.opening = Some(died.saturating_add(1));
+        })?;
+        let opened = open(died);
+        self.save(|identity| identity.opening = None)?;
+        Ok(opened)
     }
 
     /// From now on a later process finds this session.
@@ -497,6 +518,7 @@ mod tests {
             revision: Some(Revision { label: "r1".into(), since_ms: 5 }),
             ended: false,
             tells_end: false,
+            opening: None,
         };
         let temp = tempdir().unwrap();
         let write = |identity: &Identity| {
@@ -507,6 +529,8 @@ mod tests {
             fs::write(temp.path().join(IDENTITY), bytes).unwrap();
             read(temp.path()).unwrap().unwrap()
         };
+        let later = Identity { ended: true, tells_end: true, opening: Some(1), ..identity.clone() };
+        crate::released::check("identities_with_later_fields", [("of_a", later)], write, read);
         crate::released::check("identities", [("of_a", identity)], write, read);
         // A checksum guards the rest.
         let body = |file: Vec<u8>| FORMAT.open(&file).unwrap().1.to_vec();

@@ -212,7 +212,18 @@ fn open_directory(
     let file = directory.checkpoints();
     let unusable = |why: String| StartError::Checkpoints { path: directory.checkpoints(), why };
     let missing = inheritance.predecessor.is_some() && !file.exists();
-    let store = DurableStore::open(&file).map_err(|error| unusable(error.to_string()))?;
+    // Nothing can catch an abort in the database, or the end of all memory: each restart would end the same way.
+    let opened = directory.opening(|died| match died {
+        0 | 1 => DurableStore::open(&file),
+        _ => DurableStore::set_aside(
+            &file,
+            format!(
+                "the last {died} processes died while they opened it (if something killed them, a probe or a memory \
+                 limit, the file may be sound: stop the node and rename the file back)"
+            ),
+        ),
+    })?;
+    let store = opened.map_err(|error| unusable(error.to_string()))?;
     if missing {
         store.was_missing();
     }
@@ -359,5 +370,52 @@ mod tests {
             }
         }
         assert_eq!(seen, [1_000, 1_001, 1_002, 5_000, 6_001]);
+    }
+
+    #[tokio::test]
+    async fn a_file_is_set_aside_only_after_two_deaths_in_a_row_while_it_was_opened() {
+        use crate::checkpoint::Damage;
+        use crate::checkpoint::testing::{put, session};
+
+        let (temp, me) = (tempfile::tempdir().unwrap(), session("a"));
+        let (file, identity) = (temp.path().join("checkpoints.redb"), temp.path().join("identity"));
+        let start = || {
+            let disk = open_directory(temp.path(), "test", &me, 0, Executor::default()).unwrap();
+            async move {
+                let Disk { keep, worker, mut replies, offers, .. } = disk;
+                drop(worker);
+                while replies.recv().await.is_some() {}
+                (offers.len(), keep.store.take_damage())
+            }
+        };
+        let die = |times| {
+            for _ in 0..times {
+                let (directory, _) =
+                    DataDirectory::open(temp.path(), &me.node, "test", me.nonce).unwrap();
+                let dies = || directory.opening::<()>(|_| std::panic::resume_unwind(Box::new(())));
+                assert!(std::panic::catch_unwind(dies).is_err());
+            }
+        };
+        DurableStore::open(&file).unwrap().write(put("t", 1, 1, &"s".into())).unwrap();
+        for _ in 0..2 {
+            die(1);
+            assert_eq!(start().await, (1, vec![]));
+        }
+
+        // The first release starts in between: it writes the identity as it knows it, and leaves all other files alone.
+        let as_first_release = std::fs::read(&identity).unwrap();
+        die(2);
+        std::fs::write(&identity, as_first_release).unwrap();
+        assert_eq!(start().await, (1, vec![]));
+
+        die(2);
+        let (runs, damage) = start().await;
+        let [Damage::File { what, aside: Some(aside), .. }] = damage.as_slice() else {
+            panic!("{damage:?}");
+        };
+        assert!(runs == 0 && what.contains("2 processes died"), "{what}");
+        assert_eq!(start().await, (0, vec![]), "it is told once");
+        std::fs::rename(aside, &file).unwrap();
+        assert_eq!(start().await, (1, vec![]), "the way back that the message names");
     }
 }

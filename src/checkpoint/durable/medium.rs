@@ -10,9 +10,6 @@ use redb::{Database, DatabaseError};
 /// redb's own default is 1 GiB.
 const CACHE: usize = 16 << 20;
 
-/// Beside the file while it is opened.
-const OPENING: &str = ".opening";
-
 /// Writes a new database's content.
 pub(super) type Fill<'a> = &'a mut dyn FnMut(&Database) -> Result<(), redb::Error>;
 
@@ -46,21 +43,6 @@ pub(super) struct FileMedium {
 impl FileMedium {
     pub(super) fn new(path: &Path) -> Self {
         Self { path: path.to_owned() }
-    }
-
-    /// Says how many processes have begun to open the file and died, and counts this one among them until
-    /// [`FileMedium::opened`]. Where nothing can be written, none is known.
-    pub(super) fn opening(&self) -> u32 {
-        let path = self.beside(OPENING);
-        let died = fs::read_to_string(&path).ok().and_then(|text| text.trim().parse().ok());
-        let died: u32 = died.unwrap_or(0);
-        let _ = fs::write(&path, died.saturating_add(1).to_string());
-        died
-    }
-
-    /// Nobody has died of it.
-    pub(super) fn opened(&self) {
-        let _ = fs::remove_file(self.beside(OPENING));
     }
 
     fn beside(&self, suffix: &str) -> PathBuf {

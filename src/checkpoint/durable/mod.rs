@@ -76,6 +76,8 @@ struct Inner {
     commits: u64,
     /// Written since it was opened, or so.
     pages: usize,
+    /// After so many the file is closed: [`PAGES`].
+    reopen_after: usize,
     /// What broke when it was used last, unless that was a plain I/O error.
     suspicion: Option<String>,
     damage: Vec<Damage>,
@@ -84,12 +86,9 @@ struct Inner {
 }
 
 /// While the file is smaller than its cache, redb 3 keeps eight bytes for each page that is written again, until it is
-/// closed: 60 MB an hour for ten commits a second of 200 pages. redb 4.4 does not, and aborts on a damaged page that
+/// closed: `docs/performance.md` has the figures. redb 4.4 does not, and aborts on a damaged page that
 /// 3.1 gives an error for.
-const PAGES: usize = if cfg!(test) { 1 << 8 } else { 1 << 20 };
-
-/// So many processes in a row that died while they opened a file are no accident.
-const DEADLY: u32 = 2;
+const PAGES: usize = 1 << 20;
 
 /// A change of one row, or of all checkpoints of a run.
 #[derive(Debug)]
@@ -101,23 +100,24 @@ enum Op {
 
 impl DurableStore {
     /// Opens the file, or makes it. A file that is damaged beyond use is moved aside, never
-    /// deleted; see [`CheckpointStore::take_damage`]. So is one that has ended the last two processes that opened it:
-    /// nothing can catch an abort, or the end of all memory.
+    /// deleted; see [`CheckpointStore::take_damage`].
     ///
     /// # Errors
     /// See [`OpenError`].
     pub(crate) fn open(path: &Path) -> Result<Self, OpenError> {
         let medium = FileMedium::new(path);
-        let opened = match medium.opening() {
-            0..DEADLY => load::load(&medium, None),
-            died => load::replace(
-                &medium,
-                None,
-                Some(format!("the last {died} processes died while they opened it")),
-            ),
-        };
-        medium.opened();
-        Ok(Self::of(Box::new(medium), opened?))
+        let loaded = load::load(&medium, None)?;
+        Ok(Self::of(Box::new(medium), loaded))
+    }
+
+    /// Moves the file aside without reading it, and makes an empty one. [`CheckpointStore::take_damage`] tells `why`.
+    ///
+    /// # Errors
+    /// See [`OpenError`].
+    pub(crate) fn set_aside(path: &Path, why: String) -> Result<Self, OpenError> {
+        let medium = FileMedium::new(path);
+        let loaded = load::replace(&medium, None, Some(why))?;
+        Ok(Self::of(Box::new(medium), loaded))
     }
 
     /// There was no file where there had been one.
@@ -133,6 +133,7 @@ impl DurableStore {
                 catalog: loaded.catalog,
                 commits: loaded.commits,
                 pages: 0,
+                reopen_after: if cfg!(test) { 1 << 8 } else { PAGES },
                 suspicion: None,
                 damage: loaded.damage,
                 strays: loaded.strays,
@@ -270,7 +271,7 @@ impl Inner {
             _ => 1,
         };
         self.pages += ops.iter().map(pages).sum::<usize>();
-        if self.pages >= PAGES {
+        if self.pages >= self.reopen_after {
             self.pages = 0;
             if let Some(database) = self.database.take() {
                 load::close(database);

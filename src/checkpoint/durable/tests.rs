@@ -1,6 +1,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod damage;
+mod memory;
 
 use std::fs;
 use std::path::PathBuf;
@@ -385,31 +386,6 @@ fn a_file_that_is_no_database_is_moved_aside_and_never_deleted() {
             "the new file is in its place"
         );
     }
-}
-
-/// An abort in the database cannot be caught, and would end each process that the supervisor starts.
-#[test]
-fn a_file_that_has_ended_two_processes_is_set_aside() {
-    let directory = tempfile::tempdir().unwrap();
-    let path = directory.path().join("store");
-    let dead = |times: u32| fs::write(directory.path().join("store.opening"), times.to_string());
-    DurableStore::open(&path).unwrap().write(write("a", 1)).unwrap();
-    dead(1).unwrap();
-    let store = DurableStore::open(&path).unwrap();
-    assert_eq!((store.runs().unwrap().len(), store.take_damage()), (1, vec![]));
-    drop(store);
-
-    dead(2).unwrap();
-    let store = DurableStore::open(&path).unwrap();
-    assert!(store.runs().unwrap().is_empty());
-    let damage = store.take_damage();
-    let [Damage::File { what, aside: Some(aside), saved: 0 }] = damage.as_slice() else {
-        panic!("{damage:?}");
-    };
-    assert!(what.contains("2 processes died"), "{what}");
-    drop(store);
-    assert_eq!(DurableStore::open(aside).unwrap().runs().unwrap().len(), 1);
-    assert!(DurableStore::open(&path).unwrap().take_damage().is_empty(), "it is told once");
 }
 
 /// Two tasks commit, one of them ends; stops at the first failure. Returns what was acknowledged
