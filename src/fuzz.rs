@@ -2,8 +2,10 @@
 //! always the same. The long pass draws its seed from `FUZZ_SEED`:
 //!
 //! ```text
-//! FUZZ=100000000 FUZZ_SEED=7 cargo test --release --lib first_release
+//! FUZZ=100000000 FUZZ_SEED=7 cargo test --release --lib -- first_release came_later
 //! ```
+//!
+//! `FUZZ_ONLY=claims,pages` limits it to some targets.
 
 #![allow(clippy::unwrap_used)]
 
@@ -25,19 +27,31 @@ const TELLING: [u8; 12] = [0x00, 0x7f, 0x80, 0x8f, 0x9f, 0xc0, 0xc1, 0xc6, 0xdb,
 
 /// Reads damaged copies of the items of a recorded file. None may panic, or take more memory than its length allows.
 pub(crate) fn survives(file: &str, read: impl Fn(&[u8])) {
-    let items: Vec<Vec<u8>> = recorded(file, Vec::new).into_iter().map(|(_, item)| item).collect();
-    all_survive(file, &items, read);
+    all_survive(file, &items(file), read);
 }
 
-/// The same of any items.
+/// The bytes of each item of a recorded file.
+pub(crate) fn items(file: &str) -> Vec<Vec<u8>> {
+    recorded(file, Vec::new).into_iter().map(|(_, item)| item).collect()
+}
+
+/// As [`survives`], of any items.
 pub(crate) fn all_survive(file: &str, items: &[Vec<u8>], read: impl Fn(&[u8])) {
+    all_survive_within(ANY, file, items, read);
+}
+
+/// The same for a reader to which any input may cost `any` bytes.
+pub(crate) fn all_survive_within(any: usize, file: &str, items: &[Vec<u8>], read: impl Fn(&[u8])) {
+    if env::var("FUZZ_ONLY").is_ok_and(|only| !only.split(',').any(|target| target == file)) {
+        return;
+    }
     let number = |name, otherwise| env::var(name).map_or(otherwise, |text| text.parse().unwrap());
     let mut rng = SmallRng::seed_from_u64(number("FUZZ_SEED", 1));
     let mut bytes = Vec::new();
     for _ in 0..number("FUZZ", 20_000) {
         damage(items, &mut bytes, &mut rng);
         let used = catch_unwind(AssertUnwindSafe(|| measure(|| read(&bytes)).bytes_max));
-        let allowed = bytes.len() * EACH + ANY;
+        let allowed = bytes.len() * EACH + any;
         match used {
             Ok(used) if used <= allowed as u64 => {}
             Ok(used) => panic!("{file}: {used} bytes of memory for {}", bytes.escape_ascii()),

@@ -304,6 +304,41 @@ mod tests {
         })
     }
 
+    /// The engine counts one byte for a header of four.
+    #[test]
+    fn a_message_three_bytes_over_the_engines_own_limit_arrives() {
+        let mut reassembly = Reassembly::new(1 << 20, 1 << 20);
+        let text = text(65_507 + 3);
+        let whole = pieces(1, &text, split(text.len(), 1000))
+            .find_map(|piece| reassembly.take(&session(1), address(), piece, at(0)).unwrap());
+        assert_eq!(whole, Some(text));
+    }
+
+    #[test]
+    fn damaged_fragments_of_the_first_release_are_put_together_safely() {
+        use super::super::header::{Payload, decode, encode};
+
+        let recorded = crate::fuzz::items("datagrams");
+        let (header, _) = decode(&recorded[0]).unwrap();
+        let text = text(20);
+        let datagram = |piece| {
+            let mut out = Vec::new();
+            encode(&header, Payload::Fragment(piece), &mut out);
+            out
+        };
+        let datagrams: Vec<_> = pieces(1, &text, split(text.len(), 8)).map(datagram).collect();
+        crate::fuzz::all_survive("fragments", &datagrams, |damaged| {
+            let Ok((header, Payload::Fragment(damaged))) = decode(damaged) else { return };
+            let mut reassembly = Reassembly::new(1 << 20, 1 << 20);
+            let mut sound = pieces(1, &text, split(text.len(), 8));
+            for piece in sound.next().into_iter().chain([damaged]).chain(sound) {
+                drop(reassembly.take(&header.session, address(), piece, at(0)));
+            }
+            reassembly.retain(|_| false);
+            assert!(reassembly.is_empty());
+        });
+    }
+
     #[test]
     fn a_duplicate_of_a_finished_message_starts_nothing() {
         let mut reassembly = Reassembly::new(1 << 20, 1 << 20);

@@ -230,6 +230,17 @@ mod tests {
     }
 
     #[test]
+    fn a_payload_of_a_later_build_does_not_cost_its_header() {
+        let mut datagram = Vec::new();
+        encode(&header(), Payload::Probe, &mut datagram);
+        datagram.pop();
+        for kind in MISSING + 1..=u8::MAX {
+            let later = [&datagram[..], &[kind], b"more"].concat();
+            assert_eq!(decode(&later), Ok((header(), Payload::Later)));
+        }
+    }
+
+    #[test]
     fn every_payload_survives() {
         let fragment = Fragment { message: 1, index: 2, count: 3, total: 300, bytes: b"abc" };
         for payload in [

@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::net::Datagrams;
 use crate::rules::record::{Load, NodeRecord};
+use crate::rules::timing::Timing;
 
 use super::catchup::{self, CatchUp};
 use super::digest::{Screen, Shown, Step};
@@ -229,15 +230,7 @@ impl Runner {
             gossip_interval: timing.gossip_interval,
             listen_addr: self.config.listen,
             seed_nodes: self.config.seeds.iter().map(ToString::to_string).collect(),
-            failure_detector_config: FailureDetectorConfig {
-                phi_threshold: PHI,
-                initial_interval: timing.gossip_interval,
-                // For half of it the dead are told of. The view remembers them for longer.
-                dead_node_grace_period: timing.told_of_dead() * 2,
-                // What is longer it leaves out, and a heart that beats more rarely would never be heard.
-                max_interval: Duration::from_secs(10).max(timing.gossip_interval * 4),
-                ..FailureDetectorConfig::default()
-            },
+            failure_detector_config: failure_detector(timing),
             // Nothing is ever deleted; longer than the dead are remembered, in case a peer does.
             marked_for_deletion_grace_period: timing.dead_node_grace * 2,
             catchup_callback: None,
@@ -503,6 +496,19 @@ impl Runner {
             () = self.cancel.cancelled() => {}
             _ = self.events.send(event) => {}
         }
+    }
+}
+
+/// The settings of the engine's failure detector.
+pub(super) fn failure_detector(timing: &Timing) -> FailureDetectorConfig {
+    FailureDetectorConfig {
+        phi_threshold: PHI,
+        initial_interval: timing.gossip_interval,
+        // For half of it the dead are told of. The view remembers them for longer.
+        dead_node_grace_period: timing.told_of_dead() * 2,
+        // What is longer it leaves out, and a heart that beats more rarely would never be heard.
+        max_interval: Duration::from_secs(10).max(timing.gossip_interval * 4),
+        ..FailureDetectorConfig::default()
     }
 }
 

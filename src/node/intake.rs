@@ -9,6 +9,7 @@ use super::metrics;
 use super::pending::{Pending, Whom, Written};
 use super::queries::Asker;
 use super::records::{self, Named};
+use super::salvage::salvage;
 use super::wire::{Answer, Wire};
 use crate::checkpoint::{self as store, Damage, QueueFull, Reply, Request, StoreError};
 use crate::gossip::{GossipEvent, Table};
@@ -188,13 +189,13 @@ impl Control {
 
     fn on_frame(&mut self, from: SessionId, bytes: &[u8]) {
         self.peers.lives(&from, self.clock.boot());
-        match Wire::read(bytes) {
-            Ok(Wire::Core(message)) => {
+        match self.read_frame(&from, bytes) {
+            Some(Wire::Core(message)) => {
                 self.rerouted |= message.may_reroute();
                 self.feed(Event::Message { from, message: *message });
             }
-            Ok(Wire::Names(scope, message)) => self.on_names_message(from, scope, message),
-            Ok(Wire::RelayedNames { from: writer, to, scope, message }) => {
+            Some(Wire::Names(scope, message)) => self.on_names_message(from, scope, message),
+            Some(Wire::RelayedNames { from: writer, to, scope, message }) => {
                 if to == self.me {
                     // Nothing binds it to its writer but the word of who relays it: of strangers nothing is taken.
                     if self.peers.is_listed(&writer) {
@@ -207,24 +208,34 @@ impl Control {
                     self.send_about_names([&to], &frame);
                 }
             }
-            Ok(Wire::Query { id, query }) => self.answer(query, Whom::There { to: from, id }),
-            Ok(Wire::Answer { id, answer }) => self.on_answer(&from, id, answer),
-            Ok(Wire::Conflict { number, oldest, name, kept, overlap }) => {
+            Some(Wire::Query { id, query }) => self.answer(query, Whom::There { to: from, id }),
+            Some(Wire::Answer { id, answer }) => self.on_answer(&from, id, answer),
+            Some(Wire::Conflict { number, oldest, name, kept, overlap }) => {
                 let conflict = Conflict { name, kept, overlap };
                 self.on_told_conflict(from, (number, oldest), conflict);
             }
-            Ok(Wire::ConflictHeard { number }) => self.conflicts.confirmed(&from, number),
-            Err(error) => {
-                metrics::frame_rejected(error.reason());
-                let foul = error.is_foul();
-                if foul {
-                    self.links.cut(&from);
-                }
-                if let Some(unsaid) = self.bad_frames.speak(self.clock.boot()) {
-                    tracing::warn!(target: "handover::link", peer = %from, %error, foul, unsaid, "a frame was dropped");
-                }
-            }
+            Some(Wire::ConflictHeard { number }) => self.conflicts.confirmed(&from, number),
+            None => {}
         }
+    }
+
+    /// Reads a frame, or as much of it as this build can.
+    fn read_frame(&mut self, from: &SessionId, bytes: &[u8]) -> Option<Wire> {
+        let error = match Wire::read(bytes) {
+            Ok(frame) => return Some(frame),
+            Err(error) => error,
+        };
+        metrics::frame_rejected(error.reason());
+        let foul = error.is_foul();
+        if foul {
+            self.links.cut(from);
+        }
+        let rest = if foul { None } else { salvage(bytes) };
+        if let Some(unsaid) = self.bad_frames.speak(self.clock.boot()) {
+            let what = if rest.is_some() { "a part of a frame" } else { "a frame" };
+            tracing::warn!(target: "handover::link", peer = %from, %error, foul, unsaid, "{what} was dropped");
+        }
+        rest
     }
 
     fn on_answer(&mut self, from: &SessionId, id: u64, answer: Option<Answer>) {

@@ -31,6 +31,7 @@ mod records;
 mod registrations;
 mod requests;
 mod revision;
+mod salvage;
 mod seeds;
 mod status;
 mod tally;

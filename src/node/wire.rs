@@ -128,6 +128,7 @@ impl Query {
 
 /// The answer to a [`Query`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 #[non_exhaustive]
 pub(crate) enum Answer {
     /// How far it is.
@@ -139,7 +140,12 @@ pub(crate) enum Answer {
     Kind(Kind),
     /// It has been running for this long.
     RunsFor(Duration),
+    /// Something that only a later build answers: the asker waits no longer, and asks elsewhere. Never sent.
+    #[serde(skip_serializing)]
+    Later,
 }
+
+grows!(Answer, "Later");
 
 /// Why a peer's frame was not taken.
 #[derive(Debug, thiserror::Error)]
@@ -198,9 +204,7 @@ pub(crate) fn encode<T: Serialize>(value: &T) -> Result<Bytes, rmp_serde::encode
 /// Decodes one value. Trailing bytes are an error.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, rmp_serde::decode::Error> {
     let mut rest = bytes;
-    let mut decoder = rmp_serde::Deserializer::new(&mut rest);
-    decoder.set_max_depth(MAX_DEPTH);
-    let value = T::deserialize(&mut decoder)?;
+    let value = decode_next(&mut rest)?;
     if rest.is_empty() {
         Ok(value)
     } else {
@@ -209,6 +213,15 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, rmp_serde::
             rest.len()
         )))
     }
+}
+
+/// Decodes the first value, and leaves the bytes after it.
+pub(super) fn decode_next<T: DeserializeOwned>(
+    rest: &mut &[u8],
+) -> Result<T, rmp_serde::decode::Error> {
+    let mut decoder = rmp_serde::Deserializer::new(rest);
+    decoder.set_max_depth(MAX_DEPTH);
+    T::deserialize(&mut decoder)
 }
 
 #[cfg(test)]

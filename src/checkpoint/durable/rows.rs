@@ -186,7 +186,7 @@ mod tests {
 
     use super::*;
     use crate::checkpoint::testing::{end, name, position, run, session, spec};
-    use crate::fuzz::survives;
+    use crate::fuzz::{all_survive, items, survives};
     use crate::released::check;
     use crate::rules::claim::{Phase, Want};
 
@@ -221,6 +221,12 @@ mod tests {
         check("row_keys", keys, write, |key| parse_key(key).unwrap());
         survives("row_keys", |damaged| drop(parse_key(damaged)));
         survives("rows_runs", |damaged| drop(Row::open(Table::Runs, damaged)));
+        // Behind the checksum, which refuses nearly all damage.
+        let body = |row: &Vec<u8>| RUN.open(row).unwrap().1.to_vec();
+        let bodies: Vec<_> = items("rows_runs").iter().map(body).collect();
+        all_survive("run_records", &bodies, |damaged| {
+            drop(Row::open(Table::Runs, &RUN.seal(&[], damaged).unwrap()));
+        });
         survives("rows_outputs", |damaged| drop(open_output(damaged).map(<[u8]>::len)));
     }
 }

@@ -42,9 +42,9 @@ grows!(Scope, "j");
 
 pub use book::{Book, MEMBER};
 pub use io::{Action, Change, Consent, Event, Refusal, Rounds, Why};
-pub use message::Message;
 #[cfg(test)]
-pub use message::{Change as Written, Held};
+pub use message::Held;
+pub use message::{Change as Written, LISTED, Message};
 pub use record::{Meta, Reach, Record};
 pub use registrar::Registrar;
 pub use rivals::Resolver;

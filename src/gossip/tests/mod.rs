@@ -28,6 +28,7 @@ use super::*;
 
 mod crowd;
 mod ends;
+mod engine;
 mod liveness;
 mod records;
 mod strangers;

@@ -1,12 +1,15 @@
 //! What a later build may say, read by this one. Each test writes a frame of today and puts something new in its place.
 
+use std::fs;
+use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::checkpoint::testing::{claim, name, run, session, spec};
-use crate::node::wire::{Query, Wire, decode, encode};
+use crate::node::salvage::salvage;
+use crate::node::wire::{self, Query, Wire, decode, encode};
 use crate::rules::branch::{Header, Position};
 use crate::rules::claim::{Claim, Desired, Phase, Unread, Want};
 use crate::rules::deaths::Deaths;
@@ -14,7 +17,8 @@ use crate::rules::ids::Name;
 use crate::rules::io::{Cause, Gone};
 use crate::rules::lease::Epoch;
 use crate::rules::limits;
-use crate::rules::message::{Answer, Message, Past, Refusal, Rejection, Verdict, Vote};
+use crate::rules::message::{Answer, Message, Past, Question, Refusal, Rejection, Verdict, Vote};
+use crate::rules::mode::Mode;
 use crate::rules::names::{self, Scope};
 use crate::rules::record::NodeState;
 use crate::rules::time::Time;
@@ -140,6 +144,133 @@ fn a_new_question_is_answered() {
 }
 
 #[test]
+fn a_new_answer_ends_the_waiting() {
+    let answer = |answer| Wire::Answer { id: 7, answer: Some(answer) };
+    let known = wire::Answer::RunsFor(Duration::ZERO);
+    for new in NEW {
+        let bytes = with(&answer(known.clone()), &known, &new);
+        assert_eq!(Wire::read(&bytes).unwrap(), answer(wire::Answer::Later));
+    }
+}
+
+/// Reads a frame in which the last `part` has a form that this build cannot read at all.
+fn reshaped(frame: &Wire, part: &impl Serialize) -> Wire {
+    let bytes = with(frame, part, &New::Value(7));
+    assert!(!Wire::read(&bytes).unwrap_err().is_foul());
+    salvage(&bytes).expect("the rest is read")
+}
+
+fn reshaped_message(message: Message, part: &impl Serialize) -> Message {
+    let Wire::Core(message) = reshaped(&Wire::Core(Box::new(message)), part) else { panic!() };
+    *message
+}
+
+fn question(task: &str) -> Question {
+    Question { claim: claim(task, 1, Phase::Claimed), spec: spec(task, 1), from: None }
+}
+
+#[test]
+fn an_unreadable_item_costs_no_other_item_of_its_list() {
+    type List = fn(&[&str]) -> Message;
+    let asks: List = |tasks| Message::Ask { asks: tasks.iter().copied().map(question).collect() };
+    let found: List = |tasks| Message::Found {
+        offers: tasks.iter().map(|task| (name(task), run(1), None)).collect(),
+    };
+    let votes: List = |tasks| {
+        let vote =
+            |task| Vote { name: name(task), epoch: Epoch(1), sent: Time::ZERO, result: Ok(()) };
+        Message::Votes { votes: tasks.iter().copied().map(vote).collect() }
+    };
+    let (all, rest) = (["first", "odd", "last"], ["first", "last"]);
+    for list in [asks, found, votes] {
+        assert_eq!(reshaped_message(list(&all), &"odd"), list(&rest));
+    }
+    let relayed = |message| Message::Relay {
+        from: session("a"),
+        to: session("b"),
+        message: Box::new(message),
+    };
+    assert_eq!(reshaped_message(relayed(asks(&all)), &"odd"), relayed(asks(&rest)));
+
+    let delta = |held: &[&str]| {
+        let change =
+            |held| names::Written(1, name(held), names::Held(5, 6, names::Meta::default()), None);
+        let delta = names::Message::Delta {
+            of: session("a"),
+            after: 0,
+            upto: 1,
+            begun: 0,
+            forgotten: 0,
+            outdone: 0,
+            ack: false,
+            more: false,
+            changes: held.iter().copied().map(change).collect(),
+        };
+        Wire::Names(Scope::All, Some(delta))
+    };
+    assert_eq!(reshaped(&delta(&all), &"odd"), delta(&rest));
+}
+
+#[test]
+fn an_unreadable_claim_in_a_message_holds_its_name() {
+    let odd = Claim { note: "odd".into(), ..claim("t", 4, Phase::Released) };
+    let holds = |read: &Claim| {
+        assert_eq!(
+            (read.lease(), &read.phase, read.terms.mode),
+            (odd.lease(), &Phase::Running, Mode::Unknown)
+        );
+    };
+    let asks = vec![Question { claim: odd.clone(), ..question("t") }, question("u")];
+    let Message::Ask { asks } = reshaped_message(Message::Ask { asks }, &"odd") else { panic!() };
+    holds(&asks[0].claim);
+    assert_eq!(asks[1], question("u"));
+
+    let held = answers(Phase::Running, Verdict::Held(Box::new(odd.clone())), Past::Known);
+    let Message::Answers { answers } = reshaped_message(held, &"odd") else { panic!() };
+    let Verdict::Held(read) = &answers[0].verdict else { panic!("{answers:?}") };
+    holds(read);
+}
+
+#[test]
+fn an_unreadable_answer_is_no_consent() {
+    let found = Verdict::Found(Box::new(spec("odd", 1)), None);
+    let said = answers(Phase::Running, found, Past::Known);
+    let Message::Answers { answers } = reshaped_message(said, &"odd") else { panic!() };
+    let read: Vec<_> = answers.into_iter().map(|answer| (answer.epoch, answer.verdict)).collect();
+    assert_eq!(read, [(Epoch(3), Verdict::Later), (Epoch(3), Verdict::Yields)]);
+}
+
+#[test]
+fn frames_of_the_first_release_are_salvaged_whole_and_damaged_ones_safely() {
+    let framed = |message: Vec<u8>| encode(&Wire::Core(decode(&message).unwrap())).unwrap().into();
+    let mut frames = crate::fuzz::items("frames");
+    frames.extend(crate::fuzz::items("messages").into_iter().map(framed).collect::<Vec<Vec<u8>>>());
+    for frame in &frames {
+        assert_eq!(salvage(frame), Some(Wire::read(frame).unwrap()));
+    }
+    crate::fuzz::all_survive("salvaged_frames", &frames, |damaged| drop(salvage(damaged)));
+}
+
+/// An older build drops a frame of a kind that it does not know, and its sender waits in vain.
+#[test]
+fn no_frame_is_of_a_kind_that_the_first_release_does_not_know() {
+    let messages = "Relay State Unheard Hearsay Leave LeaveHeard Dead Gone Buried Obsolete Start StartReply Ask Answers \
+                    Offer OfferReply Move Withdraw Checkpoint CheckpointReply Transferred Taken FindState States GetState \
+                    StateData Ended EndedReply Desire Desired Vote Votes Found";
+    for (today, first) in [
+        (words(Message::deserialize), messages),
+        (words(Wire::deserialize), "c n v q a x h"),
+        (words(names::Message::deserialize), "h d q r w y p k"),
+        (words(crate::post::Letter::deserialize), "p a t r v"),
+    ] {
+        assert_eq!(
+            today, first,
+            "send a new kind only to peers that say that they read it: CONTRIBUTING.md"
+        );
+    }
+}
+
+#[test]
 fn tuples_take_further_elements() {
     let offer = (name("t"), run(1), Some(Position::default()));
     let gone = (session("a"), Gone::Left);
@@ -241,21 +372,17 @@ fn no_limit_is_above_that_of_a_release_that_may_be_in_the_cluster() {
 /// A variant that an older build does not know must not cost what carries it: [`crate::rules::later`].
 #[test]
 fn every_enum_that_nodes_send_each_other_says_how_unknown_variants_are_read() {
-    let sources = [
-        include_str!("../../core/claim.rs"),
-        include_str!("../../core/message.rs"),
-        include_str!("../../core/names/message.rs"),
-        include_str!("../../core/record.rs"),
-        include_str!("../../core/votes/mod.rs"),
-        include_str!("../../core/io/notice.rs"),
-        include_str!("../../core/mode.rs"),
-    ];
     // Frames themselves: an unknown one is dropped whole, and is sent to nobody who does not know it.
-    let frames = ["Message"];
+    let frames = ["Message", "Wire", "Letter"];
     let mut found = 0;
-    for source in sources {
-        for (at, _) in source.match_indices("pub enum ") {
-            let name = source[at + 9..].split([' ', '<', '{']).next().unwrap();
+    for source in sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src")) {
+        let source = source.split("mod tests {").next().unwrap();
+        for (at, _) in source.match_indices("enum ") {
+            let line = source[..at].rsplit('\n').next().unwrap();
+            if !line.is_empty() && !line.starts_with("pub") {
+                continue;
+            }
+            let name = source[at + 5..].split([' ', '<', '{']).next().unwrap();
             let before = source[..at].rsplit("\n\n").next().unwrap();
             if !before.contains("Deserialize") || frames.contains(&name) {
                 continue;
@@ -269,5 +396,18 @@ fn every_enum_that_nodes_send_each_other_says_how_unknown_variants_are_read() {
             );
         }
     }
-    assert!(found >= 9, "{found}");
+    assert!(found >= 15, "{found}");
+}
+
+/// All code in a folder, without the files of tests.
+fn sources(path: &Path) -> Vec<String> {
+    if path.file_name().unwrap().to_string_lossy().contains("test") {
+        Vec::new()
+    } else if path.is_dir() {
+        fs::read_dir(path).unwrap().flat_map(|entry| sources(&entry.unwrap().path())).collect()
+    } else if path.extension().is_some_and(|extension| extension == "rs") {
+        vec![fs::read_to_string(path).unwrap()]
+    } else {
+        Vec::new()
+    }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use uuid::Uuid;
 
+use super::super::records::Named;
 use super::super::wire::{Answer, Query, Wire};
 use super::*;
 use crate::checkpoint::testing::{claim, header, name, position, run, session, spec};
@@ -84,6 +85,8 @@ fn claims_of_the_first_release_are_read_and_written_alike() {
     ];
     let plain = phases.into_iter().map(|(label, phase)| (label, claim("t", 3, phase)));
     check_wire("claims", plain.chain([("with_all_fields", full_claim())]));
+    let claims = crate::fuzz::items("claims");
+    crate::fuzz::all_survive("outlines", &claims, |damaged| drop(Claim::outline(damaged)));
 }
 
 /// Fields that came after the first release: released builds say them, too.
@@ -99,6 +102,7 @@ fn fields_that_came_later_are_read_and_written_alike() {
     let node = NodeId::new("a").unwrap();
     let death = Death { epoch: Epoch(3), node, lived: 700, revision: 5, process: 6, tried: true };
     deaths.add(death);
+    let mut known = deaths.clone();
     let deaths = Claim { deaths: deaths.tried(true), ..claim("t", 4, Phase::Running) };
     let unkept = Claim { unkept: true, ..claim("t", 3, Phase::Released) };
     let claims = [
@@ -143,6 +147,20 @@ fn fields_that_came_later_are_read_and_written_alike() {
     };
     let messages = [("state", state), ("checkpoint", checkpoint), ("ended", ended)];
     check_wire("messages_with_later_fields", messages);
+
+    known.pass(Epoch(4), Some(8));
+    let answer = Reply {
+        name: name("t"),
+        epoch: Epoch(4),
+        verdict: Verdict::Ok,
+        askers: Vec::new(),
+        known: Vec::new(),
+        held: None,
+        past: Past::Known,
+        deaths: known,
+        only: Some(7),
+    };
+    check_wire("answers_with_later_fields", [("with_all_fields", answer)]);
 }
 
 #[test]
@@ -170,6 +188,8 @@ fn records_of_the_first_release_are_read_and_written_alike() {
         labels: vec![Label::new("gpu").unwrap()],
         ..node.clone()
     };
+    let durable = NodeRecord { durable: Some(true), ..node.clone() };
+    check_wire("nodes_with_later_fields", [("durable", durable)]);
     check_wire("nodes", [("plain", node), ("with_all_fields", full)]);
     check_wire("loads", [("full", Load { running: 3, full: true })]);
 }

@@ -14,6 +14,7 @@ use crate::rules::ids::{RunId, SessionId};
 use crate::rules::io::{self, Action, Cause, Notice};
 use crate::rules::lease::Epoch;
 use crate::rules::message::{Message, Refusal};
+use crate::rules::mode::Mode;
 use crate::rules::record::NodeState;
 
 /// What an offer is about, beside the claim and the spec.
@@ -76,6 +77,10 @@ impl Task {
     ) -> Option<Refusal> {
         if env.said.state != NodeState::Up {
             return Some(Refusal::NotUp);
+        }
+        // Only the outline of the claim may be known here, without the floor of its state.
+        if claim.terms.mode == Mode::Unknown {
+            return Some(Refusal::Incompatible);
         }
         if claim.epoch >= epoch {
             return Some(Refusal::Held(claim.epoch));

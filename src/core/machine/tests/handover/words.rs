@@ -288,6 +288,18 @@ fn offer(world: &World, claim: &Claim, epoch: Epoch) -> Message {
     }
 }
 
+#[test]
+fn an_offer_under_unknown_terms_is_refused() {
+    let (mut world, owner, others) = World::owned(63, 2, &Setup::default());
+    let mut mine = world.claim_of(&owner, "a").unwrap().clone();
+    mine.terms.mode = crate::rules::mode::Mode::Unknown;
+    let message = offer(&world, &mine, mine.epoch.next());
+    world.record_messages = true;
+    world.give(&others[0], Event::Message { from: owner.clone(), message });
+    assert_eq!(told(&world, &others[0], is_offer_reply), [owner]);
+    assert_eq!(incoming(&world), []);
+}
+
 /// A session speaks for its own claims alone.
 #[test]
 fn nobody_offers_what_another_has() {
