@@ -90,11 +90,6 @@ fn the_manifests_fit_the_service() {
         }
         let probe = value("httpGet: {path");
         assert!(SERVICE.contains(&format!(".route(\"{probe}\", ")), "{probe}");
-        // The parts of the table in the page; the first is the library's, the next the example's.
-        let needed = 25 + 3 + 10 + 1 + 10;
-        assert!(DEPLOYING.contains(&format!("The example needs {needed} s at most")));
-        assert!(SERVICE.contains("timeout(Duration::from_secs(10), server)"));
-        assert!(value("terminationGracePeriodSeconds").parse::<u64>().unwrap() > needed);
         assert_eq!(value("publishNotReadyAddresses"), "true");
         assert!(value("name: SEED, value").contains(&format!("{}:7946", value("  name"))));
     }

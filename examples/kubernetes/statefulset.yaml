@@ -49,7 +49,7 @@ spec:
         - {name: http, containerPort: 8080}
         - {name: gossip, containerPort: 7946, protocol: UDP}
         - {name: links, containerPort: 7946, protocol: TCP}
-        readinessProbe:   # answers once the next voter may start, or restart: ten seconds after this one is up
+        readinessProbe:   # answers once the next voter may start, or restart: 15 s after this one has started
           httpGet: {path: /next, port: http}
           periodSeconds: 2
 ---

@@ -49,7 +49,7 @@ const BATCH: usize = 1024;
 /// The clock is looked at that often, whatever the timers say: they may stand still in suspend.
 const LOOK: Duration = Duration::from_millis(50);
 /// How long a node that leaves waits for its disk.
-const FLUSH: Duration = Duration::from_secs(5);
+pub(super) const FLUSH: Duration = Duration::from_secs(5);
 /// How often the gauges are set, the tasks' runtime is looked at, and the address book is saved if it has changed.
 pub(super) const GAUGES: Duration = Duration::from_secs(1);
 
@@ -372,7 +372,7 @@ impl Control {
         if deserted {
             self.board.close();
         }
-        let mut asked = Ok(());
+        let (mut asked, flushed_by) = (Ok(()), Instant::now() + FLUSH);
         if left {
             // What was submitted, or waits for that, is still stored; then the channel ends.
             let all = async {
@@ -381,10 +381,10 @@ impl Control {
                     self.ask_waiting();
                 }
             };
-            asked = timeout(FLUSH, all).await;
+            asked = timeout_at(flushed_by, all).await;
         }
         drop(self.store);
-        if left && (asked.is_err() || timeout(FLUSH, emptied(&mut stored)).await.is_err()) {
+        if left && (asked.is_err() || timeout_at(flushed_by, emptied(&mut stored)).await.is_err()) {
             tracing::error!(target: "handover::task", "the disk does not keep up: the last checkpoints may be missing on it");
         }
         if !deserted {

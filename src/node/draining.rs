@@ -13,7 +13,7 @@ use crate::rules::time::Time;
 use crate::signal::Signal;
 
 /// After the budget, how long pushing last commits and publishing releases may take.
-const WIND_UP: Duration = Duration::from_secs(3);
+pub(super) const WIND_UP: Duration = Duration::from_secs(3);
 /// The same after a second signal.
 const HURRIED_WIND_UP: Duration = Duration::from_millis(500);
 

@@ -297,7 +297,7 @@ impl<T: Job> Handle<T> {
     /// a run that somebody else has retried is left alone.
     ///
     /// The last state is kept for [`Timing::retention`](crate::Timing::retention), also while nodes are replaced: mend the
-    /// code, deploy it, and retry.
+    /// code, deploy it, and retry. A run that failed on a node of the first release has no last state.
     ///
     /// # Errors
     /// As for [`Handle::pause`]: a run that has finished is not retried; or its last state is [gone](HandleError::Gone).

@@ -112,6 +112,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 pub use config::{MachineConfig, OnLostState};
+#[cfg(test)]
+pub use drain::GOODBYE;
 use env::Env;
 use local::Doing;
 pub use needs::Needs;

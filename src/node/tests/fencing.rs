@@ -14,6 +14,8 @@ pub(super) struct Cable {
     pub(super) cut: Arc<AtomicBool>,
     /// Bytes of all datagrams that were to pass.
     pub(super) sent: Arc<AtomicU64>,
+    /// Longer datagrams are always lost.
+    pub(super) longest: Option<usize>,
 }
 
 #[derive(Debug)]
@@ -23,7 +25,8 @@ struct Socket(Arc<dyn Datagrams>, Cable);
 impl Datagrams for Socket {
     async fn send_to(&self, bytes: &[u8], to: SocketAddr) -> io::Result<()> {
         self.1.sent.fetch_add(bytes.len() as u64, Ordering::Relaxed);
-        match self.1.cut.load(Ordering::Relaxed) {
+        let too_long = self.1.longest.is_some_and(|longest| bytes.len() > longest);
+        match too_long || self.1.cut.load(Ordering::Relaxed) {
             true => Ok(()),
             false => self.0.send_to(bytes, to).await,
         }

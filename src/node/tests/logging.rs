@@ -5,16 +5,20 @@ use std::sync::Mutex;
 
 use super::*;
 
-#[tokio::test]
-async fn a_drain_leaves_one_summary_in_the_log_of_what_became_of_its_tasks() {
+/// The file fills for as long as the second value lives.
+fn log_of_this_thread() -> (tempfile::NamedTempFile, impl Sized) {
     let file = tempfile::NamedTempFile::new().unwrap();
     let log = tracing_subscriber::fmt()
         .with_max_level(tracing::Level::INFO)
         .with_ansi(false)
         .with_writer(Mutex::new(file.reopen().unwrap()))
         .finish();
-    let _every_place = crate::test_log::every_place_is_heard();
-    let _on_this_thread = tracing::subscriber::set_default(log);
+    (file, (crate::test_log::every_place_is_heard(), tracing::subscriber::set_default(log)))
+}
+
+#[tokio::test]
+async fn a_drain_leaves_one_summary_in_the_log_of_what_became_of_its_tasks() {
+    let (file, _listening) = log_of_this_thread();
     let node = builder("a", Seeds::None, Arc::default()).executor(Executor::Current);
     let node = node.start().await.unwrap();
     timeout(SOON, node.wait_ready()).await.unwrap().unwrap();
@@ -34,5 +38,30 @@ async fn a_drain_leaves_one_summary_in_the_log_of_what_became_of_its_tasks() {
     let elapsed = format!("elapsed={:?}", report.elapsed);
     for what in ["moved=0", "released=0", "abandoned=2", "outcome=\"incomplete\"", &elapsed] {
         assert!(lines[0].contains(what), "no {what}: {}", lines[0]);
+    }
+}
+
+#[cfg(feature = "redb")]
+#[tokio::test]
+async fn a_node_says_at_its_start_that_the_last_process_was_not_told_to_stop() {
+    use crate::checkpoint::directory::DataDirectory;
+
+    let (file, _listening) = log_of_this_thread();
+    let (data, me) = (tempfile::tempdir().unwrap(), crate::checkpoint::testing::session("a"));
+    for killed in [false, true] {
+        let (last, _) =
+            DataDirectory::open(data.path(), &me.node, &cluster_name(), me.nonce).unwrap();
+        last.is_of(me.nonce).unwrap();
+        if !killed {
+            last.has_ended().unwrap();
+        }
+        drop(last);
+        let node = builder("a", Seeds::None, Arc::default()).data_dir(data.path());
+        let node = node.executor(Executor::Simulated(|| Duration::ZERO)).start().await.unwrap();
+        node.leave().await.unwrap();
+        let text = fs::read_to_string(file.path()).unwrap();
+        for words in ["ended without being told to stop", "terminationGracePeriodSeconds"] {
+            assert_eq!(text.contains(words), killed, "{text}");
+        }
     }
 }

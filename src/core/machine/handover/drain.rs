@@ -55,7 +55,7 @@ const WATCH: Duration = Duration::from_secs(1);
 /// How long a step may still take once the budget is spent.
 const LAST_GRACE: Duration = Duration::from_millis(100);
 /// How long a goodbye waits for its acknowledgements.
-const GOODBYE: Duration = Duration::from_secs(1);
+pub const GOODBYE: Duration = Duration::from_secs(1);
 
 impl Drain {
     /// Whether a step that is told to stop later still has its time to end.
