@@ -102,14 +102,18 @@ fn lost_fields(stored: &[u8], read: &[u8], again: impl Fn(&[u8]) -> Option<Bytes
         dropped.iter().partition(|field| is_read(field));
     let beside = |fields: &[&Field], of: u64| fields.iter().filter(|new| new.of == of).count();
     let filled: Vec<&Field> = filled.iter().collect();
-    // Each that is read under its old name stands under a new one now. A field can have moved into another map, too.
-    let has_new = |old: &Field| {
-        beside(&filled, old.of) > beside(&known, old.of)
-            || filled.iter().any(|new| new.key == old.key)
+    // Each that is read under its old name stands under a new one now. Any other new field may be a lost one, renamed,
+    // moved into another map, or both.
+    let spare = filled.len() > known.len();
+    let is_near = |old: &Field, new: &Field| {
+        old.key == new.key || old.of == new.of && beside(&filled, old.of) > beside(&known, old.of)
     };
+    let has_new = |old: &Field| spare || filled.iter().any(|new| is_near(old, new));
     let lost: Vec<&Field> = lost.into_iter().filter(|old| !old.blank && has_new(old)).collect();
-    let near = |new: &Field| lost.iter().any(|old| old.of == new.of || old.key == new.key);
-    let filled = filled.into_iter().filter(|new| near(new)).map(|new| new.key.clone()).collect();
+    let (near, far): (Vec<&Field>, Vec<&Field>) =
+        filled.iter().partition(|new| lost.iter().any(|old| is_near(old, new)));
+    let filled = if near.is_empty() { far } else { near };
+    let filled = filled.into_iter().map(|new| new.key.clone()).collect();
     let dropped: Vec<String> = lost.iter().map(|old| old.key.clone()).collect();
     (!dropped.is_empty()).then_some(Loss::Fields { dropped, filled })
 }

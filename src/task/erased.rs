@@ -167,7 +167,7 @@ where
     A: Serialize + DeserializeOwned,
     S: Serialize + DeserializeOwned,
 {
-    let told = |loss: Loss, what: Value| format!("its {}: {}", what.noun(), loss.told(what));
+    let told = |loss: Loss, what: Value| format!("reading {}: {}", what.noun(), loss.told(what));
     let of_args = loss::<A>(args, Value::Args, limits).map(|loss| told(loss, Value::Args));
     let of_state = || Some(told(loss::<S>(state?, Value::State, limits)?, Value::State));
     of_args.or_else(of_state)

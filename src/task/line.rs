@@ -148,9 +148,13 @@ impl Line {
         self.seq - self.kept_seq
     }
 
-    /// The kept state, if another build wrote it.
+    /// The kept state, if another build may have written it. Two builds can have one label, such as `latest`: a short state
+    /// is worth a look even then, where a long one would slow every takeover down.
     pub(crate) fn inherited(&self) -> Option<(u32, &Bytes)> {
-        let (header, state) = self.kept().filter(|(header, _)| header.revision != self.revision)?;
+        const SHORT: usize = 16 << 10;
+        let (header, state) = self
+            .kept()
+            .filter(|(header, state)| header.revision != self.revision || state.len() <= SHORT)?;
         Some((header.state_version, state))
     }
 

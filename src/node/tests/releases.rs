@@ -152,6 +152,21 @@ async fn a_field_without_a_default_on_one_canary_leaves_tasks_with_the_builds_th
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_renamed_field_under_an_unchanged_revision_begins_no_task_anew() {
+    let lines = Lines::default();
+    let a = node::<Line>("a", "latest", None, &lines).await;
+    a.run::<Import<Line>>("import", ()).await.unwrap();
+    goes_on(&lines).await;
+    let b = node::<Offset>("b", "latest", Some(&a), &lines).await;
+    are_up(&a, 1).await;
+    replace(a).await;
+    until("it waits", || b.whereis("import").is_some_and(|entry| entry.note.contains("`offset`")))
+        .await;
+    assert_each_once(&lines);
+    b.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_renamed_field_strands_no_task_after_the_rollback_and_begins_none_anew() {
     let lines = Lines::default();
     let a = node::<Line>("a", "r1", None, &lines).await;

@@ -173,6 +173,12 @@ fn a_field_that_has_moved_into_another_struct_is_a_loss() {
     }
     let old = Old { line: 9, inner: Only { file: "a".into() } };
     assert_eq!(lost::<_, New>(&old), some("line", "line"));
+
+    #[derive(Serialize, Deserialize)]
+    struct NewName {
+        inner: Renamed,
+    }
+    assert_eq!(lost::<_, NewName>(&old), some("line", "offset"));
 }
 
 #[test]

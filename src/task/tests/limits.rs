@@ -261,8 +261,8 @@ async fn a_build_that_would_drop_fields_leaves_the_task_to_others_unless_it_is_r
     world.runner.expect(&name("a"), Past { as_is: true, ..Past::default() });
     world.resume(3, header.clone(), state.clone());
     assert!(matches!(world.next().await, Event::Committed { .. }));
-    // What it wrote itself is not compared.
+    // Two builds can have one label.
     let mut same = other("r1");
     same.resume(2, header, state);
-    assert!(matches!(same.next().await, Event::Committed { .. }));
+    assert!(matches!(same.last().await, Event::Stuck { why: Stuck::Unreadable(_), .. }));
 }
