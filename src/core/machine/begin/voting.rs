@@ -75,10 +75,12 @@ impl Task {
         header: Option<Header>,
     ) {
         let until = env.now.at + PATIENCE;
+        // `run` has returned, votes can take long, and no checkpoint has brought the run to a disk.
+        let is_new = header.is_none();
         if let Some(local) = self.local.as_deref_mut() {
             local.doing = Doing::Voting(Box::new(Voting { from, header, until }));
         }
-        if self.local.as_deref().is_some_and(|local| !env.is_noted(local)) {
+        if is_new || self.local.as_deref().is_some_and(|local| !env.is_noted(local)) {
             self.keep_run(env);
         }
         self.look_voting(env);

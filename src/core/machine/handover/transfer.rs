@@ -457,6 +457,18 @@ impl Task {
         }
         let replicas = self.local.as_deref().map_or(0, |local| env.holders(local));
         let unkept = env.drain.is_some() && replicas == 0 && env.keepers() == 0;
+        // Its spec is all there is of it, and peers have that in memory alone.
+        let is_bare = |local: &Local| {
+            !local.claim.checkpointed && !local.prior.checkpointed && local.callers.is_empty()
+        };
+        if unkept
+            && self
+                .local
+                .as_deref()
+                .is_some_and(|local| is_bare(local) && !self.held.contains_key(&local.claim.run))
+        {
+            self.keep_run(env);
+        }
         let Some(local) = self.local.as_deref_mut() else { return };
         local.claim.unkept = unkept;
         let callers = std::mem::take(&mut local.callers);

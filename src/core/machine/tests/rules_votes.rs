@@ -370,3 +370,30 @@ fn a_process_is_not_ended_before_its_code_has_had_its_time() {
         assert!(world.living().contains(&owner), "seed {seed}");
     }
 }
+
+/// Voters that have just started give no votes, and `run` has returned all the same.
+#[test]
+fn a_run_that_waits_for_its_first_votes_outlives_a_restart_of_all_nodes() {
+    let timing = Timing::of_mode(Mode::Quorum);
+    let voters = vec!["n0", "n1", "n2"];
+    let setup = Setup { mode: Mode::Quorum, voters, timing, durable: true, ..Setup::default() };
+    for gently in [true, false] {
+        let mut world = World::new(1);
+        world.goal = 1_000_000;
+        let nodes = ["n0", "n1", "n2"].map(|node| world.boot(node, setup.clone(), Disk::default()));
+        world.run_for(S * 4);
+        let call = world.start(&nodes[0], "a");
+        world.run_for(S * 3);
+        assert!(world.nodes[&nodes[0]].replies[&call].is_ok() && world.running("a").is_empty());
+        if gently {
+            nodes.iter().for_each(|node| world.drain(node, S * 5));
+            world.run_for(S * 3);
+        }
+        nodes.iter().for_each(|node| world.crash(node));
+        for node in &nodes {
+            world.boot(node.node.as_str(), setup.clone(), world.disk_of(node));
+        }
+        world.run_for(S * 60);
+        assert_eq!(world.running("a").len(), 1, "gently: {gently}");
+    }
+}

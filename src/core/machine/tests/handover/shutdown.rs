@@ -157,3 +157,24 @@ fn a_node_without_a_disk_leaves_its_tasks_on_those_of_others() {
         }
     }
 }
+
+/// The owner let go of it a moment before the last node was told to stop as well.
+#[test]
+fn the_last_node_keeps_a_run_without_a_checkpoint_on_its_disk() {
+    let (mut world, nodes) = World::cluster_of(1, 2, &Setup { durable: true, ..Setup::default() });
+    world.step = S * 100;
+    world.start(&nodes[0], "a");
+    world.run_for(S);
+    let owner = world.runner("a");
+    let last = nodes.iter().find(|node| **node != owner).unwrap();
+    world.give(last, Event::Cordon(true));
+    world.run_for(S);
+    for node in [&owner, last] {
+        world.drain(node, S * 2);
+        world.run_until(S * 20, "drained", |w| w.nodes[node].drained.is_some());
+        world.run_for(S);
+        world.give(node, Event::Leave);
+        world.run_for(S);
+    }
+    assert!(world.nodes[last].machine.is_on_disk(&name("a")));
+}
