@@ -35,7 +35,7 @@ impl Control {
         }
     }
 
-    fn carry_out(&mut self, action: Action) {
+    pub(super) fn carry_out(&mut self, action: Action) {
         match action {
             Action::Send { to, message } => self.send_core(&to, message),
             Action::Probe(session) => {

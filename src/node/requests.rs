@@ -19,7 +19,7 @@ use crate::checkpoint::Request;
 use crate::registry::{Entry, TaskState};
 use crate::rules::branch::Progress;
 use crate::rules::ids::{Kind, Name, RunId, SessionId};
-use crate::rules::io::Event;
+use crate::rules::io::{Action, Event};
 use crate::rules::record::Versions;
 use crate::signal::Signal;
 
@@ -204,6 +204,21 @@ impl Control {
 
     /// Reports the drain as it stands, if it has not been yet.
     pub(super) fn finish_drain(&mut self, abort: Option<Signal>) {
+        let Some(draining) = self.draining.as_mut().filter(|drain| !drain.is_over()) else {
+            return;
+        };
+        // In the time there was.
+        let running = self.runner.not_stopped();
+        running.iter().for_each(|(name, _)| draining.unstoppable(name));
+        for (name, epoch) in running {
+            self.feed(Event::Unstoppable { name, epoch });
+        }
+        // Their steps belong in the report, which is made here and nowhere else.
+        while let Some(action) = self.machine.poll() {
+            if !matches!(action, Action::Drained) {
+                self.carry_out(action);
+            }
+        }
         let now = self.clock.boot();
         let linked = self
             .peers
@@ -223,12 +238,9 @@ impl Control {
         let unrunnable = self.own.keys().filter(|name| !self.machine.is_runnable_elsewhere(name));
         let (stored, unrunnable) = (stored.cloned().collect(), unrunnable.cloned().collect());
         let keepers = Keepers { stored, linked, elsewhere, unrunnable };
-        let Some(draining) = self.draining.as_mut().filter(|drain| !drain.is_over()) else {
+        let Some(draining) = self.draining.as_mut() else {
             return;
         };
-        // In the time there was.
-        let running = self.runner.not_stopped();
-        running.iter().for_each(|(name, _)| draining.unstoppable(name));
         let report = draining.finish(now, &self.own, &keepers, abort);
         metrics::drained(report);
         tracing::info!(
@@ -248,9 +260,6 @@ impl Control {
         );
         self.board.drained(report.clone());
         draining.tell();
-        for (name, epoch) in running {
-            self.feed(Event::Unstoppable { name, epoch });
-        }
     }
 
     fn status(&self) -> Status {

@@ -85,6 +85,7 @@ async fn a_node_cannot_leave_while_something_unstoppable_runs_on_it() {
     let ((a, gate), (b, _other)) = pair().await;
     let report = timeout(SOON, a.drain()).await.unwrap();
     assert_eq!(report.unstoppable, [Name::new("deaf").unwrap()], "{report:?}");
+    assert!(matches!(&report.cut[..], [cut] if cut.times == 1), "{report:?}");
     assert_eq!(report.code(), 75);
     let error = timeout(SOON, a.leave()).await.unwrap().unwrap_err();
     assert_eq!(error, LeaveError::Unstoppable(report.unstoppable));
@@ -128,6 +129,7 @@ async fn what_has_not_returned_when_the_drain_ends_is_unstoppable_however_long_i
     let mut events = node.events();
     let report = timeout(SOON, node.drain()).await.unwrap();
     assert_eq!(report.unstoppable, [Name::new("deaf").unwrap()], "{report:?}");
+    assert!(matches!(&report.cut[..], [cut] if cut.times == 1), "{report:?}");
     assert!(report.abandoned.is_empty(), "{report:?}");
     sleep(Duration::from_secs(2)).await;
     gate.send(()).unwrap();

@@ -74,6 +74,8 @@ impl Task {
             _ if local.hand.is_some() => Why::Transfer,
             _ => Why::Release,
         };
+        // A step that could not be stopped was counted then.
+        let lost = lost.filter(|_| !local.unstoppable);
         self.keep_sealed(env, sealed);
         if let (Some(lost), Why::Release | Why::Transfer) = (lost, &why) {
             self.cut_off(env, lost);
@@ -109,6 +111,13 @@ impl Task {
             env.tell(Notice::Unstoppable { name: self.name.clone() });
             // This process may end next, and nobody could tell why.
             env.said.due = true;
+            if env.drain.is_some()
+                && matches!(local.doing, Doing::Stopping(Why::Release | Why::Transfer))
+            {
+                let lost = env.now.at.since(local.went_on);
+                self.cut_off(env, lost);
+                self.publish(env);
+            }
         }
     }
 

@@ -85,3 +85,24 @@ fn a_step_that_every_restart_cuts_off_is_counted_on_disk() {
         }
     }
 }
+
+/// As one in `Cx::blocking`, which ends with its process.
+#[test]
+fn a_step_that_cannot_be_stopped_is_counted_as_cut_off() {
+    let (mut world, nodes) = World::cluster(1, 3);
+    world.stuck.insert(name("a"));
+    world.start(&nodes[0], "a");
+    for times in 1..=3 {
+        world.run_for(S * 15);
+        let owner = world.runner("a");
+        world.drain(&owner, S * 5);
+        world.run_for(S * 6);
+        let epoch = world.claim_of(&owner, "a").unwrap().epoch;
+        world.give(&owner, crate::rules::io::Event::Unstoppable { name: name("a"), epoch });
+        world.run_for(MS * 100);
+        let counts = |notice: &Notice| matches!(notice, Notice::StepCut(cut) if cut.times == times && cut.lost >= S * 6);
+        assert_eq!(world.told(&owner, counts), 1, "{times}");
+        world.crash(&owner);
+        world.boot(&format!("m{times}"), Setup::default(), Disk::default());
+    }
+}
