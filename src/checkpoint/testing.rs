@@ -95,6 +95,7 @@ pub(crate) fn claim(task: &str, epoch: u64, phase: Phase) -> Claim {
         cut: None,
         unread: None,
         failed: None,
+        retried: None,
     }
 }
 

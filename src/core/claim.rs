@@ -190,6 +190,10 @@ pub struct Claim {
     /// count.
     #[serde(rename = "q", default, skip_serializing_if = "Option::is_none")]
     pub failed: Option<Box<Failed>>,
+    /// The run failed under this epoch, and somebody retried it: no failure up to there is an end, however long gossip
+    /// tells of it. Each session passes this on with the name; builds that do not know this field drop it.
+    #[serde(rename = "y", default, skip_serializing_if = "Option::is_none")]
+    pub retried: Option<Epoch>,
 }
 
 /// Attempts in a row that have failed, and the nodes that are not to try it again.
@@ -386,6 +390,7 @@ impl From<Outline> for Claim {
             cut: None,
             unread: None,
             failed: None,
+            retried: None,
         }
     }
 }

@@ -71,6 +71,11 @@ impl Claims {
         }
     }
 
+    /// The epoch of the last failure of a run that somebody has retried.
+    pub fn retried(&self, run: RunId) -> Option<Epoch> {
+        self.iter().filter(|claim| claim.run == run).filter_map(|claim| claim.retried).max()
+    }
+
     /// The highest (Rule 9), of a run that stands if there is any.
     pub fn top(&self) -> Option<&Claim> {
         highest(self.iter())

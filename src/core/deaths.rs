@@ -3,7 +3,7 @@
 //! A node that takes a task over from a dead process cannot tell whether the task ended that process, shared it with
 //! one that did, or was there when somebody killed it. So each death counts against every task in a step there. A task
 //! with [`SUSPECTS`] deaths runs again only on trial: alone among the suspects of its node. If that process dies too, the
-//! one on trial is held back, and no other task is blamed.
+//! one on trial is held back. Among the others that death counts only against those that run and have not committed since an earlier one.
 
 use std::time::Duration;
 
@@ -21,7 +21,10 @@ pub const SUSPECTS: u8 = 2;
 pub const STOPPED: Duration = Duration::from_secs(4);
 /// Others can hear so much later that a process has a task, and take that for the time that it lived less.
 const LATE: Duration = Duration::from_millis(100);
-/// And at most: no step is known to take longer, and a peer may err.
+/// One task may take so many times as long to end one process as another. A task that had lived for longer than that was
+/// more likely a bystander, whose long trial would keep the other suspects waiting.
+const SPREAD: u32 = 5;
+/// A trial takes so long at most: no step is known to take longer, and a peer may err.
 const LONGEST_TRIAL: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// A process that died while it had the task in a step.
@@ -259,12 +262,14 @@ impl Deaths {
     pub fn trial(&self) -> Duration {
         // Somebody has resumed it: then the marks alone tell of earlier deaths.
         let marked = || self.marks.iter().map(|mark| mark.lived).max().unwrap_or(0);
-        at_most(self.list.last().map_or_else(marked, |last| last.lived)) * 2
+        let last = at_most(self.list.last().map_or_else(marked, |last| last.lived));
+        let earlier = self.list.iter().map(|death| at_most(death.lived));
+        earlier.filter(|lived| *lived <= last * SPREAD).fold(last, Duration::max) * 2
     }
 
     /// After how long a commit shows that the task is past what ended the last process: a quarter more than that process
     /// had lived, since the task first does steps again that nobody had been told of, and can be slower this time. On trial
-    /// it is as long as the trial takes. Commits are not held back for longer than `held_back`.
+    /// it is twice that time. Commits are not held back for longer than `held_back`.
     pub fn proof(&self, held_back: Duration, revision: u64) -> Duration {
         let marked = self.mark(revision).map_or(0, |mark| mark.lived);
         let lived = self.list.last().map_or(0, |last| last.lived).max(marked);
@@ -279,9 +284,18 @@ impl Deaths {
 
     /// Whether a task that was held back was in all these processes as well: then it has ended them.
     pub fn are_explained_by(&self, held_back: &Self) -> bool {
-        let died = |process| held_back.list.iter().any(|death| death.process == process);
         let ended = held_back.list.last().is_some_and(|last| last.tried);
-        ended && self.list.iter().all(|death| death.process != 0 && died(death.process))
+        ended && self.list.iter().all(|death| held_back.lists(death.process))
+    }
+
+    /// Whether the last process that died with another task is among these.
+    pub fn share_last_of(&self, other: &Self) -> bool {
+        other.list.last().is_some_and(|last| self.lists(last.process))
+    }
+
+    /// Whether the death of a process is among these.
+    pub fn lists(&self, process: u32) -> bool {
+        process != 0 && self.list.iter().any(|death| death.process == process)
     }
 
     /// How long any of them had lived with the task, in milliseconds.

@@ -83,6 +83,7 @@ pub(crate) fn claim() -> impl Strategy<Value = Claim> {
             cut: None,
             unread: None,
             failed: None,
+            retried: None,
         },
     )
 }

@@ -414,6 +414,9 @@ pub struct Question {
     /// The session that it would be taken over from, which is gone as far as the claimant knows.
     #[serde(default)]
     pub from: Option<SessionId>,
+    /// The claimant has not seen the task run in that session, and asks for a [`Testimony`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unseen: bool,
 }
 
 /// What a peer says of a claim it was asked about (Rule 13).
@@ -444,6 +447,18 @@ pub struct Answer {
     /// The [mark](Header::mark) of that checkpoint, if it is stored and the only one of the run that the asked holds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub only: Option<u64>,
+    /// To a [`Question::unseen`], if the asked was there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub testimony: Option<Box<Testimony>>,
+}
+
+/// The deaths that a witness would count against a task if it took the task over itself (Rule 28).
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Testimony {
+    /// As [`Claim::strikes`].
+    pub strikes: u8,
+    /// As [`Claim::deaths`].
+    pub deaths: Deaths,
 }
 
 /// What a node can tell of the names that there were before it was up (Rule 14). Of several the greatest counts.

@@ -317,9 +317,10 @@ impl<T: Job> Handle<T> {
                 TaskState::Cancelled => return Err(HandleError::Cancelled),
                 TaskState::Superseded => return Err(HandleError::Superseded),
                 state @ (TaskState::Paused | TaskState::Parked | TaskState::Quarantined) => {
+                    let (colon, note) =
+                        (if entry.note.is_empty() { "" } else { ": " }, &entry.note);
                     let text = format!(
-                        "the task has not failed, it is {state}: {}; `resume` has it go on",
-                        entry.note
+                        "the task has not failed, it is {state}{colon}{note}; `resume` has it go on"
                     );
                     return Err(HandleError::Refused(text));
                 }

@@ -123,6 +123,7 @@ mod tests {
             cut: None,
             unread: None,
             failed: None,
+            retried: None,
         }
     }
 

@@ -423,6 +423,7 @@ mod tests {
             cut: None,
             unread: None,
             failed: None,
+            retried: None,
         }
     }
 

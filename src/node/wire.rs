@@ -355,6 +355,7 @@ mod tests {
             cut: None,
             unread: None,
             failed: None,
+            retried: None,
         };
         let header = |lineage, revision, note, len| Header {
             name: name.clone(),
@@ -398,6 +399,7 @@ mod tests {
                     deaths: Deaths::default(),
                     held: None,
                     only: None,
+                    testimony: None,
                     past: Past::Known,
                     name: name.clone(),
                     epoch: Epoch(1),
@@ -409,7 +411,10 @@ mod tests {
             ],
         };
         let asks = |count| Message::Ask {
-            asks: vec![Question { claim: claim(0, 0), spec: spec(0), from: None }; count],
+            asks: vec![
+                Question { claim: claim(0, 0), spec: spec(0), from: None, unseen: false };
+                count
+            ],
         };
         let state = |header: Header, len: usize| Message::StateData {
             header: Header { len: len as u64, ..header },

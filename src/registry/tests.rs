@@ -41,6 +41,7 @@ fn claim(name: &str, node: &str, epoch: u64, phase: Phase) -> Claim {
         cut: None,
         unread: None,
         failed: None,
+        retried: None,
     }
 }
 

@@ -213,6 +213,8 @@ pub(super) struct Prior {
     pub session: Option<SessionId>,
     /// Under which epoch it ran last.
     pub epoch: Option<Epoch>,
+    /// This node joined too late to judge the last death, and no witness has answered yet.
+    pub unseen: bool,
 }
 
 /// The newest checkpoint that a peer has said to hold.
@@ -305,6 +307,7 @@ impl Local {
             claim: self.claim.clone(),
             spec: self.spec.clone(),
             from: self.prior.session.clone().filter(|_| taken),
+            unseen: self.prior.unseen,
         }
     }
 

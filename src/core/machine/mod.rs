@@ -67,7 +67,9 @@ mod relief;
 #[path = "handover/transfer.rs"]
 mod transfer;
 
-// Its node is gone: `evidence`, `takeover`, and `trials` if it may have ended the process.
+// Its node is gone: `evidence`, `takeover`; `blame` and `trials` if it may have ended the process.
+#[path = "takeover/blame.rs"]
+mod blame;
 #[path = "takeover/evidence.rs"]
 mod evidence;
 #[path = "takeover/goodbyes.rs"]

@@ -66,6 +66,7 @@ fn answers(phase: Phase, verdict: Verdict, past: Past) -> Message {
         known,
         held: None,
         only: None,
+        testimony: None,
         past,
         deaths: Deaths::default(),
     };
@@ -166,7 +167,12 @@ fn reshaped_message(message: Message, part: &impl Serialize) -> Message {
 }
 
 fn question(task: &str) -> Question {
-    Question { claim: claim(task, 1, Phase::Claimed), spec: spec(task, 1), from: None }
+    Question {
+        claim: claim(task, 1, Phase::Claimed),
+        spec: spec(task, 1),
+        from: None,
+        unseen: false,
+    }
 }
 
 #[test]

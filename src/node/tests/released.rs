@@ -17,7 +17,7 @@ use crate::rules::ids::{Kind, Label, NodeId};
 use crate::rules::io::{Cause, Gone};
 use crate::rules::lease::Epoch;
 use crate::rules::message::{
-    Answer as Reply, Message, Past, Question, Refusal, Rejection, Said, Verdict, Vote,
+    Answer as Reply, Message, Past, Question, Refusal, Rejection, Said, Testimony, Verdict, Vote,
 };
 use crate::rules::mode::{Mode, Terms};
 use crate::rules::names::{Held, Message as Registrar, Meta, Scope, Written};
@@ -159,7 +159,16 @@ fn fields_that_came_later_are_read_and_written_alike() {
         past: Past::Known,
         deaths: known,
         only: Some(7),
+        testimony: None,
     };
+    let testimony = Some(Box::new(Testimony { strikes: 1, deaths: answer.deaths.clone() }));
+    let answers = vec![Reply { testimony, ..answer.clone() }];
+    let claim = Claim { retried: Some(Epoch(2)), ..claim("t", 4, Phase::Claimed) };
+    let asks = vec![Question { claim, spec: spec("t", 1), from: Some(session("a")), unseen: true }];
+    check_wire(
+        "testimonies",
+        [("ask", Message::Ask { asks }), ("answers", Message::Answers { answers })],
+    );
     check_wire("answers_with_later_fields", [("with_all_fields", answer)]);
 }
 
@@ -205,6 +214,7 @@ fn messages_of_the_first_release_are_read_and_written_alike() {
         held: Some(position(2, 9)),
         past,
         only: None,
+        testimony: None,
         deaths: Default::default(),
     };
     let held = Verdict::Held(Box::new(claim("t", 4, Phase::Running)));
@@ -260,7 +270,12 @@ fn messages_of_the_first_release_are_read_and_written_alike() {
     };
     let ended = claim("t", 3, Phase::Finished);
     let gone = [Gone::Left, Gone::Superseded, Gone::Dead, Gone::Silent];
-    let ask = Question { claim: full_claim(), spec: full_spec(), from: Some(session("a")) };
+    let ask = Question {
+        claim: full_claim(),
+        spec: full_spec(),
+        from: Some(session("a")),
+        unseen: false,
+    };
     check_wire(
         "messages",
         [

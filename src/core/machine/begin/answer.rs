@@ -14,7 +14,8 @@ use crate::rules::limits;
 use crate::rules::message::{Answer, Message, Question, Verdict};
 
 impl Task {
-    fn answer(&mut self, env: &mut Env, claim: Claim, spec: Spec) -> Answer {
+    fn answer(&mut self, env: &mut Env, claim: Claim, spec: Spec, unseen: bool) -> Answer {
+        let testimony = unseen.then(|| self.testimony(env, &claim)).flatten().map(Box::new);
         let name = claim.name.clone();
         let epoch = claim.epoch;
         let asker = claim.session.clone();
@@ -24,7 +25,18 @@ impl Task {
             let (askers, known) = (Vec::new(), Vec::new());
             let deaths = Deaths::default();
             let (held, only) = (None, None);
-            return Answer { name, epoch, verdict, askers, known, held, past, deaths, only };
+            return Answer {
+                name,
+                epoch,
+                verdict,
+                askers,
+                known,
+                held,
+                past,
+                deaths,
+                only,
+                testimony,
+            };
         }
         let askers = self.remember_asker(env, &claim);
         let branches = self.held.get(&claim.run);
@@ -50,7 +62,7 @@ impl Task {
         if let Some(winner) = step_back {
             self.withdraw(env, winner);
         }
-        Answer { name, epoch, verdict, askers, known, held, past, deaths, only }
+        Answer { name, epoch, verdict, askers, known, held, past, deaths, only, testimony }
     }
 
     /// Remembers who asked about a name, and names the others who have.
@@ -129,13 +141,13 @@ impl Task {
 impl Machine {
     pub(super) fn on_ask(&mut self, from: &SessionId, asks: Vec<Question>) {
         let mut answers = Vec::with_capacity(asks.len());
-        for Question { claim, spec, from: taken_from } in asks {
+        for Question { claim, spec, from: taken_from, unseen } in asks {
             // A session speaks for its own claims alone.
             if claim.session != *from || spec.name != claim.name || spec.run != claim.run {
                 continue;
             }
             let mut answer =
-                { self.on(&claim.name.clone(), |task, env| task.answer(env, claim, spec)) };
+                { self.on(&claim.name.clone(), |task, env| task.answer(env, claim, spec, unseen)) };
             if answer.verdict == Verdict::Ok
                 && taken_from.is_some_and(|s| self.env.graves.buried.contains_key(&s))
             {

@@ -40,7 +40,7 @@ impl Task {
                 let (keep, from) = (old.keep.clone(), old.from.clone());
                 (
                     (old.claim.strikes, old.claim.deaths.clone()),
-                    old.prior.epoch,
+                    (old.prior.epoch, old.prior.unseen),
                     keep,
                     from,
                     old.freed,
@@ -51,6 +51,7 @@ impl Task {
         let kept = self.local.as_deref().filter(|old| matches!(old.doing, Doing::Kept));
         let ran = kept.filter(|old| old.claim.run == spec.run).and_then(|old| old.prior.epoch);
         prior.epoch = ran.or(prior.epoch);
+        prior.unseen = cause == Cause::Crash && !env.has_witnessed(&name);
         let keep = same_run
             .filter(|top| cause != Cause::Unparked && top.phase.waits_for_resume())
             .map(|top| top.phase.clone());
@@ -68,10 +69,10 @@ impl Task {
             .as_deref()
             .filter(|old| matches!(old.doing, Doing::Incoming { .. }))
             .and_then(|old| old.from.clone());
-        let from = offered.or_else(|| self.had_before(env, spec.run));
+        let from = offered.or_else(|| self.had_before(env, spec.run, cause));
         let ((strikes, deaths), keep, from, freed) = match carried {
-            Some((known, ran, keep, from, freed)) => {
-                prior.epoch = ran;
+            Some((known, before, keep, from, freed)) => {
+                (prior.epoch, prior.unseen) = before;
                 (known, keep, from, freed)
             }
             None => ((strikes, deaths), keep, from, None),
@@ -102,6 +103,7 @@ impl Task {
             failed: same_run
                 .filter(|top| top.session == env.config.me)
                 .and_then(|top| top.failed.clone()),
+            retried: self.claims.retried(spec.run),
         };
         let mut callers = callers;
         if let Some(old) = self.local.as_deref_mut() {
@@ -150,12 +152,20 @@ impl Task {
 
     /// The other session that has had a run last. What this one had accepted, and not begun, is no
     /// having had it.
-    fn had_before(&self, env: &Env, run: RunId) -> Option<SessionId> {
+    fn had_before(&self, env: &Env, run: RunId, cause: Cause) -> Option<SessionId> {
         let mine = self.local.as_deref().filter(|local| local.claim.run == run);
         let ran_here = mine.is_some_and(|local| local.began > Epoch(0));
         let counts =
             |claim: &&Claim| claim.run == run && (ran_here || claim.session != env.config.me);
-        let last = self.claims.iter().filter(counts).max_by(|a, b| a.order(b))?;
+        // Nor has a node that accepted the offer of the dead one, and let go again.
+        let let_go =
+            |claim: &Claim| cause == Cause::Crash && claim.phase.is_free() && !env.is_void(claim);
+        let last = self
+            .claims
+            .iter()
+            .filter(counts)
+            .filter(|claim| !let_go(claim))
+            .max_by(|a, b| a.order(b))?;
         Some(last.session.clone()).filter(|last| *last != env.config.me)
     }
 
@@ -190,6 +200,7 @@ impl Task {
             checkpointed: same().any(|claim| claim.checkpointed),
             session: Some(top.session.clone()),
             epoch: Some(top.epoch),
+            unseen: false,
         }
     }
 
@@ -249,6 +260,12 @@ impl Task {
             local.prior.checkpointed = true;
         }
         if matches!(local.doing, Doing::Settling(_)) {
+            if let Some(seen) = answer.testimony
+                && std::mem::take(&mut local.prior.unseen)
+            {
+                (local.claim.strikes, local.claim.deaths) =
+                    (seen.strikes, seen.deaths.tried(false));
+            }
             local.claim.deaths.join(&answer.deaths);
             local.claim.strikes = local.claim.strikes.max(local.claim.deaths.count());
         }
@@ -512,6 +529,7 @@ impl Task {
         self.set_kept(env, phase.clone(), note.clone());
         match phase {
             Phase::Quarantined => {
+                env.trials.held_back.insert(self.name.clone());
                 env.tell(Notice::Quarantined { name: self.name.clone(), why: note });
             }
             Phase::Parked { .. } => env.tell(Notice::Parked { name: self.name.clone(), why: note }),

@@ -146,11 +146,13 @@ impl Task {
         end.phase == Phase::Failed && (self.is_outdone(end) || self.claims.iter().any(above))
     }
 
-    /// Whether a checkpoint is held here that was committed above a failure.
+    /// Whether somebody has retried a failure, or a checkpoint is held here that was committed above it.
     fn is_outdone(&self, end: &Claim) -> bool {
         let held = self.held.get(&end.run);
         let above = |header: &Header| header.position.epoch > end.epoch;
-        end.phase == Phase::Failed && held.is_some_and(|held| held.iter().any(above))
+        let is_retried = || self.claims.retried(end.run) >= Some(end.epoch);
+        end.phase == Phase::Failed
+            && (is_retried() || held.is_some_and(|held| held.iter().any(above)))
     }
 
     /// Whether the run of a failure goes on elsewhere: whoever runs it steps over the failure as soon as it hears of it.

@@ -57,10 +57,12 @@ impl Task {
             true => Purpose::Run,
             false => Purpose::Custody,
         };
+        let failed = self.claims.ended().map(|failed| failed.epoch);
         self.claim(env, spec.clone(), Cause::Unparked, purpose, vec![caller]);
         if let Some(local) = self.local.as_deref_mut() {
-            local.claim.strikes = 0;
+            (local.claim.strikes, local.claim.retried) = (0, failed);
         }
+        self.publish(env);
         // The store forgets the failure first: it takes no checkpoint of a run that has ended.
         self.revoke_failure(env);
         if let Some((header, state)) = last {

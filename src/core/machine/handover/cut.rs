@@ -66,6 +66,7 @@ impl Machine {
                 known: vec![claim.clone()],
                 held: None,
                 only: None,
+                testimony: None,
                 past: Past::Unknown,
                 deaths: Deaths::default(),
             })

@@ -144,6 +144,7 @@ impl Task {
             checkpointed: source.checkpointed,
             session: Some(from.clone()),
             epoch: None,
+            unseen: false,
         };
         let said = env.now.at;
         let local = Local {

@@ -16,8 +16,11 @@ impl Task {
         let Some(local) = self.local.as_deref() else { return };
         let (spec, version) = (local.spec.clone(), self.state_version(local));
         if self.may_take(env, &spec, version) {
+            // Peers learn of the trial as they are asked: the task can end this process before gossip tells them.
+            let held_back = local.claim.phase == Phase::Quarantined;
+            let purpose = if held_back { Purpose::Trial } else { Purpose::Run };
             // Under a new epoch: one epoch never starts twice.
-            return self.claim(env, spec, Cause::Unparked, Purpose::Run, Vec::new());
+            return self.claim(env, spec, Cause::Unparked, purpose, Vec::new());
         }
         let why = self.why_kept(env, local);
         // Somebody has resumed it after builds could not read it, and another node has one of those.

@@ -1,21 +1,16 @@
-//! Tasks whose processes died (Rule 28): what their next owner knows of that, and which suspect runs next.
+//! Trials (Rule 28): which suspect runs next, which task is held back, and when the others are free.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use super::local::{Doing, Local, Purpose};
-use super::recover::transfer_time;
 use super::task::Task;
 use super::{Env, Machine};
-use crate::planted::{Bug, planted};
-use crate::rules::branch::{Branches, Header};
 use crate::rules::claim::{Claim, Cut, Phase};
-use crate::rules::deaths::{Death, Deaths, STOPPED, SUSPECTS, Standing, process, revision};
+use crate::rules::deaths::{Deaths, SUSPECTS, Standing};
 use crate::rules::ids::{Name, NodeId, RunId, SessionId};
 use crate::rules::io::{Cause, Gone, Notice};
 use crate::rules::members::Peer;
-use crate::rules::record::{NodeRecord, NodeState};
-use crate::rules::stored::{Running, StoredDeaths, StoredRun};
+use crate::rules::record::NodeState;
 use crate::rules::time::Time;
 
 /// From so many deaths on a person is told which task was there most often.
@@ -27,19 +22,23 @@ const SUSPECTED: usize = 3;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Trials {
     /// When the owner of a name elsewhere began, or last committed, as far as heard here.
-    heard: BTreeMap<Name, Time>,
+    pub(super) heard: BTreeMap<Name, Time>,
     /// What other sessions have on trial, or had when they died, with the number of that claim.
-    others: BTreeMap<SessionId, (u64, Name)>,
+    pub(super) others: BTreeMap<SessionId, (u64, Name)>,
     /// One is over: it is the next one's turn.
     pub(super) due: bool,
     /// What this node has on trial, or had last.
     mine: Option<Name>,
     /// Suspects kept here.
     waiting: BTreeSet<Name>,
+    /// Suspects that start without a trial and keep their deaths.
+    paroled: BTreeSet<Name>,
+    /// Tasks that were held back, here or elsewhere; some may have gone on since.
+    pub(super) held_back: BTreeSet<Name>,
     /// No other node is there, and a person was told that suspects wait for one.
     stands_still: bool,
     /// What was on this node's disk when it started.
-    stored: BTreeMap<Name, (RunId, Deaths)>,
+    pub(super) stored: BTreeMap<Name, (RunId, Deaths)>,
     /// The most processes that have died with a task which started here since the last tick.
     often: Option<u16>,
     /// Steps that the process before this one had cut off.
@@ -59,6 +58,10 @@ impl Trials {
         let is_new = |old: &Claim| (old.number, &old.phase) != (*number, &claim.phase);
         if is_in_hand(&claim.phase) && old.is_none_or(is_new) {
             self.went_on(name, now);
+            self.paroled.remove(name);
+        }
+        if claim.phase == Phase::Quarantined {
+            self.held_back.insert(name.clone());
         }
         let known = self.others.get(session);
         if claim.deaths.is_on_trial() && claim.phase.is_held() {
@@ -79,6 +82,7 @@ impl Trials {
         self.heard.remove(name);
         self.stored.remove(name);
         self.cut.remove(name);
+        self.paroled.remove(name);
     }
 
     pub(super) fn forget_session(&mut self, session: &SessionId) {
@@ -87,7 +91,7 @@ impl Trials {
 }
 
 /// Whether the code of a task may be running under such a claim: gossip can be late to say so.
-const fn is_in_hand(phase: &Phase) -> bool {
+pub(super) const fn is_in_hand(phase: &Phase) -> bool {
     matches!(phase, Phase::Claimed | Phase::Incoming { .. } | Phase::Running)
 }
 
@@ -96,72 +100,6 @@ fn processes(count: u8) -> String {
 }
 
 impl Task {
-    /// How many processes have died with a run, and what is known of them, for the next claim above `top`.
-    pub(super) fn deaths_after(&self, env: &Env, top: &Claim, cause: Cause) -> (u8, Deaths) {
-        // What was accepted here, and not decided, its source had in hand until it died.
-        let source = match &top.phase {
-            Phase::Incoming { from } if top.session == env.config.me => self.claims.get(from),
-            _ => None,
-        };
-        let top = source.unwrap_or(top);
-        let mut deaths = Deaths::default();
-        // A build that lists no deaths drops those that it was told of.
-        let same = self.claims.iter().filter(|claim| claim.run == top.run);
-        same.for_each(|claim| deaths.join(&claim.deaths));
-        if top.strikes == 0 && deaths.count() > 0 {
-            deaths.pass(top.epoch, Some(env.revision_of(&top.session)));
-        }
-        let mut deaths = deaths.tried(false);
-        // A node that drains takes the name up as well, to keep it for others.
-        let has_died = cause == Cause::Crash || cause == Cause::Drain && env.has_died(&top.session);
-        let mut strikes = top.strikes;
-        if has_died && env.blames(top) {
-            deaths.add(env.death(top, deaths.longest()));
-            strikes = strikes.saturating_add(1);
-        }
-        // Its source can have given it to a second node while others took it over from the first: each knows of one death.
-        let others = self.claims.iter().filter(|claim| claim.run == top.run);
-        for claim in others.filter(|claim| claim.session != top.session) {
-            if env.has_died(&claim.session) && env.blames(claim) {
-                deaths.add(env.death(claim, deaths.longest()));
-            }
-        }
-        (strikes.max(deaths.count()), deaths)
-    }
-
-    /// Whether the process that died with a task was of a revision under which the task had not got through a step: a
-    /// deploy may have broken it.
-    pub(super) fn is_untried(&self, local: &Local) -> bool {
-        let died = local.claim.deaths.last_revision().filter(|_| local.claim.strikes > 0);
-        let held = self.held.get(&local.claim.run).into_iter().flat_map(Branches::iter);
-        let mut writers =
-            held.chain(&local.latest).map(|header| revision(&header.revision)).peekable();
-        writers.peek().is_some() && died.is_some_and(|died| writers.all(|writer| writer != died))
-    }
-
-    /// As this node's disk tells of a run that was found there.
-    pub(super) fn deaths_before(&self, env: &Env, run: RunId) -> (u8, Deaths) {
-        let deaths = self.deaths_on_disk(env, run);
-        (deaths.count(), deaths)
-    }
-
-    /// What the disk tells of a run that nobody has begun again since all nodes were restarted.
-    pub(super) fn deaths_on_disk(&self, env: &Env, run: RunId) -> Deaths {
-        let begun = |claim: &Claim| claim.run == run && claim.phase.has_begun();
-        let stored = env.trials.stored.get(&self.name).filter(|(of, _)| *of == run);
-        let stored = stored.filter(|_| !self.claims.iter().any(begun));
-        stored.map(|(_, deaths)| deaths.clone()).unwrap_or_default()
-    }
-
-    /// The disk knows of a task, or does not take it.
-    pub(super) fn noted(&mut self, env: &mut Env) {
-        let waits = |local: &&mut Local| matches!(local.doing, Doing::Voting(_));
-        if let Some(local) = self.local.as_deref_mut().filter(waits) {
-            local.noted = true;
-            env.agenda.dirty.insert(self.name.clone());
-        }
-    }
-
     /// A suspect that is ready to run: keeps it until its turn, unless it is on trial.
     pub(super) fn waits_for_trial(&mut self, env: &mut Env) -> bool {
         let Some(local) = self.local.as_deref() else { return true };
@@ -189,6 +127,8 @@ impl Task {
 
     /// A task starts: it may get some steps further in each process, and end that process all the same.
     pub(super) fn note_deaths(&mut self, env: &mut Env) {
+        // The trial here may have lost its reason.
+        env.agenda.dirty.extend(env.trials.mine.clone());
         let all = self.local.as_deref().map_or(0, |local| local.claim.deaths.all());
         // The next process that tells of it knows nothing of this one: after twice as many it is time again.
         if all.is_multiple_of(OFTEN) && (all / OFTEN).is_power_of_two() {
@@ -220,6 +160,27 @@ impl Task {
         }
     }
 
+    /// Gives a task that is held back here a new trial, if another one was in all its processes and has ended a later one on trial.
+    fn acquit(&mut self, env: &mut Env, found: &[Deaths]) {
+        let Some(local) = self.local.as_deref_mut() else { return };
+        let deaths = &local.claim.deaths;
+        let is_culprit =
+            |other: &Deaths| deaths.are_explained_by(other) && !other.are_explained_by(deaths);
+        let kept = matches!(local.doing, Doing::Kept) && local.hand.is_none();
+        if kept
+            && local.claim.phase == Phase::Quarantined
+            && deaths.count() > 0
+            && found.iter().any(is_culprit)
+        {
+            local.claim.forgive(None);
+            local.claim.strikes = SUSPECTS;
+            let note =
+                "it is tried again: another task has ended the processes that it was held back for";
+            env.tell(Notice::Warning(format!("{}: {note}", self.name)));
+            self.set_kept(env, Phase::Parked { until_resumed: false }, note.to_owned());
+        }
+    }
+
     /// A trial is over when its process has lived for long enough.
     pub(super) fn look_trial(&mut self, env: &mut Env) {
         let Some(local) = self.local.as_deref_mut() else { return };
@@ -227,7 +188,9 @@ impl Task {
             return;
         }
         let until = local.since + local.claim.deaths.trial();
-        if env.now.at < until {
+        // It was a suspect only while this node was the last one: now others like it start beside it.
+        let is_moot = local.claim.strikes > 0 && env.standing(local) == Standing::Free;
+        if env.now.at < until && !is_moot {
             return env.alarm(&self.name, until);
         }
         local.claim.deaths = std::mem::take(&mut local.claim.deaths).tried(false);
@@ -253,7 +216,7 @@ impl Task {
     pub(super) fn why_held_back(&self, local: &Local) -> String {
         let step = self.newest_here(local).map_or(0, |newest| newest.position.seq) + 1;
         format!(
-            "{} died while it was in step {step} ({}): either that step ends its process, or it takes longer \
+            "{} died while it was in step {step} ({}): either that step (the first after its checkpoint) or one soon after ends its process, or it takes longer \
              than processes live here; it keeps its state and waits for `resume` or another revision: make the step \
              safe, or shorter",
             processes(local.claim.strikes),
@@ -280,26 +243,48 @@ impl Machine {
         )));
     }
 
-    /// Once the task is found that ended their processes, the other suspects wait no longer.
+    /// Once the task is found that ended their processes, the other suspects wait no longer; nor does a task that was held
+    /// back in its place.
     fn clear_suspects(&mut self) {
-        let held_back = |task: &Task| {
-            let owner = task.claims.owner().filter(|owner| owner.phase == Phase::Quarantined)?;
-            Some(owner.deaths.clone())
-        };
-        let found: Vec<Deaths> = self.tasks.iter().filter_map(held_back).collect();
+        let mut found = Vec::new();
+        self.env.trials.held_back.retain(|name| {
+            let owner = self.tasks.get(name).and_then(|task| task.claims.owner());
+            let held_back = owner.filter(|owner| owner.phase == Phase::Quarantined);
+            found.extend(held_back.map(|owner| owner.deaths.clone()));
+            held_back.is_some()
+        });
+        for name in self.env.trials.held_back.clone() {
+            self.on(&name, |task, env| task.acquit(env, &found));
+        }
+        // A second killer among them would end two more processes at once: without a disk a third has to be there.
+        if found.is_empty()
+            || !self.env.config.durable && self.env.others_there() < usize::from(SUSPECTS)
+        {
+            return;
+        }
         // Else there may be another one of its kind.
         let is_explained = |task: &Task| {
             let blamed = task.claims.owner().filter(|owner| owner.strikes > 0);
             blamed.is_none_or(|owner| found.iter().any(|by| owner.deaths.are_explained_by(by)))
         };
-        if found.is_empty() || !self.tasks.iter().all(is_explained) {
+        if self.env.trials.waiting.is_empty() || !self.tasks.iter().all(is_explained) {
             return;
         }
         for name in self.env.trials.waiting.clone() {
             self.on(&name, |task, env| {
                 let Some(local) = task.local.as_deref_mut() else { return };
-                if env.is_suspect(local) {
-                    local.claim.forgive(None);
+                // Without a disk, quick trials are worth their time: they find a second killer for one process.
+                let since = local.parking.as_ref().and_then(|parking| parking.since);
+                let has_waited = since.is_some_and(|since| {
+                    env.now.at.since(since) >= env.config.timing.silence_floor / 2
+                });
+                if env.is_suspect(local) && (env.config.durable || has_waited) {
+                    // One that ran beside the trial may be the true killer: only a commit ends its count.
+                    if found.iter().any(|by| local.claim.deaths.share_last_of(by)) {
+                        env.trials.paroled.insert(task.name.clone());
+                    } else {
+                        local.claim.forgive(None);
+                    }
                     env.trials.waiting.remove(&task.name);
                     task.publish(env);
                 }
@@ -309,10 +294,7 @@ impl Machine {
 
     /// Tries the next suspect, if nobody else's work is at risk.
     pub(super) fn next_trial(&mut self) {
-        // Without a disk the last node takes no such risk.
-        if self.env.config.durable && !self.env.trials.waiting.is_empty() {
-            self.clear_suspects();
-        }
+        self.clear_suspects();
         if self.env.trials.waiting.is_empty()
             || self.env.said.state != NodeState::Up
             || self.is_trying()
@@ -360,81 +342,6 @@ impl Machine {
 }
 
 impl Env {
-    /// Takes in what the disk tells of deaths, that of the process before this one among them.
-    pub(super) fn load_deaths(&mut self, runs: &[StoredRun]) {
-        let before = self.config.record.succeeds;
-        let died = |run: &StoredRun| {
-            let running = run.deaths.running.clone().filter(|ran| Some(ran.nonce) == before)?;
-            let later = |header: &Header| header.position.epoch > running.epoch;
-            (run.end.is_none() && !run.checkpoints.iter().any(later)).then_some(running)
-        };
-        let tried = |run: &StoredRun| run.deaths.known.is_on_trial() && died(run).is_some();
-        let on_trial = runs.iter().find(|run| tried(run)).map(|run| &run.spec.name);
-        for run in runs {
-            let name = &run.spec.name;
-            if let Some(cut) = run.deaths.cut.filter(|_| run.end.is_none()) {
-                self.trials.cut.insert(name.clone(), (run.spec.run, cut));
-            }
-            let mut deaths = run.deaths.known.clone().tried(false);
-            if let Some(running) = died(run)
-                && on_trial.is_none_or(|tried| tried == name)
-            {
-                let node = self.config.me.node.clone();
-                let lived = running.lived(self.config.alive_ms, self.now.wall_ms);
-                let Running { epoch, revision, .. } = running;
-                let process = before.map_or(0, process);
-                deaths.add(Death {
-                    epoch,
-                    node,
-                    lived,
-                    revision,
-                    process,
-                    tried: on_trial.is_some(),
-                });
-            }
-            if !deaths.is_empty() {
-                self.trials.stored.insert(name.clone(), (run.spec.run, deaths));
-            }
-        }
-    }
-
-    /// What the next process of this node is to know of a task.
-    pub(super) fn deaths_to_store(&self, local: &Local) -> StoredDeaths {
-        let is_stopped =
-            self.drain.as_ref().is_some_and(|drain| drain.lasts(self.now.at) >= STOPPED);
-        let runs = local.runs() || matches!(local.doing, Doing::Voting(_));
-        let running = (runs && !is_stopped).then(|| {
-            let age = if local.runs() { self.now.at.since(local.since).as_millis() } else { 0 };
-            let since = self.now.wall_ms.saturating_sub(u64::try_from(age).unwrap_or(u64::MAX));
-            Running {
-                nonce: self.config.me.nonce,
-                epoch: local.claim.epoch,
-                revision: revision(&self.config.record.revision),
-                since: since / 1000,
-                millis: Some((since % 1000) as u16),
-            }
-        });
-        StoredDeaths { known: local.claim.deaths.clone(), running, cut: local.claim.cut }
-    }
-
-    /// After how long a commit of so many bytes shows that a task does not end its process.
-    pub(super) fn proof(&self, local: &Local, len: u64) -> Duration {
-        local.claim.deaths.proof(transfer_time(len), revision(&self.config.record.revision))
-    }
-
-    /// Whether a task may start as far as the disk is concerned: if this process dies at once, somebody is to know why.
-    pub(super) fn is_noted(&self, local: &Local) -> bool {
-        let known_elsewhere = local.claim.strikes == 0 && self.others_there() > 0;
-        !self.config.durable || local.noted || known_elsewhere
-    }
-
-    /// How long a task had run when its process died, since that began or since its last commit.
-    fn lived(&self, top: &Claim) -> Duration {
-        let died = self.died_at(&top.session);
-        let began = self.trials.heard.get(&top.name).copied();
-        died.unwrap_or(self.now.at).since(began.unwrap_or(self.now.at))
-    }
-
     /// Whether a kept name waits for its trial, and not for another node.
     pub(super) fn is_suspect(&self, local: &Local) -> bool {
         let parked = local.claim.phase == (Phase::Parked { until_resumed: false });
@@ -446,6 +353,7 @@ impl Env {
         match local.claim.standing(&self.config.record.revision) {
             Standing::Free if local.claim.strikes > 0 && self.many_died() => Standing::Suspect,
             Standing::Free if self.is_last() && local.untried => Standing::Suspect,
+            Standing::Suspect if self.trials.paroled.contains(&local.claim.name) => Standing::Free,
             standing => standing,
         }
     }
@@ -457,59 +365,6 @@ impl Env {
         !self.config.durable
             && self.others_there() <= 1
             && self.missing().values().filter(just_now).count() > usize::from(SUSPECTS)
-    }
-
-    /// Whether the death of a session counts against a task that it claimed.
-    fn blames(&self, claim: &Claim) -> bool {
-        let Claim { session, name, .. } = claim;
-        let on_trial = self.trials.others.get(session).is_some_and(|(_, tried)| tried != name);
-        let blocking = self.members.get(session).map(|peer| &peer.blocking);
-        let others_block = blocking.is_some_and(|by| !by.is_empty() && !by.contains(name));
-        let is_innocent = (on_trial || others_block) && !planted(Bug::AllBlamed);
-        is_in_hand(&claim.phase)
-            && *session != self.config.me
-            && !(claim.resting || is_innocent || self.was_stopped(session))
-            && !planted(Bug::DeathsUncounted)
-    }
-
-    /// What is to be remembered of such a death. A task had lived for `longest` in a process before that, in milliseconds.
-    fn death(&self, claim: &Claim, longest: u64) -> Death {
-        let Claim { session, epoch, name, .. } = claim;
-        let mut lived = u64::try_from(self.lived(claim).as_millis()).unwrap_or(u64::MAX);
-        // A node that has joined since cannot tell how long it was: as long as before, perhaps.
-        if self.trials.heard.get(name).copied() <= self.boot.up_since() {
-            lived = lived.max(longest);
-        }
-        Death {
-            epoch: *epoch,
-            node: session.node.clone(),
-            lived,
-            revision: self.revision_of(session),
-            process: process(session.nonce),
-            tried: self.trials.others.contains_key(session),
-        }
-    }
-
-    /// Whether somebody ended a process that had been told to stop, and was not done in time.
-    fn was_stopped(&self, session: &SessionId) -> bool {
-        let died = self.died_at(session).unwrap_or(self.now.at);
-        let told = self.members.get(session).and_then(|peer| peer.drains);
-        told.is_some_and(|told| died.since(told) >= STOPPED)
-    }
-
-    /// When a session that is gone was last there, for all that is known.
-    fn died_at(&self, session: &SessionId) -> Option<Time> {
-        let peer = self.members.get(session)?;
-        match peer.gone? {
-            (Gone::Silent, _) => Some(peer.news),
-            (_, at) => Some(at),
-        }
-    }
-
-    /// Whether a session ended without a goodbye, for all that is known here.
-    pub(super) fn has_died(&self, session: &SessionId) -> bool {
-        let gone = self.members.get(session).and_then(|peer| peer.gone);
-        matches!(gone, Some((Gone::Dead | Gone::Silent, _)))
     }
 
     /// Whether all would be lost with this process.
@@ -531,15 +386,6 @@ impl Env {
         missing
     }
 
-    fn revision_of(&self, session: &SessionId) -> u64 {
-        self.record_of(session).map_or(0, |record| revision(&record.revision))
-    }
-
-    pub(super) fn record_of(&self, session: &SessionId) -> Option<&NodeRecord> {
-        let known = self.members.get(session).and_then(|peer| peer.record.as_ref());
-        known.or_else(|| self.graves.epitaphs.get(session))
-    }
-
     /// A suspect waits for its turn, or until it is none any more.
     pub(super) fn await_trial(&mut self, name: &Name) {
         self.trials.waiting.insert(name.clone());
@@ -552,7 +398,7 @@ impl Env {
     }
 
     /// Nodes that go on if this one dies.
-    fn others_there(&self) -> usize {
+    pub(super) fn others_there(&self) -> usize {
         self.members.iter().filter(|(_, peer)| peer.keeps()).count()
     }
 

@@ -300,6 +300,7 @@ impl State {
                 deaths: Default::default(),
                 held: None,
                 only: None,
+                testimony: None,
                 past: Past::Known,
                 name: claim.name.clone(),
                 epoch: claim.epoch,

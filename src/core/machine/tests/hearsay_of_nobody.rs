@@ -79,6 +79,7 @@ fn a_session_that_nothing_shows_but_words_becomes_silent_and_is_forgotten_with_i
         deaths: Default::default(),
         held: None,
         only: None,
+        testimony: None,
         past: Past::Known,
         name: name("invented"),
         epoch: live.epoch,

@@ -72,6 +72,7 @@ fn header() -> impl Strategy<Value = Header> {
 
 fn question() -> impl Strategy<Value = Question> {
     (wild_claim(), spec(), prop::option::of(session())).prop_map(|(claim, spec, from)| Question {
+        unseen: claim.number % 2 == 0,
         claim,
         spec,
         from,
@@ -131,6 +132,7 @@ fn plain() -> impl Strategy<Value = Message> {
                 deaths: Default::default(),
                 held: None,
                 only: None,
+                testimony: None,
                 past: Past::Known,
                 name: name.clone(),
                 epoch,
@@ -322,6 +324,7 @@ fn use_it(machine: &mut Machine, mut now: Now, nodes: &[SessionId]) -> Told {
                         deaths: Default::default(),
                         held: None,
                         only: None,
+                        testimony: None,
                         past: Past::Known,
                         name: ask.claim.name.clone(),
                         epoch: ask.claim.epoch,
@@ -416,7 +419,12 @@ fn names_sessions_and_askers_without_number_fill_no_memory() {
         let invented = SessionId::new(nodes[1].node.clone(), run.uuid);
         let messages = [
             Message::Ask {
-                asks: vec![Question { claim: claim.clone(), spec: spec.clone(), from: None }],
+                asks: vec![Question {
+                    claim: claim.clone(),
+                    spec: spec.clone(),
+                    from: None,
+                    unseen: false,
+                }],
             },
             Message::Found { offers: vec![(name.clone(), run, None)] },
             Message::Ended { claim, spec, output: None, last: None, age: Duration::ZERO },

@@ -97,6 +97,7 @@ fn who_stepped_back_leaves_a_name_to_others_for_a_while() {
             known: Vec::new(),
             held: None,
             only: None,
+            testimony: None,
             past: Past::Unknown,
         };
         let message = Message::Answers { answers: vec![answer] };

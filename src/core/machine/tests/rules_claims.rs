@@ -45,6 +45,7 @@ pub(super) fn claim(task: &str, run: RunId, epoch: u64, of: &str, phase: Phase) 
         cut: None,
         unread: None,
         failed: None,
+        retried: None,
     }
 }
 

@@ -112,6 +112,7 @@ fn a_watermark_releases_every_claim_up_to_it() {
         cut: None,
         unread: None,
         failed: None,
+        retried: None,
     };
     let mut view = View::default();
     view.merge(claim("one", 1, Phase::Running));

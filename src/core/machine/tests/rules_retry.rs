@@ -104,3 +104,33 @@ fn only_a_failure_is_retried_and_only_once() {
     world.run_for(S);
     assert_eq!(world.nodes[&owner].replies[&999], Err(CallError::Cancelled));
 }
+
+/// Gossip goes on telling of the failure, to nodes that never see the retry at work.
+#[test]
+fn a_retry_on_a_build_that_cannot_read_the_state_outlives_the_rollback() {
+    for (seed, durable) in [(1, false), (2, true), (3, false)] {
+        let setup = Setup { durable, replicas: 2, ..Setup::default() };
+        let (mut world, _, _, done) = failed(seed, &setup);
+        let deploy = |world: &mut World, revision, since_ms| {
+            for old in world.living() {
+                world.drain(&old, S * 5);
+                world.run_until(S * 8, "drained", |w| w.nodes[&old].drained.is_some());
+                world.give(&old, Event::Leave);
+                world.run_for(S / 2);
+                world.crash(&old);
+                let disk = if durable { world.disk_of(&old) } else { Disk::default() };
+                world.boot(old.node.as_str(), Setup { revision, since_ms, ..setup.clone() }, disk);
+                world.run_for(S * 2);
+            }
+        };
+        world.unreadable_by.insert((name("a"), "r2"));
+        deploy(&mut world, "r2", 2);
+        let retried = world.now;
+        world.retry(&[&world.living()[0]], "a");
+        world.run_for(S * 12);
+        deploy(&mut world, "r1", 3);
+        world.run_for(S * 15);
+        let from = world.since("a", retried).first().map(|first| first.from_seq);
+        assert_eq!((from, world.running("a").len()), (Some(done), 1), "seed {seed}");
+    }
+}

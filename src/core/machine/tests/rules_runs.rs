@@ -316,6 +316,7 @@ fn a_zombie_of_an_older_run_ends_no_newer_one() {
         deaths: Default::default(),
         held: None,
         only: None,
+        testimony: None,
         past: Past::Known,
         name: name("a"),
         epoch: claim.epoch,

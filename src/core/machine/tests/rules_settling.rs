@@ -117,8 +117,9 @@ fn who_said_ok_refuses_lower_offers() {
         phase: Phase::Claimed,
         ..mine.clone()
     };
-    let ask =
-        Message::Ask { asks: vec![Question { claim: asked, spec: spec.clone(), from: None }] };
+    let ask = Message::Ask {
+        asks: vec![Question { claim: asked, spec: spec.clone(), from: None, unseen: false }],
+    };
     world.record_messages = true;
     world.give(&others[1], Event::Message { from: others[0].clone(), message: ask });
     for offered in [mine.epoch.next(), epoch] {
@@ -251,7 +252,9 @@ fn a_claim_whose_end_is_overtaken_by_a_header_is_not_taken_for_nothing() {
         nodes: None,
     };
     let claimed = Claim { session: claimant.clone(), ..claim("a", run, 5, "n1", Phase::Claimed) };
-    let ask = Message::Ask { asks: vec![Question { claim: claimed.clone(), spec, from: None }] };
+    let ask = Message::Ask {
+        asks: vec![Question { claim: claimed.clone(), spec, from: None, unseen: false }],
+    };
     world.give(at, Event::Message { from: claimant.clone(), message: ask });
     let call = world.start(at, "a");
     world.run_for(MS * 100);
@@ -346,6 +349,7 @@ fn an_answer_to_an_earlier_claim_does_not_settle_a_later_one() {
         deaths: Default::default(),
         held: None,
         only: None,
+        testimony: None,
         past: Past::Known,
         name: name("a"),
         epoch: first.epoch,
@@ -385,7 +389,7 @@ fn a_claimant_asks_whoever_has_asked_it() {
         number: 2,
         ..claim("a", spec(7).run, 5, "stranger", Phase::Claimed)
     };
-    let question = Question { claim: theirs.clone(), spec: spec(7), from: None };
+    let question = Question { claim: theirs.clone(), spec: spec(7), from: None, unseen: false };
     let message = relayed(Message::Ask { asks: vec![question] });
     machine.handle(now, Event::Message { from: peer.clone(), message });
     // It had retracted an earlier record of the name.
@@ -401,6 +405,7 @@ fn a_claimant_asks_whoever_has_asked_it() {
             deaths: Default::default(),
             held: None,
             only: None,
+            testimony: None,
             past: Past::Known,
             name: name("a"),
             epoch: mine.epoch,
@@ -467,6 +472,7 @@ fn answered(claim: &Claim, verdict: Verdict, askers: Vec<SessionId>) -> Message 
             deaths: Default::default(),
             held: None,
             only: None,
+            testimony: None,
             past: Past::Known,
             name,
             epoch,

@@ -1,5 +1,7 @@
 //! Tasks that end their process, and what that costs the others: Rule 28.
 
+mod evidence;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -125,6 +127,28 @@ impl Supervised {
             for pair in all.windows(2) {
                 let lost = pair[0].to_seq.saturating_sub(pair[1].from_seq);
                 assert!(lost <= 1, "{what}: {task} lost {lost} steps");
+            }
+        }
+    }
+}
+
+/// A test that fails tells where "p" and the tasks that were held back ran, and what each process counted against them.
+impl Drop for Supervised {
+    fn drop(&mut self) {
+        if !std::thread::panicking() {
+            return;
+        }
+        println!("died: {:?}", self.deaths);
+        for task in self.quarantined().into_iter().filter(|task| task != "p").chain(["p".into()]) {
+            for ran in self.world.since(&task, Time::ZERO) {
+                println!("{task} on {} from {:?} to {:?}", ran.session, ran.start, ran.end);
+            }
+            for claim in self.world.nodes.keys().filter_map(|at| self.world.claim_of(at, &task)) {
+                let (deaths, tried) = (claim.deaths.told(), claim.deaths.is_on_trial());
+                println!(
+                    "  {} {} {:?}, on trial: {tried}; {deaths}",
+                    claim.session, claim.epoch, claim.phase
+                );
             }
         }
     }
@@ -583,18 +607,6 @@ fn the_last_of_many_nodes_goes_on_alone_after_a_while() {
             cluster.run_for(S);
         }
         cluster.run_for(S * 15);
-        for i in 0..NEIGHBOURS {
-            let t = neighbour(i);
-            let at = cluster.living()[0].clone();
-            let c = cluster.world.owner(&at, &t).cloned();
-            eprintln!(
-                "{t} {:?} {:?} {:?} running {:?}",
-                c.as_ref().map(|c| &c.phase),
-                c.as_ref().map(|c| &c.session),
-                c.as_ref().map(|c| c.deaths.told()),
-                cluster.world.running(&t)
-            );
-        }
         cluster.assert_neighbours(&format!("durable: {durable}"));
     }
 }

@@ -114,3 +114,21 @@ fn nodes_that_are_full_are_not_said_to_lack_the_kind() {
     let note = &world.owner(other, "a").unwrap().note;
     assert!(note.contains("is full"), "{note}");
 }
+
+/// The node that was to have the task has the highest claim, and lives.
+#[test]
+fn a_takeover_after_a_withdrawn_offer_names_the_node_that_had_the_task() {
+    for seed in 0..8 {
+        let (mut world, owner) = owned(seed, S * 30, true);
+        let before = world.now;
+        world.drain(&owner, S * 3);
+        world.run_until(S * 10, "the drain ends", |w| w.nodes[&owner].drained.is_some());
+        world.run_for(MS * 5);
+        world.crash(&owner);
+        // The node that had accepted it takes nothing any more.
+        let accepted = world.living().into_iter().find(|node| world.claim_of(node, "a").is_some());
+        world.drain(&accepted.unwrap(), S * 3);
+        world.run_for(S * 20);
+        assert_eq!(reasons(&world, before), [Some(StartReason::Unstoppable)], "seed {seed}");
+    }
+}

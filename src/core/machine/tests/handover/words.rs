@@ -79,7 +79,7 @@ fn a_source_that_has_decided_answers_for_its_target() {
     for asker in [&third, &target] {
         let epoch = Epoch(mine.epoch.0 + 10);
         let claim = Claim { session: asker.clone(), epoch, phase: Phase::Claimed, ..mine.clone() };
-        let asks = vec![Question { claim, spec: spec.clone(), from: None }];
+        let asks = vec![Question { claim, spec: spec.clone(), from: None, unseen: false }];
         let message = Message::Ask { asks };
         world.give(&owner, Event::Message { from: asker.clone(), message });
     }

@@ -1,0 +1,253 @@
+//! The count of deaths against a task (Rule 28), from this node's own sight, from a witness, or from the disk.
+
+use std::time::Duration;
+
+use super::Env;
+use super::local::{Doing, Local};
+use super::recover::transfer_time;
+use super::task::Task;
+use super::trials::is_in_hand;
+use crate::planted::{Bug, planted};
+use crate::rules::branch::{Branches, Header};
+use crate::rules::claim::{Claim, Phase};
+use crate::rules::deaths::{Death, Deaths, STOPPED, SUSPECTS, process, revision};
+use crate::rules::ids::{Name, RunId, SessionId};
+use crate::rules::io::{Cause, Gone};
+use crate::rules::members::Peer;
+use crate::rules::message::Testimony;
+use crate::rules::record::NodeRecord;
+use crate::rules::stored::{Running, StoredDeaths, StoredRun};
+use crate::rules::time::Time;
+
+impl Task {
+    /// How many processes have died with a run, and what is known of them, for the next claim above `top`.
+    pub(super) fn deaths_after(&self, env: &Env, top: &Claim, cause: Cause) -> (u8, Deaths) {
+        // What was accepted here, and not decided, its source had in hand until it died.
+        let source = match &top.phase {
+            Phase::Incoming { from } if top.session == env.config.me => self.claims.get(from),
+            _ => None,
+        };
+        let top = source.unwrap_or(top);
+        let mut deaths = Deaths::default();
+        // A build that lists no deaths drops those that it was told of.
+        let same = self.claims.iter().filter(|claim| claim.run == top.run);
+        same.for_each(|claim| deaths.join(&claim.deaths));
+        if top.strikes == 0 && deaths.count() > 0 {
+            deaths.pass(top.epoch, Some(env.revision_of(&top.session)));
+        }
+        let mut deaths = deaths.tried(false);
+        // A node that drains takes the name up as well, to keep it for others.
+        let has_died = cause == Cause::Crash || cause == Cause::Drain && env.has_died(&top.session);
+        let mut strikes = top.strikes;
+        if has_died && env.blames(top) {
+            deaths.add(env.death(top, deaths.longest()));
+            strikes = strikes.saturating_add(1);
+        }
+        // Its source can have given it to a second node while others took it over from the first: each knows of one death.
+        let others = self.claims.iter().filter(|claim| claim.run == top.run);
+        for claim in others.filter(|claim| claim.session != top.session) {
+            let is_new = !deaths.lists(process(claim.session.nonce));
+            if is_new && env.has_died(&claim.session) && env.blames(claim) {
+                // Gossip alone may still show a trial that was over.
+                let was_met = env.members.get(&claim.session).is_some_and(Peer::was_met);
+                let death = env.death(claim, deaths.longest());
+                deaths.add(Death { tried: death.tried && was_met, ..death });
+            }
+        }
+        (strikes.max(deaths.count()), deaths)
+    }
+
+    /// This node's count of the deaths, for a claimant that knows them only from gossip. Gossip does not say how long a step
+    /// ran, and lacks the last moments of a process.
+    pub(super) fn testimony(&self, env: &Env, asker: &Claim) -> Option<Testimony> {
+        let top = self.claims.top_of(asker.run)?;
+        let is_witness = env.is_void(top) && env.has_witnessed(&self.name);
+        let (strikes, deaths) = is_witness.then(|| self.deaths_after(env, top, Cause::Crash))?;
+        Some(Testimony { strikes, deaths })
+    }
+
+    /// Whether the process that died with a task was of a revision under which the task had not got through a step: a
+    /// deploy may have broken it.
+    pub(super) fn is_untried(&self, local: &Local) -> bool {
+        let died = local.claim.deaths.last_revision().filter(|_| local.claim.strikes > 0);
+        let held = self.held.get(&local.claim.run).into_iter().flat_map(Branches::iter);
+        let mut writers =
+            held.chain(&local.latest).map(|header| revision(&header.revision)).peekable();
+        writers.peek().is_some() && died.is_some_and(|died| writers.all(|writer| writer != died))
+    }
+
+    /// As this node's disk tells of a run that was found there.
+    pub(super) fn deaths_before(&self, env: &Env, run: RunId) -> (u8, Deaths) {
+        let deaths = self.deaths_on_disk(env, run);
+        (deaths.count(), deaths)
+    }
+
+    /// What the disk tells of a run that nobody has begun again since all nodes were restarted.
+    pub(super) fn deaths_on_disk(&self, env: &Env, run: RunId) -> Deaths {
+        let begun = |claim: &Claim| claim.run == run && claim.phase.has_begun();
+        let stored = env.trials.stored.get(&self.name).filter(|(of, _)| *of == run);
+        let stored = stored.filter(|_| !self.claims.iter().any(begun));
+        stored.map(|(_, deaths)| deaths.clone()).unwrap_or_default()
+    }
+
+    /// The disk knows of a task, or does not take it.
+    pub(super) fn noted(&mut self, env: &mut Env) {
+        let waits = |local: &&mut Local| matches!(local.doing, Doing::Voting(_));
+        if let Some(local) = self.local.as_deref_mut().filter(waits) {
+            local.noted = true;
+            env.agenda.dirty.insert(self.name.clone());
+        }
+    }
+}
+
+impl Env {
+    /// Takes in what the disk tells of deaths, that of the process before this one among them.
+    pub(super) fn load_deaths(&mut self, runs: &[StoredRun]) {
+        let before = self.config.record.succeeds;
+        let died = |run: &StoredRun| {
+            let running = run.deaths.running.clone().filter(|ran| Some(ran.nonce) == before)?;
+            let later = |header: &Header| header.position.epoch > running.epoch;
+            (run.end.is_none() && !run.checkpoints.iter().any(later)).then_some(running)
+        };
+        let tried = |run: &StoredRun| run.deaths.known.is_on_trial() && died(run).is_some();
+        let on_trial = runs.iter().find(|run| tried(run)).map(|run| &run.spec.name);
+        for run in runs {
+            let name = &run.spec.name;
+            if let Some(cut) = run.deaths.cut.filter(|_| run.end.is_none()) {
+                self.trials.cut.insert(name.clone(), (run.spec.run, cut));
+            }
+            let mut deaths = run.deaths.known.clone().tried(false);
+            if let Some(running) = died(run)
+                && (on_trial.is_none_or(|tried| tried == name) || deaths.count() > 0)
+            {
+                let node = self.config.me.node.clone();
+                let lived = running.lived(self.config.alive_ms, self.now.wall_ms);
+                let Running { epoch, revision, .. } = running;
+                let process = before.map_or(0, process);
+                deaths.add(Death {
+                    epoch,
+                    node,
+                    lived,
+                    revision,
+                    process,
+                    tried: on_trial == Some(name),
+                });
+            }
+            if !deaths.is_empty() {
+                self.trials.stored.insert(name.clone(), (run.spec.run, deaths));
+            }
+        }
+    }
+
+    /// What the next process of this node is to know of a task.
+    pub(super) fn deaths_to_store(&self, local: &Local) -> StoredDeaths {
+        let is_stopped =
+            self.drain.as_ref().is_some_and(|drain| drain.lasts(self.now.at) >= STOPPED);
+        let runs = local.runs() || matches!(local.doing, Doing::Voting(_));
+        let running = (runs && !is_stopped).then(|| {
+            let age = if local.runs() { self.now.at.since(local.since).as_millis() } else { 0 };
+            let since = self.now.wall_ms.saturating_sub(u64::try_from(age).unwrap_or(u64::MAX));
+            Running {
+                nonce: self.config.me.nonce,
+                epoch: local.claim.epoch,
+                revision: revision(&self.config.record.revision),
+                since: since / 1000,
+                millis: Some((since % 1000) as u16),
+            }
+        });
+        StoredDeaths { known: local.claim.deaths.clone(), running, cut: local.claim.cut }
+    }
+
+    /// After how long a commit of so many bytes shows that a task does not end its process.
+    pub(super) fn proof(&self, local: &Local, len: u64) -> Duration {
+        local.claim.deaths.proof(transfer_time(len), revision(&self.config.record.revision))
+    }
+
+    /// Whether a task may start as far as the disk is concerned: if this process dies at once, somebody is to know why.
+    pub(super) fn is_noted(&self, local: &Local) -> bool {
+        let known_elsewhere = local.claim.strikes == 0 && self.others_there() > 0;
+        !self.config.durable || local.noted || known_elsewhere
+    }
+
+    /// How long a task had run when its process died, since that began or since its last commit.
+    fn lived(&self, top: &Claim) -> Duration {
+        let died = self.died_at(&top.session);
+        let began = self.trials.heard.get(&top.name).copied();
+        died.unwrap_or(self.now.at).since(began.unwrap_or(self.now.at))
+    }
+
+    /// Whether the death of a session counts against a task that it claimed.
+    fn blames(&self, claim: &Claim) -> bool {
+        let Claim { session, name, .. } = claim;
+        let on_trial = self.trials.others.get(session).is_some_and(|(_, tried)| tried != name);
+        let blocking = self.members.get(session).map(|peer| &peer.blocking);
+        let others_block = blocking.is_some_and(|by| !by.is_empty() && !by.contains(name));
+        // It has not committed since an earlier death, and did not wait for a trial: it ran beside the one on trial.
+        let waits = claim.strikes >= SUSPECTS && claim.phase != Phase::Running;
+        let is_unproven = claim.strikes > 0 && !waits;
+        let is_innocent = (on_trial && !is_unproven || others_block) && !planted(Bug::AllBlamed);
+        is_in_hand(&claim.phase)
+            && *session != self.config.me
+            && !(claim.resting || is_innocent || self.was_stopped(session))
+            && !planted(Bug::DeathsUncounted)
+    }
+
+    /// What is to be remembered of such a death. A task had lived for `longest` in a process before that, in milliseconds.
+    fn death(&self, claim: &Claim, longest: u64) -> Death {
+        let Claim { session, epoch, name, .. } = claim;
+        let mut lived = u64::try_from(self.lived(claim).as_millis()).unwrap_or(u64::MAX);
+        // A node that has joined since cannot tell how long it was: as long as before, perhaps.
+        if !self.has_witnessed(name) {
+            lived = lived.max(longest);
+        }
+        Death {
+            epoch: *epoch,
+            node: session.node.clone(),
+            lived,
+            revision: self.revision_of(session),
+            process: process(session.nonce),
+            tried: self
+                .trials
+                .others
+                .get(session)
+                .is_some_and(|(_, tried)| tried == name || planted(Bug::AllBlamed)),
+        }
+    }
+
+    /// Whether this node was up when the owner of a name began, or last committed.
+    pub(super) fn has_witnessed(&self, name: &Name) -> bool {
+        let heard = self.trials.heard.get(name);
+        heard.zip(self.boot.up_since()).is_some_and(|(heard, up)| *heard > up)
+    }
+
+    /// Whether somebody ended a process that had been told to stop, and was not done in time.
+    fn was_stopped(&self, session: &SessionId) -> bool {
+        let died = self.died_at(session).unwrap_or(self.now.at);
+        let told = self.members.get(session).and_then(|peer| peer.drains);
+        told.is_some_and(|told| died.since(told) >= STOPPED)
+    }
+
+    /// When a session that is gone was last there, for all that is known.
+    fn died_at(&self, session: &SessionId) -> Option<Time> {
+        let peer = self.members.get(session)?;
+        match peer.gone? {
+            (Gone::Silent, _) => Some(peer.news),
+            (_, at) => Some(at),
+        }
+    }
+
+    /// Whether a session ended without a goodbye, for all that is known here.
+    pub(super) fn has_died(&self, session: &SessionId) -> bool {
+        let gone = self.members.get(session).and_then(|peer| peer.gone);
+        matches!(gone, Some((Gone::Dead | Gone::Silent, _)))
+    }
+
+    fn revision_of(&self, session: &SessionId) -> u64 {
+        self.record_of(session).map_or(0, |record| revision(&record.revision))
+    }
+
+    pub(super) fn record_of(&self, session: &SessionId) -> Option<&NodeRecord> {
+        let known = self.members.get(session).and_then(|peer| peer.record.as_ref());
+        known.or_else(|| self.graves.epitaphs.get(session))
+    }
+}

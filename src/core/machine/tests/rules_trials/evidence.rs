@@ -1,0 +1,91 @@
+//! Trials where the evidence is poor: the taker saw no death, gossip is late, or the task dies after another time each try.
+
+use super::*;
+
+fn setup(durable: bool) -> Setup {
+    Setup { replicas: 2, durable, ..Setup::default() }
+}
+
+/// Each taker is a process that was started after the death.
+#[test]
+fn a_killer_that_only_one_node_can_run_costs_three_processes() {
+    for durable in [false, true] {
+        for (after, back) in [(MS * 10, S), (S, S), (S, Duration::ZERO), (S * 5, S * 20)] {
+            let what = format!("durable: {durable}, after {after:?}, back after {back:?}");
+            let mut cluster = Supervised::new(7, 1, &setup(durable), MS * 300, back);
+            for node in ["m1", "m2"] {
+                let other = Setup { kinds: vec![("other", 1)], ..setup(durable) };
+                cluster.world.boot(node, other, Disk::default());
+            }
+            (cluster.setup.seeds, cluster.world.pushed) = (true, MS * 100);
+            cluster.run_for(S * 5);
+            cluster.poison(&["p"], after);
+            cluster.run_for((after + back) * 4 + S * 90);
+            assert_eq!(cluster.deaths.len(), 3, "{what}");
+            assert!(cluster.quarantined().iter().all(|task| task == "p"), "{what}");
+            assert_eq!(cluster.phase("p"), Some(Phase::Quarantined), "{what}");
+            cluster.assert_neighbours(&what);
+        }
+    }
+}
+
+/// Has "p" end its processes after these times, in milliseconds, and after the last of them from then on.
+fn dies_after(cluster: &mut Supervised, times: &[u32]) {
+    cluster.world.steps.insert(name("p"), S * 1000);
+    cluster.world.start(&cluster.nodes[0].clone(), "p");
+    for _ in 0..8000 {
+        cluster.run_for(MS * 10);
+        let tries = cluster.world.since("p", Time::ZERO);
+        let Some(last) = tries.last().filter(|last| last.end.is_none()) else { continue };
+        if cluster.world.now.since(last.start) >= MS * times[tries.len().min(times.len()) - 1] {
+            cluster.world.crash(&last.session.clone());
+        }
+    }
+}
+
+#[test]
+fn a_killer_that_was_quicker_the_second_time_costs_three_processes() {
+    for step in [MS * 300, S * 30] {
+        let mut cluster = Supervised::new(7, 5, &setup(false), step, S);
+        dies_after(&mut cluster, &[900, 200, 1100]);
+        assert_eq!((cluster.deaths.len(), cluster.quarantined()), (3, vec!["p".to_owned()]));
+        cluster.assert_neighbours(&format!("steps of {step:?}"));
+    }
+}
+
+/// Its process dies while a neighbour is on trial.
+#[test]
+fn a_killer_that_outlives_its_trial_costs_two_more_at_most_and_no_neighbour_stays_held_back() {
+    for (n, durable) in [(1, true), (3, true), (3, false)] {
+        for (seed, step) in [(1, MS * 300), (2, S * 30), (3, S * 30)] {
+            let what = format!("{n} nodes, durable: {durable}, seed {seed}");
+            let mut cluster = Supervised::new(seed, n, &setup(durable), step, S);
+            dies_after(&mut cluster, &[10, 10, 600]);
+            cluster.run_for(S * 20);
+            assert!(cluster.deaths.len() <= 5, "{what}");
+            assert_eq!(cluster.phase("p"), Some(Phase::Quarantined), "{what}");
+            cluster.assert_neighbours(&what);
+        }
+    }
+}
+
+#[test]
+fn a_resumed_killer_that_is_quicker_than_gossip_ends_one_more_process() {
+    let mut cluster = Supervised::new(5, 3, &setup(false), MS * 300, S);
+    cluster.world.pushed = MS * 100;
+    cluster.poison(&["p"], MS);
+    for died in 3..7 {
+        cluster.run_for(S * 20);
+        assert_eq!((cluster.phase("p"), cluster.deaths.len()), (Some(Phase::Quarantined), died));
+        cluster.world.want(&cluster.living()[0], "p", Want::Run);
+    }
+}
+
+#[test]
+fn neighbours_without_disks_do_not_wait_for_their_trials_once_a_slow_killer_is_found() {
+    let mut cluster = Supervised::new(7, 3, &setup(false), S * 300, S);
+    cluster.poison(&["p"], S * 10);
+    cluster.run_for(S * 40);
+    assert_eq!(cluster.quarantined(), ["p"]);
+    cluster.assert_neighbours("ten seconds after it was found");
+}
