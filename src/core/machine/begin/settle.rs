@@ -8,7 +8,7 @@ use litemap::LiteMap;
 use super::local::{Caller, Doing, HeldThere, Local, Prior, Purpose, Settling};
 use super::start::same_kind;
 use super::task::Task;
-use super::{Env, MAX_BURIED, Machine};
+use super::{Env, MAX_BURIED, Machine, TICK};
 use crate::planted::{Bug, planted};
 use crate::rules::branch::{Position, higher};
 use crate::rules::claim::{Claim, Phase, Spec, Want};
@@ -51,7 +51,7 @@ impl Task {
         let kept = self.local.as_deref().filter(|old| matches!(old.doing, Doing::Kept));
         let ran = kept.filter(|old| old.claim.run == spec.run).and_then(|old| old.prior.epoch);
         prior.epoch = ran.or(prior.epoch);
-        prior.unseen = cause == Cause::Crash && !env.has_witnessed(&name);
+        prior.unseen = matches!(cause, Cause::Crash | Cause::Released) && !env.has_witnessed(&name);
         let keep = same_run
             .filter(|top| cause != Cause::Unparked && top.phase.waits_for_resume())
             .map(|top| top.phase.clone());
@@ -417,6 +417,8 @@ impl Task {
             let come: Vec<SessionId> = env.members.asked().cloned().collect();
             self.ask(env, come);
             env.alarm_in(&self.name, env.config.timing.gossip_interval);
+        } else if env.awaits_copy(local) {
+            env.alarm_in(&self.name, TICK / 10);
         } else {
             self.settled(env);
         }

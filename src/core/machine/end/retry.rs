@@ -3,7 +3,8 @@
 use bytes::Bytes;
 
 use super::Env;
-use super::local::{Caller, Purpose};
+use super::local::{Caller, Local, Purpose};
+use super::recover::transfer_time;
 use super::task::Task;
 use crate::rules::branch::Header;
 use crate::rules::claim::Phase;
@@ -66,7 +67,25 @@ impl Task {
         // The store forgets the failure first: it takes no checkpoint of a run that has ended.
         self.revoke_failure(env);
         if let Some((header, state)) = last {
-            self.keep(env, &spec, header, state, None);
+            self.keep(env, &spec, header.clone(), state.clone(), None);
+            // Peers drop the state with the failure: until a replica has it again, this is the only copy.
+            let targets = self.replica_targets(env);
+            if let Some(local) = self.local.as_deref_mut().filter(|_| !targets.is_empty()) {
+                local.latest = Some(header.clone());
+                self.replicate_now(env, targets, &header, &state);
+            }
         }
+    }
+}
+
+impl Env {
+    /// Whether a retry that settles still waits for a replica to have its state: the first step may end this process.
+    pub(super) fn awaits_copy(&self, local: &Local) -> bool {
+        local.latest.as_ref().is_some_and(|last| {
+            let waited = self.now.at.since(local.keepers.expected.0);
+            self.holders(local) == 0
+                && local.keepers.willing() > 0
+                && waited < transfer_time(last.len)
+        })
     }
 }

@@ -51,7 +51,8 @@ impl Task {
         match &local.doing {
             Doing::Over { .. } => {}
             Doing::Sealing { .. } if is_newest => target.iter().for_each(|hand| add(&hand.to)),
-            Doing::Voting(_)
+            Doing::Settling(_)
+            | Doing::Voting(_)
             | Doing::Running
             | Doing::Kept
             | Doing::Stopping(_)

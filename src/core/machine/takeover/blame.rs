@@ -61,7 +61,9 @@ impl Task {
     /// ran, and lacks the last moments of a process.
     pub(super) fn testimony(&self, env: &Env, asker: &Claim) -> Option<Testimony> {
         let top = self.claims.top_of(asker.run)?;
-        let is_witness = env.is_void(top) && env.has_witnessed(&self.name);
+        let gone = env.members.get(&top.session)?.gone;
+        let has_left = matches!(gone, Some((Gone::Left, _)));
+        let is_witness = env.is_void(top) && !has_left && env.has_witnessed(&self.name);
         let (strikes, deaths) = is_witness.then(|| self.deaths_after(env, top, Cause::Crash))?;
         Some(Testimony { strikes, deaths })
     }

@@ -92,7 +92,7 @@ impl Trials {
 
 /// Whether the code of a task may be running under such a claim: gossip can be late to say so.
 pub(super) const fn is_in_hand(phase: &Phase) -> bool {
-    matches!(phase, Phase::Claimed | Phase::Incoming { .. } | Phase::Running)
+    matches!(phase, Phase::Claimed | Phase::Incoming { .. } | Phase::Recovering | Phase::Running)
 }
 
 fn processes(count: u8) -> String {

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use super::rules_claims::short;
-use super::world::{Disk, Setup, World, name};
+use super::world::{Disk, Setup, Trip, World, name};
 use crate::rules::claim::{Phase, Want};
 use crate::rules::ids::SessionId;
-use crate::rules::io::{CallError, Event};
+use crate::rules::io::{Action, CallError, Event};
 
 const S: Duration = Duration::from_secs(1);
 
@@ -132,5 +132,22 @@ fn a_retry_on_a_build_that_cannot_read_the_state_outlives_the_rollback() {
         world.run_for(S * 15);
         let from = world.since("a", retried).first().map(|first| first.from_seq);
         assert_eq!((from, world.running("a").len()), (Some(done), 1), "seed {seed}");
+    }
+}
+
+/// The holders of the failure drop its state as soon as they hear of the retry.
+#[test]
+fn a_retry_that_ends_its_process_at_once_keeps_its_state() {
+    for seed in 0..4 {
+        let (mut world, owner, others, done) =
+            failed(seed, &Setup { replicas: 2, ..Setup::default() });
+        let (at, before) = (if seed % 2 == 0 { &owner } else { &others[0] }, world.now);
+        let begins = |_: &SessionId, _, action: &Action| matches!(action, Action::Publish(claim) if claim.phase == Phase::Running);
+        world.trip = Some(Trip { task: "a", at: begins, victim: None });
+        world.retry(&[at], "a");
+        world.run_for(S * 20);
+        assert!(!world.nodes[at].alive, "seed {seed}");
+        let last = world.since("a", before).last().map(|last| (last.from_seq, last.end));
+        assert_eq!(last, Some((done, None)), "seed {seed}");
     }
 }

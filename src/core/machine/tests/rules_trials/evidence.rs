@@ -10,7 +10,9 @@ fn setup(durable: bool) -> Setup {
 #[test]
 fn a_killer_that_only_one_node_can_run_costs_three_processes() {
     for durable in [false, true] {
-        for (after, back) in [(MS * 10, S), (S, S), (S, Duration::ZERO), (S * 5, S * 20)] {
+        for (after, back) in
+            [(MS / 20, S), (MS * 10, S), (S, S), (S, Duration::ZERO), (S * 5, S * 20)]
+        {
             let what = format!("durable: {durable}, after {after:?}, back after {back:?}");
             let mut cluster = Supervised::new(7, 1, &setup(durable), MS * 300, back);
             for node in ["m1", "m2"] {
@@ -88,4 +90,19 @@ fn neighbours_without_disks_do_not_wait_for_their_trials_once_a_slow_killer_is_f
     cluster.run_for(S * 40);
     assert_eq!(cluster.quarantined(), ["p"]);
     cluster.assert_neighbours("ten seconds after it was found");
+}
+
+/// Gossip still says that the process looks for the state when the first step ends it.
+#[test]
+fn a_death_counts_although_the_task_was_last_heard_to_recover() {
+    let (mut world, owner, others) = World::owned(1, 3, &setup(false));
+    let mut claim = world.claim_of(&owner, "a").unwrap().clone();
+    (claim.phase, claim.version) = (Phase::Recovering, claim.version + 1);
+    for node in &others {
+        let changes = vec![(name("a"), Some(claim.clone()))];
+        world.give(node, Event::Claims { of: owner.clone(), changes });
+    }
+    world.crash(&owner);
+    world.run_for(S);
+    assert_eq!(world.claim_of(&world.runner("a"), "a").unwrap().deaths.all(), 1);
 }
