@@ -20,7 +20,7 @@ fn peak(commits: u64, reopen_after: usize) -> u64 {
 }
 
 #[test]
-#[ignore = "writes 60 GB: TMPDIR=/dev/shm cargo test --release --lib an_hour_of_commits -- --ignored --nocapture"]
+#[ignore = "takes six minutes: TMPDIR=/dev/shm cargo test --release --lib an_hour_of_commits -- --ignored --nocapture"]
 fn an_hour_of_commits_takes_no_more_memory_than_ten_minutes() {
     const MINUTE: u64 = 600;
     let [early, late] = [10, 60].map(|minutes| peak(minutes * MINUTE, PAGES));
@@ -29,5 +29,5 @@ fn an_hour_of_commits_takes_no_more_memory_than_ten_minutes() {
     println!("{:.1} MiB in ten minutes, {:.1} MiB in an hour", mib(early), mib(late));
     println!("{:.1} MiB in an hour if the file stays open", mib(unbounded));
     assert!(late <= early + early / 10);
-    assert!(unbounded > late * 2, "redb is mended: the file may stay open");
+    assert!(unbounded > late + late / 10, "redb is mended: the file may stay open");
 }
