@@ -214,6 +214,10 @@ impl Reach {
     /// When two hosts that were up could not reach each other.
     pub(crate) fn windows(&self, one: &str, other: &str) -> Vec<Window> {
         let mut windows: Vec<Window> = Vec::new();
+        // A long rollout has thousands of changes and no cut, and this is asked for each gap and process.
+        if self.changes.iter().all(|change| change.cuts.is_empty()) {
+            return windows;
+        }
         let mut met = false;
         for change in &self.changes {
             let apart = change.apart(one, other);
