@@ -49,6 +49,12 @@ impl Change {
 
     /// Whether what `from` sends arrives at `to`, and whether it does without others.
     fn carries(&self, from: &str, to: &str) -> Option<bool> {
+        if self.cuts.is_empty() {
+            return [from, to]
+                .iter()
+                .all(|host| self.component.contains_key(*host))
+                .then_some(true);
+        }
         let direct = |from: &str, to: &str| !self.cuts.contains(&(from.to_owned(), to.to_owned()));
         let mut next = vec![self.component.get_key_value(from)?.0.as_str()];
         let mut seen = BTreeSet::from([from]);
@@ -144,8 +150,8 @@ impl Reach {
             let size =
                 |number: &usize| change.component.values().filter(|of| *of == number).count();
             let by_itself = change.component.get(host).is_some_and(|number| size(number) == 1);
-            let sizes: Vec<usize> = change.component.values().map(size).collect();
-            if !by_itself || !counts(&sizes) {
+            let sizes = || change.component.values().map(size).collect::<Vec<_>>();
+            if !by_itself || !counts(&sizes()) {
                 continue;
             }
             match alone.last_mut().filter(|(_, until)| *until == change.at) {
