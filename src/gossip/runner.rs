@@ -506,7 +506,7 @@ pub(super) fn failure_detector(timing: &Timing) -> FailureDetectorConfig {
         initial_interval: timing.gossip_interval,
         // For half of it the dead are told of. The view remembers them for longer.
         dead_node_grace_period: timing.told_of_dead() * 2,
-        // What is longer it leaves out, and a heart that beats more rarely would never be heard.
+        // The detector ignores longer intervals, so it would suspect a node with rarer heartbeats for ever.
         max_interval: Duration::from_secs(10).max(timing.gossip_interval * 4),
         ..FailureDetectorConfig::default()
     }

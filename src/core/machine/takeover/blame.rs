@@ -22,7 +22,7 @@ use crate::rules::time::Time;
 impl Task {
     /// How many processes have died with a run, and what is known of them, for the next claim above `top`.
     pub(super) fn deaths_after(&self, env: &Env, top: &Claim, cause: Cause) -> (u8, Deaths) {
-        // What was accepted here, and not decided, its source had in hand until it died.
+        // The source of an undecided handover had the task in hand until it died.
         let source = match &top.phase {
             Phase::Incoming { from } if top.session == env.config.me => self.claims.get(from),
             _ => None,
@@ -84,7 +84,7 @@ impl Task {
         (deaths.count(), deaths)
     }
 
-    /// What the disk tells of a run that nobody has begun again since all nodes were restarted.
+    /// The deaths on the disk of a run that nobody has begun again since all nodes were restarted.
     pub(super) fn deaths_on_disk(&self, env: &Env, run: RunId) -> Deaths {
         let begun = |claim: &Claim| claim.run == run && claim.phase.has_begun();
         let stored = env.trials.stored.get(&self.name).filter(|(of, _)| *of == run);
@@ -141,7 +141,7 @@ impl Env {
         }
     }
 
-    /// What the next process of this node is to know of a task.
+    /// The record of a task's deaths for the next process of this node.
     pub(super) fn deaths_to_store(&self, local: &Local) -> StoredDeaths {
         let is_stopped =
             self.drain.as_ref().is_some_and(|drain| drain.lasts(self.now.at) >= STOPPED);
@@ -194,7 +194,7 @@ impl Env {
             && !planted(Bug::DeathsUncounted)
     }
 
-    /// What is to be remembered of such a death. A task had lived for `longest` in a process before that, in milliseconds.
+    /// The record of such a death. A task had lived for `longest` in a process before that, in milliseconds.
     fn death(&self, claim: &Claim, longest: u64) -> Death {
         let Claim { session, epoch, name, .. } = claim;
         let mut lived = u64::try_from(self.lived(claim).as_millis()).unwrap_or(u64::MAX);
