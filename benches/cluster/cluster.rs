@@ -50,12 +50,17 @@ impl Cluster {
 
     /// Of four nodes that are all up. The first gets `first` as further arguments.
     pub async fn of_four(first: &[&str]) -> anyhow::Result<Self> {
+        Self::of(NODES, first).await
+    }
+
+    /// The same with `nodes` nodes, four at most.
+    pub async fn of(nodes: usize, first: &[&str]) -> anyhow::Result<Self> {
         let mut cluster = Self::new()?;
         cluster.launch(1, first).await?;
-        for number in 2..=NODES {
+        for number in 2..=nodes {
             cluster.launch(number, &[]).await?;
         }
-        for number in 1..=NODES {
+        for number in 1..=nodes {
             cluster.ready(number).await?;
         }
         Ok(cluster)

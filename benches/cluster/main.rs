@@ -54,13 +54,15 @@ enum Role {
     Node(node::Options),
 }
 
-const EVERYTHING: [&str; 12] = [
+const EVERYTHING: [&str; 14] = [
     "sigkill",
+    "sigkill-many",
     "sigkill-resident",
     "sigterm",
     "sigterm-64k",
     "checkpoint",
     "idle",
+    "start",
     "names",
     "names-asked",
     "names-seen",
@@ -116,18 +118,20 @@ async fn main() -> anyhow::Result<ExitCode> {
 
 async fn measure(name: &str) -> anyhow::Result<Value> {
     match name {
-        "sigkill" => scenarios::sigkill(4000, 0).await,
+        "sigkill" => scenarios::sigkill(4, 4000, 0).await,
+        "sigkill-many" => scenarios::sigkill(3, 18_000, 0).await,
         // The kernel frees memory before it closes sockets, so a large process is slow to be missed.
         "sigkill-resident" => {
             let mut runs = Vec::new();
             for ballast in [100, 300, 1000] {
-                runs.push(scenarios::sigkill(4000, ballast).await?);
+                runs.push(scenarios::sigkill(4, 4000, ballast).await?);
             }
             Ok(Value::Array(runs))
         }
         "sigterm" => scenarios::sigterm(1000, 10, 0).await,
         "sigterm-64k" => scenarios::sigterm(1000, 10, 64 << 10).await,
         "checkpoint" => scenarios::checkpoint().await,
+        "start" => Ok(json!([scenarios::start(3_000).await?, scenarios::start(30_000).await?])),
         "names" => {
             let mut sizes = Vec::new();
             for size in SIZES {

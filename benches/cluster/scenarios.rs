@@ -16,13 +16,13 @@ const CHECKPOINTED: Duration = Duration::from_secs(3);
 /// Long enough for what is measured to be over.
 const SETTLED: Duration = Duration::from_secs(2);
 
-/// SIGKILL of one of four nodes that run `tasks` in all.
+/// SIGKILL of one of `nodes` that run `tasks` in all.
 ///
 /// The tasks step once a second and wait in between; a takeover calls the step at once. So the time
 /// from the signal to the first step elsewhere is the time in which nobody had the task.
-pub async fn sigkill(tasks: u64, ballast_mib: usize) -> anyhow::Result<Value> {
+pub async fn sigkill(nodes: usize, tasks: u64, ballast_mib: usize) -> anyhow::Result<Value> {
     let ballast = ballast_mib.to_string();
-    let mut cluster = Cluster::of_four(&["--ballast", &ballast]).await?;
+    let mut cluster = Cluster::of(nodes, &["--ballast", &ballast]).await?;
     let rhythm = Rhythm { wait_ms: 1000, ..Rhythm::default() };
     cluster.submit(1, "beat", tasks, rhythm).await?;
     let running = cluster.all_run(tasks).await?;
@@ -140,6 +140,16 @@ pub async fn idle(tasks: u64) -> anyhow::Result<Value> {
         "started_per_second": (tasks as f64 / submitted.as_secs_f64()).round(),
         "nodes": nodes,
     }))
+}
+
+/// One of three nodes starts `tasks`: how long until every `run` has returned.
+pub async fn start(tasks: u64) -> anyhow::Result<Value> {
+    let mut cluster = Cluster::of(3, &[]).await?;
+    let rhythm = Rhythm { wait_ms: 3_600_000, ..Rhythm::default() };
+    let took = cluster.submit(1, "idle", tasks, rhythm).await?;
+    cluster.all_run(tasks).await?;
+    cluster.finish().await?;
+    Ok(json!({ "tasks": tasks, "ms": took.as_millis() }))
 }
 
 /// How many tasks ever ran twice at once.
