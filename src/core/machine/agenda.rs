@@ -34,6 +34,13 @@ pub(super) struct Agenda {
     pub passed_over: BTreeSet<Name>,
     /// Ends that may want another copy.
     pub copies_due: BTreeSet<Name>,
+    /// Tasks with a [`Task::found`].
+    pub found: BTreeSet<Name>,
+    /// Tasks that another node was asked to start, by the number that its answer will carry.
+    pub starts: BTreeMap<u64, Name>,
+    pub next_start: u64,
+    /// Tasks with orders that no peer may have yet.
+    pub orders: BTreeSet<Name>,
 }
 
 impl Task {
@@ -67,8 +74,9 @@ impl Task {
             && self.forked.is_none()
             && self.idle.is_none()
             && self.free_since.is_none()
+            && self.calls.is_none()
             && !self.left_alone;
-        if !is_blank || env.is_followed(&self.name) {
+        if !is_blank {
             return false;
         }
         let Some(owner) = self.claims.owner().filter(|owner| owner.phase == Phase::Running) else {

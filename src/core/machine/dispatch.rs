@@ -247,7 +247,9 @@ impl Machine {
             Message::Votes { votes } => votes.into_iter().for_each(|vote| {
                 self.on(&vote.name.clone(), |task, env| task.on_vote(env, from, vote));
             }),
-            Message::Found { offers } => self.env.on_found(from, offers),
+            Message::Found { offers } => offers.into_iter().for_each(|(name, run, best)| {
+                self.on(&name, |task, env| task.on_found(env, from, run, best));
+            }),
         }
     }
 

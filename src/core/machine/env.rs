@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::config::MachineConfig;
 use super::{
-    agenda, balance, boot, drain, evidence, fence, holding, knowledge, publish, standstill, start,
+    agenda, balance, boot, drain, evidence, fence, holding, knowledge, publish, standstill,
     takeover, trials, versions, voting,
 };
 use crate::rules::ids::{RunId, SessionId};
@@ -30,8 +30,6 @@ pub(super) struct Env {
     pub known: knowledge::Known,
     /// The claims of this node.
     pub numbers: holding::Numbers,
-    /// Calls of users that wait for an answer.
-    pub calls: start::Calls,
     pub versions: versions::Revisions,
     pub boot: boot::Boot,
     pub trials: trials::Trials,
@@ -79,7 +77,6 @@ impl Env {
             said: publish::Said::new(config.record.since_ms),
             known: knowledge::Known::default(),
             numbers: holding::Numbers::default(),
-            calls: start::Calls::default(),
             versions: versions::Revisions::default(),
             boot: boot::Boot::default(),
             trials: trials::Trials::default(),

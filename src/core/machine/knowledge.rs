@@ -45,12 +45,7 @@ impl Task {
         {
             return;
         }
-        let old = self.claims.get(&claim.session);
-        let stands =
-            old.is_none_or(|old| (old.number, old.version) < (claim.number, claim.version));
-        if stands {
-            env.trials.learn(&claim, old, env.now.at);
-        }
+        self.note_claim(env, &claim);
         if env.known.claims.merge(&mut self.claims, claim) {
             env.agenda.dirty.insert(name);
         }
@@ -91,13 +86,13 @@ impl Task {
         let used = self.local.is_some()
             || self.end.is_some()
             || !self.held.is_empty()
-            || env.boot.is_offered(&self.name);
+            || self.found.is_some();
         if dropped.phase.is_terminal() && !used && self.claims.is_empty() {
             return self.forget(env);
         }
         let run = dropped.run;
         let known = self.held.contains_key(&run)
-            || self.standing_run(env) == Some(run)
+            || self.standing_run() == Some(run)
             || self.claims.iter().any(|claim| claim.run == run);
         if dropped.phase != Phase::Superseded || known {
             return;
@@ -123,24 +118,24 @@ impl Task {
         };
         if newer {
             env.agenda.dirty.insert(spec.name.clone());
-            self.set_spec(env, spec);
+            self.set_spec(spec);
         } else if self.spec.as_ref().is_some_and(|known| known.run != spec.run) {
-            self.set_aside(env, spec);
+            self.set_aside(spec);
         }
     }
 
     /// Makes a spec the name's, and keeps the one of another run that it replaces.
-    pub(super) fn set_spec(&mut self, env: &mut Env, spec: Spec) {
+    pub(super) fn set_spec(&mut self, spec: Spec) {
         let run = spec.run;
         if let Some(old) = self.spec.replace(spec)
             && old.run != run
         {
-            self.set_aside(env, old);
+            self.set_aside(old);
         }
     }
 
-    pub(super) fn set_aside(&mut self, env: &mut Env, spec: Spec) {
-        let stands = self.standing_run(env);
+    fn set_aside(&mut self, spec: Spec) {
+        let stands = self.standing_run();
         let others = &mut self.other_specs;
         others.insert(spec.run, spec);
         if others.len() > MAX_OTHER_SPECS
@@ -152,12 +147,12 @@ impl Task {
 
     /// The run of a name that matters here, whatever others are spoken of: the one this node has in
     /// hand, or whose claim stands, or that its disk offers.
-    pub(super) fn standing_run(&self, env: &Env) -> Option<RunId> {
+    pub(super) fn standing_run(&self) -> Option<RunId> {
         let mine = self.local.as_deref().filter(|local| !matches!(local.doing, Doing::Over { .. }));
         mine.map(|local| local.claim.run)
             .or_else(|| self.claims.standing().map(|claim| claim.run))
             .or_else(|| self.claims.owner().map(|claim| claim.run))
-            .or_else(|| env.boot.offered(&self.name))
+            .or_else(|| self.found_run())
     }
 
     /// The spec of one run of a name, whichever others are known.

@@ -75,6 +75,8 @@ pub(super) struct Local {
     pub noted: bool,
     /// It did not stop in its grace (Rule 15).
     pub unstoppable: bool,
+    /// In `quorum`, its loop was told to stop: the process ends if the loop still runs then (Rule 15).
+    pub stop_by: Option<Time>,
     /// It was offered by a session that was itself running it (Rule 13).
     pub first_offer: bool,
     /// See [`Task::is_untried`](super::task::Task::is_untried).
@@ -295,6 +297,7 @@ impl Local {
             votes: Votes::default(),
             noted: false,
             unstoppable: false,
+            stop_by: None,
             first_offer: false,
             untried: false,
         }
@@ -321,9 +324,28 @@ impl Local {
         }
     }
 
+    pub const fn is_settling(&self) -> bool {
+        matches!(self.doing, Doing::Settling(_))
+    }
+
+    /// Whether only this node's record of it is left.
+    pub const fn is_over(&self) -> bool {
+        matches!(self.doing, Doing::Over { .. })
+    }
+
     /// Whether code of the task may be running now.
     pub fn runs(&self) -> bool {
         matches!(self.doing, Doing::Running | Doing::Stopping(_))
+    }
+
+    /// Whether its claim says that it waits for a node that can run it, or for its trial.
+    pub fn is_parked(&self) -> bool {
+        self.claim.phase == Phase::Parked { until_resumed: false }
+    }
+
+    /// Says in its claim whether it is on trial (Rule 28).
+    pub fn set_on_trial(&mut self, on_trial: bool) {
+        self.claim.deaths = std::mem::take(&mut self.claim.deaths).tried(on_trial);
     }
 
     /// Whether its epoch has ended here for good, in favour of a target.

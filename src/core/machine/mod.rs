@@ -17,11 +17,13 @@ mod tasks;
 // The rules, in the order in which things happen to a task. All are methods of the same three types, so the folders are for
 // readers alone: to the compiler each file is a module of this one.
 
-// A run begins or goes on here: `start`, `settle` and `answer`, `recover`, `voting`; `boot` after a restart.
+// A run begins or goes on here: `start`, `settle` and `answer`, `recover`, `voting`; `boot` and `found` after a restart.
 #[path = "begin/answer.rs"]
 mod answer;
 #[path = "begin/boot.rs"]
 mod boot;
+#[path = "begin/found.rs"]
+mod found;
 #[path = "begin/recover.rs"]
 mod recover;
 #[path = "begin/settle.rs"]

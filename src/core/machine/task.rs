@@ -4,12 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use litemap::LiteMap;
 
+use super::blame::Blame;
 use super::conflict::Owed;
 use super::copies::End;
+use super::found::Found;
 use super::local::Local;
 use super::publish::Shown;
 use super::replicate::Written;
-use crate::rules::branch::{Branches, Header};
+use super::start::Calls;
+use crate::rules::branch::{Branches, Header, Position};
 use crate::rules::claim::{Desired, Spec};
 use crate::rules::claims::Claims;
 use crate::rules::ids::{Name, RunId, SessionId};
@@ -35,6 +38,12 @@ pub(super) struct Task {
     /// Checkpoints on their way to the store: held by nobody before they are there (C5). Until then the
     /// store has those whose place they take.
     pub writing: LiteMap<Written, Vec<Header>>,
+    /// Peers that wait for a checkpoint to be read from the store.
+    pub readers: BTreeSet<(Written, SessionId)>,
+    /// A run that lies on a disk, until somebody has claimed it (Rule 14).
+    pub found: Option<Box<Found>>,
+    pub calls: Option<Box<Calls>>,
+    pub blame: Blame,
     /// The terminal record held here.
     pub end: Option<Box<End>>,
     /// Runs kept here that another run has replaced, and since when (Rule 8).
@@ -71,6 +80,10 @@ impl Task {
             desired: None,
             held: LiteMap::new(),
             writing: LiteMap::new(),
+            readers: BTreeSet::new(),
+            found: None,
+            calls: None,
+            blame: Blame::default(),
             end: None,
             outdated: LiteMap::new(),
             owed: None,
@@ -84,6 +97,27 @@ impl Task {
             free_since: None,
             shown: None,
         }
+    }
+
+    /// This node's part in the task, unless that is over.
+    pub(super) fn mine(&self) -> Option<&Local> {
+        self.local.as_deref().filter(|local| !local.is_over())
+    }
+
+    /// Changes this node's part in the task, if it has one.
+    pub(super) fn edit(&mut self, change: impl FnOnce(&mut Local)) {
+        if let Some(local) = &mut self.local {
+            change(local);
+        }
+    }
+
+    pub(super) fn best_held(&self, run: RunId) -> Option<Position> {
+        self.held.get(&run)?.best().map(|header| header.position)
+    }
+
+    /// The version of the state in the best checkpoint of a run that is held here.
+    pub(super) fn held_version(&self, run: RunId) -> Option<u32> {
+        Some(self.held.get(&run)?.best()?.state_version)
     }
 
     /// Whether it counts as known, against [`super::MachineConfig::max_names`].
@@ -115,6 +149,9 @@ impl Task {
             && self.other_specs.is_empty()
             && self.desired.is_none()
             && self.writing.is_empty()
+            && self.readers.is_empty()
+            && self.found.is_none()
+            && self.calls.is_none()
             && self.owed.is_none()
             && self.askers.is_empty()
             && self.unread_here.is_none()

@@ -54,7 +54,7 @@ impl Task {
             .take(limits::OF_ONE)
             .cloned()
             .collect();
-        let deaths = self.deaths_on_disk(env, spec.run);
+        let deaths = self.deaths_on_disk(spec.run);
         self.learn(env, spec);
         // Kept as if gossiped; the asker is remembered until its claim is visible, which it now is
         // here, but not to those I answer: so it stays among the askers.
@@ -88,7 +88,7 @@ impl Task {
         if let Some(end) = self.kept_end(env, claim) {
             return (Verdict::Held(Box::new(end.clone())), None);
         }
-        let found = self.found(env).filter(|found| found.run != claim.run);
+        let found = self.found_first().filter(|found| found.run != claim.run);
         if let Some(found) = found.filter(|_| !planted(Bug::FilesOfOthersIgnored)) {
             let best = self.best_held(found.run);
             return (Verdict::Found(Box::new(found.clone()), best), None);

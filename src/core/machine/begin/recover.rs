@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::local::{Doing, Finding, HeldThere, Local, Prior};
+use super::replicate::writing;
 use super::task::Task;
 use super::{Env, OnLostState};
 use crate::rules::branch::{Branches, Header, Position};
@@ -297,15 +298,23 @@ impl Task {
         });
         // Silence makes the asker look elsewhere after its deadline; a bounded list of readers.
         if let Some(header) = header {
-            env.boot.readers(&header, from);
+            self.readers.insert((writing(&header), from.clone()));
             env.push(Action::Load { header });
         }
+    }
+
+    /// The peers that wait for a checkpoint, and do so no longer.
+    fn take_readers(&mut self, header: &Header) -> Vec<SessionId> {
+        let readers = std::mem::take(&mut self.readers).into_iter();
+        let (these, others): (BTreeSet<_>, _) = readers.partition(|(of, _)| *of == writing(header));
+        self.readers = others;
+        these.into_iter().map(|(_, reader)| reader).collect()
     }
 
     /// A checkpoint could not be read, and is still there for all that is known: peers look elsewhere when
     /// their patience ends, and what waits for it here asks again.
     pub(super) fn on_load_failed(&mut self, env: &mut Env, header: &Header) {
-        drop(env.boot.take_readers(header));
+        self.take_readers(header);
         let due = env.now.at + ASK_AGAIN;
         let doing = self.local.as_deref_mut().map(|local| &mut local.doing);
         if let Some(Doing::Fetching { header: wanted, from: None, until, .. }) = doing
@@ -318,7 +327,7 @@ impl Task {
 
     /// A checkpoint's bytes have come from the store.
     pub(super) fn on_loaded(&mut self, env: &mut Env, header: Header, state: Option<Bytes>) {
-        for reader in env.boot.take_readers(&header) {
+        for reader in self.take_readers(&header) {
             let message = Message::StateData { header: header.clone(), state: state.clone() };
             env.send(&reader, message);
         }
@@ -423,13 +432,13 @@ impl Task {
             local.untried = untried;
         }
         let has_run = self.local.as_deref().is_some_and(|local| local.began > Epoch(0));
-        match self.local.as_deref().map(|local| env.standing(local)) {
-            Some(Standing::HeldBack) => {
+        match self.standing(env) {
+            Standing::HeldBack => {
                 self.heed();
                 return self.keep_as(env, Phase::Quarantined, String::new());
             }
             // One that only stood still here, to be reconciled, had been in a step until then, and this process lives.
-            Some(Standing::Suspect) if !has_run && self.waits_for_trial(env) => return,
+            Standing::Suspect if !has_run && self.waits_for_trial(env) => return,
             _ => {}
         }
         self.note_deaths(env);
@@ -447,7 +456,7 @@ impl Task {
         local.doing = Doing::Running;
         (local.since, local.went_on, local.past) = (env.now.at, env.now.at, None);
         let ran_here = std::mem::replace(&mut local.began, local.claim.epoch) > Epoch(0);
-        (local.unstoppable, local.fresh) = (false, header.is_some());
+        (local.unstoppable, local.stop_by, local.fresh) = (false, None, header.is_some());
         let noted = local.noted;
         let failed = local.claim.failed.as_ref().map_or(0, |failed| failed.times);
         let deaths = &local.claim.deaths;

@@ -46,12 +46,12 @@ impl Task {
                     old.freed,
                 )
             });
-        let mut prior = self.prior(env, spec.run, same_run);
+        let mut prior = self.prior(spec.run, same_run);
         // Whoever only kept it, as one whose state was out of reach, has not run it.
         let kept = self.local.as_deref().filter(|old| matches!(old.doing, Doing::Kept));
         let ran = kept.filter(|old| old.claim.run == spec.run).and_then(|old| old.prior.epoch);
         prior.epoch = ran.or(prior.epoch);
-        prior.unseen = matches!(cause, Cause::Crash | Cause::Released) && !env.has_witnessed(&name);
+        prior.unseen = matches!(cause, Cause::Crash | Cause::Released) && !self.has_witnessed(env);
         let keep = same_run
             .filter(|top| cause != Cause::Unparked && top.phase.waits_for_resume())
             .map(|top| top.phase.clone());
@@ -59,8 +59,9 @@ impl Task {
         let accepted =
             self.local.as_deref().filter(|old| matches!(old.doing, Doing::Incoming { .. }));
         let keep = keep.or_else(|| accepted.and_then(|old| old.keep.clone()));
+        let on_disk = || self.deaths_on_disk(spec.run);
         let (strikes, deaths) = same_run.map_or_else(
-            || self.deaths_before(env, spec.run),
+            || (on_disk().count(), on_disk()),
             |top| self.deaths_after(env, top, cause),
         );
         // What was accepted before it is settled comes from its source.
@@ -98,7 +99,7 @@ impl Task {
             unkept: false,
             resting: false,
             lost: keep.is_some() && same_run.is_some_and(|top| top.lost),
-            cut: self.last_cut(env, spec.run),
+            cut: self.last_cut(spec.run),
             unread: same_run.and_then(|top| top.unread.clone()),
             failed: same_run
                 .filter(|top| top.session == env.config.me)
@@ -123,7 +124,7 @@ impl Task {
         let record = Local { cause, freed, from, callers, prior, keep, older, ..record };
         let local = Local { does_without, resumed, ..record };
         self.local = Some(Box::new(local));
-        self.set_spec(env, spec.clone());
+        self.set_spec(spec.clone());
         env.push(crate::rules::io::Action::PublishSpec(spec));
         self.publish_desired(env);
         self.publish(env);
@@ -170,16 +171,17 @@ impl Task {
     }
 
     /// What is known of the state of a run that is to be taken over.
-    fn prior(&self, env: &Env, run: RunId, top: Option<&Claim>) -> Prior {
+    fn prior(&self, run: RunId, top: Option<&Claim>) -> Prior {
         let Some(top) = top else {
             let held = self.held.get(&run);
             let held = held.is_some_and(|branches| !branches.is_empty());
+            let found = self.found.as_deref();
             // What the disk shows of another run says nothing of this one.
-            let offered = env.boot.offered(&self.name) == Some(run);
-            let checkpointed = offered && (held || env.boot.has_lost(&self.name));
+            let on_disk = found.filter(|found| found.spec.run == run);
             // Whoever has said that it has one may be gone again.
-            let replicas = env.boot.finders(&self.name, run);
-            let checkpointed = checkpointed || !replicas.is_empty();
+            let replicas = found.map(|found| found.holders(run)).unwrap_or_default();
+            let checkpointed =
+                on_disk.is_some_and(|found| held || found.is_damaged()) || !replicas.is_empty();
             return Prior { checkpointed, replicas, ..Prior::default() };
         };
         // Claims of one run can differ in what they know of its state: take the safest of all.
@@ -387,7 +389,7 @@ impl Task {
         // Nor is the other one settled.
         if let Some(local) = self.local.as_deref_mut() {
             let (spec, callers) = (local.spec.clone(), std::mem::take(&mut local.callers));
-            env.follow(spec, run, callers);
+            self.follow(env, spec, run, callers);
         }
     }
 

@@ -9,34 +9,27 @@ use super::local::{Caller, Doing, Purpose};
 use super::task::Task;
 use super::{Env, Machine};
 use crate::rules::claim::{Claim, Phase, Spec};
-use crate::rules::ids::{Kind, Name, RunId, SessionId};
+use crate::rules::ids::{Kind, RunId, SessionId};
 use crate::rules::io::{CallError, Cause};
 use crate::rules::message::{Message, Refusal};
 use crate::rules::placement::Candidate;
 use crate::rules::record::{Load, NodeState, Versions};
 use crate::rules::time::Time;
 
-/// See [`Env`].
+/// The calls of users that wait for something other than this node's own claim of the task.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Calls {
-    pub starts: Starts,
+    /// Starts that another node was asked for, by the number that its answer will carry.
+    placing: BTreeMap<u64, Placing>,
+    /// Callers that wait until another node's claim is settled.
+    following: Option<Following>,
+    /// Orders that no peer is known to have yet.
     pub orders: Vec<Order>,
 }
 
-/// Starts asked for here that run on other nodes, or wait for one.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Starts {
-    by_id: BTreeMap<u64, Pending>,
-    by_name: BTreeMap<Name, u64>,
-    next: u64,
-    /// Who waits until another node's claim is settled.
-    following: BTreeMap<Name, Following>,
-}
-
-#[cfg(all(test, core_tests))]
-impl Starts {
-    pub(super) fn len(&self) -> usize {
-        self.by_id.len() + self.by_name.len() + self.following.len()
+impl Calls {
+    pub(super) fn is_empty(&self) -> bool {
+        self.placing.is_empty() && self.following.is_none() && self.orders.is_empty()
     }
 }
 
@@ -49,18 +42,8 @@ struct Following {
     stopped: Option<Time>,
 }
 
-impl Starts {
-    fn take(&mut self, id: u64) -> Option<Pending> {
-        let pending = self.by_id.remove(&id)?;
-        if self.by_name.get(&pending.spec.name) == Some(&id) {
-            self.by_name.remove(&pending.spec.name);
-        }
-        Some(pending)
-    }
-}
-
 #[derive(Clone, Debug)]
-struct Pending {
+struct Placing {
     spec: Spec,
     callers: Vec<Caller>,
     target: Option<SessionId>,
@@ -84,30 +67,23 @@ impl Task {
         if env.said.state == NodeState::Joining || env.said.state.is_fenced() {
             return env.reply_to(caller, Err(CallError::NotReady));
         }
-        let name = spec.name.clone();
-        if let Some(local) = self.local.as_deref_mut()
-            && matches!(local.doing, Doing::Settling(_))
-        {
-            return match same_kind(&spec.kind, &local.spec.kind) {
-                Ok(()) => local.callers.push(caller),
+        let settling = self.local.as_deref_mut().filter(|local| local.is_settling());
+        let placing = self.calls.as_mut().and_then(|calls| calls.placing.values_mut().next_back());
+        let under_way = settling.map(|local| (&local.spec, &mut local.callers));
+        if let Some((asked, callers)) = under_way.or(placing.map(|p| (&p.spec, &mut p.callers))) {
+            return match same_kind(&spec.kind, &asked.kind) {
+                Ok(()) => callers.push(caller),
                 Err(other) => env.reply_to(caller, Err(other)),
             };
         }
-        let pending = env.calls.starts.by_name.get(&name);
-        if let Some(pending) = pending.and_then(|id| env.calls.starts.by_id.get_mut(id)) {
-            return match same_kind(&spec.kind, &pending.spec.kind) {
-                Ok(()) => pending.callers.push(caller),
-                Err(other) => env.reply_to(caller, Err(other)),
-            };
-        }
-        if let Some(found) = self.found(env) {
+        if let Some(found) = self.found_first() {
             let result = same_kind(&spec.kind, &found.kind).map(|()| found.run);
             return env.reply_to(caller, result);
         }
         let claimed = self.claimed_elsewhere(env).map(|claim| claim.run);
         let standing = self.claims.standing().filter(|claim| !self.is_outlived(env, claim));
         if let (None, Some(run)) = (standing, claimed) {
-            return env.follow(spec, run, vec![caller]);
+            return self.follow(env, spec, run, vec![caller]);
         }
         let last = self.last_run();
         let standing = standing.or_else(|| self.claims.owner());
@@ -122,7 +98,7 @@ impl Task {
             }
         }
         match claimed {
-            Some(run) => env.follow(spec, run, vec![caller]),
+            Some(run) => self.follow(env, spec, run, vec![caller]),
             None => self.place_anew(env, spec, vec![caller]),
         }
     }
@@ -174,7 +150,9 @@ impl Task {
 
     /// Has anything come of the claim that callers wait for?
     pub(super) fn look_following(&mut self, env: &mut Env) {
-        let Some(following) = env.calls.starts.following.get(&self.name) else { return };
+        let Some(following) = self.calls.as_ref().and_then(|calls| calls.following.as_ref()) else {
+            return;
+        };
         let number = following.spec.run.number;
         let since = following.stopped;
         let found = self.claims.standing().or_else(|| self.claims.owner());
@@ -187,77 +165,106 @@ impl Task {
             let stopped = claimed.phase != Phase::Claimed || env.is_void(claimed);
             let stopped = stopped.then(|| since.unwrap_or(env.now.at));
             let due = stopped.map(|at| at + env.config.timing.convergence());
-            if let Some(following) = env.calls.starts.following.get_mut(&self.name) {
+            if let Some(following) = &mut self.calls.get_or_insert_default().following {
                 following.stopped = stopped;
             }
             if due.is_none_or(|due| env.now.at < due) {
                 return due.into_iter().for_each(|due| env.alarm(&self.name, due));
             }
         }
-        let Some(Following { spec, callers, .. }) = env.calls.starts.following.remove(&self.name)
-        else {
-            return;
-        };
+        let following = self.calls.as_mut().and_then(|calls| calls.following.take());
+        let Some(Following { spec, callers, .. }) = following else { return };
         let settling =
             self.local.as_deref_mut().filter(|local| matches!(local.doing, Doing::Settling(_)));
         match (settling, run) {
             (Some(local), _) => local.callers.extend(callers),
             (None, Some(run)) => {
                 let result = self.joined(run, &spec.kind);
-                callers.into_iter().for_each(|caller| env.reply_to(caller, result.clone()));
+                env.reply_to_all(callers, result);
             }
             // It came to nothing. Under its number: there may be one on a disk that it stepped back for (Rule 14).
             (None, None) => self.place(env, spec, callers),
         }
     }
 
-    /// Finds a node for a new run.
-    pub(super) fn place(&mut self, env: &mut Env, spec: Spec, callers: Vec<Caller>) {
-        let id = env.calls.starts.next;
-        env.calls.starts.next += 1;
-        let pending = Pending {
-            spec,
-            callers,
-            target: None,
-            tried: BTreeSet::new(),
-            refusal: None,
-            until: env.now.at,
-        };
-        env.calls.starts.by_name.insert(pending.spec.name.clone(), id);
-        env.calls.starts.by_id.insert(id, pending);
-        self.place_next(env, id);
+    /// Waits for what comes of a claim.
+    pub(super) fn follow(
+        &mut self,
+        env: &mut Env,
+        mut spec: Spec,
+        claimed: RunId,
+        callers: Vec<Caller>,
+    ) {
+        if callers.is_empty() {
+            return;
+        }
+        spec.run.number = claimed.number;
+        let new = Following { spec, callers: Vec::new(), stopped: None };
+        self.calls.get_or_insert_default().following.get_or_insert(new).callers.extend(callers);
+        env.agenda.dirty.insert(self.name.clone());
     }
 
-    fn place_next(&mut self, env: &mut Env, id: u64) {
-        let Some(pending) = env.calls.starts.by_id.get(&id) else { return };
-        let (spec, tried) = (pending.spec.clone(), pending.tried.clone());
-        let Some(target) = self.choose(env, &spec, None, &tried) else {
-            let Some(pending) = env.calls.starts.take(id) else { return };
+    /// Finds a node for a new run.
+    pub(super) fn place(&mut self, env: &mut Env, spec: Spec, callers: Vec<Caller>) {
+        let id = env.agenda.next_start;
+        env.agenda.next_start += 1;
+        let (tried, until) = (BTreeSet::new(), env.now.at);
+        self.place_next(
+            env,
+            id,
+            Placing { spec, callers, target: None, tried, refusal: None, until },
+        );
+    }
+
+    fn place_next(&mut self, env: &mut Env, id: u64, mut placing: Placing) {
+        let Some(target) = self.choose(env, &placing.spec, None, &placing.tried) else {
+            let Placing { spec, callers, refusal, .. } = placing;
             // Who did not answer in time may have it all the same, or wait for the disks of others.
             let run = spec.run;
             let has_it = |claim: &Claim| {
                 claim.run == run && (claim.phase.is_held() || claim.phase.is_terminal())
             };
             if self.claims.iter().any(has_it) {
-                return env.follow(spec, run, pending.callers);
+                return self.follow(env, spec, run, callers);
             }
-            let refusal = pending.refusal.unwrap_or_else(|| env.why_nobody(&spec, None));
-            for caller in pending.callers {
-                env.reply_to(caller, Err(CallError::NoNode(refusal.clone())));
-            }
-            return;
+            let refusal = refusal.unwrap_or_else(|| env.why_nobody(&spec, None));
+            return env.reply_to_all(callers, Err(CallError::NoNode(refusal)));
         };
         if target == env.config.me {
-            let callers = env.calls.starts.take(id).map(|p| p.callers).unwrap_or_default();
-            return self.begin(env, spec, callers);
+            return self.begin(env, placing.spec, placing.callers);
         }
-        let until = env.now.at + PATIENCE;
-        if let Some(pending) = env.calls.starts.by_id.get_mut(&id) {
-            pending.tried.insert(target.clone());
-            pending.target = Some(target.clone());
-            pending.until = until;
+        env.send(&target, Message::Start { call: id, spec: placing.spec.clone() });
+        placing.tried.insert(target.clone());
+        (placing.target, placing.until) = (Some(target), env.now.at + PATIENCE);
+        self.calls.get_or_insert_default().placing.insert(id, placing);
+        env.agenda.starts.insert(id, self.name.clone());
+    }
+
+    /// The node that was asked to start a run has answered, or will not; `is_of` tells whether it is that node.
+    fn placed(
+        &mut self,
+        env: &mut Env,
+        id: u64,
+        is_of: impl Fn(&Placing) -> bool,
+        result: Result<RunId, Refusal>,
+    ) {
+        let calls = self.calls.as_mut().filter(|calls| calls.placing.get(&id).is_some_and(is_of));
+        let Some(placing) = calls.and_then(|calls| calls.placing.remove(&id)) else { return };
+        env.agenda.starts.remove(&id);
+        match result {
+            Ok(run) => {
+                // The caller's node keeps the spec too: one more copy outlives the owner.
+                if placing.spec.run == run {
+                    self.learn(env, placing.spec);
+                }
+                env.reply_to_all(placing.callers, Ok(run));
+            }
+            // No other node would say otherwise.
+            Err(Refusal::OtherKind(kind)) => {
+                env.reply_to_all(placing.callers, Err(CallError::OtherKind(kind)));
+            }
+            Err(refusal) => self.place_next(env, id, Placing { refusal: Some(refusal), ..placing }),
         }
-        env.send(&target, Message::Start { call: id, spec });
     }
 
     /// Why this node may not take a task.
@@ -342,11 +349,11 @@ impl Task {
                 true => Err(CallError::NoNode(Refusal::Held(local.claim.epoch))),
                 false => same.map(|()| local.claim.run),
             };
-            return callers.into_iter().for_each(|caller| env.reply_to(caller, result.clone()));
+            return env.reply_to_all(callers, result);
         }
-        if let Some(found) = self.found(env) {
+        if let Some(found) = self.found_first() {
             let result = same_kind(&spec.kind, &found.kind).map(|()| found.run);
-            return callers.into_iter().for_each(|caller| env.reply_to(caller, result.clone()));
+            return env.reply_to_all(callers, result);
         }
         let standing = self.claims.standing().or_else(|| self.claims.owner());
         if let Some(owner) = standing
@@ -355,10 +362,10 @@ impl Task {
         {
             let run = owner.run;
             if !owner.has_won() && self.claimed_elsewhere(env).is_some() {
-                return env.follow(spec, run, callers);
+                return self.follow(env, spec, run, callers);
             }
             let result = self.joined(run, &spec.kind);
-            return callers.into_iter().for_each(|caller| env.reply_to(caller, result.clone()));
+            return env.reply_to_all(callers, result);
         }
         let refusal = match self.may_take(env, &spec, None) {
             _ if !self.admits(env) => Refusal::TooManyNames,
@@ -366,15 +373,12 @@ impl Task {
             false => self.why_not_here(env, &spec, None),
         };
         let result = Err(CallError::NoNode(refusal));
-        callers.into_iter().for_each(|caller| env.reply_to(caller, result.clone()));
+        env.reply_to_all(callers, result);
     }
 
     /// Lets everybody who waits for `run` of a name go on.
     pub(super) fn answer_callers(&mut self, env: &mut Env, result: Result<RunId, CallError>) {
-        let Some(local) = self.local.as_deref_mut() else { return };
-        for caller in std::mem::take(&mut local.callers) {
-            env.reply_to(caller, result.clone());
-        }
+        self.edit(|local| env.reply_to_all(std::mem::take(&mut local.callers), result));
     }
 }
 
@@ -385,91 +389,29 @@ impl Machine {
         id: u64,
         result: Result<RunId, Refusal>,
     ) {
-        let Some(pending) = self.env.calls.starts.by_id.get_mut(&id) else { return };
-        if pending.target.as_ref() != Some(from) {
-            return;
-        }
-        match result {
-            Ok(run) => {
-                let Some(pending) = self.env.calls.starts.take(id) else { return };
-                // The caller's node keeps the spec too: one more copy outlives the owner.
-                if pending.spec.run == run {
-                    self.on(&pending.spec.name.clone(), |task, env| task.learn(env, pending.spec));
-                }
-                for caller in pending.callers {
-                    self.env.reply_to(caller, Ok(run));
-                }
-            }
-            // No other node would say otherwise.
-            Err(Refusal::OtherKind(kind)) => {
-                for caller in self.env.calls.starts.take(id).map(|p| p.callers).unwrap_or_default()
-                {
-                    self.env.reply_to(caller, Err(CallError::OtherKind(kind.clone())));
-                }
-            }
-            Err(refusal) => self.refused(id, refusal),
-        }
-    }
-
-    /// The next node is asked.
-    fn refused(&mut self, id: u64, refusal: Refusal) {
-        let Some(pending) = self.env.calls.starts.by_id.get_mut(&id) else { return };
-        pending.refusal = Some(refusal);
-        let name = pending.spec.name.clone();
-        self.on(&name, |task, env| task.place_next(env, id));
+        let Some(name) = self.env.agenda.starts.get(&id).cloned() else { return };
+        let is_asked = |placing: &Placing| placing.target.as_ref() == Some(from);
+        self.on(&name, |task, env| task.placed(env, id, is_asked, result));
     }
 
     /// A target is gone or cut off: the next one is asked. Two claims of one run settle.
     pub(super) fn starts_lost(&mut self, session: &SessionId) {
-        let lost: Vec<u64> = self
-            .env
-            .calls
-            .starts
-            .by_id
-            .iter()
-            .filter(|(_, pending)| pending.target.as_ref() == Some(session))
-            .map(|(id, _)| *id)
-            .collect();
-        for id in lost {
-            self.refused(id, Refusal::NoAnswer);
-        }
+        self.give_up_starts(|placing| placing.target.as_ref() == Some(session));
     }
 
     pub(super) fn starts_tick(&mut self) {
         let now = self.env.now.at;
-        let late: Vec<u64> = self
-            .env
-            .calls
-            .starts
-            .by_id
-            .iter()
-            .filter(|(_, pending)| now >= pending.until)
-            .map(|(id, _)| *id)
-            .collect();
-        for id in late {
-            self.refused(id, Refusal::NoAnswer);
+        self.give_up_starts(|placing| now >= placing.until);
+    }
+
+    fn give_up_starts(&mut self, is_lost: impl Fn(&Placing) -> bool) {
+        for (id, name) in self.env.agenda.starts.clone() {
+            self.on(&name, |task, env| task.placed(env, id, &is_lost, Err(Refusal::NoAnswer)));
         }
     }
 }
 
 impl Env {
-    /// Whether callers wait for what comes of another node's claim of a name.
-    pub(super) fn is_followed(&self, name: &Name) -> bool {
-        self.calls.starts.following.contains_key(name)
-    }
-
-    /// Waits for what comes of a claim.
-    pub(super) fn follow(&mut self, mut spec: Spec, claimed: RunId, callers: Vec<Caller>) {
-        if callers.is_empty() {
-            return;
-        }
-        let name = spec.name.clone();
-        spec.run.number = claimed.number;
-        let new = Following { spec, callers: Vec::new(), stopped: None };
-        self.calls.starts.following.entry(name.clone()).or_insert(new).callers.extend(callers);
-        self.agenda.dirty.insert(name);
-    }
-
     /// Why there is no node to start a task on.
     pub(super) fn why_nobody(&self, spec: &Spec, version: Option<u32>) -> Refusal {
         let suits = |session, record| {
@@ -503,6 +445,10 @@ impl Env {
             true => Refusal::Excluded,
             false => Refusal::Incompatible,
         }
+    }
+
+    pub(super) fn reply_to_all(&mut self, callers: Vec<Caller>, result: Result<RunId, CallError>) {
+        callers.into_iter().for_each(|caller| self.reply_to(caller, result.clone()));
     }
 
     pub(super) fn reply_to(&mut self, caller: Caller, result: Result<RunId, CallError>) {

@@ -301,7 +301,7 @@ impl Task {
         let Some(local) = self.local.as_deref_mut() else { return };
         (local.spec.run, local.claim.run, local.outlives) = (run, run, None);
         let spec = local.spec.clone();
-        self.set_spec(env, spec.clone());
+        self.set_spec(spec.clone());
         env.push(Action::PublishSpec(spec));
         // What was wanted of the other one was wanted of the name.
         let wanted = self.desired.as_deref().filter(|wanted| wanted.run.number == mine.run.number);

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::Env;
+use super::blame::Blame;
 use super::copies::End;
 use super::local::{Doing, Local};
 use super::task::Task;
@@ -378,7 +379,7 @@ impl Task {
         let used = self.local.is_some()
             || self.end.is_some()
             || !self.held.is_empty()
-            || env.boot.is_offered(&self.name)
+            || self.found.is_some()
             || !self.claims.is_empty();
         let remembered = self.claims.epoch().is_some()
             || self.spec.is_some()
@@ -411,7 +412,7 @@ impl Task {
             env.push(Action::RetractDesired(self.name.clone()));
         }
         env.known.claims.forget(&mut self.claims);
-        env.trials.forget(&self.name);
+        self.blame = Blame::default();
         self.held.clear();
         self.askers.clear();
         self.free_since = None;

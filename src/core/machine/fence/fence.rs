@@ -1,7 +1,7 @@
 //! Fencing: a node that is not heard stops what it runs in the modes `lonely` and `quorum`, says so, and takes
 //! nothing in them until it is heard again (Rules 3, 7 and 15 to 17).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::local::{Doing, Local, Why};
 use super::task::Task;
@@ -26,8 +26,6 @@ pub(super) struct Fencing {
     before: NodeState,
     /// A newer process has proved that it replaces this one: nothing is heard of that could undo it (Rule 6).
     replaced: bool,
-    /// By when a task in `quorum` that was told to stop has to have stopped.
-    due: BTreeMap<Name, Time>,
     /// When peers were last asked for an echo, and whose turn it is.
     asked: Time,
     turn: usize,
@@ -51,12 +49,6 @@ impl Fencing {
 
     fn may_fence(&self) -> bool {
         self.modes.iter().any(|mode| mode.fences()) && !planted(Bug::NeverFenced)
-    }
-
-    /// Tasks whose stop is waited for.
-    #[cfg(all(test, core_tests))]
-    pub(super) fn len(&self) -> usize {
-        self.due.len()
     }
 
     /// Whether this node runs and takes nothing of a mode now.
@@ -89,9 +81,9 @@ impl Task {
         }
         let timing = &env.config.timing;
         let by = heard + timing.fence_after + timing.stop_grace;
-        if self.local.as_deref().is_some_and(runs_in_quorum) {
+        if let Some(local) = self.local.as_deref_mut().filter(|local| runs_in_quorum(local)) {
             // What stood still has had no time to stop, and none of its code has run since.
-            env.fencing.due.insert(self.name.clone(), by.max(env.now.at));
+            local.stop_by = Some(by.max(env.now.at));
         }
         let grace = by.since(env.now.at).min(timing.stop_grace);
         // What has stopped for a target that does not have it yet is nobody's.
@@ -185,8 +177,8 @@ impl Machine {
         self.set_state(NodeState::Fencing);
         let grace = self.env.config.timing.stop_grace;
         self.each(|task, env| {
-            if task.local.as_deref().is_some_and(runs_in_quorum) {
-                env.fencing.due.entry(task.name.clone()).or_insert(env.now.at + grace);
+            if let Some(local) = task.local.as_deref_mut().filter(|local| runs_in_quorum(local)) {
+                local.stop_by.get_or_insert(env.now.at + grace);
             }
             task.stop_for(env, Why::Release, grace);
         });
@@ -228,15 +220,18 @@ impl Machine {
     /// In `quorum` others begin a task once this node has had its time to stop it. Code that goes on all the same can
     /// be ended by ending the process alone (Rule 15).
     fn end_process(&mut self) {
-        let now = self.env.now.at;
-        let tasks = &self.tasks;
-        self.env.fencing.due.retain(|name, _| tasks.local(name).is_some_and(Local::runs));
+        if !self.env.fencing.modes.contains(&Mode::Quorum) {
+            return;
+        }
         // The other half is for those who carry it out.
-        let late = |by: &Time| now >= *by + Timing::LAG / 2;
-        let due = self.env.fencing.due.iter().filter(|(_, by)| late(by));
-        let running: Vec<Name> = due.map(|(name, _)| name.clone()).collect();
+        let is_late = |by: Time| self.env.now.at >= by + Timing::LAG / 2;
+        let late = self
+            .tasks
+            .locals()
+            .filter(|(_, local)| local.runs() && local.stop_by.is_some_and(is_late));
+        let running: Vec<Name> = late.map(|(name, _)| name.clone()).collect();
         if !running.is_empty() {
-            self.env.fencing.due.clear();
+            self.each(|task, _| task.edit(|local| local.stop_by = None));
             self.env.push(Action::EndProcess { running });
         }
     }

@@ -27,9 +27,8 @@ impl Task {
     }
 
     /// The last step of a run that a drain has cut off, by all claims that are known and by the disk.
-    pub(super) fn last_cut(&self, env: &Env, run: RunId) -> Option<Cut> {
-        let stored =
-            env.trials.cut.get(&self.name).filter(|(of, _)| *of == run).map(|(_, cut)| *cut);
+    pub(super) fn last_cut(&self, run: RunId) -> Option<Cut> {
+        let stored = self.blame.cut.as_deref().filter(|(of, _)| *of == run).map(|(_, cut)| *cut);
         let claims = self.claims.iter().filter(|claim| claim.run == run);
         claims.filter_map(|claim| claim.cut).chain(stored).max()
     }
@@ -40,7 +39,7 @@ impl Task {
         else {
             return;
         };
-        let known = self.last_cut(env, local.claim.run);
+        let known = self.last_cut(local.claim.run);
         if known <= local.claim.cut {
             return;
         }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::Env;
 use super::drain::Drain;
-use super::local::{Caller, Doing, Hand, Local, Purpose, Why};
+use super::local::{Doing, Hand, Local, Purpose, Why};
 use super::recover::transfer_time;
 use super::task::Task;
 use crate::planted::{Bug, planted};
@@ -481,8 +481,7 @@ impl Task {
         if fresh && !callers.is_empty() {
             self.place(env, spec, callers);
         } else {
-            let run = spec.run;
-            callers.into_iter().for_each(|caller: Caller| env.reply_to(caller, Ok(run)));
+            env.reply_to_all(callers, Ok(spec.run));
         }
     }
 }

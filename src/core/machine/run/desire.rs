@@ -26,7 +26,7 @@ pub(super) struct Order {
 impl Task {
     pub(super) fn on_want(&mut self, env: &mut Env, call: u64, run: Option<RunId>, want: Want) {
         let caller = Caller::Here(call);
-        let (run, session) = match (self.claims.holder(), env.boot.offered(&self.name)) {
+        let (run, session) = match (self.claims.holder(), self.found_run()) {
             (Some(owner), _) if run.is_some_and(|run| run.is_replaced_by(owner.run)) => {
                 return env.reply_to(caller, Err(CallError::Superseded));
             }
@@ -64,11 +64,9 @@ impl Task {
             env.send(to, Message::Desire { desired: desired.clone() });
         }
         // Those before it are not to be given again on top of it.
-        let before = |order: &mut Order| {
-            let Desired { name: of, run: given, want: wanted, .. } = &order.desired;
-            of == &self.name && *given == run && *wanted != want
-        };
-        for order in env.calls.orders.extract_if(.., before).collect::<Vec<_>>() {
+        for order in
+            self.take_orders(|order| order.desired.run == run && order.desired.want != want)
+        {
             env.reply_to(Caller::Here(order.call), Ok(run));
         }
         // Its owner obeys at once, and nobody else could tell it better.
@@ -76,12 +74,9 @@ impl Task {
             env.reply_to(caller, Ok(run));
         } else {
             let until = env.now.at + env.patience(env.config.timing.convergence());
-            env.calls.orders.push(Order {
-                call,
-                desired: desired.clone(),
-                until,
-                overruled: false,
-            });
+            let order = Order { call, desired: desired.clone(), until, overruled: false };
+            self.calls.get_or_insert_default().orders.push(order);
+            env.agenda.orders.insert(self.name.clone());
         }
         self.learn_desired(env, desired);
     }
@@ -120,7 +115,7 @@ impl Task {
         let cancelled = known.want == Want::Cancel;
         let stands = cancelled || known.writer == env.config.me;
         let arrived = |order: &mut Order| {
-            let same = (&order.desired.name, order.desired.run) == (&known.name, known.run);
+            let same = order.desired.run == known.run;
             let arrived = same && (cancelled || known.version >= order.desired.version);
             let overruled = !stands && known.want != order.desired.want;
             if arrived {
@@ -128,12 +123,39 @@ impl Task {
             }
             arrived && !overruled
         };
-        for order in env.calls.orders.extract_if(.., arrived).collect::<Vec<_>>() {
+        for order in self.take_orders(arrived) {
             let refused = cancelled && order.desired.want != Want::Cancel;
             let result = if refused { Err(CallError::Cancelled) } else { Ok(known.run) };
             env.reply_to(Caller::Here(order.call), result);
         }
         self.learn_desired(env, known);
+    }
+
+    fn take_orders(&mut self, which: impl FnMut(&mut Order) -> bool) -> Vec<Order> {
+        let calls = self.calls.as_mut();
+        calls.map(|calls| calls.orders.extract_if(.., which).collect()).unwrap_or_default()
+    }
+
+    /// Answers orders that no peer has acknowledged in time: they are obeyed when somebody can be reached.
+    fn look_orders(&mut self, env: &mut Env) {
+        let now = env.now.at;
+        for Order { call, desired, overruled, .. } in self.take_orders(|order| now >= order.until) {
+            let Desired { run, want, .. } = desired;
+            if overruled && self.desired_of(run).is_some_and(|known| known.want != want) {
+                // Now that the other one is known, it is given as one that comes after it.
+                self.on_want(env, call, Some(run), want);
+            } else {
+                env.reply_to(Caller::Here(call), Ok(run));
+            }
+        }
+        if self.calls.as_ref().is_none_or(|calls| calls.orders.is_empty()) {
+            env.agenda.orders.remove(&self.name);
+        }
+    }
+
+    /// The newest order, if it is about this run.
+    pub(super) fn desired_of(&self, run: RunId) -> Option<&Desired> {
+        self.desired.as_deref().filter(|desired| desired.run == run)
     }
 
     /// Joins a register value.
@@ -243,7 +265,7 @@ impl Task {
             Phase::Parked { until_resumed: false } => {
                 let unread = local.claim.unread.is_some();
                 (unread && self.is_resumed(&local.spec, local.claim.heeded))
-                    || (env.is_suspect(local) && ordered())
+                    || (self.is_suspect(env) && ordered())
             }
             _ => false,
         };
@@ -261,21 +283,9 @@ impl Task {
 }
 
 impl Machine {
-    /// Orders that no peer has acknowledged: they are obeyed when somebody can be reached.
     pub(super) fn tick_orders(&mut self) {
-        let now = self.env.now.at;
-        for order in
-            self.env.calls.orders.extract_if(.., |order| now >= order.until).collect::<Vec<_>>()
-        {
-            let Desired { name, run, want, .. } = order.desired;
-            let known = self.tasks.get(&name).and_then(|task| task.desired.as_deref());
-            let known = known.filter(|known| known.run == run);
-            if order.overruled && known.is_some_and(|known| known.want != want) {
-                // Now that the other one is known, it is given as one that comes after it.
-                self.on(&name, |task, env| task.on_want(env, order.call, Some(run), want));
-            } else {
-                self.env.reply_to(Caller::Here(order.call), Ok(run));
-            }
+        for name in self.env.agenda.orders.clone() {
+            self.on(&name, Task::look_orders);
         }
     }
 }

@@ -90,7 +90,7 @@ impl Task {
     pub(super) fn needs(&self, env: &Env) -> Option<Needs> {
         let local = self.local.as_deref().filter(|local| matches!(local.doing, Doing::Kept))?;
         match local.claim.phase {
-            _ if env.is_suspect(local) => Some(Needs::Trial),
+            _ if self.is_suspect(env) => Some(Needs::Trial),
             Phase::Parked { until_resumed: false } if local.claim.unread.is_some() => {
                 Some(Needs::Build(local.spec.kind.clone()))
             }

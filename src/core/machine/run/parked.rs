@@ -102,7 +102,7 @@ impl Task {
             return;
         }
         let version = self.state_version(local);
-        let (spec, suspect) = (local.spec.clone(), env.is_suspect(local));
+        let (spec, suspect) = (local.spec.clone(), self.is_suspect(env));
         if self.may_take(env, &spec, version) {
             return match suspect {
                 true => env.await_trial(&self.name),

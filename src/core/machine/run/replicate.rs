@@ -404,7 +404,7 @@ impl Task {
         let is_old = self.claims.epoch().is_some_and(|seen| seen > claim.epoch);
         if claim.session == *from && !claim.phase.is_free() && !is_old {
             self.learn_claim(env, claim.clone());
-            env.trials.went_on(&name, env.now.at.back(in_step));
+            self.blame.heard = Some(env.now.at.back(in_step));
         }
         self.revoke_failure(env);
         let reply = |result| Message::CheckpointReply { name: name.clone(), run, position, result };
@@ -508,7 +508,7 @@ impl Task {
             return true;
         }
         // Where none stands, what is held may be all that is left of the name.
-        let Some(stands) = self.standing_run(env) else { return false };
+        let Some(stands) = self.standing_run() else { return false };
         let least = runs.keys().copied().find(|held| *held != stands);
         let Some(least) = least.filter(|least| *least < run || run == stands) else { return false };
         self.held.remove(&least);

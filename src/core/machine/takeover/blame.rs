@@ -9,7 +9,7 @@ use super::task::Task;
 use super::trials::is_in_hand;
 use crate::planted::{Bug, planted};
 use crate::rules::branch::{Branches, Header};
-use crate::rules::claim::{Claim, Phase};
+use crate::rules::claim::{Claim, Cut, Phase};
 use crate::rules::deaths::{Death, Deaths, STOPPED, SUSPECTS, process, revision};
 use crate::rules::ids::{Name, RunId, SessionId};
 use crate::rules::io::{Cause, Gone};
@@ -18,6 +18,19 @@ use crate::rules::message::Testimony;
 use crate::rules::record::NodeRecord;
 use crate::rules::stored::{Running, StoredDeaths, StoredRun};
 use crate::rules::time::Time;
+
+/// The part of a task's record that deaths are counted by.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Blame {
+    /// When its owner on another node began, or last committed, as far as heard here.
+    pub heard: Option<Time>,
+    /// It is a suspect that starts without a trial and keeps its deaths.
+    pub paroled: bool,
+    /// The deaths of a run that this node's disk told of when it started.
+    stored: Option<Box<(RunId, Deaths)>>,
+    /// The step of a run that the process before this one had cut off.
+    pub cut: Option<Box<(RunId, Cut)>>,
+}
 
 impl Task {
     /// How many processes have died with a run, and what is known of them, for the next claim above `top`.
@@ -40,7 +53,7 @@ impl Task {
         let has_died = cause == Cause::Crash || cause == Cause::Drain && env.has_died(&top.session);
         let mut strikes = top.strikes;
         if has_died && env.blames(top) {
-            deaths.add(env.death(top, deaths.longest()));
+            deaths.add(self.death(env, top, deaths.longest()));
             strikes = strikes.saturating_add(1);
         }
         // Its source can have given it to a second node while others took it over from the first: each knows of one death.
@@ -50,7 +63,7 @@ impl Task {
             if is_new && env.has_died(&claim.session) && env.blames(claim) {
                 // Gossip alone may still show a trial that was over.
                 let was_met = env.members.get(&claim.session).is_some_and(Peer::was_met);
-                let death = env.death(claim, deaths.longest());
+                let death = self.death(env, claim, deaths.longest());
                 deaths.add(Death { tried: death.tried && was_met, ..death });
             }
         }
@@ -63,7 +76,7 @@ impl Task {
         let top = self.claims.top_of(asker.run)?;
         let gone = env.members.get(&top.session)?.gone;
         let has_left = matches!(gone, Some((Gone::Left, _)));
-        let is_witness = env.is_void(top) && !has_left && env.has_witnessed(&self.name);
+        let is_witness = env.is_void(top) && !has_left && self.has_witnessed(env);
         let (strikes, deaths) = is_witness.then(|| self.deaths_after(env, top, Cause::Crash))?;
         Some(Testimony { strikes, deaths })
     }
@@ -78,18 +91,60 @@ impl Task {
         writers.peek().is_some() && died.is_some_and(|died| writers.all(|writer| writer != died))
     }
 
-    /// As this node's disk tells of a run that was found there.
-    pub(super) fn deaths_before(&self, env: &Env, run: RunId) -> (u8, Deaths) {
-        let deaths = self.deaths_on_disk(env, run);
-        (deaths.count(), deaths)
-    }
-
     /// The deaths on the disk of a run that nobody has begun again since all nodes were restarted.
-    pub(super) fn deaths_on_disk(&self, env: &Env, run: RunId) -> Deaths {
+    pub(super) fn deaths_on_disk(&self, run: RunId) -> Deaths {
         let begun = |claim: &Claim| claim.run == run && claim.phase.has_begun();
-        let stored = env.trials.stored.get(&self.name).filter(|(of, _)| *of == run);
+        let stored = self.blame.stored.as_deref().filter(|(of, _)| *of == run);
         let stored = stored.filter(|_| !self.claims.iter().any(begun));
         stored.map(|(_, deaths)| deaths.clone()).unwrap_or_default()
+    }
+
+    /// Takes in what the disk tells of the deaths of a run, that of the process before this one among them.
+    pub(super) fn load_deaths(&mut self, env: &Env, run: &StoredRun, on_trial: Option<&Name>) {
+        if let Some(cut) = run.deaths.cut.filter(|_| run.end.is_none()) {
+            self.blame.cut = Some(Box::new((run.spec.run, cut)));
+        }
+        let mut deaths = run.deaths.known.clone().tried(false);
+        let tried = on_trial == Some(&self.name);
+        if let Some(running) = env.died_with(run)
+            && (on_trial.is_none() || tried || deaths.count() > 0)
+        {
+            deaths.add(Death {
+                epoch: running.epoch,
+                node: env.config.me.node.clone(),
+                lived: running.lived(env.config.alive_ms, env.now.wall_ms),
+                revision: running.revision,
+                process: process(running.nonce),
+                tried,
+            });
+        }
+        if !deaths.is_empty() {
+            self.blame.stored = Some(Box::new((run.spec.run, deaths)));
+        }
+    }
+
+    /// The record of the death of a claim's session. The task had lived for `longest` in a process before that, in
+    /// milliseconds.
+    fn death(&self, env: &Env, Claim { session, epoch, .. }: &Claim, longest: u64) -> Death {
+        let now = env.now.at;
+        let lived = env.died_at(session).unwrap_or(now).since(self.blame.heard.unwrap_or(now));
+        let lived = u64::try_from(lived.as_millis()).unwrap_or(u64::MAX);
+        let on_trial = env.trials.others.get(session);
+        Death {
+            epoch: *epoch,
+            node: session.node.clone(),
+            // A node that has joined since cannot tell how long it was: as long as before, perhaps.
+            lived: if self.has_witnessed(env) { lived } else { lived.max(longest) },
+            revision: env.revision_of(session),
+            process: process(session.nonce),
+            tried: on_trial
+                .is_some_and(|(_, tried)| *tried == self.name || planted(Bug::AllBlamed)),
+        }
+    }
+
+    /// Whether this node was up when the owner began, or last committed.
+    pub(super) fn has_witnessed(&self, env: &Env) -> bool {
+        self.blame.heard.zip(env.boot.up_since()).is_some_and(|(heard, up)| heard > up)
     }
 
     /// The disk knows of a task, or does not take it.
@@ -103,42 +158,19 @@ impl Task {
 }
 
 impl Env {
-    /// Takes in what the disk tells of deaths, that of the process before this one among them.
-    pub(super) fn load_deaths(&mut self, runs: &[StoredRun]) {
+    /// The process before this one, if it died while it had this run in hand.
+    fn died_with<'a>(&self, run: &'a StoredRun) -> Option<&'a Running> {
         let before = self.config.record.succeeds;
-        let died = |run: &StoredRun| {
-            let running = run.deaths.running.clone().filter(|ran| Some(ran.nonce) == before)?;
-            let later = |header: &Header| header.position.epoch > running.epoch;
-            (run.end.is_none() && !run.checkpoints.iter().any(later)).then_some(running)
-        };
-        let tried = |run: &StoredRun| run.deaths.known.is_on_trial() && died(run).is_some();
-        let on_trial = runs.iter().find(|run| tried(run)).map(|run| &run.spec.name);
-        for run in runs {
-            let name = &run.spec.name;
-            if let Some(cut) = run.deaths.cut.filter(|_| run.end.is_none()) {
-                self.trials.cut.insert(name.clone(), (run.spec.run, cut));
-            }
-            let mut deaths = run.deaths.known.clone().tried(false);
-            if let Some(running) = died(run)
-                && (on_trial.is_none_or(|tried| tried == name) || deaths.count() > 0)
-            {
-                let node = self.config.me.node.clone();
-                let lived = running.lived(self.config.alive_ms, self.now.wall_ms);
-                let Running { epoch, revision, .. } = running;
-                let process = before.map_or(0, process);
-                deaths.add(Death {
-                    epoch,
-                    node,
-                    lived,
-                    revision,
-                    process,
-                    tried: on_trial == Some(name),
-                });
-            }
-            if !deaths.is_empty() {
-                self.trials.stored.insert(name.clone(), (run.spec.run, deaths));
-            }
-        }
+        let running = run.deaths.running.as_ref().filter(|ran| Some(ran.nonce) == before)?;
+        let later = |header: &Header| header.position.epoch > running.epoch;
+        (run.end.is_none() && !run.checkpoints.iter().any(later)).then_some(running)
+    }
+
+    /// The task that was on trial when the process before this one died.
+    pub(super) fn died_on_trial(&self, runs: &[StoredRun]) -> Option<Name> {
+        let tried =
+            |run: &&StoredRun| run.deaths.known.is_on_trial() && self.died_with(run).is_some();
+        runs.iter().find(tried).map(|run| run.spec.name.clone())
     }
 
     /// The record of a task's deaths for the next process of this node.
@@ -171,13 +203,6 @@ impl Env {
         !self.config.durable || local.noted || known_elsewhere
     }
 
-    /// How long a task had run when its process died, since that began or since its last commit.
-    fn lived(&self, top: &Claim) -> Duration {
-        let died = self.died_at(&top.session);
-        let began = self.trials.heard.get(&top.name).copied();
-        died.unwrap_or(self.now.at).since(began.unwrap_or(self.now.at))
-    }
-
     /// Whether the death of a session counts against a task that it claimed.
     fn blames(&self, claim: &Claim) -> bool {
         let Claim { session, name, .. } = claim;
@@ -192,34 +217,6 @@ impl Env {
             && *session != self.config.me
             && !(claim.resting || is_innocent || self.was_stopped(session))
             && !planted(Bug::DeathsUncounted)
-    }
-
-    /// The record of such a death. A task had lived for `longest` in a process before that, in milliseconds.
-    fn death(&self, claim: &Claim, longest: u64) -> Death {
-        let Claim { session, epoch, name, .. } = claim;
-        let mut lived = u64::try_from(self.lived(claim).as_millis()).unwrap_or(u64::MAX);
-        // A node that has joined since cannot tell how long it was: as long as before, perhaps.
-        if !self.has_witnessed(name) {
-            lived = lived.max(longest);
-        }
-        Death {
-            epoch: *epoch,
-            node: session.node.clone(),
-            lived,
-            revision: self.revision_of(session),
-            process: process(session.nonce),
-            tried: self
-                .trials
-                .others
-                .get(session)
-                .is_some_and(|(_, tried)| tried == name || planted(Bug::AllBlamed)),
-        }
-    }
-
-    /// Whether this node was up when the owner of a name began, or last committed.
-    pub(super) fn has_witnessed(&self, name: &Name) -> bool {
-        let heard = self.trials.heard.get(name);
-        heard.zip(self.boot.up_since()).is_some_and(|(heard, up)| *heard > up)
     }
 
     /// Whether somebody ended a process that had been told to stop, and was not done in time.

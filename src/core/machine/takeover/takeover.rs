@@ -144,7 +144,7 @@ impl Task {
             let goes_on = env.is_outlived_by(top, c) && c.phase.has_begun();
             c.run != top.run && c.phase.is_held() && !env.is_void(c) && (!top.has_won() || goes_on)
         };
-        let found = self.found(env).is_some_and(|found| found.run != top.run);
+        let found = self.found_first().is_some_and(|found| found.run != top.run);
         if found || claims().any(other) {
             return None;
         }

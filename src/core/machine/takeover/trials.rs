@@ -21,8 +21,6 @@ const SUSPECTED: usize = 3;
 /// What this node knows of trials.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Trials {
-    /// When the owner of a name elsewhere began, or last committed, as far as heard here.
-    pub(super) heard: BTreeMap<Name, Time>,
     /// What other sessions have on trial, or had when they died, with the number of that claim.
     pub(super) others: BTreeMap<SessionId, (u64, Name)>,
     /// One is over: it is the next one's turn.
@@ -31,35 +29,18 @@ pub(super) struct Trials {
     mine: Option<Name>,
     /// Suspects kept here.
     waiting: BTreeSet<Name>,
-    /// Suspects that start without a trial and keep their deaths.
-    paroled: BTreeSet<Name>,
     /// Tasks that were held back, here or elsewhere; some may have gone on since.
     pub(super) held_back: BTreeSet<Name>,
     /// No other node is there, and a person was told that suspects wait for one.
     stands_still: bool,
-    /// What was on this node's disk when it started.
-    pub(super) stored: BTreeMap<Name, (RunId, Deaths)>,
     /// The most processes that have died with a task which started here since the last tick.
     often: Option<u16>,
-    /// Steps that the process before this one had cut off.
-    pub(super) cut: BTreeMap<Name, (RunId, Cut)>,
 }
 
 impl Trials {
-    /// The owner of a name has committed.
-    pub(super) fn went_on(&mut self, name: &Name, now: Time) {
-        self.heard.insert(name.clone(), now);
-    }
-
-    /// Another session's claim is about to replace `old`.
-    pub(super) fn learn(&mut self, claim: &Claim, old: Option<&Claim>, now: Time) {
+    /// Takes in a session's newest claim of a name.
+    fn learn(&mut self, claim: &Claim) {
         let Claim { name, session, number, .. } = claim;
-        // It may have waited for long before its step began.
-        let is_new = |old: &Claim| (old.number, &old.phase) != (*number, &claim.phase);
-        if is_in_hand(&claim.phase) && old.is_none_or(is_new) {
-            self.went_on(name, now);
-            self.paroled.remove(name);
-        }
         if claim.phase == Phase::Quarantined {
             self.held_back.insert(name.clone());
         }
@@ -75,14 +56,7 @@ impl Trials {
 
     #[cfg(all(test, core_tests))]
     pub(super) fn len(&self) -> usize {
-        self.heard.len() + self.others.len() + self.waiting.len()
-    }
-
-    pub(super) fn forget(&mut self, name: &Name) {
-        self.heard.remove(name);
-        self.stored.remove(name);
-        self.cut.remove(name);
-        self.paroled.remove(name);
+        self.others.len() + self.waiting.len()
     }
 
     pub(super) fn forget_session(&mut self, session: &SessionId) {
@@ -100,6 +74,37 @@ fn processes(count: u8) -> String {
 }
 
 impl Task {
+    /// Another session's claim is about to be merged.
+    pub(super) fn note_claim(&mut self, env: &mut Env, claim: &Claim) {
+        let old = self.claims.get(&claim.session);
+        if old.is_some_and(|old| (old.number, old.version) >= (claim.number, claim.version)) {
+            return;
+        }
+        // It may have waited for long before its step began.
+        let is_new = |old: &Claim| (old.number, &old.phase) != (claim.number, &claim.phase);
+        if is_in_hand(&claim.phase) && old.is_none_or(is_new) {
+            (self.blame.heard, self.blame.paroled) = (Some(env.now.at), false);
+        }
+        env.trials.learn(claim);
+    }
+
+    /// Whether a kept name waits for its trial, and not for another node.
+    pub(super) fn is_suspect(&self, env: &Env) -> bool {
+        self.local.as_deref().is_some_and(Local::is_parked)
+            && self.standing(env) == Standing::Suspect
+    }
+
+    /// Whether the task may run here like any other.
+    pub(super) fn standing(&self, env: &Env) -> Standing {
+        let Some(local) = &self.local else { return Standing::Free };
+        match local.claim.standing(&env.config.record.revision) {
+            Standing::Free if local.claim.strikes > 0 && env.many_died() => Standing::Suspect,
+            Standing::Free if local.untried && env.is_last() => Standing::Suspect,
+            Standing::Suspect if self.blame.paroled => Standing::Free,
+            standing => standing,
+        }
+    }
+
     /// A suspect that is ready to run: keeps it until its turn, unless it is on trial.
     pub(super) fn waits_for_trial(&mut self, env: &mut Env) -> bool {
         let Some(local) = self.local.as_deref() else { return true };
@@ -145,7 +150,7 @@ impl Task {
             return;
         }
         let version = self.state_version(local);
-        if env.standing(local) != Standing::HeldBack && self.may_take(env, &local.spec, version) {
+        if self.standing(env) != Standing::HeldBack && self.may_take(env, &local.spec, version) {
             let note = "it is tried again: this revision is another than those that it ended";
             self.set_kept(env, Phase::Parked { until_resumed: false }, note.to_owned());
             return env.await_trial(&self.name);
@@ -183,17 +188,17 @@ impl Task {
 
     /// A trial is over when its process has lived for long enough.
     pub(super) fn look_trial(&mut self, env: &mut Env) {
-        let Some(local) = self.local.as_deref_mut() else { return };
+        let Some(local) = self.local.as_deref() else { return };
         if !local.claim.deaths.is_on_trial() || !matches!(local.doing, Doing::Running) {
             return;
         }
         let until = local.since + local.claim.deaths.trial();
         // It was a suspect only while this node was the last one: now others like it start beside it.
-        let is_moot = local.claim.strikes > 0 && env.standing(local) == Standing::Free;
+        let is_moot = local.claim.strikes > 0 && self.standing(env) == Standing::Free;
         if env.now.at < until && !is_moot {
             return env.alarm(&self.name, until);
         }
-        local.claim.deaths = std::mem::take(&mut local.claim.deaths).tried(false);
+        self.edit(|local| local.set_on_trial(false));
         self.publish(env);
         // On the disk before the next one is on trial there.
         self.keep_run(env);
@@ -205,7 +210,7 @@ impl Task {
         let Some(local) = self.local.as_deref() else { return false };
         let kept = matches!(local.doing, Doing::Kept) && local.hand.is_none();
         let (spec, version) = (local.spec.clone(), self.state_version(local));
-        let tries = kept && env.is_suspect(local) && self.may_take(env, &spec, version);
+        let tries = kept && self.is_suspect(env) && self.may_take(env, &spec, version);
         if tries {
             self.claim(env, spec, Cause::Unparked, Purpose::Trial, Vec::new());
         }
@@ -272,16 +277,17 @@ impl Machine {
         }
         for name in self.env.trials.waiting.clone() {
             self.on(&name, |task, env| {
+                let is_suspect = task.is_suspect(env);
                 let Some(local) = task.local.as_deref_mut() else { return };
                 // Without a disk, quick trials are worth their time: they find a second killer for one process.
                 let since = local.parking.as_ref().and_then(|parking| parking.since);
                 let has_waited = since.is_some_and(|since| {
                     env.now.at.since(since) >= env.config.timing.silence_floor / 2
                 });
-                if env.is_suspect(local) && (env.config.durable || has_waited) {
+                if is_suspect && (env.config.durable || has_waited) {
                     // One that ran beside the trial may be the true killer: only a commit ends its count.
                     if found.iter().any(|by| local.claim.deaths.share_last_of(by)) {
-                        env.trials.paroled.insert(task.name.clone());
+                        task.blame.paroled = true;
                     } else {
                         local.claim.forgive(None);
                     }
@@ -342,22 +348,6 @@ impl Machine {
 }
 
 impl Env {
-    /// Whether a kept name waits for its trial, and not for another node.
-    pub(super) fn is_suspect(&self, local: &Local) -> bool {
-        let parked = local.claim.phase == (Phase::Parked { until_resumed: false });
-        parked && self.standing(local) == Standing::Suspect
-    }
-
-    /// Whether a task may run here like any other.
-    pub(super) fn standing(&self, local: &Local) -> Standing {
-        match local.claim.standing(&self.config.record.revision) {
-            Standing::Free if local.claim.strikes > 0 && self.many_died() => Standing::Suspect,
-            Standing::Free if self.is_last() && local.untried => Standing::Suspect,
-            Standing::Suspect if self.trials.paroled.contains(&local.claim.name) => Standing::Free,
-            standing => standing,
-        }
-    }
-
     /// Whether more nodes died just now than one task can end, and hardly any is left: then a task that was in a single one
     /// of these deaths may have caused that one, and end the last node. A data directory outlives that.
     fn many_died(&self) -> bool {

@@ -13,7 +13,6 @@ use crate::rules::machine::evidence::Evidence;
 use crate::rules::machine::holding::Numbers;
 use crate::rules::machine::knowledge::Known;
 use crate::rules::machine::standstill::Pulse;
-use crate::rules::machine::start::Calls;
 use crate::rules::machine::takeover::Graves;
 use crate::rules::machine::task::Task;
 use crate::rules::machine::versions::Revisions;
@@ -32,15 +31,27 @@ fn sizes(machine: &Machine) -> Vec<(&'static str, usize)> {
         evidence: Evidence { refused, rivalries, isolation, inquiry: _, namesake: _ },
         known: Known { claims, names: _, remembered: _, crowded: _, unclaimed: _ },
         numbers: Numbers { holding, released: recently_released, next: _ },
-        calls: Calls { starts, orders },
         versions: Revisions { readers, revisions },
         boot,
         trials,
         ballots,
-        fencing,
+        fencing: _,
         pulse: Pulse { standstill, started: _, ticked: _, blocked_by: _ },
         agenda:
-            Agenda { dirty, vacant, later, alarms, alarm_of, passed_over, copies_due, review: _ },
+            Agenda {
+                dirty,
+                vacant,
+                later,
+                alarms,
+                alarm_of,
+                passed_over,
+                copies_due,
+                found,
+                starts,
+                orders,
+                next_start: _,
+                review: _,
+            },
         out: Outbox { actions, replies, asks },
         said: _,
         config: _,
@@ -68,7 +79,7 @@ fn sizes(machine: &Machine) -> Vec<(&'static str, usize)> {
         ("buried", buried.len()),
         ("epitaphs", epitaphs.len()),
         ("holding", holding.len()),
-        ("fencing", fencing.len()),
+        ("found", found.len()),
         ("isolation", isolation.len()),
         ("recently released", recently_released.len()),
         ("ballots", ballots.len()),

@@ -356,7 +356,7 @@ impl State {
         }
         let machine = &self.machines[at];
         self.digests[at] =
-            digest(&(&machine.tasks, &machine.env.known.claims, &machine.env.calls.starts));
+            digest(&(&machine.tasks, &machine.env.known.claims, machine.env.agenda.next_start));
     }
 
     fn fly(&mut self, from: usize, to: usize, message: Message) {

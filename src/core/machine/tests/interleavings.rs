@@ -362,13 +362,15 @@ fn template(made: &mut Templates, seed: u64) -> (World, Vec<SessionId>) {
 
 /// A change of structure changes no decision. After a change of behaviour HANDOVER_RECORD=1 writes the file anew; with
 /// HANDOVER_SEED and HANDOVER_TRACE the test prints the actions of one seed, to compare with those of the commit before.
+/// HANDOVER_RUNS records and compares more seeds than are committed.
 #[test]
 fn machines_decide_as_recorded() {
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../../src/core/machine/tests/decisions.txt");
     let one = std::env::var("HANDOVER_SEED").ok().and_then(|seed| seed.parse::<u64>().ok());
     let mut templates = BTreeMap::new();
     let mut decided = String::new();
-    for seed in one.map_or(20_000..20_060, |seed| seed..seed + 1) {
+    let runs = std::env::var("HANDOVER_RUNS").ok().and_then(|n| n.parse().ok()).unwrap_or(60);
+    for seed in one.map_or(20_000..20_000 + runs, |seed| seed..seed + 1) {
         let weather = if seed % 4 == 0 { Weather::Calm } else { Weather::Storm };
         let mut run = Run::new(seed, weather, template(&mut templates, seed));
         run.world.decided = Some((0, 0));

@@ -1,0 +1,248 @@
+//! Runs that a node finds on its disk when it starts, and which node claims them (Rule 14).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::copies::End;
+use super::local::Purpose;
+use super::task::Task;
+use super::{Env, Machine};
+use crate::planted::{Bug, planted};
+use crate::rules::branch::{Branches, Header, Position};
+use crate::rules::claim::{Claim, Phase, Spec};
+use crate::rules::ids::{NodeId, RunId, SessionId};
+use crate::rules::io::{Action, Cause};
+use crate::rules::limits;
+use crate::rules::message::Message;
+use crate::rules::placement;
+use crate::rules::record::{NodeState, Versions};
+use crate::rules::stored::{StoredEnd, StoredRun};
+use crate::rules::time::Time;
+
+/// A run that lies on a disk and that nobody has claimed yet.
+#[derive(Clone, Debug)]
+pub(super) struct Found {
+    pub spec: Spec,
+    place: Place,
+    /// The peers that have a run of the name on their disks, each with its best checkpoint.
+    finders: BTreeMap<SessionId, (RunId, Option<Position>)>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Place {
+    /// On this node's disk; `damaged` if it was checkpointed and no checkpoint can be read.
+    Here { damaged: bool },
+    /// Only on the disk of a peer, which said so at that time.
+    Elsewhere(Time),
+}
+
+impl Found {
+    const fn is_here(&self) -> bool {
+        matches!(self.place, Place::Here { .. })
+    }
+
+    pub(super) const fn is_damaged(&self) -> bool {
+        matches!(self.place, Place::Here { damaged: true })
+    }
+
+    /// The nodes that have said that they have a checkpoint of a run.
+    pub(super) fn holders(&self, run: RunId) -> Vec<NodeId> {
+        let have = self.finders.iter().filter(|(_, (of, best))| *of == run && best.is_some());
+        have.map(|(session, _)| session.node.clone()).take(limits::OF_ONE).collect()
+    }
+}
+
+impl Task {
+    /// Takes in what the disk has of one run.
+    pub(super) fn load(&mut self, env: &mut Env, stored: StoredRun) {
+        let run = stored.spec.run;
+        // A failure is compared like a live claim (Rule 9): there was one above it.
+        let is_revoked = |claim: &Claim| {
+            let above = |header: &Header| header.position.epoch > claim.epoch;
+            claim.phase == Phase::Failed && stored.checkpoints.iter().any(above)
+        };
+        let end = stored.end.filter(|(end, _)| !is_revoked(&end.claim));
+        let end = end.filter(|_| !planted(Bug::EndForgotten));
+        let damaged = stored.damaged && stored.checkpoints.is_empty();
+        for header in stored.checkpoints {
+            // Whoever wrote that may be back: all nodes may have been replaced at once.
+            let read = Versions { oldest: 0, newest: header.state_version };
+            env.versions.readers.see(env.now.at, &header.kind, read);
+            self.claims.raise(header.position.epoch);
+            self.held.entry(header.run).or_default().admit(header);
+        }
+        self.note_pins(env, run);
+        if let Some(desired) = stored.desired
+            && self.desired.as_deref().is_none_or(|known| desired.replaces(known))
+        {
+            env.push(Action::PublishDesired(desired.clone()));
+            self.desired = Some(Box::new(desired));
+        }
+        if let Some((StoredEnd { claim, at }, output)) = end {
+            self.claims.raise(claim.epoch);
+            if self.end.as_deref().is_none_or(|known| claim.beats(&known.claim)) {
+                // A clock that was set back makes it no older than it is, but younger.
+                let age = Duration::from_secs(env.now.unix().saturating_sub(at));
+                let bare = claim.phase == Phase::Finished && !output;
+                let end = End { stored: true, ..End::new(claim, env.now.at.back(age), bare) };
+                self.set_end(env, end);
+                env.agenda.dirty.insert(self.name.clone());
+            } else {
+                env.push(Action::Discard { name: self.name.clone(), run, headers: Vec::new() });
+            }
+        } else {
+            self.held.entry(run).or_default();
+            self.note_found(env, &stored.spec, Place::Here { damaged });
+        }
+        if self.spec.as_ref().is_none_or(|known| run > known.run) {
+            self.spec = Some(stored.spec);
+        }
+    }
+
+    /// The whole disk is read: lookups learn of the run, unless the disk has its end, or a later one's.
+    pub(super) fn show_found(&mut self, env: &mut Env) {
+        let Some(run) = self.found_run() else { return };
+        if self.end.as_deref().is_some_and(|end| end.claim.run >= run) {
+            return self.drop_found(env);
+        }
+        let best = self.held.get(&run).and_then(Branches::best).cloned();
+        env.push(Action::Found { name: self.name.clone(), run, best });
+    }
+
+    /// A peer has a run on its disk. This node claims the run if the peer does not.
+    pub(super) fn on_found_elsewhere(
+        &mut self,
+        env: &mut Env,
+        from: &SessionId,
+        spec: Spec,
+        best: Option<Position>,
+    ) {
+        if self.note_found(env, &spec, Place::Elsewhere(env.now.at)) {
+            env.push(Action::Found { name: self.name.clone(), run: spec.run, best: None });
+        }
+        if let Some(found) = &mut self.found {
+            found.finders.insert(from.clone(), (spec.run, best));
+        }
+        self.learn(env, spec);
+    }
+
+    /// A peer lists a run that it has found. It competes for the name only if the name was found here too.
+    pub(super) fn on_found(
+        &mut self,
+        env: &mut Env,
+        from: &SessionId,
+        run: RunId,
+        best: Option<Position>,
+    ) {
+        // An end or a newer owner is published: the finder's copy must not be born again.
+        env.agenda.dirty.insert(self.name.clone());
+        if let Some(found) = self.found.as_mut().filter(|_| env.members.get(from).is_some()) {
+            found.finders.insert(from.clone(), (run, best));
+        }
+    }
+
+    /// Remembers a run if it is the newest that was found. Returns whether it is.
+    fn note_found(&mut self, env: &mut Env, spec: &Spec, place: Place) -> bool {
+        if self.found_run() >= Some(spec.run) {
+            return false;
+        }
+        let finders = self.found.take().map(|older| older.finders).unwrap_or_default();
+        self.found = Some(Box::new(Found { spec: spec.clone(), place, finders }));
+        env.agenda.found.insert(self.name.clone());
+        true
+    }
+
+    fn drop_found(&mut self, env: &mut Env) {
+        self.found = None;
+        env.agenda.found.remove(&self.name);
+    }
+
+    /// Claims a run that was found, once it is this node's turn. The node has been up `since` then.
+    pub(super) fn claim_found(&mut self, env: &mut Env, since: Time) {
+        let Some(found) = self.found.as_deref() else { return };
+        if self.has_gone_on(&found.spec) || self.mine().is_some() {
+            // Somebody has it, or it is free under the ordinary rules: the files are a replica now.
+            return self.drop_found(env);
+        }
+        let drains = env.said.state == NodeState::Draining;
+        let gives = drains || env.said.state == NodeState::Cordoned;
+        if env.said.state != NodeState::Up && !(gives && found.is_here()) {
+            return;
+        }
+        let (rank, since) = match found.place {
+            Place::Here { .. } => (self.finder_rank(env, found), since),
+            // Nodes that have files go before those that only know of them.
+            Place::Elsewhere(told) => (self.finder_rank(env, found) + 1, since.max(told)),
+        };
+        let (timing, waited) = (&env.config.timing, env.now.at.since(since));
+        let turn =
+            timing.boot_wait + timing.takeover_delay * u32::try_from(rank).unwrap_or(u32::MAX);
+        if rank > 0 && waited < turn && !env.is_out_of_time() {
+            return;
+        }
+        let spec = found.spec.clone();
+        let purpose = match self.may_take(env, &spec, self.held_version(spec.run)) {
+            true => Purpose::Run,
+            // Only this node knows of it, perhaps: it keeps the name for a node that can run it.
+            false if drains || waited >= turn + timing.silence_floor => Purpose::Custody,
+            false => return,
+        };
+        self.claim(env, spec, Cause::Boot, purpose, Vec::new());
+        self.drop_found(env);
+    }
+
+    /// This node's place among those that have found a run: the best checkpoint first, then the rendezvous order.
+    fn finder_rank(&self, env: &Env, found: &Found) -> usize {
+        let (me, run) = (&env.config.me, found.spec.run);
+        let rivals =
+            found.finders.iter().filter(|(s, (of, _))| *of == run && !env.members.is_gone(s));
+        let mut best: BTreeMap<_, _> =
+            rivals.map(|(session, (_, best))| (session, *best)).collect();
+        best.insert(me, self.best_held(run));
+        let mut order = placement::rendezvous(&self.name, best.keys().copied());
+        order.sort_by_key(|session| std::cmp::Reverse(best.get(session)));
+        order.iter().position(|session| *session == me).unwrap_or(0)
+    }
+
+    /// Whether somebody has, or has ended, a run that was found on disk, or one after it. One that only asks for the
+    /// name, or has stepped back, is none.
+    fn has_gone_on(&self, found: &Spec) -> bool {
+        let goes_on = |c: &Claim| c.run == found.run || (c.run > found.run && c.has_won());
+        self.claims.iter().any(goes_on)
+            || self.local.as_deref().is_some_and(|local| goes_on(&local.claim))
+            || self.end.as_deref().is_some_and(|end| end.claim.run >= found.run)
+    }
+
+    /// The run that was found here or by others, if it goes before any new run of the name.
+    pub(super) fn found_first(&self) -> Option<&Spec> {
+        Some(&self.found.as_ref()?.spec).filter(|spec| !self.has_gone_on(spec))
+    }
+
+    pub(super) fn found_run(&self) -> Option<RunId> {
+        Some(self.found.as_ref()?.spec.run)
+    }
+}
+
+impl Machine {
+    fn with_found_runs(&self) -> impl Iterator<Item = &Task> {
+        self.env.agenda.found.iter().filter_map(|name| self.tasks.get(name))
+    }
+
+    /// Whether a name on this node's disk is not settled, and there are others who could have it: it does not go with
+    /// the disk.
+    pub(super) fn has_finds(&self) -> bool {
+        let is_here = |task: &&Task| task.found.as_deref().is_some_and(Found::is_here);
+        self.with_found_runs().filter(is_here).any(|task| task.found_first().is_some())
+            && self.env.members.live().next().is_some()
+    }
+
+    /// Tells a peer what was found here.
+    pub(super) fn found_to(&mut self, peer: &SessionId) {
+        let listed =
+            |task: &Task| task.found_run().map(|run| (task.name.clone(), run, task.best_held(run)));
+        let offers: Vec<_> = self.with_found_runs().filter_map(listed).collect();
+        for chunk in offers.chunks(limits::FOUND) {
+            self.env.send(peer, Message::Found { offers: chunk.to_vec() });
+        }
+    }
+}
