@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use litemap::LiteMap;
 
-use super::keepers::Keepers;
+use super::copies::Copies;
 use super::reconcile::Reconciling;
+use super::replicate::Replicas;
 use super::voting::Voting;
 use crate::rules::branch::{Ancestor, Branches, Header, Position};
 use crate::rules::claim::{Claim, Phase, Spec};
@@ -46,13 +47,7 @@ pub(super) struct Local {
     pub latest: Option<Header>,
     /// Its bytes, while they are on their way to a replica or a target.
     pub bytes: Option<Bytes>,
-    /// Who has that, or is to have it.
-    pub keepers: Keepers,
-    /// A forced commit that waits for its acknowledgement.
-    pub forced: Option<Position>,
-    /// It has just begun from a state that others wrote. Its copies are seen to once nothing is more urgent: after a crash
-    /// there are other tasks to be started.
-    pub fresh: bool,
+    pub replicas: Replicas,
     /// It was parked until somebody resumes it, and whoever has it keeps it so.
     pub keep: Option<Phase>,
     /// Nobody reads its newest state: it may go on from one of an older version.
@@ -123,11 +118,9 @@ pub(super) enum Doing {
     /// Ended; the record is being replicated before anybody is told (Rule 12).
     Ending {
         output: Option<Bytes>,
-        waiting: BTreeSet<SessionId>,
-        acked: BTreeSet<SessionId>,
+        copies: Copies,
         /// Others than the replicas have been asked to keep it.
         widened: bool,
-        until: Time,
     },
     /// Only my record is left.
     Over { dominated: Option<Time> },
@@ -283,9 +276,7 @@ impl Local {
             prior: Prior::default(),
             latest: None,
             bytes: None,
-            keepers: Keepers::default(),
-            forced: None,
-            fresh: false,
+            replicas: Replicas::default(),
             keep: None,
             older: false,
             does_without: false,
@@ -319,7 +310,6 @@ impl Local {
         match &mut self.doing {
             Doing::Settling(settling) => Some(&mut settling.waiting),
             Doing::Finding(finding) => Some(&mut finding.waiting),
-            Doing::Ending { waiting, .. } => Some(waiting),
             _ => None,
         }
     }

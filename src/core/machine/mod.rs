@@ -5,6 +5,7 @@
 
 mod agenda;
 mod config;
+mod copies;
 mod dispatch;
 mod env;
 mod holding;
@@ -33,15 +34,15 @@ mod start;
 #[path = "begin/voting.rs"]
 mod voting;
 
-// It runs, or is kept until it can: `replicate` and `deliver`, `desire`; `parked` and the rest where something is wrong.
+// It runs, or is kept until it can: `replicate`, `deliver` and `keep`, `desire`; `parked` and the rest where something is wrong.
 #[path = "run/deliver.rs"]
 mod deliver;
 #[path = "run/desire.rs"]
 mod desire;
 #[path = "run/elsewhere.rs"]
 mod elsewhere;
-#[path = "run/keepers.rs"]
-mod keepers;
+#[path = "run/keep.rs"]
+mod keep;
 #[path = "run/needs.rs"]
 mod needs;
 #[path = "run/parked.rs"]
@@ -91,13 +92,13 @@ mod conflict;
 #[path = "conflict/reconcile.rs"]
 mod reconcile;
 
-// It ends: `end`, `copies`, `cleanup`; or `retry`.
+// It ends: `end`, `outputs`, `cleanup`; or `retry`.
 #[path = "end/cleanup.rs"]
 mod cleanup;
-#[path = "end/copies.rs"]
-mod copies;
 #[path = "end/end.rs"]
 mod end;
+#[path = "end/outputs.rs"]
+mod outputs;
 #[path = "end/retry.rs"]
 mod retry;
 

@@ -6,11 +6,12 @@ use litemap::LiteMap;
 
 use super::blame::Blame;
 use super::conflict::Owed;
-use super::copies::End;
+use super::deliver::Gift;
 use super::found::Found;
+use super::keep::Written;
 use super::local::Local;
+use super::outputs::End;
 use super::publish::Shown;
-use super::replicate::Written;
 use super::start::Calls;
 use crate::rules::branch::{Branches, Header, Position};
 use crate::rules::claim::{Desired, Spec};
@@ -48,7 +49,10 @@ pub(super) struct Task {
     pub end: Option<Box<End>>,
     /// Runs kept here that another run has replaced, and since when (Rule 8).
     pub outdated: LiteMap<RunId, Time>,
+    /// The branch that this node lost a conflict with (Rule 21).
     pub owed: Option<Box<Owed>>,
+    /// The copy that this node gives to others while it drains (Rule 18).
+    pub relief: Option<Box<Gift>>,
     /// It runs here, and a branch may be held that is not of its line: from when on to look at that (Rule 22).
     pub forked: Option<Time>,
     /// Whose branches were reconciled here, until that is in other hands.
@@ -87,6 +91,7 @@ impl Task {
             end: None,
             outdated: LiteMap::new(),
             owed: None,
+            relief: None,
             forked: None,
             reconciled: None,
             idle: None,
@@ -113,6 +118,15 @@ impl Task {
 
     pub(super) fn best_held(&self, run: RunId) -> Option<Position> {
         self.held.get(&run)?.best().map(|header| header.position)
+    }
+
+    /// The checkpoints of a run that are held here.
+    pub(super) fn checkpoints(&self, run: RunId) -> impl Iterator<Item = &Header> {
+        self.held.get(&run).into_iter().flat_map(Branches::iter)
+    }
+
+    pub(super) fn holds(&self, header: &Header) -> bool {
+        self.checkpoints(header.run).any(|held| held == header)
     }
 
     /// The version of the state in the best checkpoint of a run that is held here.

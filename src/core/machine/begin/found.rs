@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::copies::End;
 use super::local::Purpose;
+use super::outputs::End;
 use super::task::Task;
 use super::{Env, Machine};
 use crate::planted::{Bug, planted};

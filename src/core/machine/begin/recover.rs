@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::keep::writing;
 use super::local::{Doing, Finding, HeldThere, Local, Prior};
-use super::replicate::writing;
 use super::task::Task;
 use super::{Env, OnLostState};
 use crate::rules::branch::{Branches, Header, Position};
@@ -422,7 +422,7 @@ impl Task {
             // They need not be sent what they have.
             let have = local.prior.holders.iter().filter(|(_, held)| held.is(header));
             let have = have.map(|(session, _)| session).filter(|s| !env.members.is_gone(s));
-            local.keepers.acked.extend(have.map(|session| (session.clone(), header.position)));
+            have.for_each(|session| local.replicas.copies.acknowledge(session, header.position));
         }
         if self.keep_back(env) {
             return;
@@ -456,7 +456,7 @@ impl Task {
         local.doing = Doing::Running;
         (local.since, local.went_on, local.past) = (env.now.at, env.now.at, None);
         let ran_here = std::mem::replace(&mut local.began, local.claim.epoch) > Epoch(0);
-        (local.unstoppable, local.stop_by, local.fresh) = (false, None, header.is_some());
+        (local.unstoppable, local.stop_by, local.replicas.fresh) = (false, None, header.is_some());
         let noted = local.noted;
         let failed = local.claim.failed.as_ref().map_or(0, |failed| failed.times);
         let deaths = &local.claim.deaths;

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::deliver::Gift;
 use super::local::{Doing, Why};
 use super::recover::transfer_time;
 use super::task::Task;
 use super::{Env, Machine};
 use crate::planted::{Bug, planted};
-use crate::rules::branch::{Header, Position};
 use crate::rules::claim::{Claim, Phase};
 use crate::rules::ids::{Name, SessionId};
 use crate::rules::io::{Action, Cause, Notice};
@@ -29,29 +29,13 @@ enum Verdict {
 }
 
 /// The branch of a run that this node ran and lost, and the winner that is to have it (Rule 21).
-#[derive(Debug)]
-#[cfg_attr(all(test, core_tests), derive(Clone))]
+#[derive(Clone, Debug)]
 pub(super) struct Owed {
-    header: Header,
-    claim: Claim,
-    to: SessionId,
-    acked: bool,
-    sent: Time,
-    /// How often it was sent to them, the first time not counted.
+    pub gift: Gift,
+    /// The claim under which it was written, released.
+    pub claim: Claim,
+    /// How often it was sent to this winner, the first time not counted.
     again: u32,
-}
-
-impl Owed {
-    /// Whom a checkpoint is owed to, and under which claim.
-    pub(super) fn receiver(&self, header: &Header) -> Option<(SessionId, Claim)> {
-        let is_due = self.header == *header && !self.acked;
-        is_due.then(|| (self.to.clone(), self.claim.clone()))
-    }
-
-    /// The checkpoint that a session is to get, if it has not acknowledged it.
-    pub(super) fn lacked_by(&self, session: &SessionId) -> Option<&Header> {
-        (self.to == *session && !self.acked).then_some(&self.header)
-    }
 }
 
 /// The conflicts with one session.
@@ -128,7 +112,7 @@ impl Task {
         }
         if failed {
             // Whoever took that for the end has dropped its copy.
-            local.keepers.acked.clear();
+            local.replicas.copies.forget_all();
         }
         // Who is back, or has taken it over, is heard of by then; and so is what other copies of this run have left.
         let heard = now + env.config.timing.convergence();
@@ -208,9 +192,8 @@ impl Task {
         self.release_claim(env);
         let Some(claim) = self.local.as_deref().map(|local| local.claim.clone()) else { return };
         let Some(header) = branch else { return };
-        let (to, sent) = (to.clone(), env.now.at);
-        let owed = Owed { header: header.clone(), claim, to, acked: false, sent, again: 0 };
-        self.owed = Some(Box::new(owed));
+        let gift = Gift::new(header.clone(), [to.clone()], env.now.at);
+        self.owed = Some(Box::new(Owed { gift, claim, again: 0 }));
         match state {
             Some(state) => self.deliver_loaded(env, &header, &state),
             None => env.push(Action::Load { header }),
@@ -220,17 +203,13 @@ impl Task {
     /// A loser's branch: it goes to the next winner too, and stays until the run has ended or a
     /// winner's checkpoint contains it (Rule 21).
     pub(super) fn look_owed(&mut self, env: &mut Env) {
-        let Some(owed) = self.owed.as_ref() else { return };
-        let run = owed.header.run;
-        let held = self.held.get(&run);
-        let here = held.is_some_and(|branches| branches.iter().any(|h| *h == owed.header));
-        let owner = self.claims.owner().filter(|owner| owner.run == run);
-        match owner {
+        let Some(Owed { gift, .. }) = self.owed.as_deref() else { return };
+        let (run, here) = (gift.header.run, self.holds(&gift.header));
+        match self.claims.owner().filter(|owner| owner.run == run) {
             Some(owner) if here && owner.session != env.config.me => {
                 let runs = owner.phase == Phase::Running && !env.is_void(owner);
-                if runs && (owner.session != owed.to || !owed.acked) {
-                    let to = owner.session.clone();
-                    self.owe(env, to);
+                if runs && !(gift.copies.to.contains(&owner.session) && gift.copies.is_complete()) {
+                    self.owe(env, owner.session.clone());
                 }
             }
             // In between owners.
@@ -248,19 +227,18 @@ impl Task {
         let most = if env.drain.is_some() { 0 } else { MOST_DOUBLED };
         let Some(owed) = self.owed.as_mut() else { return };
         let patience = |owed: &Owed| {
-            let once = floor.max(transfer_time(owed.header.len));
+            let once = floor.max(transfer_time(owed.gift.header.len));
             once.saturating_mul(1 << owed.again.min(most))
         };
-        let (same, due) = (owed.to == to, owed.sent + patience(owed));
+        let (same, due) =
+            (owed.gift.copies.to.contains(&to), owed.gift.copies.sent + patience(owed));
         if same && now < due {
             return env.alarm(&self.name, due);
         }
         owed.again = if same { owed.again.saturating_add(1) } else { 0 };
-        (owed.to, owed.acked, owed.sent) = (to, false, now);
-        let patience = patience(owed);
-        let header = owed.header.clone();
-        env.push(Action::Load { header });
-        env.alarm_in(&self.name, patience);
+        owed.gift = Gift::new(owed.gift.header.clone(), [to], now);
+        env.push(Action::Load { header: owed.gift.header.clone() });
+        env.alarm_in(&self.name, patience(owed));
     }
 
     /// Whether the winner of a conflict has yet to get what was done of a task here.
@@ -268,16 +246,7 @@ impl Task {
         // Nobody listens to who was superseded.
         let heard = !env.said.state.is_fenced();
         let owed = self.owed.as_ref().filter(|_| heard);
-        owed.is_some_and(|owed| !owed.acked && !env.members.is_gone(&owed.to))
-    }
-
-    pub(super) fn owed_acked(&mut self, from: &SessionId, position: Position) {
-        if let Some(owed) = self.owed.as_mut()
-            && owed.to == *from
-            && owed.header.position == position
-        {
-            owed.acked = true;
-        }
+        owed.is_some_and(|owed| owed.gift.copies.silent().any(|to| !env.members.is_gone(to)))
     }
 }
 

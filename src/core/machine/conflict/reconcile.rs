@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::Env;
+use super::keep::writing;
 use super::local::{Doing, Local, Why};
 use super::recover::transfer_time;
-use super::replicate::writing;
 use super::task::Task;
 use crate::rules::branch::{Header, Position};
 use crate::rules::claim::{Claim, Desired};
@@ -335,7 +335,7 @@ impl Task {
     pub(super) fn tell_reconciled(&mut self, env: &mut Env, header: &Header) {
         let losers = self.reconciled.take().unwrap_or_default();
         // A replica has it, or is getting it, in place of its branch.
-        let replicas = self.local.as_deref().map(|local| local.keepers.chosen.clone());
+        let replicas = self.local.as_deref().map(|local| local.replicas.copies.to.clone());
         let replicas = replicas.unwrap_or_default();
         let others = losers.into_iter().filter(|loser| !replicas.contains(loser)).collect();
         self.tell_obsolete(env, others, header);

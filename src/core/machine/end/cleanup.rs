@@ -1,11 +1,10 @@
 //! Records that have served their time, and ends that outlive their writers (Rules 8 and 12).
 
-use std::collections::BTreeSet;
-
 use super::Env;
 use super::blame::Blame;
-use super::copies::End;
+use super::copies::Copies;
 use super::local::{Doing, Local};
+use super::outputs::End;
 use super::task::Task;
 use crate::rules::branch::{Branches, Header};
 use crate::rules::claim::{Claim, Phase, Spec};
@@ -95,7 +94,7 @@ impl Task {
         let claim = Claim { session: env.config.me.clone(), number, version: 0, replicas, ..end };
         let doing = Doing::Over { dominated: None };
         self.local = Some(Box::new(Local::record(claim, spec.clone(), doing)));
-        self.answer_for_end(env, BTreeSet::new());
+        self.answer_for_end(env, Copies::default());
         env.push(Action::PublishSpec(spec));
         self.publish(env);
     }
@@ -121,7 +120,7 @@ impl Task {
     pub(super) fn set_end(&mut self, env: &mut Env, mut end: End) {
         match self.end.take() {
             Some(old) if old.claim.run == end.claim.run => {
-                (end.held_by, end.told) = (old.held_by, old.told);
+                (end.copies, end.told) = (old.copies, old.told);
             }
             Some(old) => self.discard(env, old.claim.run),
             None => {}
@@ -263,7 +262,7 @@ impl Task {
                     env.numbers.holding.remove(local.claim.number);
                 }
                 if let Some(end) = self.end.as_deref_mut() {
-                    (end.held_by, end.told) = (None, None);
+                    (end.copies, end.told) = (None, None);
                 }
                 self.drop_claim(env, &env.config.me.clone());
                 env.push(Action::Retract(self.name.clone()));

@@ -6,8 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Env;
-use super::copies::End;
+use super::copies::{Copies, END};
 use super::local::{Doing, Local, Why};
+use super::outputs::End;
 use super::task::Task;
 use crate::planted::{Bug, planted};
 use crate::rules::branch::Header;
@@ -218,49 +219,51 @@ impl Task {
         let targets = self.replica_targets(env);
         let Some(local) = self.local.as_deref_mut() else { return };
         let mut waiting: BTreeSet<SessionId> =
-            local.keepers.chosen.iter().filter(|s| !env.members.is_gone(s)).cloned().collect();
+            local.replicas.copies.to.iter().filter(|s| !env.members.is_gone(s)).cloned().collect();
         if waiting.is_empty() {
             waiting.extend(targets);
         }
         let mut claim = local.claim.clone();
         claim.phase = phase;
         claim.note = limits::clipped(note, Claim::MAX_NOTE);
-        let (ask, acked) = (waiting.clone(), BTreeSet::new());
-        local.doing = Doing::Ending { output, waiting, acked, widened: false, until: env.now.at };
+        let copies = Copies::new(waiting.iter().cloned(), END, env.now.at);
+        local.doing = Doing::Ending { output, copies, widened: false };
         local.claim.note.clone_from(&claim.note);
         let run = claim.run;
         self.set_end(env, End::new(claim, env.now.at, false));
         self.forget_runs(env, run);
         self.store_own_end(env);
-        self.ask_to_keep_end(env, ask);
+        self.ask_to_keep_end(env, waiting);
     }
 
     /// An end that is being replicated: is it where it must be?
     pub(super) fn look_ending(&mut self, env: &mut Env) {
         let Some(local) = self.local.as_deref() else { return };
-        let Doing::Ending { waiting, until, acked, widened, .. } = &local.doing else { return };
+        let Doing::Ending { copies, widened, .. } = &local.doing else { return };
         let stored = self.end.as_deref().is_some_and(|end| end.stored);
-        let late = env.now.at >= *until;
-        if !(stored && waiting.is_empty() || late) {
-            return env.alarm(&self.name, *until);
+        let until = copies.sent + env.config.timing.convergence();
+        if !(stored && copies.is_complete()) && env.now.at < until {
+            return env.alarm(&self.name, until);
         }
-        let acked = acked.clone();
-        if acked.is_empty() && !*widened && self.widen_end(env) {
-            return;
-        }
-        // Held by nobody, it would be as if it had not happened (Rule 12).
-        if !stored && acked.is_empty() {
-            return self.store_end_again(env);
+        let (copies, widened) = (copies.clone(), *widened);
+        if copies.holders(END).next().is_none() {
+            if !widened && self.widen_end(env) {
+                return;
+            }
+            // Held by nobody, it would be as if it had not happened (Rule 12).
+            if !stored {
+                return self.store_end_again(env);
+            }
         }
         let Some(local) = self.local.as_deref_mut() else { return };
         let Some(End { claim: end, .. }) = self.end.as_deref() else { return };
         local.claim.phase = end.phase.clone();
         local.claim.note.clone_from(&end.note);
-        local.claim.replicas = acked.iter().map(|session| session.node.clone()).collect();
+        local.claim.replicas = copies.holders(END).map(|session| session.node.clone()).collect();
         local.doing = Doing::Over { dominated: None };
         let (phase, run) = (local.claim.phase.clone(), local.claim.run);
         self.publish(env);
-        self.answer_for_end(env, acked);
+        self.answer_for_end(env, copies);
         self.answer_callers(env, Ok(run));
         env.tell(Notice::Ended { name: self.name.clone(), phase });
         let retention = env.config.timing.retention;
@@ -292,25 +295,25 @@ impl Task {
 
     /// Sends the end of a run that ends here to those that are to keep it.
     fn ask_to_keep_end(&mut self, env: &mut Env, ask: impl IntoIterator<Item = SessionId>) {
-        let by = env.now.at + env.config.timing.convergence();
         let (Some(local), Some(end)) = (self.local.as_deref_mut(), self.end.as_deref()) else {
             return;
         };
-        let Doing::Ending { output, until, .. } = &mut local.doing else { return };
-        *until = by;
+        let Doing::Ending { output, copies, .. } = &mut local.doing else { return };
+        copies.expect(END, env.now.at);
         for to in ask {
             env.send_end(&to, &end.claim, &local.spec, output.as_ref(), Duration::ZERO);
         }
-        env.alarm(&self.name, by);
+        env.alarm_in(&self.name, env.config.timing.convergence());
     }
 
     /// Neither the store nor any peer has taken the end: it is tried until one does.
     fn store_end_again(&mut self, env: &mut Env) {
         let Some(local) = self.local.as_deref_mut() else { return };
-        let Doing::Ending { waiting, .. } = &mut local.doing else { return };
+        let Doing::Ending { copies, .. } = &mut local.doing else { return };
         // Others may have come since.
-        waiting.extend(env.members.live().cloned());
-        let ask = waiting.clone();
+        let ask: BTreeSet<SessionId> =
+            copies.to.iter().chain(env.members.live()).cloned().collect();
+        copies.to = ask.iter().cloned().collect();
         self.store_own_end(env);
         self.ask_to_keep_end(env, ask);
     }
@@ -318,14 +321,14 @@ impl Task {
     /// No replica has taken the end: any other live node will do. False if there is none.
     fn widen_end(&mut self, env: &mut Env) -> bool {
         let Some(local) = self.local.as_deref_mut() else { return false };
-        let Doing::Ending { waiting, widened, .. } = &mut local.doing else { return false };
+        let Doing::Ending { copies, widened, .. } = &mut local.doing else { return false };
         *widened = true;
-        let live: BTreeSet<SessionId> = env.members.live().cloned().collect();
-        let others: Vec<SessionId> = live.difference(waiting).cloned().collect();
+        let others: Vec<_> =
+            env.members.live().filter(|s| !copies.to.contains(s)).cloned().collect();
         if others.is_empty() {
             return false;
         }
-        *waiting = live;
+        copies.to = env.members.live().cloned().collect();
         self.ask_to_keep_end(env, others);
         true
     }
@@ -359,13 +362,13 @@ impl Task {
         let Some(local) = self.local.as_deref_mut().filter(ending) else {
             return self.copied(env, from, run);
         };
-        if let Doing::Ending { waiting, acked, widened, .. } = &mut local.doing
-            && waiting.remove(from)
+        if let Doing::Ending { copies, widened, .. } = &mut local.doing
+            && copies.silent().any(|silent| silent == from)
         {
-            acked.insert(from.clone());
+            copies.acknowledge(from, END);
             // Of those asked in the replicas' stead one is enough.
             if *widened {
-                waiting.clear();
+                copies.to.clear();
             }
             env.agenda.dirty.insert(self.name.clone());
         }

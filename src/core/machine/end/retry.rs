@@ -82,9 +82,9 @@ impl Env {
     /// Whether a retry that settles still waits for a replica to have its state: the first step may end this process.
     pub(super) fn awaits_copy(&self, local: &Local) -> bool {
         local.latest.as_ref().is_some_and(|last| {
-            let waited = self.now.at.since(local.keepers.expected.0);
+            let waited = self.now.at.since(local.replicas.copies.sent);
             self.holders(local) == 0
-                && local.keepers.willing() > 0
+                && local.replicas.willing() > 0
                 && waited < transfer_time(last.len)
         })
     }

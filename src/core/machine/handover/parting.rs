@@ -35,14 +35,14 @@ impl Task {
         if targets.is_empty() || env.holders(local) > 0 {
             return self.release(env);
         }
-        let lacking = targets.iter().any(|to| !local.keepers.has(to, latest.position));
+        let lacking = targets.iter().any(|to| !local.replicas.copies.has(to, latest.position));
         // What they had acknowledged before needs no more than a sign of life.
         let wait =
             if lacking { transfer_time(latest.len) } else { env.config.timing.convergence() };
         let until = env.now.at + env.patience(wait);
         let Some(local) = self.local.as_deref_mut() else { return };
         local.latest = Some(latest.clone());
-        local.keepers.chosen = targets;
+        local.replicas.copies.to = targets;
         local.doing = Doing::Parting { until };
         env.look_at_parting(&self.name, until);
         if !lacking {
@@ -97,7 +97,7 @@ impl Task {
     /// A replica has answered: is the last commit in other hands, or will nobody have it?
     pub(super) fn parted(&mut self, env: &mut Env) {
         let Some(local) = self.local.as_deref() else { return };
-        let refused = || local.keepers.willing() == 0;
+        let refused = || local.replicas.willing() == 0;
         if matches!(local.doing, Doing::Parting { .. }) && (env.holders(local) > 0 || refused()) {
             self.release(env);
         }
@@ -109,7 +109,7 @@ impl Task {
         if env.holders(local) > 0 {
             return self.release(env);
         }
-        let gone = local.keepers.chosen.iter().all(|session| env.members.is_gone(session));
+        let gone = local.replicas.copies.to.iter().all(|session| env.members.is_gone(session));
         if gone {
             // There may be others.
             return self.part(env);
@@ -118,7 +118,7 @@ impl Task {
             return env.look_at_parting(&self.name, until);
         }
         // They may be dead as well: others are asked, if there are any.
-        let asked = local.keepers.chosen.clone();
+        let asked = local.replicas.copies.to.clone();
         if let Some(drain) = &mut env.drain {
             drain.silent.extend(asked.iter().cloned());
         }
@@ -144,9 +144,8 @@ impl Env {
         let stays = |session: &SessionId| self.members.get(session).is_some_and(&outlasts);
         match &local.latest {
             Some(latest) => {
-                let acked =
-                    local.keepers.acked.iter().filter(|(_, held)| **held >= latest.position);
-                acked.filter(|(s, _)| stays(s) && self.is_answered_by(s)).count()
+                let holders = local.replicas.copies.holders(latest.position);
+                holders.filter(|s| stays(s) && self.is_answered_by(s)).count()
             }
             // It has not run here: it is where its last owner had it.
             None => {

@@ -3,10 +3,12 @@
 //! acknowledged. The owners see to that by themselves, and a drain waits for it; one that does not in
 //! time may be dead without being known to be, and the copy goes to another node from here.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::time::Duration;
 
+use super::copies::{Copies, END};
+use super::deliver::Gift;
 use super::local::{Doing, Purpose};
 use super::recover::transfer_time;
 use super::task::Task;
@@ -17,7 +19,6 @@ use crate::rules::ids::{Name, RunId, SessionId};
 use crate::rules::io::{Action, Cause, Gone};
 use crate::rules::members::Peer;
 use crate::rules::message::Rejection;
-use crate::rules::placement;
 use crate::rules::record::NodeState;
 use crate::rules::time::Time;
 
@@ -26,31 +27,13 @@ use crate::rules::time::Time;
 pub(super) struct Relief {
     /// Since when their owners are waited for.
     since: Option<Time>,
-    giving: BTreeMap<Name, Gift>,
-    /// Who has acknowledged which.
-    given: BTreeMap<Name, (Header, BTreeSet<SessionId>)>,
+    /// The tasks whose [`Task::relief`] is on its way.
+    giving: BTreeSet<Name>,
     refused: BTreeSet<SessionId>,
     /// How far the pass over what is held has come, if one is under way.
     pass: Option<Bound<Name>>,
     /// When the last pass began: there may be very many names.
     looked: Option<Time>,
-}
-
-impl Relief {
-    /// Whom a checkpoint is being given to.
-    pub(super) fn receivers(&self, header: &Header) -> impl Iterator<Item = &SessionId> {
-        let giving = self.giving.get(&header.name).filter(|gift| gift.header == *header);
-        giving.into_iter().flat_map(|gift| &gift.to)
-    }
-}
-
-/// A copy on its way.
-#[derive(Clone, Debug)]
-struct Gift {
-    header: Header,
-    to: Vec<SessionId>,
-    /// An answer is waited for until then.
-    until: Time,
 }
 
 /// Copies on their way at a time: each is read whole.
@@ -80,7 +63,7 @@ impl Task {
         if owner.phase.is_held() && owner.session != env.config.me {
             // What is below the floor is of no use to anybody.
             return self.copy_here(owner).is_some_and(|best| {
-                env.staying_copies(owner) + env.given(owner, best).count()
+                env.staying_copies(owner) + self.given(env, owner, best).count()
                     < (replicas + 1).min(keepers)
             });
         }
@@ -109,8 +92,10 @@ impl Task {
             let replicas = end.replicas.iter().filter_map(|node| env.members.session_of(node));
             replicas.chain([&end.session])
         });
-        let keepers: BTreeSet<&SessionId> =
-            named.chain(self.end_held_by().into_iter().flatten()).filter(lives).collect();
+        let keepers: BTreeSet<&SessionId> = named
+            .chain(self.end_copies().into_iter().flat_map(|copies| copies.holders(END)))
+            .filter(lives)
+            .collect();
         keepers.len()
     }
 
@@ -142,33 +127,57 @@ impl Task {
         }
     }
 
-    /// What is to be given of a name, if somebody is there to take it.
-    fn gift(&self, env: &Env) -> Option<Gift> {
-        let owner = self.claims.owner()?;
-        let (to, header) = (self.receivers(env, owner), self.copy_here(owner)?.clone());
-        let until = env.now.at + env.patience(transfer_time(header.len));
-        (!to.is_empty()).then_some(Gift { header, to, until })
-    }
-
-    /// Who is to get a copy of what this claim's owner has here: as many as it lacks, and last those that
-    /// may be dead as well.
-    fn receivers(&self, env: &Env, owner: &Claim) -> Vec<SessionId> {
-        let (Some(drain), Some(best)) = (&env.drain, self.copy_here(owner)) else {
-            return Vec::new();
-        };
-        let given: BTreeSet<&SessionId> = env.given(owner, best).collect();
+    /// Sends the copy held here to as many peers as its owner lacks, if anybody is there to take it.
+    fn give_copy(&mut self, env: &mut Env) {
+        let Some(owner) = self.claims.owner() else { return };
+        let (Some(drain), Some(best)) = (&env.drain, self.copy_here(owner)) else { return };
+        let given: BTreeSet<&SessionId> = self.given(env, owner, best).collect();
         let wanted =
             (env.config.replicas + 1).saturating_sub(env.staying_copies(owner) + given.len());
-        let lacks = |session: &SessionId| {
-            *session != owner.session
-                && !owner.replicas.contains(&session.node)
+        let lacks = |session: &SessionId, peer: &Peer| {
+            env.may_add_copy(owner, session, peer)
                 && !given.contains(session)
                 && !drain.relief.refused.contains(session)
         };
-        let others = env.members.iter().filter(|(s, peer)| env.may_keep(peer) && lacks(s));
-        let mut order = placement::rendezvous(&owner.name, others.map(|(session, _)| session));
-        order.sort_by_key(|session| env.is_doubted(session));
-        order.into_iter().take(wanted).cloned().collect()
+        let to = env.keepers_for(&self.name, lacks).into_iter().take(wanted).cloned();
+        let mut gift = Gift::new(best.clone(), to, env.now.at);
+        given.into_iter().for_each(|holder| gift.copies.acknowledge(holder, best.position));
+        if let Some(drain) = env.drain.as_mut().filter(|_| !gift.copies.is_complete()) {
+            drain.relief.giving.insert(self.name.clone());
+            env.push(Action::Load { header: gift.header.clone() });
+            self.relief = Some(Box::new(gift));
+        }
+    }
+
+    /// The peers that stay and have acknowledged this copy from here.
+    fn given<'a>(
+        &'a self,
+        env: &'a Env,
+        owner: &'a Claim,
+        best: &'a Header,
+    ) -> impl Iterator<Item = &'a SessionId> {
+        let gift = self.relief.iter().filter(move |gift| gift.header == *best);
+        gift.flat_map(|gift| gift.copies.holders(best.position)).filter(|session| {
+            env.members.get(session).is_some_and(|peer| env.may_add_copy(owner, session, peer))
+        })
+    }
+
+    /// Gives up on peers that have not answered in time: they may be dead.
+    fn look_relief(&mut self, env: &mut Env) {
+        if let Some(Gift { header, copies }) = self.relief.as_deref() {
+            if env.now.at < copies.sent + env.patience(transfer_time(header.len)) {
+                return;
+            }
+            env.drain.iter_mut().for_each(|drain| drain.silent.extend(copies.silent().cloned()));
+        }
+        self.stop_giving(env);
+    }
+
+    fn stop_giving(&mut self, env: &mut Env) {
+        self.relief.iter_mut().for_each(|gift| gift.copies.to.clear());
+        if let Some(drain) = &mut env.drain {
+            drain.relief.giving.remove(&self.name);
+        }
     }
 
     /// How a copy that was given away has fared.
@@ -180,31 +189,19 @@ impl Task {
         position: Position,
         result: &Result<(), Rejection>,
     ) {
-        let Some(relief) = env.drain.as_mut().map(|drain| &mut drain.relief) else { return };
-        let Some(Gift { header, .. }) = relief.giving.get(&self.name) else { return };
-        if (header.run, header.position) != (run, position) {
+        let is_of = |gift: &Gift| (gift.header.run, gift.header.position) == (run, position);
+        let Some(drain) = env.drain.as_mut().filter(|_| self.relief.as_deref().is_some_and(is_of))
+        else {
             return;
-        }
+        };
         match result {
-            Ok(()) => {
-                let given = relief.given.entry(self.name.clone());
-                let (of, by) = given.or_insert_with(|| (header.clone(), BTreeSet::new()));
-                if of != header {
-                    (*of, *by) = (header.clone(), BTreeSet::new());
-                }
-                by.insert(from.clone());
-            }
-            Err(Rejection::Unavailable(_)) => {
-                relief.refused.insert(from.clone());
-            }
+            Err(Rejection::Unavailable(_)) => drop(drain.relief.refused.insert(from.clone())),
             // It keeps what a zombie wrote all the same, and says so too.
             Err(Rejection::Superseded(_)) => return,
+            Ok(()) if self.is_relied_on(env) => return,
+            Ok(()) => {}
         }
-        if (result.is_err() || !self.is_relied_on(env))
-            && let Some(drain) = &mut env.drain
-        {
-            drain.relief.giving.remove(&self.name);
-        }
+        self.stop_giving(env);
     }
 }
 
@@ -258,18 +255,14 @@ impl Machine {
         if !hurried && now.since(since) < patience {
             return;
         }
-        relief.giving.retain(|name, gift| {
-            if now < gift.until {
-                return true;
-            }
-            let given = relief.given.get(name);
-            let answered = |to: &SessionId| given.is_some_and(|(_, by)| by.contains(to));
-            drain.silent.extend(gift.to.iter().filter(|to| !answered(to)).cloned());
-            false
-        });
         let begins = relief.pass.is_none() && relief.looked.is_none_or(|at| now.since(at) >= PASS);
         if begins {
             (relief.pass, relief.looked) = (Some(Bound::Unbounded), Some(now));
+        }
+        for name in relief.giving.clone() {
+            self.on(&name, Task::look_relief);
+        }
+        if begins {
             self.give_ends();
         }
         self.give_on();
@@ -282,17 +275,14 @@ impl Machine {
             && relief.giving.len() < AT_ONCE
         {
             let rest = self.tasks.range((from.as_ref(), Bound::Unbounded));
-            let next = rest.filter(|task| !task.held.is_empty()).find(|task| {
-                !relief.giving.contains_key(&task.name) && task.is_relied_on(&self.env)
-            });
-            let gift = next.and_then(|task| task.gift(&self.env));
+            let next = rest
+                .filter(|task| !task.held.is_empty())
+                .find(|task| !relief.giving.contains(&task.name) && task.is_relied_on(&self.env));
             let next = next.map(|task| task.name.clone());
             let Some(drain) = &mut self.env.drain else { return };
-            drain.relief.pass = next.map(Bound::Excluded);
-            if let Some(gift) = gift {
-                let header = gift.header.clone();
-                drain.relief.giving.insert(header.name.clone(), gift);
-                self.env.push(Action::Load { header });
+            drain.relief.pass = next.clone().map(Bound::Excluded);
+            if let Some(name) = next {
+                self.on(&name, Task::give_copy);
             }
         }
     }
@@ -301,9 +291,9 @@ impl Machine {
     fn give_ends(&mut self) {
         let mut room = AT_ONCE;
         self.each(|task, env| {
-            let is_open = || task.end.is_some() && task.end_held_by().is_none();
+            let is_open = || task.end.is_some() && task.end_copies().is_none();
             if room > 0 && is_open() && task.is_relied_on(env) {
-                task.answer_for_end(env, BTreeSet::new());
+                task.answer_for_end(env, Copies::default());
                 room -= 1;
             }
         });
@@ -311,25 +301,15 @@ impl Machine {
 }
 
 impl Env {
-    /// Those that stay and have acknowledged this copy from here; whom the owner names is counted there.
-    fn given<'a>(
-        &'a self,
-        owner: &'a Claim,
-        best: &'a Header,
-    ) -> impl Iterator<Item = &'a SessionId> {
-        let given = self.drain.as_ref().and_then(|drain| drain.relief.given.get(&owner.name));
-        let by = given.filter(|(header, _)| header == best).into_iter().flat_map(|(_, by)| by);
-        by.filter(|session| {
-            **session != owner.session
-                && !owner.replicas.contains(&session.node)
-                && self.members.get(session).is_some_and(|peer| self.may_keep(peer))
-        })
+    /// Whether a copy at a peer would be one more: the peer stays, and the owner's claim does not count it already.
+    fn may_add_copy(&self, owner: &Claim, session: &SessionId, peer: &Peer) -> bool {
+        self.may_keep(peer) && *session != owner.session && !owner.replicas.contains(&session.node)
     }
 
     /// How many nodes that stay hold what this claim speaks of: an owner once it has begun, and not
     /// while it looks for it; one that has released it may never have had it.
     fn staying_copies(&self, owner: &Claim) -> usize {
-        let stays = |session: &SessionId| self.members.get(session).is_some_and(|p| p.keeps());
+        let stays = |session: &SessionId| self.stays(session);
         let others = owner.replicas.iter().filter(|node| **node != owner.session.node);
         let replicas = others.filter(|node| self.members.session_of(node).is_some_and(stays));
         let has = owner.phase.is_terminal()

@@ -240,7 +240,7 @@ impl Task {
             return self.decide(env);
         };
         local.doing = Doing::Sealing { since: now };
-        if local.keepers.has(&to, latest.position) {
+        if local.replicas.copies.has(&to, latest.position) {
             return self.decide(env);
         }
         env.alarm_in(&self.name, transfer_time(latest.len));

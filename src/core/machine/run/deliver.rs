@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Env;
+use super::copies::Copies;
 use super::local::Doing;
 use super::task::Task;
 use crate::rules::branch::Header;
@@ -13,8 +14,36 @@ use crate::rules::claim::Claim;
 use crate::rules::ids::SessionId;
 use crate::rules::io::Action;
 use crate::rules::message::Message;
+use crate::rules::time::Time;
+
+/// A checkpoint that this node passes on although it does not have the task: a loser's branch for the winner (Rule 21), or
+/// a copy that others rely on while this node drains (Rule 18).
+#[derive(Clone, Debug)]
+pub(super) struct Gift {
+    pub header: Header,
+    pub copies: Copies,
+}
+
+impl Gift {
+    pub(super) fn new(header: Header, to: impl IntoIterator<Item = SessionId>, now: Time) -> Self {
+        Self { copies: Copies::new(to, header.position, now), header }
+    }
+}
 
 impl Task {
+    /// Each gift with the claim that is sent along.
+    fn gifts(&self) -> impl Iterator<Item = (&Gift, &Claim)> {
+        let relief = self.relief.as_deref().and_then(|gift| {
+            Some((gift, self.claims.owner().filter(|owner| owner.run == gift.header.run)?))
+        });
+        relief.into_iter().chain(self.owed.iter().map(|owed| (&owed.gift, &owed.claim)))
+    }
+
+    pub(super) fn gifts_mut(&mut self) -> impl Iterator<Item = &mut Gift> {
+        let owed = self.owed.iter_mut().map(|owed| &mut owed.gift);
+        self.relief.as_deref_mut().into_iter().chain(owed)
+    }
+
     /// Sends a checkpoint to all that are to get it, as soon as its bytes are here.
     pub(super) fn deliver(&mut self, env: &mut Env, header: Header) {
         let local = self.local.as_deref().filter(|local| local.latest.as_ref() == Some(&header));
@@ -29,21 +58,18 @@ impl Task {
         let Some(spec) = self.spec_of(header.run).cloned() else { return };
         let runs = self.local.as_deref().filter(|local| local.runs());
         let in_step = runs.map_or(Duration::ZERO, |local| env.now.at.since(local.went_on));
-        for (to, claim) in self.receivers_of(env, header) {
+        for (to, claim) in self.receivers_of(header) {
             let (spec, header, state) = (spec.clone(), header.clone(), state.clone());
             env.send(&to, Message::Checkpoint { claim, spec, header, state, in_step });
         }
     }
 
     /// The sessions that are to get a checkpoint held here, each with the claim to send along.
-    fn receivers_of(&self, env: &Env, header: &Header) -> BTreeMap<SessionId, Claim> {
+    fn receivers_of(&self, header: &Header) -> BTreeMap<SessionId, Claim> {
         let mut receivers = BTreeMap::new();
-        // A drain gives away what others rely on, and a loser its branch (Rules 18 and 21).
-        let gifts = env.drain.iter().flat_map(|drain| drain.relief.receivers(header));
-        if let Some(owner) = self.claims.owner().filter(|owner| owner.run == header.run) {
-            receivers.extend(gifts.map(|to| (to.clone(), owner.clone())));
+        for (gift, claim) in self.gifts().filter(|(gift, _)| gift.header == *header) {
+            receivers.extend(gift.copies.silent().map(|to| (to.clone(), claim.clone())));
         }
-        receivers.extend(self.owed.iter().filter_map(|owed| owed.receiver(header)));
         let Some(local) = self.local.as_deref() else { return receivers };
         let is_newest = local.latest.as_ref() == Some(header);
         let target = local.hand.as_ref();
@@ -59,12 +85,12 @@ impl Task {
             | Doing::Parting { .. }
                 if is_newest =>
             {
-                local.keepers.lacking(header.position).for_each(add);
+                local.replicas.copies.lacking(header.position).for_each(add);
             }
             // Checkpoints that a rollback may need, and other branches, go along with the newest (Rules 19 and 22).
             _ if self.goes_along(header) => {
                 let target = target.filter(|hand| hand.accepted).map(|hand| &hand.to);
-                local.keepers.chosen.iter().chain(target).for_each(add);
+                local.replicas.copies.to.iter().chain(target).for_each(add);
             }
             _ => {}
         }
@@ -73,14 +99,13 @@ impl Task {
 
     /// A link has come up: what its peer has not acknowledged may have been lost with the last one.
     pub(super) fn deliver_again(&self, env: &mut Env, session: &SessionId) {
-        let local = self.local.as_deref().filter(|local| local.keepers.chosen.contains(session));
-        let newest = local.and_then(|local| {
-            let latest = local.latest.as_ref()?;
-            local.keepers.lacking(latest.position).any(|to| to == session).then_some(latest)
-        });
-        let owed = self.owed.as_deref().and_then(|owed| owed.lacked_by(session));
-        for header in newest.into_iter().chain(owed) {
-            env.push(Action::Load { header: header.clone() });
+        let local = self.local.as_deref();
+        let newest = local.and_then(|local| Some((local.latest.as_ref()?, &local.replicas.copies)));
+        let gifts = self.gifts().map(|(gift, _)| (&gift.header, &gift.copies));
+        for (header, copies) in newest.into_iter().chain(gifts) {
+            if copies.lacking(header.position).any(|to| to == session) {
+                env.push(Action::Load { header: header.clone() });
+            }
         }
     }
 }

@@ -209,16 +209,24 @@ impl Task {
     /// A session is gone: nobody waits for what it was to say, and what it holds counts no more.
     pub(super) fn peer_gone(&mut self, env: &mut Env, session: &SessionId) {
         let mut is_awaited = self.askers.remove(session);
-        let end_held_by = self.end.as_deref_mut().and_then(|end| end.held_by.as_mut());
-        if end_held_by.is_some_and(|held_by| held_by.remove(session)) {
+        if self
+            .end
+            .as_mut()
+            .and_then(|end| end.copies.as_mut())
+            .is_some_and(|of| of.forget(session))
+        {
             env.agenda.copies_due.insert(self.name.clone());
         }
         if let Some(local) = self.local.as_deref_mut() {
             is_awaited |= local.waiting().is_some_and(|waiting| waiting.remove(session));
-            local.keepers.forget(session);
+            if let Doing::Ending { copies, .. } = &mut local.doing {
+                is_awaited |= copies.silent().any(|silent| silent == session);
+                copies.to.retain(|to| to != session);
+            }
+            local.replicas.forget(session);
             // A task on its way to another node needs another replica, or another target.
             let leaves = local.hand.is_some() || matches!(local.doing, Doing::Parting { .. });
-            is_awaited |= leaves && local.keepers.chosen.contains(session);
+            is_awaited |= leaves && local.replicas.copies.to.contains(session);
             is_awaited |= local.hand.as_ref().is_some_and(|hand| hand.to == *session);
         }
         if is_awaited {

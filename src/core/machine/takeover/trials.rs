@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::local::{Doing, Local, Purpose};
 use super::task::Task;
 use super::{Env, Machine};
-use crate::rules::claim::{Claim, Cut, Phase};
+use crate::rules::branch::Position;
+use crate::rules::claim::{Claim, Phase};
 use crate::rules::deaths::{Deaths, SUSPECTS, Standing};
-use crate::rules::ids::{Name, NodeId, RunId, SessionId};
+use crate::rules::ids::{Name, NodeId, SessionId};
 use crate::rules::io::{Cause, Gone, Notice};
 use crate::rules::members::Peer;
 use crate::rules::record::NodeState;
@@ -383,8 +384,7 @@ impl Env {
     }
 
     fn others_trying(&self) -> impl Iterator<Item = &SessionId> {
-        let there = |session: &&SessionId| self.members.get(session).is_some_and(Peer::keeps);
-        self.trials.others.keys().filter(there)
+        self.trials.others.keys().filter(|session| self.stays(session))
     }
 
     /// Nodes that go on if this one dies.
@@ -411,11 +411,10 @@ impl Env {
     /// Whether another node has a checkpoint of a task, or there is none yet; or nobody takes one for long.
     fn has_copy(&self, local: &Local) -> bool {
         let is_here = matches!(local.doing, Doing::Running | Doing::Kept);
-        let lives = |session: &SessionId| self.members.get(session).is_some_and(Peer::keeps);
         !is_here
             || local.latest.is_none()
             || self.others_there() == 0
-            || local.keepers.acked.keys().any(lives)
-            || self.now.at.since(local.keepers.expected.0) >= self.config.timing.silence_floor
+            || local.replicas.copies.holders(Position::default()).any(|holder| self.stays(holder))
+            || self.now.at.since(local.replicas.copies.sent) >= self.config.timing.silence_floor
     }
 }

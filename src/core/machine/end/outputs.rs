@@ -1,11 +1,11 @@
 //! How many nodes hold an end: as many as hold a checkpoint, whoever goes (Rule 12). Whoever publishes
 //! it answers for the copies; who holds one that the publisher does not name gives it one.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::copies::{Copies, END};
 use super::local::Doing;
 use super::task::Task;
 use super::{Env, Machine};
@@ -14,7 +14,6 @@ use crate::rules::ids::{Name, NodeId, RunId, SessionId};
 use crate::rules::io::Action;
 use crate::rules::limits;
 use crate::rules::message::Message;
-use crate::rules::placement;
 use crate::rules::record::NodeState;
 use crate::rules::time::Time;
 
@@ -28,15 +27,15 @@ pub(super) struct End {
     pub stored: bool,
     /// Held without its output: that has been dropped, or never came.
     pub bare: bool,
-    /// If this node publishes it: the peers that have said that they hold it, too.
-    pub held_by: Option<BTreeSet<SessionId>>,
+    /// If this node publishes it: the peers that hold it too.
+    pub copies: Option<Copies>,
     /// The publisher, if it knows of the copy here.
     pub told: Option<SessionId>,
 }
 
 impl End {
     pub(super) const fn new(claim: Claim, at: Time, bare: bool) -> Self {
-        Self { claim, at, stored: false, bare, held_by: None, told: None }
+        Self { claim, at, stored: false, bare, copies: None, told: None }
     }
 }
 
@@ -45,16 +44,16 @@ const AT_ONCE: usize = 64;
 
 impl Task {
     /// This node publishes an end from now on, of which these peers hold a copy.
-    pub(super) fn answer_for_end(&mut self, env: &mut Env, held_by: BTreeSet<SessionId>) {
+    pub(super) fn answer_for_end(&mut self, env: &mut Env, copies: Copies) {
         if let Some(end) = self.end.as_deref_mut() {
-            end.held_by = Some(held_by);
+            end.copies = Some(copies);
             env.agenda.copies_due.insert(self.name.clone());
         }
     }
 
     /// The peers that are known to hold the end that this node publishes; none if it does not.
-    pub(super) fn end_held_by(&self) -> Option<&BTreeSet<SessionId>> {
-        self.end.as_deref()?.held_by.as_ref()
+    pub(super) fn end_copies(&self) -> Option<&Copies> {
+        self.end.as_deref()?.copies.as_ref()
     }
 
     /// Reads the output of an end that too few peers hold.
@@ -62,7 +61,7 @@ impl Task {
         let Some(run) = self.copied_run(env) else {
             // Whoever has what it brought gives it to its publisher, which answers for the copies from then on.
             if let Some(end) = self.end.as_deref_mut().filter(|end| !end.bare) {
-                (end.held_by, end.told) = (None, None);
+                (end.copies, end.told) = (None, None);
             }
             return;
         };
@@ -93,13 +92,9 @@ impl Task {
     /// The peers that are to get a copy.
     fn lacking(&self, env: &Env) -> Vec<SessionId> {
         let mut lacking: Vec<SessionId> = self.unaware(env).into_iter().collect();
-        if let Some(held_by) = self.end_held_by() {
-            let wanted = env.copies_wanted().saturating_sub(env.staying(held_by));
-            let others =
-                env.members.iter().filter(|(s, peer)| peer.keeps() && !held_by.contains(*s));
-            let mut order = placement::rendezvous(&self.name, others.map(|(session, _)| session));
-            order.sort_by_key(|session| env.is_doubted(session));
-            lacking.extend(order.into_iter().take(wanted).cloned());
+        if let Some(copies) = self.end_copies() {
+            let others = env.keepers_for(&self.name, |s, peer| peer.keeps() && !copies.has(s, END));
+            lacking.extend(others.into_iter().take(env.missing_copies(copies)).cloned());
         }
         lacking
     }
@@ -136,9 +131,9 @@ impl Task {
             end.told = Some(from.clone());
             env.agenda.dirty.insert(self.name.clone());
         }
-        let Some(held_by) = &mut end.held_by else { return };
-        held_by.insert(from.clone());
-        let nodes = held_by.iter().map(|session| session.node.clone());
+        let Some(copies) = &mut end.copies else { return };
+        copies.acknowledge(from, END);
+        let nodes = copies.holders(END).map(|session| session.node.clone());
         let nodes: Vec<NodeId> = nodes.take(limits::OF_ONE).collect();
         if let Some(local) = self.local.as_deref_mut()
             && local.claim.replicas != nodes
@@ -152,9 +147,8 @@ impl Task {
 impl Machine {
     /// Somebody may be there now who can hold what too few do.
     pub(super) fn review_copies(&mut self) {
-        let wanted = self.env.copies_wanted();
-        let is_short = |held_by: &BTreeSet<_>| self.env.staying(held_by) < wanted;
-        let few = self.tasks.iter().filter(|task| task.end_held_by().is_some_and(is_short));
+        let is_short = |copies: &Copies| self.env.missing_copies(copies) > 0;
+        let few = self.tasks.iter().filter(|task| task.end_copies().is_some_and(is_short));
         let few: Vec<Name> = few.map(|task| task.name.clone()).collect();
         self.env.agenda.copies_due.extend(few);
     }
@@ -173,20 +167,13 @@ impl Machine {
 }
 
 impl Env {
-    /// How many others are to hold an end that this node publishes: one more when it is about to go.
-    fn copies_wanted(&self) -> usize {
+    /// How many more peers are to hold an end that this node publishes. A node that drains wants one more, and counts only
+    /// peers that it knows to live: it will not be there when the others turn out to be dead.
+    fn missing_copies(&self, copies: &Copies) -> usize {
         let replicas = self.config.replicas;
         let goes = replicas > 0 && self.said.state == NodeState::Draining;
-        replicas + usize::from(goes)
-    }
-
-    /// How many of these are there to stay: who drains takes its copies with it. For a node that drains, those
-    /// alone that it knows to live: it will not be there when the others turn out to be dead.
-    fn staying(&self, held_by: &BTreeSet<SessionId>) -> usize {
-        let stays = |session: &&SessionId| {
-            self.members.get(session).is_some_and(|p| p.keeps()) && !self.is_doubted(session)
-        };
-        held_by.iter().filter(stays).count()
+        let staying = copies.holders(END).filter(|peer| self.stays(peer) && !self.is_doubted(peer));
+        (replicas + usize::from(goes)).saturating_sub(staying.count())
     }
 
     /// Gives a peer an end with what it brought. The last state of a failed run can be longer than an output, which

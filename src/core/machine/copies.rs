@@ -1,0 +1,104 @@
+//! The one record of copies: which peers are to have something that this node holds, and which have said that they do.
+//!
+//! Commits, the sealed state of a handover, a loser's branch, what a drain gives away and the end of a run all use it. Their
+//! rules differ only in which peers they choose, and in how many acknowledgements they wait for.
+
+use litemap::LiteMap;
+
+use super::Env;
+use crate::rules::branch::Position;
+use crate::rules::ids::{Name, SessionId};
+use crate::rules::lease::Epoch;
+use crate::rules::members::Peer;
+use crate::rules::placement;
+use crate::rules::time::Time;
+
+/// The position of an end: it comes after every checkpoint of its run.
+pub(super) const END: Position = Position { epoch: Epoch(u64::MAX), seq: u64::MAX };
+
+/// See the module.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Copies {
+    /// The peers that are to have a copy.
+    pub to: Vec<SessionId>,
+    /// The position that their answers are awaited for.
+    pub awaited: Position,
+    /// When that was sent.
+    pub sent: Time,
+    /// The newest position that each peer has acknowledged, whether or not it is in `to`.
+    acked: LiteMap<SessionId, Position>,
+}
+
+impl Copies {
+    /// Copies that nobody has yet.
+    pub(super) fn new(
+        to: impl IntoIterator<Item = SessionId>,
+        awaited: Position,
+        sent: Time,
+    ) -> Self {
+        Self { to: to.into_iter().collect(), awaited, sent, acked: LiteMap::new() }
+    }
+
+    /// Waits for a position from now on.
+    pub(super) const fn expect(&mut self, awaited: Position, now: Time) {
+        (self.awaited, self.sent) = (awaited, now);
+    }
+
+    pub(super) fn acknowledge(&mut self, by: &SessionId, position: Position) {
+        let newest = self.acked.entry(by.clone()).or_default();
+        *newest = (*newest).max(position);
+    }
+
+    /// A peer may have lost its copy. Returns whether it had one.
+    pub(super) fn forget(&mut self, peer: &SessionId) -> bool {
+        self.acked.remove(peer).is_some()
+    }
+
+    pub(super) fn forget_all(&mut self) {
+        self.acked.clear();
+    }
+
+    /// Whether a peer has acknowledged a position, or one after it.
+    pub(super) fn has(&self, peer: &SessionId, position: Position) -> bool {
+        self.acked.get(peer).is_some_and(|held| *held >= position)
+    }
+
+    /// All peers that have.
+    pub(super) fn holders(&self, position: Position) -> impl Iterator<Item = &SessionId> {
+        self.acked.iter().filter(move |(_, held)| **held >= position).map(|(peer, _)| peer)
+    }
+
+    /// The peers that are to have a copy, and have not.
+    pub(super) fn lacking(&self, position: Position) -> impl Iterator<Item = &SessionId> {
+        self.to.iter().filter(move |to| !self.has(to, position))
+    }
+
+    /// The peers whose answers are awaited.
+    pub(super) fn silent(&self) -> impl Iterator<Item = &SessionId> {
+        self.lacking(self.awaited)
+    }
+
+    pub(super) fn is_complete(&self) -> bool {
+        self.silent().next().is_none()
+    }
+}
+
+impl Env {
+    /// The peers that pass a test, in the order in which they get copies of a name: its rendezvous order, and last those that a
+    /// draining node has doubts about.
+    pub(super) fn keepers_for(
+        &self,
+        name: &Name,
+        may: impl Fn(&SessionId, &Peer) -> bool,
+    ) -> Vec<&SessionId> {
+        let able = self.members.iter().filter(|(session, peer)| may(session, peer));
+        let mut order = placement::rendezvous(name, able.map(|(session, _)| session));
+        order.sort_by_key(|session| self.is_doubted(session));
+        order
+    }
+
+    /// Whether a peer is there to stay: one that drains takes its copies with it.
+    pub(super) fn stays(&self, session: &SessionId) -> bool {
+        self.members.get(session).is_some_and(Peer::keeps)
+    }
+}

@@ -1,0 +1,261 @@
+//! Checkpoints that this node keeps, its own and as a replica: which are admitted, and their way to the store (Rule 19).
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::Env;
+use super::local::{Doing, Why};
+use super::task::Task;
+use crate::rules::branch::{Admission, Header, Position};
+use crate::rules::claim::{Claim, Phase, Spec};
+use crate::rules::ids::{RunId, SessionId};
+use crate::rules::io::{Action, Notice};
+use crate::rules::limits;
+use crate::rules::message::{Message, Rejection};
+
+/// Bound on runs of a name of which checkpoints are held.
+pub(super) const MAX_RUNS: usize = 4;
+
+impl Task {
+    pub(super) fn on_checkpoint(
+        &mut self,
+        env: &mut Env,
+        from: &SessionId,
+        (claim, in_step): (Claim, Duration),
+        spec: Spec,
+        header: Header,
+        state: Bytes,
+    ) {
+        let (name, run, position) = (header.name.clone(), header.run, header.position);
+        if spec.name != name || claim.name != name || spec.run != run || header.kind != spec.kind {
+            return;
+        }
+        // Of what was let go gossip tells, and forgets it in time; this may have been long on its way.
+        let is_old = self.claims.epoch().is_some_and(|seen| seen > claim.epoch);
+        if claim.session == *from && !claim.phase.is_free() && !is_old {
+            self.learn_claim(env, claim.clone());
+            self.blame.heard = Some(env.now.at.back(in_step));
+        }
+        self.revoke_failure(env);
+        let reply = |result| Message::CheckpointReply { name: name.clone(), run, position, result };
+        if !self.admits(env) {
+            let why = "as many names as allowed are known here".to_owned();
+            return env.send(from, reply(Err(Rejection::Unavailable(why))));
+        }
+        if let Some(over) = self.over_run(env, &claim) {
+            return env.send(from, reply(Err(Rejection::Superseded(Box::new(over)))));
+        }
+        self.learn(env, spec.clone());
+        // A zombie is told who has the name now; what it wrote is kept all the same, as a branch.
+        let zombie = self
+            .claims
+            .owner()
+            .filter(|owner| {
+                owner.run == run
+                    && owner.epoch > position.epoch
+                    && owner.session != *from
+                    && owner.phase.is_held()
+                    // What it hands over is not a zombie's.
+                    && !matches!(&owner.phase, Phase::Incoming { from: source } if source == from)
+                    && !env.is_void(owner)
+            })
+            .cloned();
+        let written = writing(&header);
+        let is_first = !self.held.contains_key(&run);
+        let kept = self.keep(env, &spec, header, state, Some(from.clone()));
+        if is_first {
+            // With what is wanted of it.
+            self.keep_run(env);
+        }
+        match kept {
+            // One that is still being written is answered when it is.
+            Admission::Known if self.writing.contains_key(&written) => {}
+            Admission::Known => env.send(from, reply(Ok(()))),
+            Admission::Full => {
+                let why = "too many unreconciled branches of this run are kept here".to_owned();
+                env.send(from, reply(Err(Rejection::Unavailable(why))));
+            }
+            _ => {}
+        }
+        if let Some(zombie) = zombie {
+            env.send(from, reply(Err(Rejection::Superseded(Box::new(zombie)))));
+        }
+    }
+
+    /// The claim that shows that a run is over: its end, or a newer run that has won.
+    fn over_run(&self, env: &Env, writer: &Claim) -> Option<Claim> {
+        if let Some(end) = self.kept_end(env, writer) {
+            return Some(end.clone());
+        }
+        self.claims
+            .iter()
+            .find(|claim| claim.ends(writer) || (claim.run > writer.run && claim.has_won()))
+            .cloned()
+    }
+
+    /// Admits a checkpoint to its run's branches and stores it.
+    pub(super) fn keep(
+        &mut self,
+        env: &mut Env,
+        spec: &Spec,
+        header: Header,
+        state: Bytes,
+        from: Option<SessionId>,
+    ) -> Admission {
+        // A copy may run on for a step after its node has heard of the end, which no store gives up for it.
+        let over = |end: &Claim| {
+            let above = end.phase == Phase::Failed && header.position.epoch > end.epoch;
+            end.run == header.run && !above
+        };
+        if self.end.as_deref().is_some_and(|end| over(&end.claim)) {
+            return Admission::Known;
+        }
+        if !self.has_room_for_run(env, header.run) {
+            return Admission::Full;
+        }
+        self.claims.raise(header.position.epoch);
+        let branches = self.held.entry(header.run).or_default();
+        let admission = branches.admit(header.clone());
+        let header_writer = header.writer.clone();
+        if let Admission::Kept { superseded } = &admission {
+            let run = header.run;
+            self.writing.insert(writing(&header), superseded.clone());
+            // What it contains goes with its being stored.
+            env.push(Action::Store { spec: spec.clone(), header, state, from });
+            self.note_pins(env, run);
+            if header_writer != env.config.me {
+                self.note_branches(env);
+            }
+        }
+        admission
+    }
+
+    /// Makes room for the checkpoints of one more run of a name, where that needs be: the lowest run
+    /// gives way that does not stand.
+    fn has_room_for_run(&mut self, env: &mut Env, run: RunId) -> bool {
+        let runs = &self.held;
+        if runs.contains_key(&run) || runs.len() < MAX_RUNS {
+            return true;
+        }
+        // Where none stands, what is held may be all that is left of the name.
+        let Some(stands) = self.standing_run() else { return false };
+        let least = runs.keys().copied().find(|held| *held != stands);
+        let Some(least) = least.filter(|least| *least < run || run == stands) else { return false };
+        self.held.remove(&least);
+        self.outdated.remove(&least);
+        self.discard(env, least);
+        true
+    }
+
+    /// Whether this node's own store has a checkpoint.
+    pub(super) fn is_stored(&self, header: &Header) -> bool {
+        // One that could not be written is not held.
+        let branches = self.held.get(&header.run);
+        branches.is_some_and(|branches| branches.iter().any(|kept| kept == header))
+            && !self.writing.contains_key(&writing(header))
+    }
+
+    pub(super) fn on_stored(
+        &mut self,
+        env: &mut Env,
+        header: Header,
+        from: Option<SessionId>,
+        error: Option<String>,
+    ) {
+        let (name, run, position) = (header.name.clone(), header.run, header.position);
+        let superseded = self.writing.remove(&writing(&header)).unwrap_or_default();
+        if error.is_none() {
+            // What it contains has gone with that; what was taken in and is not named by its line has not.
+            let is_left = |old: &Header| !header.descends_from(old);
+            let headers: Vec<Header> = superseded.iter().filter(|h| is_left(h)).cloned().collect();
+            if !headers.is_empty() {
+                env.push(Action::Discard { name: name.clone(), run, headers });
+            }
+        }
+        if error.is_none() && from.is_none() {
+            self.stored_alone(env, &header);
+            self.nobody_keeps(env);
+        }
+        if let Some(why) = &error {
+            self.not_stored(&header, superseded);
+            let text = format!("a checkpoint of {name} could not be stored: {why}");
+            env.tell(Notice::Unstored { text, elsewhere: false });
+        }
+        if from.is_some() && self.forked.is_some() {
+            env.agenda.dirty.insert(name.clone());
+            // Whoever wrote it may be gone before it is taken in, and so may this node. Who yields takes nothing in.
+            let doing = self.local.as_deref().map(|local| &local.doing);
+            if !matches!(doing, None | Some(Doing::Stopping(Why::Yield { .. } | Why::Lost))) {
+                self.load_pins(env);
+            }
+        }
+        // Who was told meanwhile that it need not keep it does not say that it does.
+        let held = self.held.get(&run);
+        let is_held = held.is_some_and(|kept| kept.iter().any(|kept| kept.descends_from(&header)));
+        if let Some(from) = from.filter(|_| is_held || error.is_some()) {
+            let unavailable = |why| Err(Rejection::Unavailable(limits::clipped(why, limits::TEXT)));
+            let result = error.map_or(Ok(()), unavailable);
+            env.send(&from, Message::CheckpointReply { name, run, position, result });
+        }
+    }
+
+    /// Not stored is not held, nobody must rely on it; and what it took the place of still is.
+    fn not_stored(&mut self, header: &Header, superseded: Vec<Header>) {
+        let mut later = self.writing.iter_mut().filter(|((of, ..), _)| *of == header.run);
+        if let Some((_, before)) = later.find(|(_, before)| before.contains(header)) {
+            before.retain(|old| old != header);
+            return before.extend(superseded);
+        }
+        if let Some(branches) = self.held.get_mut(&header.run) {
+            branches.drop_exact(header);
+            superseded.into_iter().for_each(|old| drop(branches.admit(old)));
+        }
+    }
+
+    /// The newest checkpoint of a branch cannot be read: the one before it stands for the branch.
+    pub(super) fn on_fell_back(&mut self, damaged: &Header, to: Header) {
+        self.claims.raise(to.position.epoch);
+        let branches = self.held.entry(to.run).or_default();
+        branches.drop_exact(damaged);
+        branches.admit(to);
+    }
+
+    /// Others hold what I hold, and more.
+    pub(super) fn on_obsolete(&mut self, env: &mut Env, header: &Header) {
+        if self.needs_what_it_holds(header) {
+            return;
+        }
+        let Some(branches) = self.held.get_mut(&header.run) else { return };
+        let mut headers = branches.drop_replaced(header);
+        let replaced = !headers.is_empty();
+        if branches.is_empty() {
+            self.held.remove(&header.run);
+            // With the last one goes the run, and with it a revoked failure that lies beside them.
+            if self.end.as_deref().is_none_or(|end| end.claim.run != header.run) {
+                headers.clear();
+            }
+        }
+        if replaced {
+            let (name, run) = (header.name.clone(), header.run);
+            env.push(Action::Discard { name, run, headers });
+        }
+    }
+
+    /// Whether the task is here, under a higher epoch: who lost it may not know so yet, and takes the winner for a
+    /// replica that need not keep the loser's branch.
+    fn needs_what_it_holds(&self, header: &Header) -> bool {
+        self.local.as_deref().is_some_and(|local| {
+            let is_live = !matches!(local.doing, Doing::Over { .. });
+            is_live && local.claim.run == header.run && local.claim.epoch >= header.position.epoch
+        })
+    }
+}
+
+/// Tells one checkpoint from any other.
+pub(super) fn writing(header: &Header) -> Written {
+    (header.run, header.position, header.writer.clone())
+}
+
+/// Which checkpoint of a task it is.
+pub(super) type Written = (RunId, Position, SessionId);
