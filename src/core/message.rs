@@ -452,6 +452,24 @@ pub struct Answer {
     pub testimony: Option<Box<Testimony>>,
 }
 
+impl Answer {
+    /// No objection to the claim of this epoch, and nothing else to tell.
+    pub fn ok(name: Name, epoch: Epoch) -> Self {
+        Self {
+            name,
+            epoch,
+            verdict: Verdict::Ok,
+            askers: Vec::new(),
+            known: Vec::new(),
+            held: None,
+            only: None,
+            testimony: None,
+            past: Past::Unknown,
+            deaths: Deaths::default(),
+        }
+    }
+}
+
 /// The deaths that a witness would count against a task if it took the task over itself (Rule 28).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Testimony {

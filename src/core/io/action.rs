@@ -249,6 +249,16 @@ pub enum Origin {
     },
 }
 
+impl Origin {
+    /// The header of its checkpoint.
+    pub const fn header(&self) -> Option<&Header> {
+        match self {
+            Self::Initial => None,
+            Self::Checkpoint { header, .. } => Some(header),
+        }
+    }
+}
+
 /// How a task is to stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stop {

@@ -96,7 +96,7 @@ impl Task {
 
     /// Goes on with what this node is doing about a name.
     fn look_task(&mut self, env: &mut Env) {
-        let Some(local) = self.local.as_deref() else { return };
+        let Some(local) = &self.local else { return };
         match &local.doing {
             Doing::Running
             | Doing::Kept
@@ -201,7 +201,7 @@ impl Machine {
         if now < at {
             return;
         }
-        let starting = self.tasks.locals().map(|(_, task)| task).any(|task| task.is_starting());
+        let starting = self.tasks.locals().any(|task| task.is_starting());
         self.env.agenda.review = (starting && now < latest).then(|| (now + TICK, latest));
         if self.env.agenda.review.is_none() {
             self.touch_kept();

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::config::MachineConfig;
+use super::local::Local;
 use super::{
     agenda, balance, boot, drain, evidence, fence, holding, knowledge, publish, standstill,
     takeover, trials, versions, voting,
@@ -54,6 +55,13 @@ pub(super) struct Outbox {
     pub replies: Vec<(u64, Result<RunId, CallError>)>,
     /// Sent as one message to each peer.
     pub asks: BTreeMap<SessionId, Vec<Question>>,
+}
+
+impl Outbox {
+    /// Asks a peer about this node's claim (Rule 13).
+    pub(super) fn ask(&mut self, to: SessionId, local: &Local) {
+        self.asks.entry(to).or_default().push(local.question());
+    }
 }
 
 impl Env {

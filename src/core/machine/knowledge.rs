@@ -148,7 +148,7 @@ impl Task {
     /// The run of a name that matters here, whatever others are spoken of: the one this node has in
     /// hand, or whose claim stands, or that its disk offers.
     pub(super) fn standing_run(&self) -> Option<RunId> {
-        let mine = self.local.as_deref().filter(|local| !matches!(local.doing, Doing::Over { .. }));
+        let mine = self.mine();
         mine.map(|local| local.claim.run)
             .or_else(|| self.claims.standing().map(|claim| claim.run))
             .or_else(|| self.claims.owner().map(|claim| claim.run))

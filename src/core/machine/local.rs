@@ -25,20 +25,8 @@ pub(super) struct Local {
     pub claim: Claim,
     pub spec: Spec,
     pub doing: Doing,
-    /// The epoch that its loop began under; it may have been re-minted since.
-    pub began: Epoch,
-    /// When it did.
-    pub since: Time,
-    /// When it did, or last committed.
-    pub went_on: Time,
-    /// The first commit since that shows that it has got past what ended its processes (Rule 28).
-    pub past: Option<Position>,
-    /// Why it came here.
-    pub cause: Cause,
-    /// Since when it had been known to be free, if it was released.
-    pub freed: Option<Time>,
-    /// From whom it came.
-    pub from: Option<SessionId>,
+    pub arrival: Arrival,
+    pub steps: Steps,
     /// Who waits for `run` to return.
     pub callers: Vec<Caller>,
     /// Where its state may be, by the claim it was taken from.
@@ -48,14 +36,6 @@ pub(super) struct Local {
     /// Its bytes, while they are on their way to a replica or a target.
     pub bytes: Option<Bytes>,
     pub replicas: Replicas,
-    /// It was parked until somebody resumes it, and whoever has it keeps it so.
-    pub keep: Option<Phase>,
-    /// Nobody reads its newest state: it may go on from one of an older version.
-    pub older: bool,
-    /// Somebody has resumed it after its state was found to be lost: it does without, if that is still so.
-    pub does_without: bool,
-    /// Somebody has resumed it.
-    pub resumed: bool,
     /// What is known of it while it cannot run here.
     pub parking: Option<Box<Parking>>,
     /// Live claims above mine, and when I first saw each (Rule 21).
@@ -66,16 +46,56 @@ pub(super) struct Local {
     pub hand: Option<Hand>,
     /// Who has voted for my claim (Rule 25).
     pub votes: Votes,
+}
+
+/// How the task came to this node, and what for. It stays the same when a claim steps over another one.
+#[derive(Clone, Debug)]
+pub(super) struct Arrival {
+    pub cause: Cause,
+    pub purpose: Purpose,
+    /// The session that had it before.
+    pub from: Option<SessionId>,
+    /// Since when it had been known to be free, if it was released.
+    pub freed: Option<Time>,
+    /// It was parked, and stays so here.
+    pub keep: Option<Phase>,
+    /// Somebody has resumed it.
+    pub resumed: Option<Resumed>,
+}
+
+impl Arrival {
+    pub const fn new(cause: Cause, purpose: Purpose) -> Self {
+        Self { cause, purpose, from: None, freed: None, keep: None, resumed: None }
+    }
+}
+
+/// What a user's `resume` means.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Resumed {
+    FromState,
+    /// Its state was found to be lost: it does without, if that is still so.
+    WithoutState,
+}
+
+/// The task's loop on this node.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Steps {
+    /// The epoch that the loop began under, if one has; the claim may have been re-minted since.
+    pub began: Option<Epoch>,
+    /// When it began.
+    pub since: Time,
+    /// When it began, or last committed.
+    pub went_on: Time,
+    /// The first commit since that shows that the task has got past what ended its processes (Rule 28).
+    pub past: Option<Position>,
     /// The disk knows that it runs here, or has not said so for long (Rule 28).
     pub noted: bool,
-    /// It did not stop in its grace (Rule 15).
-    pub unstoppable: bool,
-    /// In `quorum`, its loop was told to stop: the process ends if the loop still runs then (Rule 15).
-    pub stop_by: Option<Time>,
-    /// It was offered by a session that was itself running it (Rule 13).
-    pub first_offer: bool,
     /// See [`Task::is_untried`](super::task::Task::is_untried).
     pub untried: bool,
+    /// It did not stop in its grace (Rule 15).
+    pub unstoppable: bool,
+    /// In `quorum`, it was told to stop: the process ends if the loop still runs then (Rule 15).
+    pub stop_by: Option<Time>,
 }
 
 /// What happens to a name here.
@@ -101,7 +121,10 @@ pub(super) enum Doing {
     Stopping(Why),
     /// Accepted from a source that still has it (Rule 18).
     Incoming {
-        transferred: Option<Option<Header>>,
+        /// The source has decided.
+        transferred: bool,
+        /// The source itself ran the task when it made the offer: nobody else is asked (Rule 13).
+        settled: bool,
         /// When the source was last told that it is accepted.
         said: Time,
     },
@@ -163,11 +186,11 @@ pub(super) enum Why {
 pub(super) struct Settling {
     pub asked: BTreeSet<SessionId>,
     pub waiting: BTreeSet<SessionId>,
-    pub answered: usize,
+    /// One of them has answered, and so knows the spec.
+    pub answered: bool,
     /// What those who have answered can tell of the past (Rule 14).
     pub past: Past,
     pub until: Time,
-    pub purpose: Purpose,
 }
 
 /// What a settled claim is for.
@@ -260,43 +283,29 @@ pub(super) enum Caller {
 
 impl Local {
     /// A claim with nothing behind it yet.
-    pub fn record(claim: Claim, spec: Spec, doing: Doing) -> Self {
+    pub fn new(claim: Claim, spec: Spec, doing: Doing, arrival: Arrival) -> Self {
         Self {
             claim,
             spec,
             doing,
-            began: Epoch(0),
-            since: Time::ZERO,
-            went_on: Time::ZERO,
-            past: None,
-            cause: Cause::Start,
-            freed: None,
-            from: None,
+            arrival,
+            steps: Steps::default(),
             callers: Vec::new(),
             prior: Prior::default(),
             latest: None,
             bytes: None,
             replicas: Replicas::default(),
-            keep: None,
-            older: false,
-            does_without: false,
-            resumed: false,
             parking: None,
             rivals: LiteMap::new(),
             outlives: None,
             hand: None,
             votes: Votes::default(),
-            noted: false,
-            unstoppable: false,
-            stop_by: None,
-            first_offer: false,
-            untried: false,
         }
     }
 
     /// Whether it may be started, for those who are to be asked.
     pub fn question(&self) -> Question {
-        let taken = self.cause == Cause::Crash;
+        let taken = self.arrival.cause == Cause::Crash;
         Question {
             claim: self.claim.clone(),
             spec: self.spec.clone(),
@@ -346,7 +355,7 @@ impl Local {
     /// Whether an event under this epoch is of the loop that runs, or ran, it now: a re-mint can
     /// overtake it.
     pub fn is_of_loop(&self, epoch: Epoch) -> bool {
-        self.runs() && (self.began..=self.claim.epoch).contains(&epoch)
+        self.runs() && self.steps.began <= Some(epoch) && epoch <= self.claim.epoch
     }
 
     /// Checks the invariants between two events: the claim says of each state what others may rely on.
@@ -381,21 +390,52 @@ impl Local {
         match () {
             () if !agrees => Err("the claim says something else than what is done"),
             () if self.hand.is_some() && !may_be_offered => Err("an offer is open for nothing"),
-            () if self.runs() && self.began == Epoch(0) => Err("it runs and has never begun"),
+            () if self.runs() && self.steps.began.is_none() => Err("it runs and has never begun"),
             () if self.claim.run != self.spec.run => Err("claim and spec are of different runs"),
             () => Ok(()),
         }
     }
 
-    /// On its way to running here.
-    pub const fn is_starting(&self) -> bool {
+    /// Whether this node has claimed it by itself, and has not begun to run it.
+    pub const fn is_claiming(&self) -> bool {
         matches!(
             self.doing,
-            Doing::Settling(_)
-                | Doing::Finding(_)
-                | Doing::Fetching { .. }
-                | Doing::Voting(_)
-                | Doing::Incoming { .. }
+            Doing::Settling(_) | Doing::Finding(_) | Doing::Fetching { .. } | Doing::Voting(_)
         )
+    }
+
+    /// On its way to running here.
+    pub const fn is_starting(&self) -> bool {
+        self.is_claiming() || matches!(self.doing, Doing::Incoming { .. })
+    }
+
+    /// Whether its loop runs and is to go on, here or after a handover.
+    pub const fn goes_on(&self) -> bool {
+        matches!(self.doing, Doing::Running | Doing::Stopping(Why::Transfer))
+    }
+
+    /// Whether it is kept here, and offered to nobody.
+    pub const fn lies_here(&self) -> bool {
+        matches!(self.doing, Doing::Kept) && self.hand.is_none()
+    }
+
+    /// Whether it is only kept here, until somebody resumes it.
+    pub const fn waits_for_resume(&self) -> bool {
+        matches!(self.doing, Doing::Kept) && self.claim.phase.waits_for_resume()
+    }
+
+    /// Whether it is offered to this session.
+    pub fn is_offered_to(&self, session: &SessionId) -> bool {
+        self.hand.as_ref().is_some_and(|hand| hand.to == *session)
+    }
+
+    /// The target that has accepted it.
+    pub fn target(&self) -> Option<&SessionId> {
+        self.hand.as_ref().filter(|hand| hand.accepted).map(|hand| &hand.to)
+    }
+
+    /// The version of the state in its newest commit.
+    pub fn version(&self) -> Option<u32> {
+        self.latest.as_ref().map(|header| header.state_version)
     }
 }

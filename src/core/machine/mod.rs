@@ -120,7 +120,7 @@ pub use config::{MachineConfig, OnLostState};
 #[cfg(test)]
 pub use drain::GOODBYE;
 use env::Env;
-use local::Doing;
+use local::Local;
 pub use needs::Needs;
 use task::Task;
 use tasks::Tasks;
@@ -131,7 +131,7 @@ use super::io::{Action, Event, Fences, Gone, Notice, Now};
 use super::members::{Members, Peer};
 use super::message::Message;
 use super::mode::Mode;
-use super::placement::Candidate;
+use super::placement::{self, Candidate};
 use super::record::{Load, NodeState};
 use super::time::Time;
 
@@ -365,11 +365,8 @@ impl Machine {
                 Fences { lonely: self.fence_at(Mode::Lonely), quorum: self.fence_at(Mode::Quorum) };
             self.env.push(Action::Permit { until: permit, fences });
         }
-        if self.env.said.state == NodeState::Fencing
-            && self.tasks.locals().map(|(_, task)| task).all(|task| {
-                matches!(task.doing, Doing::Over { .. }) || fence::waits_for_resume(task)
-            })
-        {
+        let has_stopped = |local: &Local| local.is_over() || local.waits_for_resume();
+        if self.env.said.state == NodeState::Fencing && self.tasks.locals().all(has_stopped) {
             self.set_state(NodeState::Fenced);
         }
     }
@@ -410,6 +407,16 @@ impl Env {
             return self.push(Action::Send { to: via, message: relay });
         }
         self.push(Action::Send { to: to.clone(), message });
+    }
+
+    fn send_all<'a>(&mut self, to: impl IntoIterator<Item = &'a SessionId>, message: &Message) {
+        to.into_iter().for_each(|to| self.send(to, message.clone()));
+    }
+
+    /// Whether this node comes first in a name's rendezvous order of all that live.
+    fn is_home_of(&self, name: &Name) -> bool {
+        let live = self.members.live().chain([&self.config.me]);
+        placement::rendezvous(name, live).first() == Some(&&self.config.me)
     }
 
     /// Whether this node's code reads a version of a kind's state.

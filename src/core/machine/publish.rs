@@ -61,7 +61,7 @@ impl Shown {
 impl Task {
     /// Publishes my claim of a name as the task has it now.
     pub(super) fn publish(&mut self, env: &mut Env) {
-        let Some(local) = self.local.as_deref_mut() else { return };
+        let Some(local) = &mut self.local else { return };
         local.claim.version = local.claim.version.saturating_add(1);
         let (claim, ran) = (local.claim.clone(), env.numbers.holding.running());
         let votes = if claim.phase.is_held() { Votes::default() } else { take(&mut local.votes) };
@@ -84,13 +84,12 @@ impl Task {
         env.agenda.dirty.insert(self.name.clone());
     }
 
-    /// Ends a claim of mine that never ran: others act on its record alone.
-    pub(super) fn release_claim(&mut self, env: &mut Env) {
-        if let Some(local) = self.local.as_deref_mut() {
-            local.claim.phase = Phase::Released;
-            local.doing = Doing::Over { dominated: None };
-            self.publish(env);
-        }
+    /// Ends this node's part in the task: only its record is left, and others act on that alone.
+    pub(super) fn close(&mut self, env: &mut Env, phase: Phase) {
+        self.edit(|local| {
+            (local.claim.phase, local.doing) = (phase, Doing::Over { dominated: None })
+        });
+        self.publish(env);
     }
 
     /// Keeps what lookups answer from.
@@ -134,8 +133,9 @@ impl Machine {
 
     pub(super) fn tell_state_to(&mut self, to: SessionId) {
         let (state, version) = (self.env.said.state, self.env.said.version);
-        let unstoppable = self.tasks.locals().filter(|(_, task)| task.unstoppable && task.runs());
-        let unstoppable = unstoppable.map(|(name, task)| (name.clone(), task.claim.epoch));
+        let unstoppable =
+            self.tasks.locals().filter(|local| local.steps.unstoppable && local.runs());
+        let unstoppable = unstoppable.map(|local| (local.claim.name.clone(), local.claim.epoch));
         let unstoppable = unstoppable.take(limits::LISTED).collect();
         let blocking = self.env.pulse.blocked_by.iter().flatten().take(limits::LISTED);
         let blocking = blocking.cloned().collect();

@@ -67,8 +67,13 @@ impl Tasks {
     }
 
     /// The tasks that this node has to do with.
-    pub(super) fn locals(&self) -> impl Iterator<Item = (&Name, &Local)> {
-        self.iter().filter_map(|task| Some((&task.name, task.local.as_deref()?)))
+    pub(super) fn locals(&self) -> impl Iterator<Item = &Local> {
+        self.iter().filter_map(|task| task.local.as_deref())
+    }
+
+    /// The names of those that pass a test.
+    pub(super) fn local_names(&self, test: impl Fn(&Local) -> bool) -> Vec<Name> {
+        self.locals().filter(|local| test(local)).map(|local| local.claim.name.clone()).collect()
     }
 
     /// The names that anybody claims.

@@ -7,54 +7,39 @@ use super::task::Task;
 use super::{Env, Machine};
 use crate::planted::{Bug, planted};
 use crate::rules::branch::{Branches, Header};
-use crate::rules::claim::{Claim, Phase, Spec};
-use crate::rules::deaths::Deaths;
+use crate::rules::claim::{Claim, Phase};
 use crate::rules::ids::SessionId;
 use crate::rules::limits;
 use crate::rules::message::{Answer, Message, Question, Verdict};
 
 impl Task {
-    fn answer(&mut self, env: &mut Env, claim: Claim, spec: Spec, unseen: bool) -> Answer {
-        let testimony = unseen.then(|| self.testimony(env, &claim)).flatten().map(Box::new);
-        let name = claim.name.clone();
-        let epoch = claim.epoch;
-        let asker = claim.session.clone();
+    fn answer(&mut self, env: &mut Env, question: Question) -> Answer {
+        let Question { claim, spec, from, unseen } = question;
         let (verdict, step_back) = self.verdict(env, &claim);
-        let past = env.boot.past(env.now.at, env.config.timing.boot_wait);
+        let is_buried = from.is_some_and(|dead| env.graves.buried.contains_key(&dead));
+        let mut answer = Answer {
+            verdict: if verdict == Verdict::Ok && is_buried { Verdict::Buried } else { verdict },
+            past: env.boot.past(env.now.at, env.config.timing.boot_wait),
+            testimony: unseen.then(|| self.testimony(env, &claim)).flatten().map(Box::new),
+            ..Answer::ok(self.name.clone(), claim.epoch)
+        };
         if !self.admits(env) {
-            let (askers, known) = (Vec::new(), Vec::new());
-            let deaths = Deaths::default();
-            let (held, only) = (None, None);
-            return Answer {
-                name,
-                epoch,
-                verdict,
-                askers,
-                known,
-                held,
-                past,
-                deaths,
-                only,
-                testimony,
-            };
+            return answer;
         }
-        let askers = self.remember_asker(env, &claim);
-        let branches = self.held.get(&claim.run);
-        let held = branches.and_then(|b| b.iter().map(|header| header.position).max());
-        let only = branches.and_then(Branches::only).filter(|header| self.is_stored(header));
-        let only = only.map(Header::mark);
+        answer.askers = self.remember_asker(env, &claim);
+        answer.held = self.checkpoints(claim.run).map(|header| header.position).max();
+        let only = self.held.get(&claim.run).and_then(Branches::only);
+        answer.only = only.filter(|header| self.is_stored(header)).map(Header::mark);
         // What must be stepped over, or has ended; live claims of third sessions are theirs to tell.
-        let known = self
-            .claims
-            .iter()
-            .filter(|known| known.session != asker)
+        answer.known = (self.claims.iter())
+            .filter(|known| known.session != claim.session)
             .filter(|known| !known.phase.is_held() || env.is_void(known))
             .filter(|known| !env.graves.buried.contains_key(&known.session))
             .filter(|known| known.beats(&claim) || known.ends(&claim))
             .take(limits::OF_ONE)
             .cloned()
             .collect();
-        let deaths = self.deaths_on_disk(spec.run);
+        answer.deaths = self.deaths_on_disk(spec.run);
         self.learn(env, spec);
         // Kept as if gossiped; the asker is remembered until its claim is visible, which it now is
         // here, but not to those I answer: so it stays among the askers.
@@ -62,7 +47,7 @@ impl Task {
         if let Some(winner) = step_back {
             self.withdraw(env, winner);
         }
-        Answer { name, epoch, verdict, askers, known, held, past, deaths, only, testimony }
+        answer
     }
 
     /// Remembers who asked about a name, and names the others who have.
@@ -93,7 +78,7 @@ impl Task {
             let best = self.best_held(found.run);
             return (Verdict::Found(Box::new(found.clone()), best), None);
         }
-        let Some(local) = self.local.as_deref() else { return (Verdict::Ok, None) };
+        let Some(local) = &self.local else { return (Verdict::Ok, None) };
         let mine = &local.claim;
         let held = || (Verdict::Held(Box::new(mine.clone())), None);
         match &local.doing {
@@ -140,21 +125,13 @@ impl Task {
 
 impl Machine {
     pub(super) fn on_ask(&mut self, from: &SessionId, asks: Vec<Question>) {
-        let mut answers = Vec::with_capacity(asks.len());
-        for Question { claim, spec, from: taken_from, unseen } in asks {
-            // A session speaks for its own claims alone.
-            if claim.session != *from || spec.name != claim.name || spec.run != claim.run {
-                continue;
-            }
-            let mut answer =
-                { self.on(&claim.name.clone(), |task, env| task.answer(env, claim, spec, unseen)) };
-            if answer.verdict == Verdict::Ok
-                && taken_from.is_some_and(|s| self.env.graves.buried.contains_key(&s))
-            {
-                answer.verdict = Verdict::Buried;
-            }
-            answers.push(answer);
-        }
+        // A session speaks for its own claims alone.
+        let is_sound = |Question { claim, spec, .. }: &Question| {
+            claim.session == *from && spec.name == claim.name && spec.run == claim.run
+        };
+        let answer =
+            |ask: Question| self.on(&ask.claim.name.clone(), |task, env| task.answer(env, ask));
+        let answers: Vec<Answer> = asks.into_iter().filter(is_sound).map(answer).collect();
         if !answers.is_empty() {
             self.env.send(from, Message::Answers { answers });
         }

@@ -187,7 +187,7 @@ impl Task {
             false if drains || waited >= turn + timing.silence_floor => Purpose::Custody,
             false => return,
         };
-        self.claim(env, spec, Cause::Boot, purpose, Vec::new());
+        self.claim(env, spec, Cause::Boot, purpose);
         self.drop_found(env);
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::keep::writing;
-use super::local::{Doing, Finding, HeldThere, Local, Prior};
+use super::local::{Doing, Finding, HeldThere, Local, Prior, Purpose, Resumed};
 use super::task::Task;
 use super::{Env, OnLostState};
 use crate::rules::branch::{Branches, Header, Position};
@@ -14,7 +14,6 @@ use crate::rules::claim::Phase;
 use crate::rules::deaths::Standing;
 use crate::rules::ids::{RunId, SessionId};
 use crate::rules::io::{self, Action, Notice};
-use crate::rules::lease::Epoch;
 use crate::rules::message::Message;
 use crate::rules::timing::Timing;
 
@@ -30,13 +29,13 @@ pub(super) fn transfer_time(len: u64) -> Duration {
 impl Task {
     /// The name is mine: from where does it go on?
     pub(super) fn recover(&mut self, env: &mut Env) {
-        let Some(local) = self.local.as_deref() else { return };
+        let Some(local) = &self.local else { return };
         let own = self.held.get(&local.claim.run);
         // A run that somebody held before may have been acknowledged after its claim was last seen:
         // only of a new one is it known that nothing ever was.
         let new = local.prior.session.is_none() && !local.prior.checkpointed;
         if new && own.is_none_or(Branches::is_empty) {
-            return self.start(env, io::Origin::Initial, None);
+            return self.start(env, io::Origin::Initial);
         }
         let me = &env.config.me;
         let replicas = local.prior.replicas.iter().filter(|node| **node != me.node);
@@ -72,18 +71,13 @@ impl Task {
                 _ => BTreeSet::new(),
             },
         };
-        if let Some(local) = self.local.as_deref_mut() {
-            local.doing = Doing::Finding(finding);
-        }
-        for to in waiting {
-            env.send(&to, Message::FindState { name: self.name.clone(), run });
-        }
+        self.edit(|local| local.doing = Doing::Finding(finding));
+        env.send_all(&waiting, &Message::FindState { name: self.name.clone(), run });
         self.look_finding(env);
     }
 
     pub(super) fn on_find_state(&mut self, env: &mut Env, from: &SessionId, run: RunId) {
-        let held = self.held.get(&run);
-        let headers = held.map(|branches| branches.iter().cloned().collect()).unwrap_or_default();
+        let headers = self.checkpoints(run).cloned().collect();
         env.send(from, Message::States { name: self.name.clone(), run, headers });
     }
 
@@ -94,7 +88,7 @@ impl Task {
         run: RunId,
         headers: Vec<Header>,
     ) {
-        let Some(local) = self.local.as_deref_mut() else { return };
+        let Some(local) = &mut self.local else { return };
         if local.claim.run != run {
             return;
         }
@@ -114,7 +108,7 @@ impl Task {
             return;
         }
         let now = env.now.at;
-        let Some(local) = self.local.as_deref() else { return };
+        let Some(local) = &self.local else { return };
         let Doing::Finding(finding) = &local.doing else { return };
         if !finding.waiting.is_empty() && now < finding.until {
             return env.alarm(&self.name, finding.until);
@@ -128,7 +122,8 @@ impl Task {
             branches.admit(header.clone());
         }
         if let Some(best) = branches.best_from(floor.as_ref()) {
-            let (best, kind, older) = (best.clone(), local.spec.kind.clone(), local.older);
+            let (best, kind, older) =
+                (best.clone(), local.spec.kind.clone(), local.arrival.purpose == Purpose::Older);
             if env.is_newer_awaited(local, finding, &best) {
                 if now < finding.give_up {
                     return self.ask_silent(env);
@@ -160,7 +155,7 @@ impl Task {
         // Who has said to hold one may only be slow.
         let is_held = local.prior.holders.keys().any(|holder| finding.waiting.contains(holder));
         if !local.prior.checkpointed && !is_held && branches.is_empty() {
-            return self.start(env, io::Origin::Initial, None);
+            return self.start(env, io::Origin::Initial);
         }
         if now < finding.until {
             return env.alarm(&self.name, finding.until);
@@ -175,7 +170,7 @@ impl Task {
 
     fn ask_everyone(&mut self, env: &mut Env) {
         let live: BTreeSet<SessionId> = env.members.live().cloned().collect();
-        let Some(local) = self.local.as_deref_mut() else { return };
+        let Some(local) = &mut self.local else { return };
         let Doing::Finding(finding) = &mut local.doing else { return };
         (finding.everyone, finding.waiting) = (true, live);
         if local.claim.phase != Phase::Recovering {
@@ -189,13 +184,13 @@ impl Task {
     /// goes on.
     fn ask_silent(&mut self, env: &mut Env) {
         let until = env.now.at + ASK_AGAIN;
-        let Some(local) = self.local.as_deref_mut() else { return };
+        let Some(local) = &mut self.local else { return };
         let Doing::Finding(finding) = &mut local.doing else { return };
         finding.until = until;
-        let (run, silent) = (local.claim.run, finding.waiting.clone());
-        for to in silent {
-            env.send(&to, Message::FindState { name: self.name.clone(), run });
-        }
+        env.send_all(
+            &finding.waiting,
+            &Message::FindState { name: self.name.clone(), run: local.claim.run },
+        );
         env.alarm(&self.name, until);
     }
 
@@ -212,55 +207,46 @@ impl Task {
             }
             return;
         }
-        let resumed = self.local.as_deref().is_some_and(|local| local.does_without);
+        let resumed = self
+            .local
+            .as_deref()
+            .is_some_and(|local| local.arrival.resumed == Some(Resumed::WithoutState));
         let choice = if resumed { OnLostState::UseOlder } else { env.config.on_lost_state };
-        let (what, then) = match (choice, older) {
-            (OnLostState::Restart, _) => ("restarted from the initial state", Some(None)),
+        let mut tell = |what: &str| {
+            env.tell(Notice::StateLost { name: self.name.clone(), what: what.to_owned() })
+        };
+        match (choice, older) {
+            (OnLostState::Restart, _) => tell("restarted from the initial state"),
             (OnLostState::UseOlder, Some(older)) => {
-                ("continued from an older checkpoint", Some(Some(older)))
+                tell("continued from an older checkpoint");
+                return self.fetch(env, older);
             }
             (OnLostState::UseOlder, None) if resumed => {
-                ("begun anew, since somebody has resumed it", Some(None))
+                tell("begun anew, since somebody has resumed it")
             }
-            _ => ("parked until it is found, or somebody resumes the task", None),
-        };
-        env.tell(Notice::StateLost { name: self.name.clone(), what: what.to_owned() });
-        match then {
-            Some(None) => self.start(env, io::Origin::Initial, None),
-            Some(Some(older)) => self.fetch(env, older),
-            None => {
-                if let Some(local) = self.local.as_deref_mut() {
-                    local.claim.lost = true;
-                }
-                self.park(env, true, "no checkpoint at or above the floor could be found: bring back a node that holds \
+            _ => {
+                tell("parked until it is found, or somebody resumes the task");
+                self.edit(|local| {
+                    (local.claim.lost, local.parking.get_or_insert_default().lost) = (true, true)
+                });
+                return self.park(env, true, "no checkpoint at or above the floor could be found: bring back a node that holds \
                     one; resumed without one it goes on from an older one, or begins anew");
-                if let Some(local) = self.local.as_deref_mut() {
-                    local.parking.get_or_insert_default().lost = true;
-                }
             }
         }
-    }
-
-    /// Keeps the name without running it.
-    pub(super) fn park(&mut self, env: &mut Env, until_resumed: bool, why: &str) {
-        self.heed();
-        self.keep_as(env, Phase::Parked { until_resumed }, why.to_owned());
+        self.start(env, io::Origin::Initial);
     }
 
     /// Gets one checkpoint's bytes, from here or from who has it.
     pub(super) fn fetch(&mut self, env: &mut Env, header: Header) {
-        let here = self
-            .held
-            .get(&header.run)
-            .is_some_and(|branches| branches.iter().any(|held| *held == header));
-        let Some(local) = self.local.as_deref_mut() else { return };
+        let here = self.holds(&header);
+        let Some(local) = &mut self.local else { return };
         let (from, failed) = match &local.doing {
             Doing::Finding(Finding { found, failed, .. }) => {
                 let holders = found.iter().filter(|(_, found)| *found == header);
                 let holders = holders.map(|(session, _)| session);
                 (holders.min_by_key(|s| failed.contains(*s)).cloned(), failed.clone())
             }
-            _ => (local.from.clone(), BTreeSet::new()),
+            _ => (local.arrival.from.clone(), BTreeSet::new()),
         };
         let from = if here { None } else { from };
         // The store answers in any case, however long its disk takes.
@@ -292,10 +278,7 @@ impl Task {
         position: Position,
         writer: &SessionId,
     ) {
-        let held = self.held.get(&run);
-        let header = held.and_then(|branches| {
-            branches.iter().find(|h| h.position == position && h.writer == *writer).cloned()
-        });
+        let header = self.checkpoints(run).find(|held| held.key() == (position, writer)).cloned();
         // Silence makes the asker look elsewhere after its deadline; a bounded list of readers.
         if let Some(header) = header {
             self.readers.insert((writing(&header), from.clone()));
@@ -345,7 +328,7 @@ impl Task {
 
     /// The bytes a taker waits for, from the store or from a peer.
     pub(super) fn on_state_data(&mut self, env: &mut Env, header: Header, state: Option<Bytes>) {
-        let Some(local) = self.local.as_deref() else { return };
+        let Some(local) = &self.local else { return };
         let Doing::Fetching { header: wanted, .. } = &local.doing else { return };
         if *wanted != header {
             return;
@@ -356,12 +339,10 @@ impl Task {
                 let spec = local.spec.clone();
                 self.keep(env, &spec, header.clone(), state, None);
                 if env.reads(&spec.kind, header.state_version) {
-                    return self.start(env, from, Some(header));
+                    return self.start(env, from);
                 }
                 let why = self.why_no_node(env, &spec, Some(header.state_version));
-                if let Some(local) = self.local.as_deref_mut() {
-                    local.latest = Some(header);
-                }
+                self.edit(|local| local.latest = Some(header));
                 if !self.keep_back(env) {
                     self.park(env, false, &why);
                 }
@@ -390,7 +371,7 @@ impl Task {
         if self.yields_before_it_starts(env) {
             return;
         }
-        let Some(local) = self.local.as_deref() else { return };
+        let Some(local) = &self.local else { return };
         let Doing::Fetching { header, until, from, .. } = &local.doing else { return };
         let late = env.now.at >= *until;
         let Some(from) = from else {
@@ -409,14 +390,15 @@ impl Task {
     }
 
     /// Runs it: the claim says so first (L6).
-    pub(super) fn start(&mut self, env: &mut Env, from: io::Origin, header: Option<Header>) {
-        let Some(local) = self.local.as_deref() else { return };
+    pub(super) fn start(&mut self, env: &mut Env, from: io::Origin) {
+        let header = from.header().cloned();
+        let Some(local) = &self.local else { return };
         // Others may know of later owners than I did when I claimed it: what is written from now on must
         // be above what they have (L3).
         if header.as_ref().is_some_and(|header| header.position.epoch >= local.claim.epoch) {
             self.remint(env);
         }
-        let Some(local) = self.local.as_deref_mut() else { return };
+        let Some(local) = &mut self.local else { return };
         local.latest.clone_from(&header);
         if let Some(header) = &header {
             // They need not be sent what they have.
@@ -428,10 +410,8 @@ impl Task {
             return;
         }
         let untried = self.local.as_deref().is_some_and(|local| self.is_untried(local));
-        if let Some(local) = self.local.as_deref_mut() {
-            local.untried = untried;
-        }
-        let has_run = self.local.as_deref().is_some_and(|local| local.began > Epoch(0));
+        self.edit(|local| local.steps.untried = untried);
+        let has_run = self.local.as_deref().is_some_and(|local| local.steps.began.is_some());
         match self.standing(env) {
             Standing::HeldBack => {
                 self.heed();
@@ -445,19 +425,19 @@ impl Task {
         // The last thing before it runs: until here it was in nobody's way.
         let may_run = |local: &Local| env.has_votes(local) && env.is_noted(local);
         if !self.local.as_deref().is_some_and(may_run) {
-            self.ask_for_votes(env, from, header);
-            return;
+            return self.ask_for_votes(env, from);
         }
         let as_is = self.accepts_loss();
-        let Some(local) = self.local.as_deref_mut() else { return };
+        let Some(local) = &mut self.local else { return };
         local.claim.phase = Phase::Running;
         (local.claim.resting, local.claim.lost) = (false, false);
         local.claim.note.clear();
         local.doing = Doing::Running;
-        (local.since, local.went_on, local.past) = (env.now.at, env.now.at, None);
-        let ran_here = std::mem::replace(&mut local.began, local.claim.epoch) > Epoch(0);
-        (local.unstoppable, local.stop_by, local.replicas.fresh) = (false, None, header.is_some());
-        let noted = local.noted;
+        (local.steps.since, local.steps.went_on, local.steps.past) = (env.now.at, env.now.at, None);
+        let ran_here = local.steps.began.replace(local.claim.epoch).is_some();
+        (local.steps.unstoppable, local.steps.stop_by, local.replicas.fresh) =
+            (false, None, header.is_some());
+        let noted = local.steps.noted;
         let failed = local.claim.failed.as_ref().map_or(0, |failed| failed.times);
         let deaths = &local.claim.deaths;
         let closely = if deaths.is_on_trial() { deaths.trial() } else { Duration::ZERO };
@@ -465,8 +445,9 @@ impl Task {
         let proof = if local.claim.strikes > 0 { env.proof(local, len) } else { Duration::ZERO };
         local.hand = None;
         let lease = local.claim.lease();
-        let (spec, cause, source) = (local.spec.clone(), local.cause, local.from.clone());
-        let freed = local.freed.take();
+        let (spec, cause, source) =
+            (local.spec.clone(), local.arrival.cause, local.arrival.from.clone());
+        let freed = local.arrival.freed.take();
         let lineage = header.as_ref().map(Header::lineage_after).unwrap_or_default();
         let seq = header.as_ref().map_or(0, |header| header.position.seq);
         if !noted {

@@ -3,89 +3,48 @@
 
 use std::collections::BTreeSet;
 
-use litemap::LiteMap;
-
-use super::local::{Caller, Doing, HeldThere, Local, Prior, Purpose, Settling};
+use super::local::{Arrival, Doing, HeldThere, Local, Prior, Purpose, Settling};
 use super::start::same_kind;
 use super::task::Task;
 use super::{Env, MAX_BURIED, Machine, TICK};
 use crate::planted::{Bug, planted};
 use crate::rules::branch::{Position, higher};
-use crate::rules::claim::{Claim, Phase, Spec, Want};
+use crate::rules::claim::{Claim, Phase, Spec};
 use crate::rules::ids::{RunId, SessionId};
-use crate::rules::io::{CallError, Cause, Notice};
+use crate::rules::io::{Action, CallError, Cause};
 use crate::rules::lease::Epoch;
 use crate::rules::limits;
 use crate::rules::message::{Answer, Past, Verdict};
 
 impl Task {
     /// Publishes a claim above everything seen of the name and asks about it.
-    pub(super) fn claim(
-        &mut self,
-        env: &mut Env,
-        spec: Spec,
-        cause: Cause,
-        purpose: Purpose,
-        callers: Vec<Caller>,
-    ) {
-        let name = spec.name.clone();
-        let top = self.claims.top_of(spec.run).cloned();
-        let same_run = top.as_ref();
-        // A claim that steps over another one is the same attempt as before.
-        let carried = self
-            .local
-            .as_deref()
-            .filter(|old| old.claim.run == spec.run && matches!(old.doing, Doing::Settling(_)))
-            .map(|old| {
-                let (keep, from) = (old.keep.clone(), old.from.clone());
-                (
-                    (old.claim.strikes, old.claim.deaths.clone()),
-                    (old.prior.epoch, old.prior.unseen),
-                    keep,
-                    from,
-                    old.freed,
-                )
-            });
-        let mut prior = self.prior(spec.run, same_run);
-        // Whoever only kept it, as one whose state was out of reach, has not run it.
-        let kept = self.local.as_deref().filter(|old| matches!(old.doing, Doing::Kept));
-        let ran = kept.filter(|old| old.claim.run == spec.run).and_then(|old| old.prior.epoch);
-        prior.epoch = ran.or(prior.epoch);
-        prior.unseen = matches!(cause, Cause::Crash | Cause::Released) && !self.has_witnessed(env);
-        let keep = same_run
-            .filter(|top| cause != Cause::Unparked && top.phase.waits_for_resume())
-            .map(|top| top.phase.clone());
-        // What was offered as waiting for that still does.
-        let accepted =
-            self.local.as_deref().filter(|old| matches!(old.doing, Doing::Incoming { .. }));
-        let keep = keep.or_else(|| accepted.and_then(|old| old.keep.clone()));
-        let on_disk = || self.deaths_on_disk(spec.run);
-        let (strikes, deaths) = same_run.map_or_else(
-            || (on_disk().count(), on_disk()),
-            |top| self.deaths_after(env, top, cause),
-        );
-        // What was accepted before it is settled comes from its source.
-        let offered = self
-            .local
-            .as_deref()
-            .filter(|old| matches!(old.doing, Doing::Incoming { .. }))
-            .and_then(|old| old.from.clone());
-        let from = offered.or_else(|| self.had_before(env, spec.run, cause));
-        let ((strikes, deaths), keep, from, freed) = match carried {
-            Some((known, before, keep, from, freed)) => {
-                (prior.epoch, prior.unseen) = before;
-                (known, keep, from, freed)
+    pub(super) fn claim(&mut self, env: &mut Env, spec: Spec, cause: Cause, purpose: Purpose) {
+        let top = self.claims.top_of(spec.run);
+        let mut prior = self.prior(spec.run, top);
+        let (arrival, strikes, deaths);
+        match self.local.as_deref().filter(|old| old.claim.run == spec.run) {
+            // A claim that steps over another one is the same attempt as before.
+            Some(old) if old.is_settling() => {
+                (prior.epoch, prior.unseen) = (old.prior.epoch, old.prior.unseen);
+                arrival = Arrival { cause, purpose, ..old.arrival.clone() };
+                (strikes, deaths) = (old.claim.strikes, old.claim.deaths.clone());
             }
-            None => ((strikes, deaths), keep, from, None),
-        };
-        let epoch = self.next_epoch(env);
+            old => {
+                // A node that only kept it, as one whose state was out of reach, has not run it.
+                let kept = old.filter(|old| matches!(old.doing, Doing::Kept));
+                prior.epoch = kept.and_then(|old| old.prior.epoch).or(prior.epoch);
+                prior.unseen = is_takeover(cause) && !self.has_witnessed(env);
+                arrival = self.arrival(env, spec.run, cause, purpose);
+                (strikes, deaths) = self.deaths_so_far(env, spec.run, cause);
+            }
+        }
         let claim = Claim {
-            name: name.clone(),
+            name: self.name.clone(),
             session: env.config.me.clone(),
             number: env.take_number(),
             version: 0,
             run: spec.run,
-            epoch,
+            epoch: self.next_epoch(env),
             phase: Phase::Claimed,
             terms: env.config.terms_of(&spec.kind),
             replicas: prior.replicas.clone(),
@@ -94,47 +53,66 @@ impl Task {
             strikes,
             deaths: deaths.tried(purpose == Purpose::Trial),
             note: String::new(),
-            heeded: same_run.map_or(0, |top| top.heeded),
+            heeded: top.map_or(0, |top| top.heeded),
             expired: false,
             unkept: false,
             resting: false,
-            lost: keep.is_some() && same_run.is_some_and(|top| top.lost),
+            lost: arrival.keep.is_some() && top.is_some_and(|top| top.lost),
             cut: self.last_cut(spec.run),
-            unread: same_run.and_then(|top| top.unread.clone()),
-            failed: same_run
+            unread: top.and_then(|top| top.unread.clone()),
+            failed: top
                 .filter(|top| top.session == env.config.me)
                 .and_then(|top| top.failed.clone()),
             retried: self.claims.retried(spec.run),
         };
-        let mut callers = callers;
-        if let Some(old) = self.local.as_deref_mut() {
-            env.numbers.holding.remove(old.claim.number);
-            callers.append(&mut old.callers);
-        }
         let until = env.now.at + env.patience(env.config.timing.convergence());
-        let (asked, waiting) = (BTreeSet::new(), BTreeSet::new());
-        let settling =
-            Settling { asked, waiting, answered: 0, past: Past::Unknown, until, purpose };
-        let doing = Doing::Settling(settling);
-        let older = purpose == Purpose::Older;
-        let settling = self.local.as_deref().filter(|old| matches!(old.doing, Doing::Settling(_)));
-        let does_without = settling.is_some_and(|old| old.does_without);
-        let resumed = settling.is_some_and(|old| old.resumed);
-        let record = Local::record(claim, spec.clone(), doing);
-        let record = Local { cause, freed, from, callers, prior, keep, older, ..record };
-        let local = Local { does_without, resumed, ..record };
-        self.local = Some(Box::new(local));
+        let (asked, waiting, past) = (BTreeSet::new(), BTreeSet::new(), Past::Unknown);
+        let doing = Doing::Settling(Settling { asked, waiting, answered: false, past, until });
         self.set_spec(spec.clone());
-        env.push(crate::rules::io::Action::PublishSpec(spec));
-        self.publish_desired(env);
-        self.publish(env);
+        self.replace_local(env, Local { prior, ..Local::new(claim, spec, doing, arrival) });
         let mut ask: BTreeSet<SessionId> = env.members.asked().cloned().collect();
         ask.extend(self.askers.iter().cloned());
         if planted(Bug::Unsettled) || planted(Bug::TwoVotes) {
             ask.clear();
         }
         self.ask(env, ask);
-        env.alarm(&name, until);
+        env.alarm(&self.name, until);
+    }
+
+    /// Claims the run that this node has once more, under a new epoch: one epoch never starts twice.
+    pub(super) fn claim_again(&mut self, env: &mut Env, cause: Cause, purpose: Purpose) {
+        if let Some(local) = &self.local {
+            self.claim(env, local.spec.clone(), cause, purpose);
+        }
+    }
+
+    /// Puts a new claim in the place of this node's last one, and publishes it. Callers go on waiting.
+    pub(super) fn replace_local(&mut self, env: &mut Env, mut local: Local) {
+        if let Some(old) = self.local.take() {
+            env.numbers.holding.remove(old.claim.number);
+            local.callers.extend(old.callers);
+        }
+        env.push(Action::PublishSpec(local.spec.clone()));
+        self.local = Some(Box::new(local));
+        self.publish_desired(env);
+        self.publish(env);
+    }
+
+    /// From where a run comes that is claimed now, and whether it is to stay parked.
+    fn arrival(&self, env: &Env, run: RunId, cause: Cause, purpose: Purpose) -> Arrival {
+        let top = self.claims.top_of(run).map(|top| &top.phase);
+        let keep = top.filter(|phase| cause != Cause::Unparked && phase.waits_for_resume());
+        // An offer that was accepted before it is settled still says both.
+        let accepted =
+            self.local.as_deref().filter(|old| matches!(old.doing, Doing::Incoming { .. }));
+        let offer = accepted.map(|old| &old.arrival);
+        Arrival {
+            keep: keep.or_else(|| offer?.keep.as_ref()).cloned(),
+            from: offer
+                .and_then(|offer| offer.from.clone())
+                .or_else(|| self.had_before(env, run, cause)),
+            ..Arrival::new(cause, purpose)
+        }
     }
 
     /// An epoch above every one seen; where no claim of the name is known, also above what a forgotten
@@ -155,7 +133,7 @@ impl Task {
     /// having had it.
     fn had_before(&self, env: &Env, run: RunId, cause: Cause) -> Option<SessionId> {
         let mine = self.local.as_deref().filter(|local| local.claim.run == run);
-        let ran_here = mine.is_some_and(|local| local.began > Epoch(0));
+        let ran_here = mine.is_some_and(|local| local.steps.began.is_some());
         let counts =
             |claim: &&Claim| claim.run == run && (ran_here || claim.session != env.config.me);
         // Nor has a node that accepted the offer of the dead one, and let go again.
@@ -197,61 +175,50 @@ impl Task {
         }
         Prior {
             replicas,
-            holders: LiteMap::new(),
             floor: same().map(|claim| claim.floor.clone()).fold(None, higher),
             checkpointed: same().any(|claim| claim.checkpointed),
             session: Some(top.session.clone()),
             epoch: Some(top.epoch),
-            unseen: false,
+            ..Prior::default()
         }
     }
 
     /// Asks those of `sessions` that were not asked yet.
     fn ask(&mut self, env: &mut Env, sessions: impl IntoIterator<Item = SessionId>) {
-        let me = env.config.me.clone();
-        let Some(local) = self.local.as_deref_mut() else { return };
-        let ask = local.question();
+        let Some(local) = &mut self.local else { return };
         let Doing::Settling(settling) = &mut local.doing else { return };
-        for session in sessions {
-            if session == me || env.members.is_gone(&session) {
-                continue;
-            }
-            if settling.asked.insert(session.clone()) {
-                settling.waiting.insert(session.clone());
-                env.out.asks.entry(session).or_default().push(ask.clone());
-            }
-        }
+        let is_there =
+            |session: &SessionId| *session != env.config.me && !env.members.is_gone(session);
+        let new = sessions.into_iter().filter(|s| is_there(s) && settling.asked.insert(s.clone()));
+        let new: Vec<SessionId> = new.collect();
+        settling.waiting.extend(new.iter().cloned());
         if settling.waiting.is_empty() {
             env.agenda.dirty.insert(self.name.clone());
         }
+        new.into_iter().for_each(|to| env.out.ask(to, local));
     }
 
     /// `run` returns once a peer knows the spec, where one lives: until then it is asked again.
     pub(super) fn look_callers(&mut self, env: &mut Env) {
-        let Some(local) = self.local.as_deref() else { return };
+        let Some(local) = &self.local else { return };
         if local.callers.is_empty() {
             return;
         }
-        let (run, ask) = (local.claim.run, local.question());
-        let live: Vec<SessionId> = env.members.live().cloned().collect();
-        if live.is_empty() {
-            return self.answer_callers(env, Ok(run));
+        if env.members.live().next().is_none() {
+            return self.answer_callers(env, Ok(local.claim.run));
         }
-        for session in live {
-            env.out.asks.entry(session).or_default().push(ask.clone());
-        }
+        env.members.live().for_each(|to| env.out.ask(to.clone(), local));
         env.alarm_in(&self.name, env.config.timing.convergence());
     }
 
     pub(super) fn on_answer(&mut self, env: &mut Env, from: &SessionId, answer: Answer) {
         let name = answer.name;
-        let me = env.config.me.clone();
         for claim in answer.known {
             if claim.name == name {
                 self.learn_claim(env, claim);
             }
         }
-        let Some(local) = self.local.as_deref_mut() else { return };
+        let Some(local) = &mut self.local else { return };
         if local.claim.epoch != answer.epoch {
             return;
         }
@@ -261,7 +228,7 @@ impl Task {
             local.prior.holders.insert(from.clone(), held);
             local.prior.checkpointed = true;
         }
-        if matches!(local.doing, Doing::Settling(_)) {
+        if local.is_settling() {
             if let Some(seen) = answer.testimony
                 && std::mem::take(&mut local.prior.unseen)
             {
@@ -275,49 +242,32 @@ impl Task {
             // It started unanswered; now a peer knows the spec.
             return self.answer_callers(env, Ok(run));
         };
-        match answer.verdict {
+        match &answer.verdict {
+            Verdict::Held(claim) if claim.name != name => return,
             // A run before mine had ended where mine was numbered: whoever still runs it steps back.
             Verdict::Held(claim) if claim.run.number < run.number => {
-                if settling.waiting.remove(from) {
-                    settling.answered += 1;
-                }
-                if claim.name == name {
-                    self.learn_claim(env, *claim);
-                }
+                settling.answered |= settling.waiting.remove(from);
+                self.learn_claim(env, (**claim).clone());
             }
-            Verdict::Held(claim) => {
-                if claim.name == name {
-                    self.withdraw(env, *claim);
-                }
-                return;
-            }
-            Verdict::Found(found, position) => {
-                if found.name == name && local.claim.run != found.run {
-                    self.leave_to_found(env, from, *found, position);
-                }
-                return;
+            Verdict::Held(claim) => return self.withdraw(env, (**claim).clone()),
+            Verdict::Found(found, _) if found.name != name || found.run == run => return,
+            Verdict::Found(found, best) => {
+                return self.leave_to_found(env, from, (**found).clone(), *best);
             }
             // Steps back, and asks again before long.
             Verdict::Later => {
                 let mine = local.claim.clone();
                 return self.withdraw(env, mine);
             }
-            Verdict::Buried if self.is_laid_to_rest(env) => return,
             Verdict::Ok | Verdict::Yields | Verdict::Buried => {
-                let Some(Doing::Settling(settling)) =
-                    self.local.as_deref_mut().map(|local| &mut local.doing)
-                else {
-                    return;
-                };
                 settling.past = settling.past.max(answer.past);
-                if settling.waiting.remove(from) {
-                    settling.answered += 1;
-                }
+                settling.answered |= settling.waiting.remove(from);
             }
         }
-        let others: Vec<SessionId> =
-            answer.askers.into_iter().filter(|asker| *asker != me).take(64).collect();
-        self.ask(env, others);
+        if answer.verdict == Verdict::Buried && self.is_laid_to_rest(env) {
+            return;
+        }
+        self.ask(env, answer.askers.into_iter().take(limits::OF_ONE));
         env.agenda.dirty.insert(name);
     }
 
@@ -329,11 +279,11 @@ impl Task {
         found: Spec,
         position: Option<Position>,
     ) {
-        self.release_claim(env);
-        if let Some(local) = self.local.as_deref_mut() {
-            local.claim.phase = Phase::Superseded;
-            let same = same_kind(&local.spec.kind, &found.kind);
-            self.publish(env);
+        self.close(env, Phase::Released);
+        if let Some(same) =
+            self.local.as_ref().map(|local| same_kind(&local.spec.kind, &found.kind))
+        {
+            self.close(env, Phase::Superseded);
             self.answer_callers(env, same.map(|()| found.run));
         }
         self.on_found_elsewhere(env, from, found, position);
@@ -356,12 +306,8 @@ impl Task {
         if self.claims.iter().any(stands) {
             return false;
         }
-        if let Some(local) = self.local.as_deref_mut() {
-            // Not released: nobody is to take it up.
-            local.claim.phase = Phase::Superseded;
-            local.doing = Doing::Over { dominated: None };
-        }
-        self.publish(env);
+        // Not released: nobody is to take it up.
+        self.close(env, Phase::Superseded);
         self.answer_callers(env, Err(CallError::Superseded));
         true
     }
@@ -372,22 +318,19 @@ impl Task {
         if holder.session != env.config.me {
             self.learn_claim(env, holder);
         }
-        self.release_claim(env);
+        self.close(env, Phase::Released);
         // What it steps back for may be gone, or not be heard of here, as soon as that: it does not ask without pause.
         let until = env.now.at + env.config.timing.gossip_interval;
         self.left_to_others = Some(until);
         // Another job has the name: this one has ended (Rule 8), and nobody takes it up again.
-        if let Some(local) = self.local.as_deref_mut()
-            && local.claim.run != run
-        {
-            local.claim.phase = Phase::Superseded;
-            self.publish(env);
+        if self.local.as_ref().is_some_and(|local| local.claim.run != run) {
+            self.close(env, Phase::Superseded);
         }
         if won {
             return self.answer_callers(env, Ok(run));
         }
         // Nor is the other one settled.
-        if let Some(local) = self.local.as_deref_mut() {
+        if let Some(local) = &mut self.local {
             let (spec, callers) = (local.spec.clone(), std::mem::take(&mut local.callers));
             self.follow(env, spec, run, callers);
         }
@@ -395,7 +338,7 @@ impl Task {
 
     /// A settling task: is it settled, or has something better turned up?
     pub(super) fn look_settling(&mut self, env: &mut Env) {
-        let Some(local) = self.local.as_deref() else { return };
+        let Some(local) = &self.local else { return };
         let Doing::Settling(settling) = &local.doing else { return };
         if let Some(better) = self.better_than(env, &local.claim) {
             return self.withdraw(env, better);
@@ -406,8 +349,7 @@ impl Task {
             other.beats(&local.claim) && (other.phase.is_free() || env.is_void(other))
         });
         if above && over {
-            let (spec, cause, purpose) = (local.spec.clone(), local.cause, settling.purpose);
-            return self.claim(env, spec, cause, purpose, Vec::new());
+            return self.claim_again(env, local.arrival.cause, local.arrival.purpose);
         }
         let (until, unanswered) = (settling.until, !settling.waiting.is_empty());
         if unanswered && env.now.at < until {
@@ -432,7 +374,7 @@ impl Task {
         let begun = |claim: &Claim| claim.run == local.claim.run && claim.phase.has_begun();
         past == Past::Awaited
             && !planted(Bug::FilesOfOthersIgnored)
-            && local.cause != Cause::Boot
+            && local.arrival.cause != Cause::Boot
             && !local.prior.checkpointed
             && !self.claims.iter().any(begun)
     }
@@ -474,10 +416,10 @@ impl Task {
 
     /// All have answered: the name is mine.
     fn settled(&mut self, env: &mut Env) {
-        let Some(local) = self.local.as_deref_mut() else { return };
+        let Some(local) = &mut self.local else { return };
         let Doing::Settling(settling) = &local.doing else { return };
-        let purpose = settling.purpose;
-        let acknowledged = settling.answered > 0 || settling.asked.is_empty();
+        let purpose = local.arrival.purpose;
+        let acknowledged = settling.answered || settling.asked.is_empty();
         let run = local.claim.run;
         if acknowledged {
             self.answer_callers(env, Ok(run));
@@ -487,74 +429,13 @@ impl Task {
             return self.part(env);
         }
         if purpose == Purpose::Custody
-            && let Some(local) = self.local.as_deref_mut()
+            && let Some(local) = &mut self.local
         {
-            local.keep.get_or_insert(Phase::Parked { until_resumed: false });
+            local.arrival.keep.get_or_insert(Phase::Parked { until_resumed: false });
         }
         if !self.hold_back(env) {
             self.recover(env);
         }
-    }
-
-    /// Ends a name that is mine now, or keeps it instead of running it, where that is what is wanted of it. False if
-    /// its state is to be looked for: it is to run, or may be left with one copy, which is not here.
-    pub(super) fn hold_back(&mut self, env: &mut Env) -> bool {
-        if self.wanted() == Want::Cancel {
-            self.end(env, Phase::Cancelled, None, String::new());
-            return true;
-        }
-        let Some(local) = self.local.as_deref() else { return true };
-        let held = self.held.get(&local.claim.run);
-        let is_here = held.is_some_and(|held| held.best_from(local.prior.floor.as_ref()).is_some());
-        (is_here || !local.prior.checkpointed) && self.keep_back(env)
-    }
-
-    /// Keeps a name that is mine, whose state is here or nowhere to be found, if it is not to run.
-    pub(super) fn keep_back(&mut self, env: &mut Env) -> bool {
-        let Some(local) = self.local.as_deref() else { return true };
-        let (phase, note) = match (self.wanted(), &local.keep) {
-            (_, Some(keep)) if keep.waits_for_resume() => {
-                (keep.clone(), "it was parked until somebody resumes it".to_owned())
-            }
-            (Want::Pause, _) => (Phase::Paused, String::new()),
-            (_, Some(keep)) => (keep.clone(), self.why_kept(env, local)),
-            (_, None) => return false,
-        };
-        self.keep_as(env, phase, note);
-        true
-    }
-
-    /// Holds a name without running it, and tells people.
-    pub(super) fn keep_as(&mut self, env: &mut Env, phase: Phase, note: String) {
-        let note = match self.local.as_deref() {
-            Some(local) if phase == Phase::Quarantined => self.why_held_back(local),
-            _ => note,
-        };
-        self.set_kept(env, phase.clone(), note.clone());
-        match phase {
-            Phase::Quarantined => {
-                env.trials.held_back.insert(self.name.clone());
-                env.tell(Notice::Quarantined { name: self.name.clone(), why: note });
-            }
-            Phase::Parked { .. } => env.tell(Notice::Parked { name: self.name.clone(), why: note }),
-            _ => {}
-        }
-    }
-
-    /// Holds a name without running it.
-    pub(super) fn set_kept(&mut self, env: &mut Env, phase: Phase, note: String) {
-        let Some(local) = self.local.as_deref_mut() else { return };
-        local.claim.phase = phase;
-        local.claim.note = limits::clipped(note, Claim::MAX_NOTE);
-        local.doing = Doing::Kept;
-        local.parking.get_or_insert_default().since = Some(env.now.at);
-        // What is kept is replicated as what runs is: this may be the last copy.
-        if local.latest.is_none() {
-            let branches = self.held.get(&local.claim.run);
-            local.latest = branches.and_then(|b| b.best_from(local.claim.floor.as_ref())).cloned();
-        }
-        self.keep_run(env);
-        self.publish(env);
     }
 }
 
@@ -567,8 +448,8 @@ impl Machine {
             let Some(local) = task.local.as_deref() else { return };
             let Doing::Settling(settling) = &local.doing else { return };
             if settling.waiting.contains(session) {
-                env.out.asks.entry(session.clone()).or_default().push(local.question());
-            } else if is_live && matches!(local.cause, Cause::Crash | Cause::Released) {
+                env.out.ask(session.clone(), local);
+            } else if is_live && is_takeover(local.arrival.cause) {
                 task.ask(env, [session.clone()]);
             }
         });
@@ -595,7 +476,7 @@ impl Env {
     /// Whether a name that others have had is not to be taken on for lack of answers: nobody hears this node, which
     /// may be cut off from who has the name by now (S2).
     pub(super) fn is_unheard(&self, local: &Local) -> bool {
-        matches!(local.cause, Cause::Crash | Cause::Released)
+        is_takeover(local.arrival.cause)
             && !self.members.may_settle_unanswered(self.now.at, local.claim.terms.mode)
     }
 
@@ -605,4 +486,9 @@ impl Env {
             && (self.members.is_gone(&claim.session)
                 || self.graves.buried.contains_key(&claim.session))
     }
+}
+
+/// Whether others have had a name, and did not hand it over.
+const fn is_takeover(cause: Cause) -> bool {
+    matches!(cause, Cause::Crash | Cause::Released)
 }

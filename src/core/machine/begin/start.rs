@@ -174,8 +174,7 @@ impl Task {
         }
         let following = self.calls.as_mut().and_then(|calls| calls.following.take());
         let Some(Following { spec, callers, .. }) = following else { return };
-        let settling =
-            self.local.as_deref_mut().filter(|local| matches!(local.doing, Doing::Settling(_)));
+        let settling = self.local.as_deref_mut().filter(|local| local.is_settling());
         match (settling, run) {
             (Some(local), _) => local.callers.extend(callers),
             (None, Some(run)) => {
@@ -332,10 +331,10 @@ impl Task {
     /// Starts a new run here, or joins what has come of the name since it was placed here: a
     /// `Start` can be long on its way, and what runs meanwhile must not be claimed over.
     fn begin(&mut self, env: &mut Env, spec: Spec, callers: Vec<Caller>) {
-        let here = self.local.as_deref_mut().filter(|t| !matches!(t.doing, Doing::Over { .. }));
+        let here = self.local.as_deref_mut().filter(|t| !t.is_over());
         if let Some(local) = here {
             let same = same_kind(&spec.kind, &local.spec.kind);
-            if matches!(local.doing, Doing::Settling(_)) && same.is_ok() {
+            if local.is_settling() && same.is_ok() {
                 for caller in callers {
                     if !local.callers.contains(&caller) {
                         local.callers.push(caller);
@@ -369,7 +368,10 @@ impl Task {
         }
         let refusal = match self.may_take(env, &spec, None) {
             _ if !self.admits(env) => Refusal::TooManyNames,
-            true => return self.claim(env, spec, Cause::Start, Purpose::Run, callers),
+            true => {
+                self.claim(env, spec, Cause::Start, Purpose::Run);
+                return self.edit(|local| local.callers.extend(callers));
+            }
             false => self.why_not_here(env, &spec, None),
         };
         let result = Err(CallError::NoNode(refusal));

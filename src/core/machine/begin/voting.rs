@@ -7,10 +7,9 @@ use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::fence::is_defended;
-use super::local::{Doing, Local, Why};
+use super::local::{Doing, Local};
 use super::task::Task;
 use super::{Env, Machine};
-use crate::rules::branch::Header;
 use crate::rules::claim::{Claim, Phase};
 use crate::rules::ids::{Name, SessionId};
 use crate::rules::io;
@@ -26,7 +25,6 @@ use crate::rules::votes::{Ballot, Denial, Echoes, Seen, Voter};
 #[derive(Clone, Debug)]
 pub(super) struct Voting {
     from: io::Origin,
-    header: Option<Header>,
     /// When to let others try.
     until: Time,
 }
@@ -68,18 +66,11 @@ impl Ballots {
 
 impl Task {
     /// Everything else about a task is settled: it starts once it has the votes.
-    pub(super) fn ask_for_votes(
-        &mut self,
-        env: &mut Env,
-        from: io::Origin,
-        header: Option<Header>,
-    ) {
+    pub(super) fn ask_for_votes(&mut self, env: &mut Env, from: io::Origin) {
         let until = env.now.at + PATIENCE;
         // `run` has returned, votes can take long, and no checkpoint has brought the run to a disk.
-        let is_new = header.is_none();
-        if let Some(local) = self.local.as_deref_mut() {
-            local.doing = Doing::Voting(Box::new(Voting { from, header, until }));
-        }
+        let is_new = from.header().is_none();
+        self.edit(|local| local.doing = Doing::Voting(Box::new(Voting { from, until })));
         if is_new || self.local.as_deref().is_some_and(|local| !env.is_noted(local)) {
             self.keep_run(env);
         }
@@ -92,17 +83,15 @@ impl Task {
         }
         let voters = env.voters();
         self.ask_voters(env, &voters, env.config.timing.gossip_interval / 2);
-        let Some(local) = self.local.as_deref() else { return };
+        let Some(local) = &self.local else { return };
         let Doing::Voting(voting) = &local.doing else { return };
         let (until, may_run) = (voting.until, env.has_votes(local));
         let late = env.now.at >= until;
         if may_run && (late || env.is_noted(local)) {
-            let Voting { from, header, .. } = (**voting).clone();
-            if let Some(local) = self.local.as_deref_mut() {
-                // A disk that hangs keeps nothing from running.
-                local.noted = true;
-            }
-            return self.start(env, from, header);
+            let from = voting.from.clone();
+            // A disk that hangs keeps nothing from running.
+            self.edit(|local| local.steps.noted = true);
+            return self.start(env, from);
         }
         if late {
             return self.lose(env);
@@ -114,7 +103,7 @@ impl Task {
     /// Some have voted for another one, which has too few as well, or too few are there: what votes this node has are
     /// free again, and it waits for longer or shorter than others do. (Else split votes never heal.)
     fn lose(&mut self, env: &mut Env) {
-        let Some(local) = self.local.as_deref() else { return };
+        let Some(local) = &self.local else { return };
         let (run, epoch) = (local.claim.run, local.claim.epoch);
         // The core has no randomness; the nonce of a session is nothing else.
         let seed = env.config.me.nonce.as_u128() as u64 ^ self.name.digest();
@@ -123,13 +112,13 @@ impl Task {
         let until = env.now.at + delay + delay * 2 * part as u32 / 1024;
         self.left_to_others = Some(until);
         self.answer_callers(env, Ok(run));
-        self.release_claim(env);
+        self.close(env, Phase::Released);
     }
 
     /// Asks those for a name whose echoes do not count for it, each once in a while.
     fn ask_voters(&mut self, env: &mut Env, voters: &[SessionId], every: Duration) {
         let (now, me) = (env.now.at, env.config.me.clone());
-        let Some(local) = self.local.as_deref() else { return };
+        let Some(local) = &self.local else { return };
         let due = |voter: &&SessionId| {
             !local.votes.counts(voter, env.echoes_of(voter))
                 && local.votes.asked(voter).is_none_or(|at| now.since(at) >= every)
@@ -152,9 +141,7 @@ impl Task {
             sent: now,
         };
         for voter in due {
-            if let Some(local) = self.local.as_deref_mut() {
-                local.votes.ask(&voter, ballot.epoch, now);
-            }
+            self.edit(|local| local.votes.ask(&voter, ballot.epoch, now));
             if voter == me {
                 let vote = self.vote(env, &me, ballot.clone());
                 self.on_vote(env, &me, vote);
@@ -224,8 +211,7 @@ impl Task {
             }
             Err(Denial::Outbid(above)) => {
                 // What is to stop anyway has no claim to defend.
-                let goes_on =
-                    matches!(local.doing, Doing::Running | Doing::Stopping(Why::Transfer));
+                let goes_on = local.goes_on();
                 let waits = goes_on || matches!(local.doing, Doing::Voting(_));
                 self.claims.raise(above);
                 if waits && above >= current {

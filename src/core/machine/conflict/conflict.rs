@@ -57,7 +57,7 @@ const MOST_DOUBLED: u32 = 5;
 impl Task {
     /// Compares the claim under which a task runs here with all others of the name.
     pub(super) fn look_conflict(&mut self, env: &mut Env) {
-        let Some(local) = self.local.as_deref() else { return };
+        let Some(local) = &self.local else { return };
         if !matches!(local.doing, Doing::Running | Doing::Stopping(Why::Transfer) | Doing::Kept) {
             return;
         }
@@ -87,8 +87,8 @@ impl Task {
             let ended = |c: &&Claim| c.run == mine.run && c.phase.is_terminal();
             let ended = self.claims.iter().filter(ended).find(|c| c.session != mine.session);
             // What a disk has brought back is another matter.
-            let copy =
-                !kept && self.local.as_deref().is_some_and(|local| local.cause != Cause::Boot);
+            let copy = !kept
+                && self.local.as_deref().is_some_and(|local| local.arrival.cause != Cause::Boot);
             if let Some(kept) = ended.map(|claim| claim.session.clone()).filter(|_| copy) {
                 let stopped = mine.session;
                 env.tell(Notice::Conflict { name: self.name.clone(), kept, stopped });
@@ -99,7 +99,7 @@ impl Task {
         let copy = |c: &Claim| c.run == mine.run && c.session != mine.session && c.phase.is_held();
         let copies = self.claims.iter().any(|claim| copy(claim) && !env.is_void(claim));
         let now = env.now.at;
-        let Some(local) = self.local.as_deref_mut() else { return };
+        let Some(local) = &mut self.local else { return };
         local.rivals.retain(|session, _| rivals.contains(session));
         for rival in &rivals {
             local.rivals.entry(rival.clone()).or_insert(now);
@@ -135,8 +135,8 @@ impl Task {
         if self.local.as_deref().is_none_or(|local| local.claim.epoch >= epoch) {
             return;
         }
-        let Some(local) = self.local.as_deref_mut() else { return };
-        let runs = matches!(local.doing, Doing::Running | Doing::Stopping(Why::Transfer));
+        let Some(local) = &mut self.local else { return };
+        let runs = local.goes_on();
         // Under the same number: with another one the next header would say that this claim has stopped, before
         // anybody has heard of the new one.
         local.claim.epoch = epoch;
@@ -152,7 +152,7 @@ impl Task {
     /// something sent later, or, without a direct path, its heartbeat still advances `R_eta` later.
     /// A corpse's claim stops nobody.
     fn conflict_with(&mut self, env: &mut Env, rival: &SessionId) {
-        let Some(local) = self.local.as_deref() else { return };
+        let Some(local) = &self.local else { return };
         let Some(seen) = local.rivals.get(rival).copied() else { return };
         let Some(peer) = env.members.get(rival) else { return };
         let direct = peer.echoed.is_some_and(|sent| sent > seen);
@@ -176,9 +176,7 @@ impl Task {
                 stopped: me,
             });
         }
-        if let Some(local) = self.local.as_deref_mut() {
-            local.rivals.clear();
-        }
+        self.edit(|local| local.rivals.clear());
         if replaced {
             return self.stop_for(env, Why::Lost, grace);
         }
@@ -187,9 +185,9 @@ impl Task {
 
     /// The loser has stopped: its branch is kept here and at the winner.
     pub(super) fn yielded(&mut self, env: &mut Env, to: &SessionId) {
-        let Some(local) = self.local.as_deref_mut() else { return };
+        let Some(local) = &mut self.local else { return };
         let (branch, state) = (local.latest.clone(), local.bytes.take());
-        self.release_claim(env);
+        self.close(env, Phase::Released);
         let Some(claim) = self.local.as_deref().map(|local| local.claim.clone()) else { return };
         let Some(header) = branch else { return };
         let gift = Gift::new(header.clone(), [to.clone()], env.now.at);

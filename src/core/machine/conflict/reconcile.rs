@@ -43,8 +43,7 @@ impl Task {
     /// longer go on: it is stopped to take them in. So it is to go on as a run above a dead node's.
     pub(super) fn look_branches(&mut self, env: &mut Env) {
         let Some(from) = self.forked else { return };
-        let local =
-            self.local.as_deref().filter(|local| !matches!(local.doing, Doing::Over { .. }));
+        let local = self.mine();
         let Some(local) = local else {
             self.forked = None;
             self.reconciled = None;
@@ -88,7 +87,7 @@ impl Task {
     /// This build cannot read a branch: the task moves to a node that can, and reads its own state too. False if
     /// there is none.
     fn offer_to_reader(&mut self, env: &mut Env, version: u32) -> bool {
-        let Some(local) = self.local.as_deref() else { return false };
+        let Some(local) = &self.local else { return false };
         let (spec, mine) = (local.spec.clone(), self.state_version(local));
         let mut tried = BTreeSet::from([env.config.me.clone()]);
         let able = self.candidates(env, &spec, Some(version), &tried);
@@ -127,7 +126,7 @@ impl Task {
 
     /// The newest of each branch held here that a task's own line does not contain.
     pub(super) fn strays(&self) -> Vec<Header> {
-        let Some(local) = self.local.as_deref() else { return Vec::new() };
+        let Some(local) = &self.local else { return Vec::new() };
         let all: Vec<&Header> = self.besides(local).collect();
         let newest = |h: &Header| !all.iter().any(|other| *other != h && other.descends_from(h));
         all.iter().filter(|h| newest(h)).map(|h| (*h).clone()).collect()
@@ -145,7 +144,7 @@ impl Task {
     pub(super) fn gather_branches(&mut self, env: &mut Env) {
         let mut strays = self.strays();
         strays.retain(|stray| env.reads(&stray.kind, stray.state_version));
-        let Some(local) = self.local.as_deref_mut() else { return };
+        let Some(local) = &mut self.local else { return };
         let wanted: Vec<Header> = local.latest.iter().cloned().chain(strays).collect();
         let longest = wanted.iter().map(|header| header.len).max().unwrap_or_default();
         let until = env.now.at + transfer_time(longest);
@@ -164,7 +163,7 @@ impl Task {
 
     /// One of them is here, or cannot be had.
     pub(super) fn branch_loaded(&mut self, env: &mut Env, header: &Header, state: Option<&Bytes>) {
-        let Some(local) = self.local.as_deref_mut() else { return };
+        let Some(local) = &mut self.local else { return };
         let Doing::Reconciling(reconciling) = &mut local.doing else { return };
         if !reconciling.wanted.contains(header) || reconciling.asked {
             return;
@@ -179,7 +178,7 @@ impl Task {
     /// Has the task's code choose, once all states are here.
     fn ask_code(&mut self, env: &mut Env) {
         let until = env.now.at + env.config.timing.stop_grace;
-        let Some(local) = self.local.as_deref_mut() else { return };
+        let Some(local) = &mut self.local else { return };
         let Doing::Reconciling(reconciling) = &mut local.doing else { return };
         let branches = reconciling.branches();
         if reconciling.asked || branches.len() < reconciling.wanted.len() {
@@ -192,7 +191,7 @@ impl Task {
     }
 
     pub(super) fn look_reconciling(&mut self, env: &mut Env) {
-        let Some(local) = self.local.as_deref() else { return };
+        let Some(local) = &self.local else { return };
         let Doing::Reconciling(reconciling) = &local.doing else { return };
         if env.now.at < reconciling.until {
             return env.alarm(&self.name, reconciling.until);
@@ -216,7 +215,7 @@ impl Task {
 
     /// Writes what was chosen as a checkpoint that contains all branches, and starts from it.
     fn go_on_from(&mut self, env: &mut Env, chosen: Option<Side>) {
-        let Some(local) = self.local.as_deref() else { return };
+        let Some(local) = &self.local else { return };
         let Doing::Reconciling(reconciling) = &local.doing else { return };
         let branches: Vec<Header> =
             reconciling.branches().into_iter().map(|(header, _)| header).collect();
@@ -232,7 +231,7 @@ impl Task {
                         self.outlive(env, false);
                     }
                     self.remint(env);
-                    self.start(env, io::Origin::Initial, None);
+                    self.start(env, io::Origin::Initial);
                 }
             }
             let later = env.now.at + env.config.timing.silence_floor;
@@ -244,7 +243,7 @@ impl Task {
         }
         // Its effects from now on are above those of all branches.
         self.remint(env);
-        let Some(local) = self.local.as_deref_mut() else { return };
+        let Some(local) = &mut self.local else { return };
         let (spec, state) = (local.spec.clone(), chosen.state);
         let header = Header {
             position: Position { epoch: local.claim.epoch, seq: chosen.seq },
@@ -266,7 +265,7 @@ impl Task {
         let of = branches.len();
         self.forget_taken_in(&header, branches);
         let from = io::Origin::Checkpoint { header: header.clone(), state: state.clone() };
-        self.start(env, from, Some(header.clone()));
+        self.start(env, from);
         // What could not be read is left for later: the task is to get on meanwhile.
         let later = env.now.at + env.config.timing.silence_floor;
         self.forked = (!self.strays().is_empty()).then_some(later);
@@ -298,7 +297,7 @@ impl Task {
             return;
         }
         let run = RunId { number: mine.run.number.saturating_add(1), ..mine.run };
-        let Some(local) = self.local.as_deref_mut() else { return };
+        let Some(local) = &mut self.local else { return };
         (local.spec.run, local.claim.run, local.outlives) = (run, run, None);
         let spec = local.spec.clone();
         self.set_spec(spec.clone());

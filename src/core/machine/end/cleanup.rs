@@ -3,14 +3,13 @@
 use super::Env;
 use super::blame::Blame;
 use super::copies::Copies;
-use super::local::{Doing, Local};
+use super::local::{Arrival, Doing, Local, Purpose};
 use super::outputs::End;
 use super::task::Task;
 use crate::rules::branch::{Branches, Header};
 use crate::rules::claim::{Claim, Phase, Spec};
 use crate::rules::ids::RunId;
-use crate::rules::io::{Action, Notice};
-use crate::rules::placement;
+use crate::rules::io::{Action, Cause, Notice};
 use crate::rules::record::NodeState;
 
 impl Task {
@@ -26,7 +25,7 @@ impl Task {
             let phase = &local.claim.phase;
             // What was let go of in the middle is taken up by this record.
             let open = *phase == Phase::Released && self.kept_end(env, &local.claim).is_none();
-            let over = matches!(local.doing, Doing::Over { .. });
+            let over = local.is_over();
             !over || phase.is_held() || phase.is_terminal() || open
         };
         if self.local.as_deref().is_some_and(speaks) {
@@ -71,8 +70,7 @@ impl Task {
         if env.now.at < due {
             return env.alarm(&self.name, due);
         }
-        let live = env.members.live().chain(std::iter::once(&env.config.me));
-        let home = placement::rendezvous(&self.name, live).first() == Some(&&env.config.me);
+        let home = env.is_home_of(&self.name);
         if let Some(spec) = self.spec.as_ref().filter(|spec| home && spec.run == end.run).cloned() {
             self.keep_end(env, &end, &spec);
             self.adopt_end(env, end, spec);
@@ -93,7 +91,8 @@ impl Task {
         let replicas = Vec::new();
         let claim = Claim { session: env.config.me.clone(), number, version: 0, replicas, ..end };
         let doing = Doing::Over { dominated: None };
-        self.local = Some(Box::new(Local::record(claim, spec.clone(), doing)));
+        let arrival = Arrival::new(Cause::Start, Purpose::Custody);
+        self.local = Some(Box::new(Local::new(claim, spec.clone(), doing, arrival)));
         self.answer_for_end(env, Copies::default());
         env.push(Action::PublishSpec(spec));
         self.publish(env);
@@ -219,7 +218,7 @@ impl Task {
     fn clean_own(&mut self, env: &mut Env) {
         let now = env.now.at;
         let patience = env.config.timing.convergence();
-        let Some(local) = self.local.as_deref_mut() else { return };
+        let Some(local) = &mut self.local else { return };
         let Doing::Over { dominated } = &local.doing else { return };
         let above = self
             .claims
@@ -298,7 +297,7 @@ impl Task {
         if self.claims.iter().any(later) {
             return;
         }
-        if self.local.as_deref().is_none_or(|t| matches!(t.doing, Doing::Over { .. })) {
+        if self.mine().is_none() {
             self.forget(env);
         }
     }
@@ -315,9 +314,7 @@ impl Task {
             return;
         }
         let published = self.local.as_deref_mut().filter(|local| {
-            local.claim.run == run
-                && local.claim.phase.is_terminal()
-                && matches!(local.doing, Doing::Over { .. })
+            local.claim.run == run && local.claim.phase.is_terminal() && local.is_over()
         });
         if let Some(local) = published {
             local.claim.expired = true;
@@ -330,11 +327,7 @@ impl Task {
         if self.held.is_empty() {
             return;
         }
-        let mine = self
-            .local
-            .as_deref()
-            .filter(|local| !matches!(local.doing, Doing::Over { .. }))
-            .map(|local| local.claim.run);
+        let mine = self.mine().map(|local| local.claim.run);
         let ended = self
             .claims
             .ended()

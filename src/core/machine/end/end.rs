@@ -23,7 +23,7 @@ use crate::rules::stored::StoredEnd;
 impl Task {
     /// Tells a loop to stop; what does not run is dealt with at once.
     pub(super) fn stop_for(&mut self, env: &mut Env, why: Why, grace: Duration) {
-        let Some(local) = self.local.as_deref_mut() else { return };
+        let Some(local) = &mut self.local else { return };
         match &mut local.doing {
             Doing::Running => {
                 local.doing = Doing::Stopping(why);
@@ -48,7 +48,7 @@ impl Task {
             | Doing::Kept => {
                 self.stopped(env, why);
             }
-            Doing::Incoming { transferred: None, .. } => self.stopped(env, why),
+            Doing::Incoming { transferred: false, .. } => self.stopped(env, why),
             Doing::Incoming { .. }
             | Doing::Sealing { .. }
             | Doing::Parting { .. }
@@ -65,7 +65,7 @@ impl Task {
         sealed: Option<(Header, Bytes)>,
         lost: Option<Duration>,
     ) {
-        let Some(local) = self.local.as_deref() else { return };
+        let Some(local) = &self.local else { return };
         if !local.is_of_loop(epoch) {
             return;
         }
@@ -76,7 +76,7 @@ impl Task {
             _ => Why::Release,
         };
         // A step that could not be stopped was counted then.
-        let lost = lost.filter(|_| !local.unstoppable);
+        let lost = lost.filter(|_| !local.steps.unstoppable);
         self.keep_sealed(env, sealed);
         if let (Some(lost), Why::Release | Why::Transfer) = (lost, &why) {
             self.cut_off(env, lost);
@@ -93,7 +93,7 @@ impl Task {
             Why::Lost => self.lost(env),
             Why::Reconcile => self.gather_branches(env),
             Why::Pause => {
-                let Some(local) = self.local.as_deref_mut() else { return };
+                let Some(local) = &mut self.local else { return };
                 local.claim.phase = Phase::Paused;
                 local.doing = Doing::Kept;
                 self.publish(env);
@@ -105,17 +105,17 @@ impl Task {
     }
 
     pub(super) fn on_unstoppable(&mut self, env: &mut Env, epoch: Epoch) {
-        let Some(local) = self.local.as_deref_mut() else { return };
+        let Some(local) = &mut self.local else { return };
         // Told when a drain gives up on it, and again by its loop.
-        if local.is_of_loop(epoch) && !local.unstoppable {
-            local.unstoppable = true;
+        if local.is_of_loop(epoch) && !local.steps.unstoppable {
+            local.steps.unstoppable = true;
             env.tell(Notice::Unstoppable { name: self.name.clone() });
             // This process may end next, and nobody could tell why.
             env.said.due = true;
             if env.drain.is_some()
                 && matches!(local.doing, Doing::Stopping(Why::Release | Why::Transfer))
             {
-                let lost = env.now.at.since(local.went_on);
+                let lost = env.now.at.since(local.steps.went_on);
                 self.cut_off(env, lost);
                 self.publish(env);
             }
@@ -125,7 +125,7 @@ impl Task {
     /// Its claim says so: who takes it over from a node that dies meanwhile knows that it is not to
     /// blame (Rule 26).
     pub(super) fn on_resting(&mut self, env: &mut Env, epoch: Epoch, resting: bool) {
-        let Some(local) = self.local.as_deref_mut() else { return };
+        let Some(local) = &mut self.local else { return };
         if local.is_of_loop(epoch) && local.claim.resting != resting {
             local.claim.resting = resting;
             self.publish(env);
@@ -139,7 +139,7 @@ impl Task {
         outcome: Outcome,
         last: Option<Bytes>,
     ) {
-        let Some(local) = self.local.as_deref() else { return };
+        let Some(local) = &self.local else { return };
         if !local.is_of_loop(epoch) {
             return;
         }
@@ -170,7 +170,7 @@ impl Task {
             return;
         }
         self.keep_sealed(env, sealed);
-        let Some(local) = self.local.as_deref() else { return };
+        let Some(local) = &self.local else { return };
         // It has stopped, which is all that those reasons ask for.
         if let Doing::Stopping(told @ (Why::Lost | Why::Yield { .. } | Why::Cancel)) = &local.doing
         {
@@ -200,7 +200,7 @@ impl Task {
     /// What a loop left behind is the newest there is of its task.
     fn keep_sealed(&mut self, env: &mut Env, sealed: Option<(Header, Bytes)>) {
         if let Some((header, state)) = sealed.filter(|_| !planted(Bug::Unsealed))
-            && let Some(local) = self.local.as_deref_mut()
+            && let Some(local) = &mut self.local
         {
             let spec = local.spec.clone();
             local.latest = Some(header.clone());
@@ -217,7 +217,7 @@ impl Task {
             self.outlive(env, true);
         }
         let targets = self.replica_targets(env);
-        let Some(local) = self.local.as_deref_mut() else { return };
+        let Some(local) = &mut self.local else { return };
         let mut waiting: BTreeSet<SessionId> =
             local.replicas.copies.to.iter().filter(|s| !env.members.is_gone(s)).cloned().collect();
         if waiting.is_empty() {
@@ -238,7 +238,7 @@ impl Task {
 
     /// An end that is being replicated: is it where it must be?
     pub(super) fn look_ending(&mut self, env: &mut Env) {
-        let Some(local) = self.local.as_deref() else { return };
+        let Some(local) = &self.local else { return };
         let Doing::Ending { copies, widened, .. } = &local.doing else { return };
         let stored = self.end.as_deref().is_some_and(|end| end.stored);
         let until = copies.sent + env.config.timing.convergence();
@@ -255,7 +255,7 @@ impl Task {
                 return self.store_end_again(env);
             }
         }
-        let Some(local) = self.local.as_deref_mut() else { return };
+        let Some(local) = &mut self.local else { return };
         let Some(End { claim: end, .. }) = self.end.as_deref() else { return };
         local.claim.phase = end.phase.clone();
         local.claim.note.clone_from(&end.note);
@@ -287,7 +287,7 @@ impl Task {
 
     /// The same of a run that ends here.
     fn store_own_end(&mut self, env: &mut Env) {
-        let Some(local) = self.local.as_deref() else { return };
+        let Some(local) = &self.local else { return };
         if let Doing::Ending { output, .. } = &local.doing {
             self.store_end(env, local.spec.clone(), output.clone(), None);
         }
@@ -308,7 +308,7 @@ impl Task {
 
     /// Neither the store nor any peer has taken the end: it is tried until one does.
     fn store_end_again(&mut self, env: &mut Env) {
-        let Some(local) = self.local.as_deref_mut() else { return };
+        let Some(local) = &mut self.local else { return };
         let Doing::Ending { copies, .. } = &mut local.doing else { return };
         // Others may have come since.
         let ask: BTreeSet<SessionId> =
@@ -320,7 +320,7 @@ impl Task {
 
     /// No replica has taken the end: any other live node will do. False if there is none.
     fn widen_end(&mut self, env: &mut Env) -> bool {
-        let Some(local) = self.local.as_deref_mut() else { return false };
+        let Some(local) = &mut self.local else { return false };
         let Doing::Ending { copies, widened, .. } = &mut local.doing else { return false };
         *widened = true;
         let others: Vec<_> =
@@ -440,11 +440,9 @@ impl Task {
 
     /// Another run of the name has won, or this run has ended elsewhere: nothing of it goes on.
     pub(super) fn lost(&mut self, env: &mut Env) {
-        let Some(local) = self.local.as_deref_mut() else { return };
-        let (run, reborn) = (local.claim.run, local.cause == Cause::Boot);
-        local.claim.phase = Phase::Superseded;
-        local.doing = Doing::Over { dominated: None };
-        self.publish(env);
+        let Some(local) = &self.local else { return };
+        let (run, reborn) = (local.claim.run, local.arrival.cause == Cause::Boot);
+        self.close(env, Phase::Superseded);
         self.answer_callers(env, Err(CallError::Superseded));
         let ended = self.claims.iter().any(|c| c.run == run && c.phase.is_terminal());
         if ended && reborn {

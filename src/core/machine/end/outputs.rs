@@ -85,7 +85,7 @@ impl Task {
         let end = self.end.as_deref()?;
         let young = env.now.at.since(end.at) < env.config.timing.retention;
         let mine = self.local.as_deref();
-        let over = mine.is_none_or(|local| matches!(local.doing, Doing::Over { .. }));
+        let over = mine.is_none_or(|local| local.is_over());
         (young && over && !end.bare).then_some(end.claim.run)
     }
 
@@ -135,7 +135,7 @@ impl Task {
         copies.acknowledge(from, END);
         let nodes = copies.holders(END).map(|session| session.node.clone());
         let nodes: Vec<NodeId> = nodes.take(limits::OF_ONE).collect();
-        if let Some(local) = self.local.as_deref_mut()
+        if let Some(local) = &mut self.local
             && local.claim.replicas != nodes
         {
             local.claim.replicas = nodes;

@@ -59,9 +59,10 @@ impl Task {
             false => Purpose::Custody,
         };
         let failed = self.claims.ended().map(|failed| failed.epoch);
-        self.claim(env, spec.clone(), Cause::Unparked, purpose, vec![caller]);
-        if let Some(local) = self.local.as_deref_mut() {
+        self.claim(env, spec.clone(), Cause::Unparked, purpose);
+        if let Some(local) = &mut self.local {
             (local.claim.strikes, local.claim.retried) = (0, failed);
+            local.callers.push(caller);
         }
         self.publish(env);
         // The store forgets the failure first: it takes no checkpoint of a run that has ended.

@@ -8,7 +8,7 @@ use super::task::Task;
 use super::{Env, Machine};
 use crate::planted::{Bug, planted};
 use crate::rules::claim::Claim;
-use crate::rules::ids::{Name, SessionId};
+use crate::rules::ids::SessionId;
 use crate::rules::io::{Action, Notice};
 use crate::rules::mode::Mode;
 use crate::rules::record::NodeState;
@@ -76,14 +76,14 @@ impl Task {
     /// Stops one task by s* + F + S.
     fn fence_task(&mut self, env: &mut Env, heard: Time) {
         // Nothing of it runs, and released it would run elsewhere without an order.
-        if self.local.as_deref().is_some_and(waits_for_resume) {
+        if self.local.as_deref().is_some_and(Local::waits_for_resume) {
             return;
         }
         let timing = &env.config.timing;
         let by = heard + timing.fence_after + timing.stop_grace;
         if let Some(local) = self.local.as_deref_mut().filter(|local| runs_in_quorum(local)) {
             // What stood still has had no time to stop, and none of its code has run since.
-            local.stop_by = Some(by.max(env.now.at));
+            local.steps.stop_by = Some(by.max(env.now.at));
         }
         let grace = by.since(env.now.at).min(timing.stop_grace);
         // What has stopped for a target that does not have it yet is nobody's.
@@ -101,7 +101,7 @@ impl Task {
 
     /// What has come to run or to rest here since: a fenced node holds nothing (F4).
     pub(super) fn look_fenced(&mut self, env: &mut Env) {
-        let Some(local) = self.local.as_deref() else { return };
+        let Some(local) = &self.local else { return };
         let heard = env.claim_evidence(local);
         self.fence_task(env, heard);
     }
@@ -161,7 +161,7 @@ impl Machine {
         if !self.env.fencing.may_fence() || !self.env.fencing.modes.contains(&mode) {
             return never;
         }
-        let locals = self.tasks.locals().map(|(_, local)| local);
+        let locals = self.tasks.locals();
         let claims = locals.filter(|local| mode == Mode::Quorum && is_defended(local));
         let claims = claims.map(|local| self.env.claim_evidence(local));
         let heard = std::iter::once(self.env.heard_at(mode)).chain(claims).min();
@@ -178,7 +178,7 @@ impl Machine {
         let grace = self.env.config.timing.stop_grace;
         self.each(|task, env| {
             if let Some(local) = task.local.as_deref_mut().filter(|local| runs_in_quorum(local)) {
-                local.stop_by.get_or_insert(env.now.at + grace);
+                local.steps.stop_by.get_or_insert(env.now.at + grace);
             }
             task.stop_for(env, Why::Release, grace);
         });
@@ -225,13 +225,11 @@ impl Machine {
         }
         // The other half is for those who carry it out.
         let is_late = |by: Time| self.env.now.at >= by + Timing::LAG / 2;
-        let late = self
+        let running = self
             .tasks
-            .locals()
-            .filter(|(_, local)| local.runs() && local.stop_by.is_some_and(is_late));
-        let running: Vec<Name> = late.map(|(name, _)| name.clone()).collect();
+            .local_names(|local| local.runs() && local.steps.stop_by.is_some_and(is_late));
         if !running.is_empty() {
-            self.each(|task, _| task.edit(|local| local.stop_by = None));
+            self.each(|task, _| task.edit(|local| local.steps.stop_by = None));
             self.env.push(Action::EndProcess { running });
         }
     }
@@ -345,10 +343,5 @@ fn runs_in_quorum(local: &Local) -> bool {
 
 /// Whether a task runs here in `quorum` and has not been told to stop.
 pub(super) fn is_defended(local: &Local) -> bool {
-    runs_in_quorum(local) && matches!(local.doing, Doing::Running | Doing::Stopping(Why::Transfer))
-}
-
-/// Whether a task is only kept here, until somebody resumes it.
-pub(super) fn waits_for_resume(local: &Local) -> bool {
-    matches!(local.doing, Doing::Kept) && local.claim.phase.waits_for_resume()
+    runs_in_quorum(local) && local.goes_on()
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::Machine;
+use super::local::Local;
 use crate::rules::ids::Name;
 use crate::rules::io::Notice;
 use crate::rules::time::Time;
@@ -40,10 +41,9 @@ impl Machine {
         let now = self.env.now.at;
         let gap = now.since(last);
         if gap > self.env.config.timing.visible_gap() {
-            let ran = self.tasks.locals().filter(|(_, task)| task.runs());
             let still = self.env.pulse.standstill.get_or_insert_default();
             still.lasted += gap;
-            still.ran.extend(ran.map(|(name, _)| name.clone()));
+            still.ran.extend(self.tasks.local_names(Local::runs));
             still.tell_at = now + self.env.config.timing.convergence();
         }
         // Claims of others come after their first echo.

@@ -135,7 +135,7 @@ impl Task {
     /// Offers a task to whoever should have it of those that have clearly less to do than this node once those that move
     /// have left it. False if there is nobody.
     fn relieve(&mut self, env: &mut Env, moving: usize) -> bool {
-        let Some(local) = self.local.as_deref() else { return false };
+        let Some(local) = &self.local else { return false };
         let (spec, version) = (local.spec.clone(), self.state_version(local));
         let load = env.load_now();
         let moving = u32::try_from(moving).unwrap_or(u32::MAX);
@@ -162,8 +162,7 @@ impl Machine {
         if self.env.said.state != NodeState::Up || self.env.drain.is_some() {
             return;
         }
-        let mut moving =
-            self.tasks.locals().map(|(_, task)| task).filter(|task| task.hand.is_some()).count();
+        let mut moving = self.tasks.locals().filter(|task| task.hand.is_some()).count();
         let names = self.movable(how.min_stay);
         for name in &names {
             if moving >= how.at_once {
@@ -192,14 +191,13 @@ impl Machine {
             return Vec::new();
         }
         let last = self.env.balance.last.as_ref();
-        let is_seen = |name: &Name| last.is_some_and(|last| name <= last);
-        let (seen, next): (Vec<_>, Vec<_>) =
-            self.tasks.locals().partition(|(name, _)| is_seen(name));
-        let all = next.into_iter().chain(seen);
-        let runs = |task: &Local| matches!(task.doing, Doing::Running) && task.hand.is_none();
-        let stays = |task: &Local| now.since(task.since) >= min_stay;
-        let movable = all.filter(|(_, task)| runs(task) && stays(task));
-        movable.map(|(name, _)| name.clone()).take(AT_ONCE).collect()
+        let runs = |local: &Local| matches!(local.doing, Doing::Running) && local.hand.is_none();
+        let mut movable =
+            self.tasks.local_names(|local| runs(local) && now.since(local.steps.since) >= min_stay);
+        let seen = movable.partition_point(|name| Some(name) <= last);
+        movable.rotate_left(seen);
+        movable.truncate(AT_ONCE);
+        movable
     }
 }
 

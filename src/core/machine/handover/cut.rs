@@ -4,13 +4,12 @@ use std::time::Duration;
 
 use super::task::Task;
 use super::{Env, Machine};
-use crate::rules::claim::Cut;
-use crate::rules::deaths::Deaths;
+use crate::rules::claim::{Claim, Cut};
 use crate::rules::ids::{RunId, SessionId};
 use crate::rules::io::{CutStep, Notice};
 use crate::rules::lease::Epoch;
 use crate::rules::limits;
-use crate::rules::message::{Answer, Message, Past, Verdict};
+use crate::rules::message::{Answer, Message};
 
 impl Task {
     /// A step was dropped, and so much work with it. Its claim says so before anybody else can have the task.
@@ -43,9 +42,7 @@ impl Task {
         if known <= local.claim.cut {
             return;
         }
-        if let Some(local) = self.local.as_deref_mut() {
-            local.claim.cut = known;
-        }
+        self.edit(|local| local.claim.cut = known);
         self.publish(env);
     }
 }
@@ -53,23 +50,14 @@ impl Task {
 impl Machine {
     /// Claims that say which steps this node has cut off, for peers that gossip has not reached yet: it ends with the goodbye.
     pub(super) fn tell_cut_steps(&mut self, to: &SessionId) {
-        let cut = self.tasks.locals().map(|(_, task)| task).map(|task| &task.claim);
+        let cut = self.tasks.locals().map(|task| &task.claim);
         let cut = cut.filter(|claim| claim.cut.is_some() && claim.phase.is_free());
-        let told: Vec<Answer> = cut
-            .map(|claim| Answer {
-                name: claim.name.clone(),
-                // Nobody has asked: it answers no claim.
-                epoch: Epoch(0),
-                verdict: Verdict::Ok,
-                askers: Vec::new(),
-                known: vec![claim.clone()],
-                held: None,
-                only: None,
-                testimony: None,
-                past: Past::Unknown,
-                deaths: Deaths::default(),
-            })
-            .collect();
+        // Nobody has asked: epoch 0 answers no claim.
+        let tell = |claim: &Claim| Answer {
+            known: vec![claim.clone()],
+            ..Answer::ok(claim.name.clone(), Epoch(0))
+        };
+        let told: Vec<Answer> = cut.map(tell).collect();
         for answers in told.chunks(limits::LISTED) {
             self.env.send(to, Message::Answers { answers: answers.to_vec() });
         }

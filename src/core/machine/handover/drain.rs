@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::fence::waits_for_resume;
 use super::local::{Doing, Local, Why};
 use super::relief::Relief;
 use super::task::Task;
 use super::{Env, Machine};
+use crate::rules::claim::Phase;
 use crate::rules::deaths::STOPPED;
 use crate::rules::ids::{Name, SessionId};
 use crate::rules::io::{Action, Gone, Notice};
@@ -78,7 +78,7 @@ impl Task {
     /// Begins to move one name; also whatever comes to rest here while the node drains.
     pub(super) fn drain_one(&mut self, env: &mut Env) {
         let grace = env.last_grace();
-        let Some(local) = self.local.as_deref() else { return };
+        let Some(local) = &self.local else { return };
         match &local.doing {
             Doing::Running | Doing::Kept if env.drain.as_ref().is_some_and(Drain::is_hurried) => {
                 self.stop_for(env, Why::Release, LAST_GRACE);
@@ -96,26 +96,25 @@ impl Task {
             Doing::Settling(_) | Doing::Finding(_) | Doing::Fetching { .. } | Doing::Voting(_) => {
                 self.part(env);
             }
-            Doing::Incoming { transferred: None, .. } => self.let_go(env),
+            Doing::Incoming { transferred: false, .. } => self.let_go(env),
             _ => {}
         }
     }
 
     /// What was accepted, and not decided, is for another node after all (Rule 18).
     fn let_go(&mut self, env: &mut Env) {
-        let Some(local) = self.local.as_deref() else { return };
-        let (source, epoch) = (local.from.clone(), local.claim.epoch);
+        let Some(local) = &self.local else { return };
+        let (source, epoch) = (local.arrival.from.clone(), local.claim.epoch);
         // Its source has it, and tells what becomes of it: no drain here has given it up.
-        self.release_claim(env);
+        self.close(env, Phase::Released);
         if let Some(source) = source {
-            let result = Err(Refusal::NotUp);
-            env.send(&source, Message::OfferReply { name: self.name.clone(), epoch, result });
+            self.answer_offer(env, &source, epoch, Err(Refusal::NotUp));
         }
     }
 
     /// The end of its step is waited for no longer, nor that somebody comes who could have it.
     fn hurry(&mut self, env: &mut Env) {
-        let Some(local) = self.local.as_deref() else { return };
+        let Some(local) = &self.local else { return };
         match &local.doing {
             Doing::Running | Doing::Stopping(_) => {
                 self.withdraw_offer(env);
@@ -135,7 +134,7 @@ impl Task {
     }
 
     fn stop_now(&mut self, env: &mut Env) {
-        let Some(local) = self.local.as_deref_mut() else { return };
+        let Some(local) = &mut self.local else { return };
         if let Doing::Stopping(why) = &mut local.doing {
             if matches!(why, Why::Transfer | Why::Reconcile) {
                 *why = Why::Release;
@@ -149,10 +148,10 @@ impl Task {
 
     /// Whether a node that drains has still to do with it; `late` is when it goes all the same.
     fn is_left(&self, env: &Env, late: bool) -> bool {
-        let Some(local) = self.local.as_deref() else { return false };
+        let Some(local) = &self.local else { return false };
         match &local.doing {
             Doing::Moving { .. } | Doing::Ending { .. } | Doing::Parting { .. } => !late,
-            Doing::Stopping(_) => !local.unstoppable,
+            Doing::Stopping(_) => !local.steps.unstoppable,
             // What only this node's disk will have is written before it is said to be there.
             Doing::Over { .. } => !late && (self.is_being_stored(env, local) || self.owes(env)),
             _ => true,
@@ -167,7 +166,7 @@ impl Machine {
                 self.set_state(NodeState::Cordoned);
                 self.each(|task, env| {
                     let doing = task.local.as_deref().map(|local| &local.doing);
-                    if matches!(doing, Some(Doing::Incoming { transferred: None, .. })) {
+                    if matches!(doing, Some(Doing::Incoming { transferred: false, .. })) {
                         task.let_go(env);
                     }
                 });
@@ -206,7 +205,7 @@ impl Machine {
         // Everything is being stopped already, and nobody takes anything from here.
         if self.env.said.state.is_fenced() {
             return self.each(|task, env| {
-                if task.local.as_deref().is_some_and(waits_for_resume) {
+                if task.local.as_deref().is_some_and(Local::waits_for_resume) {
                     task.release(env);
                 }
             });
@@ -318,8 +317,7 @@ impl Machine {
         }
         self.on_drain(self.env.now.at);
         // What cannot be stopped is not released, and a goodbye would say that it has stopped.
-        let running = self.tasks.locals().filter(|(_, task)| task.runs());
-        let running: Vec<Name> = running.map(|(name, _)| name.clone()).collect();
+        let running = self.tasks.local_names(Local::runs);
         if !running.is_empty() {
             return self.env.push(Action::Stays { running });
         }

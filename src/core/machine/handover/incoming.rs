@@ -1,17 +1,15 @@
 //! Handing one name over, at the target (Rule 18): an offer is refused or accepted, and what was accepted
 //! is this node's once its source has decided so, or is gone.
 
-use litemap::LiteMap;
-
 use super::Env;
-use super::local::{Doing, Local, Prior, Purpose};
+use super::local::{Arrival, Doing, Local, Prior, Purpose};
 use super::task::Task;
 use super::transfer::RESEND;
 use crate::planted::{Bug, planted};
 use crate::rules::branch::Header;
 use crate::rules::claim::{Claim, Desired, Phase, Spec};
 use crate::rules::ids::{RunId, SessionId};
-use crate::rules::io::{self, Action, Cause, Notice};
+use crate::rules::io::{self, Cause, Notice};
 use crate::rules::lease::Epoch;
 use crate::rules::message::{Message, Refusal};
 use crate::rules::mode::Mode;
@@ -44,26 +42,35 @@ impl Task {
         if claim.name != name || claim.session != *from || claim.run != spec.run {
             return;
         }
-        let reply = |result| Message::OfferReply { name: name.clone(), epoch, result };
         self.learn_claim(env, claim.clone());
         if let Some(desired) = desired.filter(|desired| desired.name == name) {
             self.learn_desired(env, desired);
         }
-        if let Some(local) = self.local.as_deref()
-            && local.claim.epoch == epoch
-            && matches!(&local.doing, Doing::Incoming { .. })
-            && matches!(&local.claim.phase, Phase::Incoming { from: source } if source == from)
-        {
-            return env.send(from, reply(Ok(())));
-        }
-        let refusal = match self.refuses_offer(env, from, &claim, &spec, &terms) {
-            Some(refusal) => refusal,
-            None => {
-                self.accept(env, from, &claim, spec, &terms);
-                return env.send(from, reply(Ok(())));
+        let mut result = Ok(());
+        if self.accepted(from, epoch).is_none() {
+            match self.refuses_offer(env, from, &claim, &spec, &terms) {
+                Some(refusal) => result = Err(refusal),
+                None => self.accept(env, from, &claim, spec, &terms),
             }
-        };
-        env.send(from, reply(Err(refusal)));
+        }
+        self.answer_offer(env, from, epoch, result);
+    }
+
+    pub(super) fn answer_offer(
+        &self,
+        env: &mut Env,
+        to: &SessionId,
+        epoch: Epoch,
+        result: Result<(), Refusal>,
+    ) {
+        env.send(to, Message::OfferReply { name: self.name.clone(), epoch, result });
+    }
+
+    /// If this node has accepted that offer and waits for the task: whether the source has decided.
+    fn accepted(&self, source: &SessionId, epoch: Epoch) -> Option<bool> {
+        let local = self.local.as_ref().filter(|local| local.claim.epoch == epoch)?;
+        let Doing::Incoming { transferred, .. } = local.doing else { return None };
+        (local.arrival.from.as_ref() == Some(source)).then_some(transferred)
     }
 
     /// Gossiped capability is never trusted alone: the receiver checks again.
@@ -101,7 +108,7 @@ impl Task {
         if let Some(above) = above {
             return Some(Refusal::Held(above.epoch));
         }
-        let busy = self.local.as_deref().filter(|t| !matches!(t.doing, Doing::Over { .. }));
+        let busy = self.mine();
         if let Some(local) = busy {
             return Some(Refusal::Held(local.claim.epoch));
         }
@@ -119,9 +126,6 @@ impl Task {
         let &OfferTerms { epoch, idle, cause, .. } = terms;
         // A deploy costs no attempt.
         let failed = source.failed.clone().filter(|_| cause == Cause::Moved);
-        if let Some(old) = self.local.as_deref() {
-            env.numbers.holding.remove(old.claim.number);
-        }
         let keep = source.phase.waits_for_resume().then(|| source.phase.clone());
         let claim = Claim {
             session: env.config.me.clone(),
@@ -139,39 +143,23 @@ impl Task {
         };
         let prior = Prior {
             replicas: source.replicas.clone(),
-            holders: LiteMap::new(),
             floor: source.floor.clone(),
             checkpointed: source.checkpointed,
             session: Some(from.clone()),
-            epoch: None,
-            unseen: false,
+            ..Prior::default()
         };
-        let said = env.now.at;
-        let local = Local {
-            // What waits for `resume` is not taken out of parking by an offer.
-            cause: if keep.is_some() { Cause::Drain } else { cause },
-            keep,
-            from: Some(from.clone()),
-            prior,
-            first_offer: !idle,
-            ..Local::record(claim, spec.clone(), Doing::Incoming { transferred: None, said })
-        };
-        self.local = Some(Box::new(local));
-        self.learn(env, spec.clone());
-        env.push(Action::PublishSpec(spec));
-        self.publish_desired(env);
-        self.publish(env);
+        // What waits for `resume` is not taken out of parking by an offer.
+        let cause = if keep.is_some() { Cause::Drain } else { cause };
+        let arrival =
+            Arrival { keep, from: Some(from.clone()), ..Arrival::new(cause, Purpose::Run) };
+        let doing = Doing::Incoming { transferred: false, settled: !idle, said: env.now.at };
+        self.replace_local(env, Local { prior, ..Local::new(claim, spec.clone(), doing, arrival) });
+        self.learn(env, spec);
     }
 
     pub(super) fn on_withdraw(&mut self, env: &mut Env, from: &SessionId, epoch: Epoch) {
-        let Some(local) = self.local.as_deref() else { return };
-        let theirs =
-            matches!(&local.claim.phase, Phase::Incoming { from: source } if source == from);
-        if theirs
-            && local.claim.epoch == epoch
-            && matches!(local.doing, Doing::Incoming { transferred: None, .. })
-        {
-            self.release_claim(env);
+        if self.accepted(from, epoch) == Some(false) {
+            self.close(env, Phase::Released);
         }
     }
 
@@ -183,56 +171,41 @@ impl Task {
         epoch: Epoch,
         sealed: Option<Header>,
     ) {
-        let Some(local) = self.local.as_deref_mut() else {
-            // What was let go of has been forgotten since.
-            let result = Err(Refusal::NotUp);
-            return env.send(from, Message::OfferReply { name: self.name.clone(), epoch, result });
+        // Under whatever epoch this node had come to claim it, and also if that has been forgotten since.
+        let let_go = |local: &Local| local.claim.run == run && local.claim.phase == Phase::Released;
+        let Some(local) = self.local.as_deref_mut().filter(|local| !let_go(local)) else {
+            return self.answer_offer(env, from, epoch, Err(Refusal::NotUp));
         };
-        let accepted = local.claim.epoch == epoch && local.from.as_ref() == Some(from);
-        // Under whatever epoch it had come to claim it.
-        let let_go =
-            matches!(local.doing, Doing::Over { .. }) && local.claim.phase == Phase::Released;
-        if local.claim.run != run || !(accepted || let_go) {
+        let offer = (local.claim.run, local.claim.epoch, local.arrival.from.as_ref());
+        if offer != (run, epoch, Some(from)) {
             return;
         }
         match &mut local.doing {
-            Doing::Incoming { transferred, .. } if transferred.is_none() => {
-                *transferred = Some(sealed.clone());
+            Doing::Incoming { transferred: transferred @ false, settled: true, .. } => {
+                *transferred = true;
+                self.take(env, sealed);
+            }
+            Doing::Incoming { transferred: false, .. } => {
+                let cause = local.arrival.cause;
+                self.claim_again(env, cause, Purpose::Run);
             }
             Doing::Incoming { .. }
             | Doing::Fetching { .. }
             | Doing::Voting(_)
             | Doing::Finding(_)
-            | Doing::Parting { .. } => return,
-            // It was let go of before.
-            Doing::Over { .. } if local.claim.phase == Phase::Released => {
-                let result = Err(Refusal::NotUp);
-                let reply = Message::OfferReply { name: self.name.clone(), epoch, result };
-                return env.send(from, reply);
-            }
-            _ if planted(Bug::StartedTwice) => {}
+            | Doing::Parting { .. } => {}
+            _ if planted(Bug::StartedTwice) => self.take(env, sealed),
             // Told again: the acknowledgement was lost.
-            _ => {
-                let message = Message::Taken { name: self.name.clone(), epoch };
-                return env.send(from, message);
-            }
+            _ => env.send(from, Message::Taken { name: self.name.clone(), epoch }),
         }
-        // Settling is waived only for the first offer of a session that was itself running it.
-        if !self.local.as_deref().is_some_and(|local| local.first_offer) {
-            let known = self.local.as_deref().map(|local| (local.spec.clone(), local.cause));
-            return known.map_or((), |(spec, cause)| {
-                self.claim(env, spec, cause, Purpose::Run, Vec::new());
-            });
-        }
-        self.take(env, sealed);
     }
 
     /// It is mine now: run it from the sealed state.
     fn take(&mut self, env: &mut Env, sealed: Option<Header>) {
-        if let Some(local) = self.local.as_deref_mut() {
+        if let Some(local) = &mut self.local {
             if sealed.is_some() {
                 // Who is named had the commits before; this one only its source is known to have.
-                let source = local.from.iter().map(|source| source.node.clone());
+                let source = local.arrival.from.iter().map(|source| source.node.clone());
                 local.claim.replicas = source.collect();
             }
             local.latest.clone_from(&sealed);
@@ -243,10 +216,10 @@ impl Task {
         match sealed {
             None => match self.local.as_deref().is_some_and(|local| local.prior.checkpointed) {
                 true => self.recover(env),
-                false => self.start(env, io::Origin::Initial, None),
+                false => self.start(env, io::Origin::Initial),
             },
             Some(header) => {
-                if let Some(local) = self.local.as_deref_mut() {
+                if let Some(local) = &mut self.local {
                     local.prior.checkpointed = true;
                     local.claim.checkpointed = true;
                 }
@@ -257,50 +230,40 @@ impl Task {
 
     /// A name that was accepted: the source has gone, or its decision is visible by gossip.
     pub(super) fn look_incoming(&mut self, env: &mut Env) {
-        let Some(local) = self.local.as_deref() else { return };
-        let Doing::Incoming { transferred: None, said } = &local.doing else { return };
-        let Some(source) = local.from.clone() else { return };
-        let (epoch, due) = (local.claim.epoch, *said + RESEND * 4);
+        let Some(local) = &mut self.local else { return };
+        let Doing::Incoming { transferred: transferred @ false, said, .. } = &mut local.doing
+        else {
+            return;
+        };
+        let Some(source) = local.arrival.from.clone() else { return };
+        let (run, epoch, due) = (local.claim.run, local.claim.epoch, *said + RESEND * 4);
         let theirs = self.claims.get(&source);
-        let decided = theirs.is_some_and(
-            |claim| matches!(&claim.phase, Phase::Transferred { to, .. } if *to == env.config.me),
-        );
         // It was offered to nobody after all, and the word of that was lost.
-        if theirs.is_some_and(|claim| claim.phase.is_free() && claim.run == local.claim.run) {
-            return self.release_claim(env);
+        if theirs.is_some_and(|claim| claim.phase.is_free() && claim.run == run) {
+            return self.close(env, Phase::Released);
         }
         if !env.members.is_gone(&source) {
             if env.now.at < due {
                 return env.alarm(&self.name, due);
             }
             // It tells if it has changed its mind.
-            if let Some(Doing::Incoming { said, .. }) =
-                self.local.as_deref_mut().map(|local| &mut local.doing)
-            {
-                *said = env.now.at;
-            }
+            *said = env.now.at;
             env.alarm_in(&self.name, RESEND * 4);
-            let reply = Message::OfferReply { name: self.name.clone(), epoch, result: Ok(()) };
-            return env.send(&source, reply);
+            return self.answer_offer(env, &source, epoch, Ok(()));
         }
-        let spec = local.spec.clone();
-        if decided {
-            // The decision is known and the sealed state may be here: the best there is at or above
-            // the floor (the one exception to H4).
-            if let Some(Doing::Incoming { transferred, .. }) =
-                self.local.as_deref_mut().map(|local| &mut local.doing)
-            {
-                *transferred = Some(None);
-            }
+        *transferred = theirs.is_some_and(
+            |claim| matches!(&claim.phase, Phase::Transferred { to, .. } if *to == env.config.me),
+        );
+        if !*transferred {
+            // Undecided: the ordinary rules, and this node is first in line.
+            return self.claim_again(env, Cause::Crash, Purpose::Run);
+        }
+        // The decision is known and the sealed state may be here: the best there is at or above
+        // the floor (the one exception to H4).
+        if self.checkpoints(run).next().is_none() {
             let what = "its source is gone: continued from the best checkpoint".to_owned();
-            let held = self.held.get(&spec.run);
-            let exact = held.is_some_and(|branches| !branches.is_empty());
-            if !exact {
-                env.tell(Notice::StateLost { name: self.name.clone(), what });
-            }
-            return self.recover(env);
+            env.tell(Notice::StateLost { name: self.name.clone(), what });
         }
-        // Undecided: the ordinary rules, and this node is first in line.
-        self.claim(env, spec, Cause::Crash, Purpose::Run, Vec::new());
+        self.recover(env);
     }
 }

@@ -28,7 +28,7 @@ impl Task {
             return;
         }
         let targets = self.replica_targets(env);
-        let Some(local) = self.local.as_deref() else { return };
+        let Some(local) = &self.local else { return };
         let Some(latest) = local.latest.clone().or_else(|| self.looked_for(local)) else {
             return self.release(env);
         };
@@ -40,7 +40,7 @@ impl Task {
         let wait =
             if lacking { transfer_time(latest.len) } else { env.config.timing.convergence() };
         let until = env.now.at + env.patience(wait);
-        let Some(local) = self.local.as_deref_mut() else { return };
+        let Some(local) = &mut self.local else { return };
         local.latest = Some(latest.clone());
         local.replicas.copies.to = targets;
         local.doing = Doing::Parting { until };
@@ -57,7 +57,7 @@ impl Task {
             return false;
         }
         let taker = self.has_taker(env);
-        let Some(local) = self.local.as_deref_mut() else { return false };
+        let Some(local) = &mut self.local else { return false };
         let phase = &local.claim.phase;
         if phase.has_begun() && *phase != Phase::Recovering {
             local.doing = Doing::Kept;
@@ -66,8 +66,7 @@ impl Task {
         match local.doing {
             _ if taker => false,
             Doing::Parting { .. } | Doing::Moving { .. } => {
-                let spec = local.spec.clone();
-                self.claim(env, spec, Cause::Drain, Purpose::Custody, Vec::new());
+                self.claim_again(env, Cause::Drain, Purpose::Custody);
                 true
             }
             _ => true,
@@ -96,7 +95,7 @@ impl Task {
 
     /// A replica has answered: is the last commit in other hands, or will nobody have it?
     pub(super) fn parted(&mut self, env: &mut Env) {
-        let Some(local) = self.local.as_deref() else { return };
+        let Some(local) = &self.local else { return };
         let refused = || local.replicas.willing() == 0;
         if matches!(local.doing, Doing::Parting { .. }) && (env.holders(local) > 0 || refused()) {
             self.release(env);
@@ -104,7 +103,7 @@ impl Task {
     }
 
     pub(super) fn look_parting(&mut self, env: &mut Env) {
-        let Some(local) = self.local.as_deref() else { return };
+        let Some(local) = &self.local else { return };
         let Doing::Parting { until } = local.doing else { return };
         if env.holders(local) > 0 {
             return self.release(env);

@@ -114,9 +114,9 @@ impl Task {
         let owner = self.claims.owner();
         let Some(spec) = owner.and_then(|owner| self.spec_of(owner.run)).cloned() else { return };
         let local = self.local.as_deref();
-        let idle = local.is_none_or(|local| matches!(local.doing, Doing::Over { .. }));
+        let idle = local.is_none_or(|local| local.is_over());
         if idle && env.said.state == NodeState::Draining {
-            self.claim(env, spec, Cause::Drain, Purpose::Custody, Vec::new());
+            self.claim(env, spec, Cause::Drain, Purpose::Custody);
         }
     }
 

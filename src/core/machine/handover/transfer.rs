@@ -30,10 +30,10 @@ pub(super) const RESEND: Duration = Duration::from_millis(500);
 impl Task {
     /// Offers a name to the best node that was not tried yet. False if there is none.
     pub(super) fn offer(&mut self, env: &mut Env) -> bool {
-        let Some(local) = self.local.as_deref() else { return false };
+        let Some(local) = &self.local else { return false };
         let mut tried = local.hand.as_ref().map(|hand| hand.tried.clone()).unwrap_or_default();
         tried.insert(env.config.me.clone());
-        let version = local.latest.as_ref().map(|header| header.state_version);
+        let version = local.version();
         let spec = local.spec.clone();
         let Some(to) = self.choose(env, &spec, version, &tried) else { return false };
         tried.insert(to.clone());
@@ -55,7 +55,7 @@ impl Task {
         }
         self.claims.raise(epoch);
         let since = env.now.at;
-        let Some(local) = self.local.as_deref_mut() else { return false };
+        let Some(local) = &mut self.local else { return false };
         local.hand = Some(Hand { to, epoch, accepted: false, since, tried });
         self.send_offer(env);
         env.alarm_in(&self.name, RESEND);
@@ -63,11 +63,11 @@ impl Task {
     }
 
     fn send_offer(&mut self, env: &mut Env) {
-        let Some(local) = self.local.as_deref() else { return };
+        let Some(local) = &self.local else { return };
         let Some(hand) = &local.hand else { return };
         let (to, epoch) = (hand.to.clone(), hand.epoch);
         let record = env.members.get(&to).and_then(|peer| peer.record.as_ref());
-        let parked = local.claim.phase == (Phase::Parked { until_resumed: false });
+        let parked = local.is_parked();
         let cause = match record.is_some_and(|record| env.is_older(&record.revision)) {
             _ if parked => Cause::Unparked,
             _ if env.drain.is_none() => Cause::Moved,
@@ -75,8 +75,8 @@ impl Task {
             false => Cause::Drain,
         };
         let (claim, spec, idle) = (local.claim.clone(), local.spec.clone(), !local.runs());
-        let version = local.latest.as_ref().map(|header| header.state_version);
-        let desired = self.desired.as_deref().filter(|d| d.run == spec.run).cloned();
+        let version = local.version();
+        let desired = self.desired_of(spec.run).cloned();
         env.send(&to, Message::Offer { claim, epoch, spec, desired, idle, version, cause });
     }
 
@@ -84,7 +84,7 @@ impl Task {
     /// busy, there is no other, and what runs has time to end its step afterwards. What has stopped has
     /// not: whoever can may have it.
     fn is_worth_waiting(&self, env: &Env, local: &Local, hand: &Hand) -> bool {
-        let version = local.latest.as_ref().map(|header| header.state_version);
+        let version = local.version();
         local.runs()
             && env.members.is_heard(env.now.at, &hand.to)
             && env.drain.as_ref().is_none_or(|drain| drain.has_time(env.now.at))
@@ -93,7 +93,7 @@ impl Task {
 
     /// Takes an open offer back.
     pub(super) fn withdraw_offer(&mut self, env: &mut Env) {
-        let Some(local) = self.local.as_deref_mut() else { return };
+        let Some(local) = &mut self.local else { return };
         let decided = matches!(local.doing, Doing::Moving { .. });
         if decided && local.hand.as_ref().is_some_and(|hand| hand.accepted) {
             return;
@@ -129,7 +129,7 @@ impl Task {
                 hand.accepted = true;
                 let doing = local.doing.clone();
                 self.load_pins(env);
-                let Some(local) = self.local.as_deref_mut() else { return };
+                let Some(local) = &mut self.local else { return };
                 match doing {
                     Doing::Running => {
                         local.doing = Doing::Stopping(Why::Transfer);
@@ -156,7 +156,7 @@ impl Task {
 
     /// The target will not have it: the next one, or none.
     pub(super) fn offer_failed(&mut self, env: &mut Env) {
-        let Some(local) = self.local.as_deref_mut() else { return };
+        let Some(local) = &mut self.local else { return };
         match local.doing {
             Doing::Sealing { .. } if local.is_decided() => {
                 local.doing = Doing::Moving { sent: env.now.at };
@@ -175,7 +175,7 @@ impl Task {
     /// Nobody takes it. A node that drains releases it at its next boundary; another keeps it.
     pub(super) fn unplaced(&mut self, env: &mut Env) {
         let (draining, expects) = (env.drain.is_some(), self.expects_taker(env));
-        let Some(local) = self.local.as_deref_mut() else { return };
+        let Some(local) = &mut self.local else { return };
         local.hand = None;
         env.out.actions.push_back(Action::FreeSlot(self.name.clone()));
         match local.doing {
@@ -190,8 +190,7 @@ impl Task {
             }
             // It has stopped for a move that came to nothing: it stays where it was. What is still to stop is seen to then.
             Doing::Kept if !local.claim.phase.is_kept() => {
-                let spec = local.spec.clone();
-                self.claim(env, spec, Cause::Unparked, Purpose::Run, Vec::new());
+                self.claim_again(env, Cause::Unparked, Purpose::Run);
             }
             _ => {}
         }
@@ -200,8 +199,8 @@ impl Task {
     /// Whether a node that is joining, or is about to be heard, may take what this one drains, and there is time to
     /// wait for that: where a whole service is replaced at once there is nobody else. It is looked for again.
     pub(super) fn expects_taker(&mut self, env: &mut Env) -> bool {
-        let Some(local) = self.local.as_deref() else { return false };
-        let version = local.latest.as_ref().map(|header| header.state_version);
+        let Some(local) = &self.local else { return false };
+        let version = local.version();
         let unread = self.unread(&local.spec);
         let joins = |(session, peer): (&SessionId, &Peer)| {
             let able = |record| {
@@ -222,7 +221,7 @@ impl Task {
     /// Stopped: the target gets the sealed state, unless it has it already.
     pub(super) fn seal(&mut self, env: &mut Env) {
         let now = env.now.at;
-        let Some(local) = self.local.as_deref_mut() else { return };
+        let Some(local) = &mut self.local else { return };
         let Some(hand) = local.hand.as_ref().filter(|hand| hand.accepted) else {
             // The offer fell through while the step ended.
             local.doing = Doing::Kept;
@@ -249,16 +248,16 @@ impl Task {
 
     /// A replica acknowledged: is it the sealed state at the target?
     pub(super) fn sealed_at(&mut self, env: &mut Env, from: &SessionId, position: Position) {
-        let Some(local) = self.local.as_deref() else { return };
+        let Some(local) = &self.local else { return };
         let Doing::Sealing { .. } = local.doing else { return };
         let sealed = local.latest.as_ref().is_some_and(|latest| latest.position == position);
-        if sealed && local.hand.as_ref().is_some_and(|hand| hand.to == *from) {
+        if sealed && local.is_offered_to(from) {
             self.decide(env);
         }
     }
 
     pub(super) fn seal_refused(&mut self, env: &mut Env, from: &SessionId) {
-        let Some(local) = self.local.as_deref() else { return };
+        let Some(local) = &self.local else { return };
         let hand = local.hand.as_ref().filter(|hand| hand.to == *from);
         if let (Doing::Sealing { .. }, Some(hand)) = (&local.doing, hand) {
             // It waits for what it cannot keep.
@@ -270,7 +269,7 @@ impl Task {
     /// The single decision: this epoch has ended here for good, the next one is the target's.
     fn decide(&mut self, env: &mut Env) {
         let now = env.now.at;
-        let Some(local) = self.local.as_deref_mut() else { return };
+        let Some(local) = &mut self.local else { return };
         let Some(hand) = &local.hand else { return };
         let to = hand.to.clone();
         local.claim.phase = Phase::Transferred { to: to.clone(), epoch: hand.epoch };
@@ -298,7 +297,7 @@ impl Task {
 
     fn tell_target(&mut self, env: &mut Env) {
         let now = env.now.at;
-        let Some(local) = self.local.as_deref_mut() else { return };
+        let Some(local) = &mut self.local else { return };
         let Doing::Moving { sent, .. } = &mut local.doing else { return };
         *sent = now;
         let Some(hand) = &local.hand else { return };
@@ -314,7 +313,7 @@ impl Task {
     }
 
     pub(super) fn on_taken(&mut self, env: &mut Env, from: &SessionId, epoch: Epoch) {
-        let Some(local) = self.local.as_deref_mut() else { return };
+        let Some(local) = &mut self.local else { return };
         let mine = local.hand.as_ref().is_some_and(|h| h.to == *from && h.epoch == epoch);
         if mine && matches!(local.doing, Doing::Moving { .. }) {
             if let Some(latest) = local.latest.clone().filter(|_| planted(Bug::TransferredIgnored))
@@ -336,7 +335,7 @@ impl Task {
     /// A handover under way: has it stalled, or has the target gone?
     pub(super) fn look_hand(&mut self, env: &mut Env) {
         let now = env.now.at;
-        let Some(local) = self.local.as_deref() else { return };
+        let Some(local) = &self.local else { return };
         let Some(hand) = &local.hand else { return };
         let (to, epoch, accepted, since) = (hand.to.clone(), hand.epoch, hand.accepted, hand.since);
         let gone = env.members.is_gone(&to);
@@ -407,10 +406,10 @@ impl Task {
     /// The target of a decided transfer has died without a word. The task may have begun there and ended its process, so
     /// this death counts for the next target (Rule 28).
     fn target_died(&mut self, env: &mut Env, to: &SessionId, epoch: Epoch) {
-        let Some(local) = self.local.as_deref() else { return };
+        let Some(local) = &self.local else { return };
         // Another node keeps it as this one did: then it has ended no process.
         let revision = env.record_of(to).map_or("", |record| record.revision.as_str());
-        let is_kept = local.keep.as_ref().is_some_and(Phase::waits_for_resume)
+        let is_kept = local.arrival.keep.as_ref().is_some_and(Phase::waits_for_resume)
             || self.wanted() == Want::Pause
             || local.claim.standing(revision) != Standing::Free;
         if is_kept || !env.has_died(to) {
@@ -423,15 +422,13 @@ impl Task {
         let strikes = later.map(|claim| claim.strikes).max().unwrap_or(local.claim.strikes);
         let theirs = Claim { session: to.clone(), epoch, phase, strikes, ..local.claim.clone() };
         let (strikes, deaths) = self.deaths_after(env, &theirs, Cause::Crash);
-        if let Some(local) = self.local.as_deref_mut() {
-            (local.claim.strikes, local.claim.deaths) = (strikes, deaths);
-        }
+        self.edit(|local| (local.claim.strikes, local.claim.deaths) = (strikes, deaths));
         self.publish(env);
     }
 
     /// The name is in other hands, and they know that it is theirs.
     fn over(&mut self, env: &mut Env) {
-        if let Some(local) = self.local.as_deref_mut() {
+        if let Some(local) = &mut self.local {
             local.hand = None;
             local.doing = Doing::Over { dominated: None };
             let (number, run) = (local.claim.number, local.claim.run);
@@ -448,7 +445,7 @@ impl Task {
     pub(super) fn release(&mut self, env: &mut Env) {
         self.withdraw_offer(env);
         if env.drain.is_some()
-            && let Some(local) = self.local.as_deref_mut()
+            && let Some(local) = &mut self.local
             && local.claim.phase.waits_for_resume()
         {
             // Whoever takes it up when this node is gone has to know that.
@@ -469,14 +466,14 @@ impl Task {
         {
             self.keep_run(env);
         }
-        let Some(local) = self.local.as_deref_mut() else { return };
+        let Some(local) = &mut self.local else { return };
         local.claim.unkept = unkept;
         let callers = std::mem::take(&mut local.callers);
-        let fresh = matches!(local.doing, Doing::Settling(_)) && !local.prior.checkpointed;
+        let fresh = local.is_settling() && !local.prior.checkpointed;
         let spec = local.spec.clone();
         local.bytes = None;
         local.hand = None;
-        self.release_claim(env);
+        self.close(env, Phase::Released);
         env.tell(Notice::Released { name: self.name.clone(), replicas });
         if fresh && !callers.is_empty() {
             self.place(env, spec, callers);

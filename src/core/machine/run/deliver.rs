@@ -57,7 +57,7 @@ impl Task {
     pub(super) fn deliver_loaded(&mut self, env: &mut Env, header: &Header, state: &Bytes) {
         let Some(spec) = self.spec_of(header.run).cloned() else { return };
         let runs = self.local.as_deref().filter(|local| local.runs());
-        let in_step = runs.map_or(Duration::ZERO, |local| env.now.at.since(local.went_on));
+        let in_step = runs.map_or(Duration::ZERO, |local| env.now.at.since(local.steps.went_on));
         for (to, claim) in self.receivers_of(header) {
             let (spec, header, state) = (spec.clone(), header.clone(), state.clone());
             env.send(&to, Message::Checkpoint { claim, spec, header, state, in_step });
@@ -70,7 +70,7 @@ impl Task {
         for (gift, claim) in self.gifts().filter(|(gift, _)| gift.header == *header) {
             receivers.extend(gift.copies.silent().map(|to| (to.clone(), claim.clone())));
         }
-        let Some(local) = self.local.as_deref() else { return receivers };
+        let Some(local) = &self.local else { return receivers };
         let is_newest = local.latest.as_ref() == Some(header);
         let target = local.hand.as_ref();
         let mut add = |to: &SessionId| drop(receivers.insert(to.clone(), local.claim.clone()));

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::local::{Caller, Doing, Why};
+use super::local::{Caller, Doing, Resumed, Why};
 use super::task::Task;
 use super::{Env, Machine};
 use crate::rules::claim::{Desired, Phase, Want};
@@ -47,7 +47,7 @@ impl Task {
             (None, Some(run)) => (run, env.config.me.clone()),
             (None, None) => return env.reply_to(caller, Err(CallError::Unknown)),
         };
-        let known = self.desired.as_deref().filter(|desired| desired.run == run);
+        let known = self.desired_of(run);
         if want != Want::Cancel && known.is_some_and(|desired| desired.want == Want::Cancel) {
             return env.reply_to(caller, Err(CallError::Cancelled));
         }
@@ -60,9 +60,7 @@ impl Task {
         let mut told = BTreeSet::from_iter([session.clone()].into_iter().chain(home));
         told.remove(&env.config.me);
         told.retain(|to| !env.members.is_gone(to));
-        for to in &told {
-            env.send(to, Message::Desire { desired: desired.clone() });
-        }
+        env.send_all(&told, &Message::Desire { desired: desired.clone() });
         // Those before it are not to be given again on top of it.
         for order in
             self.take_orders(|order| order.desired.run == run && order.desired.want != want)
@@ -167,11 +165,7 @@ impl Task {
         };
         if newer {
             // The home publishes it too: it outlives the caller.
-            let home = placement::rendezvous(
-                &name,
-                env.members.live().chain(std::iter::once(&env.config.me)),
-            );
-            if home.first() == Some(&&env.config.me) {
+            if env.is_home_of(&name) {
                 env.push(Action::PublishDesired(desired.clone()));
             }
             self.desired = Some(Box::new(desired));
@@ -195,7 +189,7 @@ impl Task {
             return;
         }
         let desired = self.desired.as_deref().cloned();
-        let mine = self.local.as_deref().filter(|local| !matches!(local.doing, Doing::Over { .. }));
+        let mine = self.mine();
         let run = match (mine, &desired) {
             (Some(local), _) => local.claim.run,
             (None, Some(desired)) => desired.run,
@@ -215,7 +209,7 @@ impl Task {
     /// The owner obeys.
     pub(super) fn look_desired(&mut self, env: &mut Env) {
         let Some(desired) = self.desired.as_deref() else { return };
-        let Some(local) = self.local.as_deref() else { return };
+        let Some(local) = &self.local else { return };
         if desired.run != local.claim.run {
             return;
         }
@@ -239,12 +233,12 @@ impl Task {
                 let lost = local.parking.as_ref().is_some_and(|parking| parking.lost);
                 let held_back = local.claim.phase == Phase::Quarantined;
                 self.unpark(env);
-                if let Some(local) = self.local.as_deref_mut() {
+                if let Some(local) = &mut self.local {
                     local.claim.forgive(None);
                     // If it ends one more process, it is held back at once.
-                    local.claim.deaths = std::mem::take(&mut local.claim.deaths).tried(held_back);
-                    local.does_without = lost;
-                    local.resumed = true;
+                    local.set_on_trial(held_back);
+                    local.arrival.resumed =
+                        Some(if lost { Resumed::WithoutState } else { Resumed::FromState });
                 }
             }
             _ => {}
@@ -253,7 +247,7 @@ impl Task {
 
     /// Whether "run it" is about this pause or parking.
     fn resumes(&self, env: &Env) -> bool {
-        let Some(local) = self.local.as_deref() else { return false };
+        let Some(local) = &self.local else { return false };
         let ordered =
             || self.desired.as_deref().is_some_and(|desired| desired.version > local.claim.heeded);
         let waits = match local.claim.phase {
@@ -275,7 +269,7 @@ impl Task {
     /// Remembers, for whoever keeps a task from now on, which orders were given before it was parked.
     pub(super) fn heed(&mut self) {
         let known = self.desired.as_deref();
-        if let Some(local) = self.local.as_deref_mut() {
+        if let Some(local) = &mut self.local {
             let known = known.filter(|desired| desired.run == local.claim.run);
             local.claim.heeded = known.map_or(0, |desired| desired.version);
         }

@@ -31,16 +31,14 @@ impl Task {
         let here = |session: &&SessionId| failed.nodes.contains(&session.node);
         let tried: BTreeSet<SessionId> =
             env.members.live().chain([&env.config.me]).filter(here).cloned().collect();
-        let version = local.latest.as_ref().map(|header| header.state_version);
+        let version = local.version();
         let spec = local.spec.clone();
         let Some(to) = self.choose(env, &spec, version, &tried) else { return };
         let text = format!(
             "{} has failed {times} times in a row: {} is asked to try it, since it may be {} that is broken",
             self.name, to.node, env.config.me.node
         );
-        if let Some(local) = self.local.as_deref_mut() {
-            local.claim.failed = Some(Box::new(failed));
-        }
+        self.edit(|local| local.claim.failed = Some(Box::new(failed)));
         let tried = tried.into_iter().chain([to.clone()]).collect();
         if self.offer_to(env, to, tried) {
             env.tell(Notice::Warning(text));

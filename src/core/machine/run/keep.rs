@@ -246,7 +246,7 @@ impl Task {
     /// replica that need not keep the loser's branch.
     fn needs_what_it_holds(&self, header: &Header) -> bool {
         self.local.as_deref().is_some_and(|local| {
-            let is_live = !matches!(local.doing, Doing::Over { .. });
+            let is_live = !local.is_over();
             is_live && local.claim.run == header.run && local.claim.epoch >= header.position.epoch
         })
     }

@@ -76,7 +76,7 @@ impl Task {
 
     /// Whether another node that is there could run it, full or not.
     pub(super) fn is_runnable_elsewhere(&self, env: &Env) -> bool {
-        let Some(local) = self.local.as_deref() else { return false };
+        let Some(local) = &self.local else { return false };
         let version = self.state_version(local);
         env.members.iter().any(|(session, peer)| {
             let suits = |record| {

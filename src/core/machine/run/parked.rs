@@ -1,35 +1,101 @@
-//! Parked names (Rule 24): who keeps one offers it as soon as somebody can go on with it.
+//! Names that this node holds without running them (Rule 24). It offers them as soon as somebody can go on with them.
 
 use super::local::{Doing, Purpose};
 use super::recover::ASK_AGAIN;
 use super::task::Task;
 use super::{Env, Machine};
 use crate::rules::branch::{Branches, Header};
-use crate::rules::claim::Phase;
+use crate::rules::claim::{Claim, Phase, Want};
 use crate::rules::ids::{Name, SessionId};
 use crate::rules::io::{Cause, Notice};
+use crate::rules::limits;
 use crate::rules::message::Message;
 
 impl Task {
+    /// Ends a name that is mine now, or keeps it instead of running it, where that is what is wanted of it. False if
+    /// its state is to be looked for: it is to run, or may be left with one copy, which is not here.
+    pub(super) fn hold_back(&mut self, env: &mut Env) -> bool {
+        if self.wanted() == Want::Cancel {
+            self.end(env, Phase::Cancelled, None, String::new());
+            return true;
+        }
+        let Some(local) = &self.local else { return true };
+        let held = self.held.get(&local.claim.run);
+        let is_here = held.is_some_and(|held| held.best_from(local.prior.floor.as_ref()).is_some());
+        (is_here || !local.prior.checkpointed) && self.keep_back(env)
+    }
+
+    /// Keeps a name that is mine, whose state is here or nowhere to be found, if it is not to run.
+    pub(super) fn keep_back(&mut self, env: &mut Env) -> bool {
+        let Some(local) = &self.local else { return true };
+        let (phase, note) = match (self.wanted(), &local.arrival.keep) {
+            (_, Some(keep)) if keep.waits_for_resume() => {
+                (keep.clone(), "it was parked until somebody resumes it".to_owned())
+            }
+            (Want::Pause, _) => (Phase::Paused, String::new()),
+            (_, Some(keep)) => (keep.clone(), self.why_kept(env, local)),
+            (_, None) => return false,
+        };
+        self.keep_as(env, phase, note);
+        true
+    }
+
+    /// Holds a name without running it, and tells people.
+    pub(super) fn keep_as(&mut self, env: &mut Env, phase: Phase, note: String) {
+        let note = match self.local.as_deref() {
+            Some(local) if phase == Phase::Quarantined => self.why_held_back(local),
+            _ => note,
+        };
+        self.set_kept(env, phase.clone(), note.clone());
+        match phase {
+            Phase::Quarantined => {
+                env.trials.held_back.insert(self.name.clone());
+                env.tell(Notice::Quarantined { name: self.name.clone(), why: note });
+            }
+            Phase::Parked { .. } => env.tell(Notice::Parked { name: self.name.clone(), why: note }),
+            _ => {}
+        }
+    }
+
+    /// Holds a name without running it.
+    pub(super) fn set_kept(&mut self, env: &mut Env, phase: Phase, note: String) {
+        let Some(local) = &mut self.local else { return };
+        local.claim.phase = phase;
+        local.claim.note = limits::clipped(note, Claim::MAX_NOTE);
+        local.doing = Doing::Kept;
+        local.parking.get_or_insert_default().since = Some(env.now.at);
+        // What is kept is replicated as what runs is: this may be the last copy.
+        if local.latest.is_none() {
+            let branches = self.held.get(&local.claim.run);
+            local.latest = branches.and_then(|b| b.best_from(local.claim.floor.as_ref())).cloned();
+        }
+        self.keep_run(env);
+        self.publish(env);
+    }
+
+    /// Keeps the name without running it.
+    pub(super) fn park(&mut self, env: &mut Env, until_resumed: bool, why: &str) {
+        self.heed();
+        self.keep_as(env, Phase::Parked { until_resumed }, why.to_owned());
+    }
+
     /// Runs what is kept here, or has whoever can run it.
     pub(super) fn unpark(&mut self, env: &mut Env) {
-        let Some(local) = self.local.as_deref() else { return };
+        let Some(local) = &self.local else { return };
         let (spec, version) = (local.spec.clone(), self.state_version(local));
         if self.may_take(env, &spec, version) {
             // Peers learn of the trial as they are asked: the task can end this process before gossip tells them.
             let held_back = local.claim.phase == Phase::Quarantined;
             let purpose = if held_back { Purpose::Trial } else { Purpose::Run };
             // Under a new epoch: one epoch never starts twice.
-            return self.claim(env, spec, Cause::Unparked, purpose, Vec::new());
+            return self.claim(env, spec, Cause::Unparked, purpose);
         }
         let why = self.why_kept(env, local);
         // Somebody has resumed it after builds could not read it, and another node has one of those.
         if local.claim.unread.is_some() && local.hand.is_none() && self.offer(env) {
             return self.heed();
         }
-        if let Some(local) = self.local.as_deref_mut() {
-            local.claim.lost = false;
-        }
+        self.edit(|local| local.claim.lost = false);
         self.park(env, false, &why);
     }
 
@@ -50,7 +116,7 @@ impl Task {
     /// is there is asked again, at once when somebody has come back.
     fn look_lost(&mut self, env: &mut Env) {
         let (now, every) = (env.now.at, env.config.timing.silence_floor);
-        let Some(local) = self.local.as_deref_mut() else { return };
+        let Some(local) = &mut self.local else { return };
         let (run, floor) = (local.claim.run, local.claim.floor.as_ref());
         // Whoever has taken it into custody may have what the one before lacked.
         let held = self.held.get(&run);
@@ -63,9 +129,7 @@ impl Task {
         }
         parking.asked = Some(now);
         let live: Vec<SessionId> = env.members.live().cloned().collect();
-        for to in live {
-            env.send(&to, Message::FindState { name: self.name.clone(), run });
-        }
+        env.send_all(&live, &Message::FindState { name: self.name.clone(), run });
         env.alarm_in(&self.name, every);
     }
 
@@ -87,11 +151,8 @@ impl Task {
         if self.is_lost(env) {
             return self.look_lost(env);
         }
-        let Some(local) = self.local.as_deref() else { return };
-        if matches!(local.doing, Doing::Kept)
-            && local.hand.is_none()
-            && !local.claim.phase.is_kept()
-        {
+        let Some(local) = &self.local else { return };
+        if local.lies_here() && !local.claim.phase.is_kept() {
             // It had stopped for a move, and the offer was taken back.
             return self.unplaced(env);
         }
@@ -106,7 +167,7 @@ impl Task {
         if self.may_take(env, &spec, version) {
             return match suspect {
                 true => env.await_trial(&self.name),
-                false => self.claim(env, spec, Cause::Unparked, Purpose::Run, Vec::new()),
+                false => self.claim(env, spec, Cause::Unparked, Purpose::Run),
             };
         }
         if env.is_full_for(&spec) {
@@ -122,7 +183,7 @@ impl Task {
     /// newest state stays as a branch.
     fn look_older(&mut self, env: &mut Env) {
         let patience = env.config.timing.silence_floor;
-        let Some(local) = self.local.as_deref() else { return };
+        let Some(local) = &self.local else { return };
         let Some(newest) = self.state_version(local) else { return };
         let parking = local.parking.as_deref();
         let since = parking.and_then(|parking| parking.since);
@@ -140,11 +201,11 @@ impl Task {
         let read = |version: u32| version != newest && env.is_read(&spec.kind, version);
         let Some(older) = known.best_of(floor.as_ref(), read).cloned() else { return };
         if self.may_take(env, &spec, Some(older.state_version)) {
-            return self.claim(env, spec, Cause::Unparked, Purpose::Older, Vec::new());
+            return self.claim(env, spec, Cause::Unparked, Purpose::Older);
         }
         let here = held.is_some_and(|branches| branches.iter().any(|header| *header == older));
         env.tell_older(&self.name, newest, &older);
-        if let Some(local) = self.local.as_deref_mut() {
+        if let Some(local) = &mut self.local {
             local.latest = here.then_some(older);
             local.bytes = None;
         }
@@ -157,12 +218,8 @@ impl Task {
 impl Machine {
     /// Offers every kept name that waits for a node that can run it.
     pub(super) fn touch_kept(&mut self) {
-        let kept: Vec<Name> = self
-            .tasks
-            .locals()
-            .filter(|(_, task)| matches!(task.doing, Doing::Kept | Doing::Running))
-            .map(|(name, _)| name.clone())
-            .collect();
+        let kept =
+            self.tasks.local_names(|local| matches!(local.doing, Doing::Kept | Doing::Running));
         self.env.agenda.later.extend(kept);
     }
 }

@@ -16,7 +16,6 @@ use crate::rules::claim::Phase;
 use crate::rules::deaths;
 use crate::rules::ids::{RunId, SessionId};
 use crate::rules::io::{Action, Notice};
-use crate::rules::lease::Epoch;
 use crate::rules::members::Peer;
 use crate::rules::message::{Message, Rejection};
 
@@ -71,17 +70,17 @@ impl Task {
         forced: bool,
     ) {
         let targets = self.replica_targets(env);
-        let Some(local) = self.local.as_deref_mut() else { return };
+        let Some(local) = &mut self.local else { return };
         if !local.runs() || header.run != local.claim.run {
             return;
         }
         local.latest = Some(header.clone());
-        local.went_on = env.now.at;
+        local.steps.went_on = env.now.at;
         local.claim.failed = None;
         // An answer to it may come much later.
-        let ran = env.now.at.since(local.since);
-        if local.past.is_none() && ran >= env.proof(local, header.len) {
-            local.past = Some(header.position);
+        let ran = env.now.at.since(local.steps.since);
+        if local.steps.past.is_none() && ran >= env.proof(local, header.len) {
+            local.steps.past = Some(header.position);
         }
         if forced {
             local.replicas.forced = Some(header.position);
@@ -103,7 +102,7 @@ impl Task {
         header: &Header,
         state: &Bytes,
     ) {
-        let Some(local) = self.local.as_deref_mut() else { return };
+        let Some(local) = &mut self.local else { return };
         // One that waits for its answers is not forgotten over those that follow.
         if local.replicas.copies.to != targets || local.replicas.copies.is_complete() {
             local.replicas.copies.expect(header.position, env.now.at);
@@ -151,7 +150,7 @@ impl Task {
             gift.copies.acknowledge(from, position);
         }
         self.relief_answered(env, from, run, position, &result);
-        let Some(local) = self.local.as_deref_mut() else { return };
+        let Some(local) = &mut self.local else { return };
         if local.claim.run != run {
             return;
         }
@@ -160,7 +159,7 @@ impl Task {
             Ok(()) if local.latest.as_ref().is_none_or(|latest| position > latest.position) => {}
             Ok(()) => {
                 // One that is neither may have been told meanwhile that it need not keep it.
-                let target = local.hand.as_ref().is_some_and(|hand| hand.to == *from);
+                let target = local.is_offered_to(from);
                 local.replicas.stand_in(from, position);
                 if target || local.replicas.copies.to.contains(from) {
                     local.replicas.copies.acknowledge(from, position);
@@ -190,7 +189,7 @@ impl Task {
     /// own store has to do.
     pub(super) fn nobody_keeps(&mut self, env: &mut Env) {
         let targets = self.replica_targets(env);
-        let Some(local) = self.local.as_deref() else { return };
+        let Some(local) = &self.local else { return };
         let Some(latest) = &local.latest else { return };
         let refused = targets.iter().all(|target| local.replicas.refused.contains(target));
         if refused && self.is_stored(latest) && local.replicas.forced.is_some() {
@@ -229,7 +228,7 @@ impl Task {
     /// task is told.
     fn replicated(&mut self, env: &mut Env, position: Position) {
         let durable = env.config.durable;
-        let Some(local) = self.local.as_deref_mut() else { return };
+        let Some(local) = &mut self.local else { return };
         let copies = &local.replicas.copies;
         let holders = copies.to.iter().filter(|to| copies.has(to, position));
         let holders: Vec<SessionId> = holders.cloned().collect();
@@ -238,7 +237,7 @@ impl Task {
         let mut obsolete: Vec<SessionId> = Vec::new();
         let latest = local.latest.clone();
         let outlasts = replicas > 0 || (wanted == 0 && durable);
-        let done_here = outlasts && local.began > Epoch(0) && position.epoch >= local.began;
+        let done_here = outlasts && local.steps.began.is_some_and(|began| position.epoch >= began);
         if outlasts {
             changed |= !std::mem::replace(&mut local.claim.checkpointed, true);
         }
@@ -246,7 +245,7 @@ impl Task {
         let revision = deaths::revision(&env.config.record.revision);
         let blamed = local.claim.strikes > 0 || local.claim.deaths.mark(revision).is_some();
         let mut forgiven = false;
-        if done_here && blamed && local.past.is_some_and(|past| position >= past) {
+        if done_here && blamed && local.steps.past.is_some_and(|past| position >= past) {
             // Whoever takes it over next may not find that, nor who takes it after them (Rule 28).
             local.claim.forgive(Some(revision));
             changed = true;
@@ -317,16 +316,14 @@ impl Task {
     /// holder from now on.
     pub(super) fn tell_obsolete(&mut self, env: &mut Env, old: Vec<SessionId>, header: &Header) {
         for old in old {
-            if let Some(local) = self.local.as_deref_mut() {
-                local.replicas.copies.forget(&old);
-            }
+            self.edit(|local| _ = local.replicas.copies.forget(&old));
             env.send(&old, Message::Obsolete { header: header.clone() });
         }
     }
 
     /// Membership changed: commits go to other nodes from now on, the newest at once.
     pub(super) fn look_replicas(&mut self, env: &mut Env) {
-        let Some(local) = self.local.as_deref() else { return };
+        let Some(local) = &self.local else { return };
         if !matches!(local.doing, Doing::Running | Doing::Kept | Doing::Stopping(_)) {
             return;
         }
@@ -336,7 +333,7 @@ impl Task {
             return;
         }
         let targets = self.replica_targets(env);
-        let Some(local) = self.local.as_deref_mut() else { return };
+        let Some(local) = &mut self.local else { return };
         if local.replicas.copies.to == targets && local.latest.is_some() {
             return self.look_unacknowledged(env);
         }
@@ -363,7 +360,7 @@ impl Task {
     /// hangs: once more, and to another node where there is one.
     fn look_unacknowledged(&mut self, env: &mut Env) {
         let now = env.now.at;
-        let Some(local) = self.local.as_deref_mut() else { return };
+        let Some(local) = &mut self.local else { return };
         let Some(latest) = local.latest.clone() else { return };
         if local.replicas.copies.lacking(latest.position).next().is_none() && local.bytes.is_none()
         {
@@ -382,13 +379,13 @@ impl Task {
         local.replicas.slow.append(&mut local.replicas.refused);
         local.replicas.slow.extend(silent.iter().cloned());
         let mut targets = self.replica_targets(env);
-        let Some(local) = self.local.as_deref_mut() else { return };
+        let Some(local) = &mut self.local else { return };
         if targets.iter().any(|to| local.replicas.slow.contains(to)) {
             // All have had their turn: from the beginning, and the last ones once more at the end.
             local.replicas.slow = silent;
             targets = self.replica_targets(env);
         }
-        let Some(local) = self.local.as_deref_mut() else { return };
+        let Some(local) = &mut self.local else { return };
         let others = local.replicas.copies.to != targets;
         local.replicas.copies.to = targets;
         let (bytes, spec) = (local.bytes.clone(), local.spec.clone());
@@ -407,7 +404,7 @@ impl Task {
 
     /// My newest commit is on the disk, and there is no replica to wait for.
     pub(super) fn stored_alone(&mut self, env: &mut Env, header: &Header) {
-        let Some(local) = self.local.as_deref_mut() else { return };
+        let Some(local) = &mut self.local else { return };
         if local.latest.as_ref() == Some(header)
             && local.replicas.copies.to.is_empty()
             && matches!(local.doing, Doing::Running | Doing::Kept)

@@ -33,7 +33,7 @@ impl Task {
     pub(super) fn note_unread(&mut self, env: &mut Env, why: String) -> String {
         let revision = env.config.record.revision.clone();
         let known = self.desired.clone();
-        let Some(local) = self.local.as_deref_mut() else { return why };
+        let Some(local) = &mut self.local else { return why };
         let why = limits::clipped(format!("revision {revision}: {why}"), Claim::MAX_NOTE);
         let new = || Box::new(Unread { revisions: Vec::new(), why });
         let unread = local.claim.unread.get_or_insert_with(new);
@@ -50,10 +50,10 @@ impl Task {
     /// Whether somebody has resumed a run that builds could not read. It begins now, and what they could not read is
     /// written anew.
     pub(super) fn accepts_loss(&mut self) -> bool {
-        let Some(local) = self.local.as_deref() else { return false };
+        let Some(local) = &self.local else { return false };
         let accepts =
             local.claim.unread.is_some() && self.is_resumed(&local.spec, local.claim.heeded);
-        if accepts && let Some(local) = self.local.as_deref_mut() {
+        if accepts && let Some(local) = &mut self.local {
             local.claim.unread = None;
             self.unread_here = None;
         }

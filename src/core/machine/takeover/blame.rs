@@ -33,6 +33,15 @@ pub(super) struct Blame {
 }
 
 impl Task {
+    /// The count and the record of deaths for the next claim of a run: by its highest claim, or by the disk where there is none.
+    pub(super) fn deaths_so_far(&self, env: &Env, run: RunId, cause: Cause) -> (u8, Deaths) {
+        if let Some(top) = self.claims.top_of(run) {
+            return self.deaths_after(env, top, cause);
+        }
+        let deaths = self.deaths_on_disk(run);
+        (deaths.count(), deaths)
+    }
+
     /// How many processes have died with a run, and what is known of them, for the next claim above `top`.
     pub(super) fn deaths_after(&self, env: &Env, top: &Claim, cause: Cause) -> (u8, Deaths) {
         // The source of an undecided handover had the task in hand until it died.
@@ -151,7 +160,7 @@ impl Task {
     pub(super) fn noted(&mut self, env: &mut Env) {
         let waits = |local: &&mut Local| matches!(local.doing, Doing::Voting(_));
         if let Some(local) = self.local.as_deref_mut().filter(waits) {
-            local.noted = true;
+            local.steps.noted = true;
             env.agenda.dirty.insert(self.name.clone());
         }
     }
@@ -179,7 +188,8 @@ impl Env {
             self.drain.as_ref().is_some_and(|drain| drain.lasts(self.now.at) >= STOPPED);
         let runs = local.runs() || matches!(local.doing, Doing::Voting(_));
         let running = (runs && !is_stopped).then(|| {
-            let age = if local.runs() { self.now.at.since(local.since).as_millis() } else { 0 };
+            let age =
+                if local.runs() { self.now.at.since(local.steps.since).as_millis() } else { 0 };
             let since = self.now.wall_ms.saturating_sub(u64::try_from(age).unwrap_or(u64::MAX));
             Running {
                 nonce: self.config.me.nonce,
@@ -200,7 +210,7 @@ impl Env {
     /// Whether a task may start as far as the disk is concerned: if this process dies at once, somebody is to know why.
     pub(super) fn is_noted(&self, local: &Local) -> bool {
         let known_elsewhere = local.claim.strikes == 0 && self.others_there() > 0;
-        !self.config.durable || local.noted || known_elsewhere
+        !self.config.durable || local.steps.noted || known_elsewhere
     }
 
     /// Whether the death of a session counts against a task that it claimed.

@@ -163,9 +163,7 @@ impl Machine {
             // Who joins as well: it needs two observers, and links that come up later tell of earlier deaths alone.
             let others: Vec<SessionId> =
                 self.env.members.asked().filter(|session| *session != with).cloned().collect();
-            for other in others {
-                self.env.send(&other, Message::Dead { session: with.clone() });
-            }
+            self.env.send_all(&others, &Message::Dead { session: with.clone() });
         }
         if dead {
             self.on_gone(with, Gone::Dead);
@@ -217,7 +215,7 @@ impl Task {
         {
             env.agenda.copies_due.insert(self.name.clone());
         }
-        if let Some(local) = self.local.as_deref_mut() {
+        if let Some(local) = &mut self.local {
             is_awaited |= local.waiting().is_some_and(|waiting| waiting.remove(session));
             if let Doing::Ending { copies, .. } = &mut local.doing {
                 is_awaited |= copies.silent().any(|silent| silent == session);
@@ -227,7 +225,7 @@ impl Task {
             // A task on its way to another node needs another replica, or another target.
             let leaves = local.hand.is_some() || matches!(local.doing, Doing::Parting { .. });
             is_awaited |= leaves && local.replicas.copies.to.contains(session);
-            is_awaited |= local.hand.as_ref().is_some_and(|hand| hand.to == *session);
+            is_awaited |= local.is_offered_to(session);
         }
         if is_awaited {
             env.agenda.dirty.insert(self.name.clone());

@@ -10,10 +10,10 @@ use crate::rules::record::NodeState;
 impl Task {
     /// None where the cause says it all, or nothing more is known.
     pub(super) fn start_reason(&self, env: &Env, local: &Local) -> Option<StartReason> {
-        if local.resumed {
+        if local.arrival.resumed.is_some() {
             return Some(StartReason::Resumed);
         }
-        let before = local.from.as_ref().filter(|_| local.cause == Cause::Crash)?;
+        let before = local.arrival.from.as_ref().filter(|_| local.arrival.cause == Cause::Crash)?;
         let peer = env.members.get(before)?;
         let drained = matches!(peer.state, NodeState::Draining | NodeState::Leaving);
         let name = &local.claim.name;

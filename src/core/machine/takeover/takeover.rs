@@ -41,7 +41,7 @@ impl Task {
         if env.said.state != NodeState::Up {
             return;
         }
-        if self.local.as_deref().is_some_and(|local| !matches!(local.doing, Doing::Over { .. })) {
+        if self.mine().is_some() {
             return;
         }
         let Some((top, free_since, cause)) = self.vacant(env) else {
@@ -98,10 +98,8 @@ impl Task {
             return env.alarm(&self.name, due);
         }
         let Some(spec) = self.spec_of(top.run).cloned() else { return };
-        self.claim(env, spec, cause, purpose, Vec::new());
-        if let Some(local) = self.local.as_deref_mut() {
-            local.freed = (cause == Cause::Released).then_some(free_since);
-        }
+        self.claim(env, spec, cause, purpose);
+        self.edit(|local| local.arrival.freed = (cause == Cause::Released).then_some(free_since));
     }
 
     /// Nobody takes a name that is free, since all who are there are cordoned: a person is told, once for all names.
@@ -259,7 +257,7 @@ impl Task {
                     .filter(|_| unread.is_none_or(|unread| !unread.is_by(&record.revision)))
             })
             .collect();
-        let wanted = self.desired.as_deref().filter(|desired| desired.run == top.run);
+        let wanted = self.desired_of(top.run);
         let cancelled = wanted.is_some_and(|desired| desired.want == Want::Cancel);
         if self.may_take(env, spec, version) || cancelled {
             eligible.push(me);

@@ -100,7 +100,7 @@ impl Task {
         let Some(local) = &self.local else { return Standing::Free };
         match local.claim.standing(&env.config.record.revision) {
             Standing::Free if local.claim.strikes > 0 && env.many_died() => Standing::Suspect,
-            Standing::Free if local.untried && env.is_last() => Standing::Suspect,
+            Standing::Free if local.steps.untried && env.is_last() => Standing::Suspect,
             Standing::Suspect if self.blame.paroled => Standing::Free,
             standing => standing,
         }
@@ -108,7 +108,7 @@ impl Task {
 
     /// A suspect that is ready to run: keeps it until its turn, unless it is on trial.
     pub(super) fn waits_for_trial(&mut self, env: &mut Env) -> bool {
-        let Some(local) = self.local.as_deref() else { return true };
+        let Some(local) = &self.local else { return true };
         // Others may have begun at the same moment: all but one node go on trying.
         let before = env.others_trying().filter(|session| **session < env.config.me).count();
         if local.claim.deaths.is_on_trial() && (before < env.others_there() || env.is_alone()) {
@@ -122,9 +122,7 @@ impl Task {
             processes(local.claim.strikes),
             local.claim.deaths.told(),
         );
-        if let Some(local) = self.local.as_deref_mut() {
-            local.claim.deaths = std::mem::take(&mut local.claim.deaths).tried(false);
-        }
+        self.edit(|local| local.set_on_trial(false));
         self.heed();
         self.set_kept(env, Phase::Parked { until_resumed: false }, note);
         env.await_trial(&self.name);
@@ -145,8 +143,8 @@ impl Task {
     /// A task that is held back goes on, on trial, as soon as a node of another revision than those is there whose
     /// processes it has ended.
     pub(super) fn look_held_back(&mut self, env: &mut Env) {
-        let Some(local) = self.local.as_deref() else { return };
-        let kept = matches!(local.doing, Doing::Kept) && local.hand.is_none();
+        let Some(local) = &self.local else { return };
+        let kept = local.lies_here();
         if !kept || local.claim.phase != Phase::Quarantined {
             return;
         }
@@ -168,11 +166,11 @@ impl Task {
 
     /// Gives a task that is held back here a new trial, if another one was in all its processes and has ended a later one on trial.
     fn acquit(&mut self, env: &mut Env, found: &[Deaths]) {
-        let Some(local) = self.local.as_deref_mut() else { return };
+        let Some(local) = &mut self.local else { return };
         let deaths = &local.claim.deaths;
         let is_culprit =
             |other: &Deaths| deaths.are_explained_by(other) && !other.are_explained_by(deaths);
-        let kept = matches!(local.doing, Doing::Kept) && local.hand.is_none();
+        let kept = local.lies_here();
         if kept
             && local.claim.phase == Phase::Quarantined
             && deaths.count() > 0
@@ -189,11 +187,11 @@ impl Task {
 
     /// A trial is over when its process has lived for long enough.
     pub(super) fn look_trial(&mut self, env: &mut Env) {
-        let Some(local) = self.local.as_deref() else { return };
+        let Some(local) = &self.local else { return };
         if !local.claim.deaths.is_on_trial() || !matches!(local.doing, Doing::Running) {
             return;
         }
-        let until = local.since + local.claim.deaths.trial();
+        let until = local.steps.since + local.claim.deaths.trial();
         // It was a suspect only while this node was the last one: now others like it start beside it.
         let is_moot = local.claim.strikes > 0 && self.standing(env) == Standing::Free;
         if env.now.at < until && !is_moot {
@@ -208,12 +206,12 @@ impl Task {
 
     /// Claims a suspect for its trial, if it can run here.
     fn try_it(&mut self, env: &mut Env) -> bool {
-        let Some(local) = self.local.as_deref() else { return false };
-        let kept = matches!(local.doing, Doing::Kept) && local.hand.is_none();
+        let Some(local) = &self.local else { return false };
+        let kept = local.lies_here();
         let (spec, version) = (local.spec.clone(), self.state_version(local));
         let tries = kept && self.is_suspect(env) && self.may_take(env, &spec, version);
         if tries {
-            self.claim(env, spec, Cause::Unparked, Purpose::Trial, Vec::new());
+            self.claim(env, spec, Cause::Unparked, Purpose::Trial);
         }
         tries
     }
@@ -326,7 +324,7 @@ impl Machine {
                  too, which is the last one; start another node, or `resume` a task to run it all the same"
             )));
         }
-        if !may || !self.tasks.locals().map(|(_, task)| task).all(|task| self.env.has_copy(task)) {
+        if !may || !self.tasks.locals().all(|task| self.env.has_copy(task)) {
             return;
         }
         // The shortest trial first: a task that ends its process quickly is found before long tasks have had their turn.

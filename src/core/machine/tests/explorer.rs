@@ -283,7 +283,7 @@ impl State {
             Begin::ClaimSame | Begin::ClaimOwn => {
                 let spec = spec(if begin == Begin::ClaimSame { 1 } else { own }, 1);
                 let start = |task: &mut Task, env: &mut Env| {
-                    task.claim(env, spec, Cause::Start, Purpose::Run, Vec::new());
+                    task.claim(env, spec, Cause::Start, Purpose::Run);
                 };
                 machine.on(&name("a"), start);
                 machine.finish();

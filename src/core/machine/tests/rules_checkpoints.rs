@@ -108,7 +108,10 @@ fn a_forced_checkpoint_that_nobody_could_keep_is_tried_again() {
         assert_eq!(world.steps_done[&name("a")], waits);
         assert_eq!(world.nodes[&owner].goes_on[&name("a")], waits, "{leaves} {heals}");
         let task = world.nodes[&owner].machine.local("a").unwrap();
-        assert!(task.bytes.is_none() && task.replicas.forced.is_none(), "it is in memory no longer");
+        assert!(
+            task.bytes.is_none() && task.replicas.forced.is_none(),
+            "it is in memory no longer"
+        );
         let floor = world.claim_of(&owner, "a").unwrap().floor.as_ref();
         assert_eq!(floor.map(|point| point.seq), Some(waits));
     }
