@@ -118,13 +118,14 @@ async fn main() -> anyhow::Result<ExitCode> {
 
 async fn measure(name: &str) -> anyhow::Result<Value> {
     match name {
-        "sigkill" => scenarios::sigkill(4, 4000, 0).await,
-        "sigkill-many" => scenarios::sigkill(3, 18_000, 0).await,
+        "sigkill" => scenarios::sigkill(4, 4000, 1000, 0).await,
+        // So many commits each second would keep two cores busy by themselves.
+        "sigkill-many" => scenarios::sigkill(3, 18_000, 3_600_000, 0).await,
         // The kernel frees memory before it closes sockets, so a large process is slow to be missed.
         "sigkill-resident" => {
             let mut runs = Vec::new();
             for ballast in [100, 300, 1000] {
-                runs.push(scenarios::sigkill(4, 4000, ballast).await?);
+                runs.push(scenarios::sigkill(4, 4000, 1000, ballast).await?);
             }
             Ok(Value::Array(runs))
         }

@@ -142,6 +142,11 @@ impl Published {
         self.released.remove(session);
     }
 
+    /// Whether a session has any claim.
+    pub fn has_any_of(&self, session: &SessionId) -> bool {
+        self.by_session.contains_key(session)
+    }
+
     /// The names a session has claims of.
     pub fn names_of(&self, session: &SessionId) -> Vec<Name> {
         self.by_session

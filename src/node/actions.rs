@@ -43,11 +43,8 @@ impl Control {
                     self.gossip.probe(address);
                 }
             }
-            Action::Publish(claim) => self.publish(claim),
-            Action::Retract(name) => {
-                self.own.remove(&name);
-                self.put(Table::Claims, &name, None::<&Claim>);
-            }
+            Action::Publish(claim) => self.put(Table::Claims, &claim.name, Some(&claim)),
+            Action::Retract(name) => self.put(Table::Claims, &name, None::<&()>),
             Action::PublishSpec(spec) => self.put(Table::Specs, &spec.name, Some(&spec)),
             Action::RetractSpec(name) => self.put(Table::Specs, &name, None::<&()>),
             Action::PublishDesired(desired) => {
@@ -167,11 +164,6 @@ impl Control {
             }
             Action::Tell(notice) => self.tell(notice),
         }
-    }
-
-    fn publish(&mut self, claim: Claim) {
-        self.put(Table::Claims, &claim.name, Some(&claim));
-        self.own.insert(claim.name.clone(), claim);
     }
 
     fn put<R: Serialize>(&mut self, table: Table, name: &Name, record: Option<&R>) {

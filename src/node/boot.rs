@@ -264,7 +264,6 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
         backlog: Backlog::new(MAX_WAITING),
         disk: disk.keep,
         peers: Peers::default(),
-        own: BTreeMap::new(),
         progress: BTreeMap::new(),
         calls: BTreeMap::new(),
         next_call: 0,

@@ -50,7 +50,9 @@ impl Control {
     fn tell_conflict(&mut self, name: Name, kept: SessionId, overlap: Duration) {
         let conflict = Conflict { name, kept, overlap };
         let now = self.clock.boot();
-        self.conflicts.lost(now, conflict.clone(), self.peers.not_left().cloned());
+        // A session that is silent may be back.
+        let others = self.peers.sessions().filter(|session| !self.machine.has_ended(session));
+        self.conflicts.lost(now, conflict.clone(), others.cloned());
         self.tell_conflicts(now);
         self.show_conflict(conflict, self.me.clone());
     }

@@ -35,10 +35,10 @@ use crate::gossip::{Gossip, GossipEvent};
 use crate::link::{LinkEvent, Links};
 use crate::rate::Seldom;
 use crate::rules::branch::Progress;
-use crate::rules::claim::{Claim, Phase};
+use crate::rules::claim::Phase;
 use crate::rules::ids::{Name, RunId, SessionId};
 use crate::rules::io::{CallError, Event};
-use crate::rules::machine::Machine;
+use crate::rules::machine::{Machine, Own};
 use crate::rules::mode::Mode;
 use crate::rules::record::NodeState;
 use crate::rules::time::Time;
@@ -105,8 +105,6 @@ pub(super) struct Control {
     pub(super) backlog: Backlog<QueueFull<Pending>>,
     pub(super) disk: Keep,
     pub(super) peers: Peers,
-    /// What this node publishes.
-    pub(super) own: BTreeMap<Name, Claim>,
     /// The newest committed progress of what is run or kept here, and the last of what ended here.
     pub(super) progress: BTreeMap<Name, (RunId, Progress)>,
     pub(super) calls: BTreeMap<u64, Caller>,
@@ -288,7 +286,7 @@ impl Control {
             (view.lacks_nodes, view.votes) = (lacks_nodes, votes);
             before != (lacks_nodes, votes)
         });
-        if !self.own.is_empty() {
+        if self.machine.claims_any() {
             self.disk.show_life(now, self.clock.wall_ms());
         }
         if now.since(self.gauged) >= GAUGES {
@@ -329,7 +327,8 @@ impl Control {
 
     /// Says of each peer that is heard and not linked that it cannot be worked with.
     fn report_unlinked(&mut self, now: Time) {
-        for (peer, address) in self.peers.unlinked(now, self.silence_floor) {
+        for (peer, address) in self.peers.unlinked(now, self.silence_floor, self.machine.members())
+        {
             if let Some(unsaid) = self.unlinked.speak(now) {
                 tracing::warn!(target: "handover::link", unsaid, "{peer} is heard by datagrams and cannot be reached over TCP at {address}: open the port for TCP too, or mend `advertise`; if a machine is short of processor time, this passes");
             }
@@ -338,7 +337,7 @@ impl Control {
     }
 
     fn set_gauges(&mut self) {
-        self.tally.gauge(&self.own, &self.machine);
+        self.tally.gauge(&self.machine);
         metrics::names(self.machine.names());
         metrics::registrations(self.board.names.book.len());
     }
@@ -364,8 +363,9 @@ impl Control {
         let left = self.ending == Some(Ending::Left);
         // Ends the tasks of a node that closes abruptly; one that left has none.
         let promised = self
-            .own
-            .values()
+            .machine
+            .all_own()
+            .map(Own::claim)
             .any(|claim| claim.phase == Phase::Running && claim.terms.mode == Mode::Quorum);
         let closures = self.runner.cancel_all();
         let deserted = self.ending == Some(Ending::Deserted);

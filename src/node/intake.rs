@@ -17,6 +17,7 @@ use crate::link::LinkEvent;
 use crate::rules::branch::Header;
 use crate::rules::ids::{Name, SessionId};
 use crate::rules::io::{Event, Gone};
+use crate::rules::machine::Own;
 use crate::rules::names;
 
 /// Reads that wait for the store: a node that takes over all names there can be has one for each.
@@ -49,7 +50,7 @@ impl Control {
                 if returned {
                     self.links.hasten(&from);
                     // Whoever has said goodbye is heard for a while.
-                    if self.peers.is_linked(&from) && !self.peers.is_gone(&from) {
+                    if self.peers.is_linked(&from) && !self.machine.is_gone(&from) {
                         self.names.feed(&*self.clock, || names::Event::Linked(from.clone()));
                     }
                 }
@@ -141,7 +142,9 @@ impl Control {
 
     /// Keeps a link to a session whose address is known.
     pub(super) fn want(&mut self, session: &SessionId) {
-        if let Some(address) = self.peers.wants(session) {
+        if !self.machine.has_ended(session)
+            && let Some(address) = self.peers.wants(session)
+        {
             self.links.want(session, address);
         }
     }
@@ -161,7 +164,7 @@ impl Control {
                 self.tell_conflicts(self.clock.boot());
                 self.feed(Event::LinkUp { with: session.clone() });
                 // Of one that is gone nobody says so again: it counts once it is there again.
-                if !self.peers.is_gone(&session) {
+                if !self.machine.is_gone(&session) {
                     self.names.feed(&*self.clock, || names::Event::Linked(session.clone()));
                 }
                 self.want(&session);
@@ -181,7 +184,8 @@ impl Control {
         self.conflicts.link_down(&with);
         self.rerouted = true;
         self.names.feed(&*self.clock, || names::Event::Cut(with.clone()));
-        if self.peers.link_down(&with, self.clock.boot()) {
+        self.peers.link_down(&with, self.clock.boot());
+        if self.machine.has_ended(&with) {
             self.unwant(&with);
         }
         self.feed(Event::LinkDown { with, refused });
@@ -198,7 +202,7 @@ impl Control {
             Some(Wire::RelayedNames { from: writer, to, scope, message }) => {
                 if to == self.me {
                     // Nothing binds it to its writer but the word of who relays it: of strangers nothing is taken.
-                    if self.peers.is_listed(&writer) {
+                    if self.machine.is_listed(&writer) {
                         self.machine.relayed(&writer, &from);
                         self.rerouted = true;
                         self.on_names_message(writer, scope, message);
@@ -267,7 +271,9 @@ impl Control {
             Event::Ended { name, .. } => {
                 // No commit has the progress of the last step.
                 let last = self.runner.last_progress(name);
-                if let (Some(progress), Some(claim)) = (last, self.own.get(name)) {
+                if let (Some(progress), Some(claim)) =
+                    (last, self.machine.own(name).map(Own::claim))
+                {
                     self.progress.insert(name.clone(), (claim.run, progress));
                 }
                 self.note_stop(name, None, false);

@@ -180,7 +180,6 @@ impl Control {
 
     fn on_peer_up(&mut self, peer: SessionId) -> NodeEvent {
         tracing::info!(target: "handover::node", %peer, "peer up");
-        self.peers.is_there(&peer);
         self.rerouted = true;
         self.names.feed(&*self.clock, || names::Event::Up(peer.clone()));
         if self.peers.is_linked(&peer) {
@@ -193,7 +192,7 @@ impl Control {
     /// Nothing to tell of one that was gone before this node ever met it.
     fn on_peer_gone(&mut self, peer: SessionId, why: Gone) -> Option<NodeEvent> {
         self.names.feed(&*self.clock, || names::Event::Gone(peer.clone(), why));
-        let listed = self.peers.is_listed(&peer);
+        let listed = self.machine.members().get(&peer).is_some_and(|peer| peer.announced);
         let (revision, tasks) =
             (self.machine.revision_of(&peer).map(str::to_owned), self.machine.held_by(&peer));
         match why {
@@ -208,15 +207,11 @@ impl Control {
         }
         match why {
             // Its own end of the link closes it; cutting it now would cut off our answer.
-            Gone::Left => {
-                self.gossip.retire(&peer);
-                self.peers.left(&peer);
-            }
+            Gone::Left => self.gossip.retire(&peer),
             // Nothing of it is ever heard again, so nothing asks for the link again.
             Gone::Superseded => {
                 self.gossip.retire(&peer);
                 self.unwant(&peer);
-                self.peers.left(&peer);
             }
             // If it is heard again after all, it is dialled again.
             Gone::Dead => self.unwant(&peer),

@@ -1,7 +1,8 @@
-//! Addresses of the other sessions, and which of them people have been told of. The machine knows all else; what is shown is both.
+//! The way to other sessions: their addresses and sockets. [`Members`] alone says who they are, and whether they are there.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::hash::{BuildHasher, Hash, Hasher};
+use std::mem::discriminant;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,25 +14,19 @@ use crate::rules::members::{Members, Peer};
 use crate::rules::record::NodeState;
 use crate::rules::time::Time;
 
-/// What is known of one session.
+/// The way to one session.
 #[derive(Debug, Default)]
-pub(super) struct Session {
+struct Route {
     /// What its record says.
     advertised: Option<SocketAddr>,
     /// Where an echo has come from that it advertises: what is dialled.
     located: Option<SocketAddr>,
     /// Where it was heard or linked; good for showing until its record comes.
     heard_at: Option<SocketAddr>,
+    /// A socket is open. It can outlast the session's goodbye.
     linked: bool,
     /// The address a link is kept to.
     wanted: Option<SocketAddr>,
-    /// It said goodbye.
-    left: bool,
-    /// It has been told of as being there, and not as having left: gossip goes on telling of sessions
-    /// that ended before this node began.
-    listed: bool,
-    /// Why it is not there.
-    gone: Option<Gone>,
     /// The last that came from itself.
     alive: Option<Time>,
     /// When its link broke last.
@@ -42,7 +37,7 @@ pub(super) struct Session {
     told_unlinked: bool,
 }
 
-impl Session {
+impl Route {
     /// Where it is, for all that is known.
     fn address(&self) -> Option<SocketAddr> {
         self.located.or(self.advertised).or(self.heard_at)
@@ -52,7 +47,7 @@ impl Session {
 /// All sessions but our own.
 #[derive(Debug, Default)]
 pub(super) struct Peers {
-    all: BTreeMap<SessionId, Session>,
+    all: BTreeMap<SessionId, Route>,
     /// Something that is shown has changed since it was last shown.
     dirty: bool,
     /// What the machine knew of the sessions then, in short.
@@ -79,14 +74,9 @@ impl Peers {
         self.all.get(session).is_some_and(|peer| peer.linked)
     }
 
-    /// Whether it has left, or is given up.
-    pub(super) fn is_gone(&self, session: &SessionId) -> bool {
-        self.all.get(session).is_some_and(|peer| peer.left || peer.gone.is_some())
-    }
-
     /// The sessions of a node, linked ones first: a restarted node has two for a while.
     pub(super) fn of_node(&self, node: &NodeId) -> Vec<&SessionId> {
-        let mut found: Vec<(&SessionId, &Session)> =
+        let mut found: Vec<(&SessionId, &Route)> =
             self.all.iter().filter(|(session, _)| session.node == *node).collect();
         found.sort_by_key(|(_, peer)| !peer.linked);
         found.into_iter().map(|(session, _)| session).collect()
@@ -128,17 +118,10 @@ impl Peers {
         }
     }
 
-    /// Whether the session had said goodbye, so that its link is not to be had again.
-    pub(super) fn link_down(&mut self, session: &SessionId, now: Time) -> bool {
-        let Some(peer) = self.all.get_mut(session) else {
-            return false;
-        };
-        if peer.linked {
-            peer.broke = Some(now);
+    pub(super) fn link_down(&mut self, session: &SessionId, now: Time) {
+        if let Some(peer) = self.all.get_mut(session).filter(|peer| peer.linked) {
+            (peer.linked, peer.broke, self.dirty) = (false, Some(now), true);
         }
-        self.dirty |= peer.linked;
-        peer.linked = false;
-        peer.left
     }
 
     /// A frame came from it.
@@ -152,8 +135,6 @@ impl Peers {
     /// it lived until then.
     pub(super) fn gone(&mut self, session: &SessionId, why: Gone) {
         if let Some(peer) = self.all.get_mut(session) {
-            self.dirty |= peer.gone != Some(why);
-            peer.gone = Some(why);
             // Who comes back is given time for a link.
             peer.unlinked = None;
             if why == Gone::Dead {
@@ -167,35 +148,12 @@ impl Peers {
         self.all.get(session)?.alive
     }
 
-    /// It said goodbye: its link is its own to close.
-    pub(super) fn left(&mut self, session: &SessionId) {
-        if let Some(peer) = self.all.get_mut(session) {
-            peer.left = true;
-            self.dirty |= std::mem::take(&mut peer.listed);
-        }
-    }
-
-    /// It is there, perhaps after all.
-    pub(super) fn is_there(&mut self, session: &SessionId) {
-        if let Some(peer) = self.entry(session) {
-            peer.left = false;
-            peer.gone = None;
-            peer.listed = true;
-            self.dirty = true;
-        }
-    }
-
-    /// Whether it has been told of as being there.
-    pub(super) fn is_listed(&self, session: &SessionId) -> bool {
-        self.all.get(session).is_some_and(|peer| peer.listed)
-    }
-
     /// The address to keep a link to, if that is not kept already. Neither the source of a datagram,
     /// which behind NAT is nobody's listener, nor an address that is only said to be the peer's.
     pub(super) fn wants(&mut self, session: &SessionId) -> Option<SocketAddr> {
         let peer = self.all.get_mut(session)?;
         let address = peer.located?;
-        if peer.left || peer.wanted == Some(address) {
+        if peer.wanted == Some(address) {
             return None;
         }
         peer.wanted = Some(address);
@@ -220,9 +178,8 @@ impl Peers {
         self.all.is_empty()
     }
 
-    /// The sessions that have not left: what is silent may be back.
-    pub(super) fn not_left(&self) -> impl Iterator<Item = &SessionId> {
-        self.all.iter().filter(|(_, peer)| !peer.left).map(|(session, _)| session)
+    pub(super) fn sessions(&self) -> impl Iterator<Item = &SessionId> {
+        self.all.keys()
     }
 
     /// The sessions that a link stands to, and that are not about to go.
@@ -241,12 +198,14 @@ impl Peers {
         &mut self,
         now: Time,
         patience: Duration,
+        members: &Members,
     ) -> Vec<(SessionId, SocketAddr)> {
-        let late = |peer: &Session| {
-            let there = peer.listed && peer.gone.is_none();
-            there && peer.unlinked.is_some_and(|since| now.since(since) > patience)
-        };
-        let untold = self.all.iter_mut().filter(|(_, peer)| !peer.told_unlinked && late(peer));
+        let late = |peer: &Route| peer.unlinked.is_some_and(|since| now.since(since) > patience);
+        let is_there = |session| members.get(session).is_some_and(Peer::is_present);
+        let untold = self
+            .all
+            .iter_mut()
+            .filter(|(session, peer)| !peer.told_unlinked && late(peer) && is_there(session));
         untold
             .filter_map(|(session, peer)| {
                 let address = peer.address()?;
@@ -284,42 +243,36 @@ impl Peers {
     }
 
     pub(super) fn shown(&self, members: &Members) -> Vec<PeerStatus> {
-        let show = |(session, peer): (&SessionId, &Session)| {
-            let known = members.get(session);
-            let record = known.and_then(|known| known.record.as_ref());
-            let load = known.map(|known| known.load).unwrap_or_default();
-            PeerStatus {
-                session: session.clone(),
-                address: peer.address(),
-                state: known.map(|known| known.state).unwrap_or_default(),
-                gone: peer.gone,
-                revision: record.map(|record| record.revision.clone()),
-                running: load.running,
-                full: load.full,
-                linked: peer.linked,
-                kinds: record.iter().flat_map(|record| record.kinds.keys().cloned()).collect(),
-            }
-        };
-        let present = self.all.iter().filter(|(_, peer)| peer.listed && peer.gone.is_none());
+        let present = members.iter().filter(|(_, peer)| peer.is_present());
         let present: BTreeSet<&NodeId> = present.map(|(session, _)| &session.node).collect();
         // A node that has come back is shown once.
-        let listed = |(session, peer): &(&SessionId, &Session)| {
-            peer.listed && (peer.gone.is_none() || !present.contains(&session.node))
+        let is_shown = |(session, peer): &(&SessionId, &Peer)| {
+            peer.is_listed() && (peer.gone.is_none() || !present.contains(&session.node))
         };
-        self.all.iter().filter(listed).map(show).collect()
+        let show = |(session, peer): (&SessionId, &Peer)| PeerStatus {
+            session: session.clone(),
+            address: self.address(session),
+            state: peer.state,
+            gone: peer.gone.map(|(why, _)| why),
+            revision: peer.record.as_ref().map(|record| record.revision.clone()),
+            running: peer.load.running,
+            full: peer.load.full,
+            linked: self.is_linked(session),
+            kinds: peer.record.iter().flat_map(|record| record.kinds.keys().cloned()).collect(),
+        };
+        members.iter().filter(is_shown).map(show).collect()
     }
 
     /// Forgets who is neither linked nor dialled, the longest unheard first: gossip does not say of a
     /// session that it never carried when that is over.
     fn make_room(&mut self) -> bool {
         let idle = self.all.iter().filter(|(_, peer)| !peer.linked && peer.wanted.is_none());
-        let least =
-            idle.min_by_key(|(_, peer)| (peer.listed, peer.advertised.is_some(), peer.alive));
+        let least = idle.min_by_key(|(_, peer)| (peer.advertised.is_some(), peer.alive));
         let least = least.map(|(session, _)| session.clone());
         least.is_some_and(|least| self.all.remove(&least).is_some())
     }
 
-    fn entry(&mut self, session: &SessionId) -> Option<&mut Session> {
+    fn entry(&mut self, session: &SessionId) -> Option<&mut Route> {
         if !self.all.contains_key(session) {
             if self.all.len() >= Self::MAX && !self.make_room() {
                 return None;
@@ -332,9 +285,10 @@ impl Peers {
 
 /// What is shown of sessions and can change without a word to [`Peers`]: tells one set of them from the next.
 fn in_short(members: &Members) -> u64 {
-    let mut hasher = DefaultHasher::new();
+    let mut hasher = foldhash::quality::FixedState::default().build_hasher();
     for (_, peer) in members.iter() {
         (peer.state, peer.load.running, peer.load.full, peer.record.is_some()).hash(&mut hasher);
+        (peer.announced, peer.gone.map(|(why, _)| discriminant(&why))).hash(&mut hasher);
     }
     hasher.finish()
 }
@@ -350,6 +304,16 @@ mod tests {
 
     fn session(number: u128) -> SessionId {
         SessionId::new(NodeId::new("n").unwrap(), Uuid::from_u128(number))
+    }
+
+    fn nobody() -> Members {
+        Members::new(Time::ZERO, session(9), Timing::default(), true, &[])
+    }
+
+    /// A session is told of as being there, or as gone.
+    fn tell(members: &mut Members, number: u128, gone: Option<Gone>) {
+        let peer = members.entry(&session(number), Time::ZERO).unwrap();
+        (peer.announced, peer.gone) = (true, gone.map(|why| (why, Time::ZERO)));
     }
 
     #[test]
@@ -376,15 +340,18 @@ mod tests {
         let at = |second| Time::from_micros(second * 1_000_000);
         let address: SocketAddr = ([127, 0, 0, 1], 4000).into();
         let floor = Duration::from_secs(10);
-        let told = |peers: &mut Peers, second| peers.unlinked(at(second), floor);
+        let (mut there, mut away) = (nobody(), nobody());
+        tell(&mut there, 1, None);
+        tell(&mut away, 1, Some(Gone::Silent));
+        let told = |peers: &mut Peers, second| peers.unlinked(at(second), floor, &there);
         let hear = |peers: &mut Peers, seconds: std::ops::Range<u64>| {
             for second in seconds {
                 peers.heard(&one, address, at(second));
             }
         };
         hear(&mut peers, 0..12);
-        assert_eq!(told(&mut peers, 11), [], "it is not there yet");
-        peers.is_there(&one);
+        assert_eq!(peers.unlinked(at(11), floor, &nobody()), [], "it is not there yet");
+        assert_eq!(peers.unlinked(at(11), floor, &away), [], "or not any more");
         assert_eq!(told(&mut peers, 10), [], "not for longer than that");
         assert_eq!(told(&mut peers, 11), [(one.clone(), address)]);
         assert_eq!(told(&mut peers, 100), [], "once");
@@ -405,26 +372,23 @@ mod tests {
         peers.gone(&one, Gone::Silent);
         assert_eq!(told(&mut peers, 190), []);
         hear(&mut peers, 190..191);
-        peers.is_there(&one);
         assert_eq!(told(&mut peers, 200), []);
         assert_eq!(told(&mut peers, 201), [(one.clone(), address)]);
     }
 
     #[test]
     fn who_is_gone_is_shown_as_gone_until_its_node_is_back() {
-        let mut peers = Peers::default();
-        let nobody = Members::new(Time::ZERO, session(9), Timing::default(), true, &[]);
-        let shown = |peers: &Peers| peers.shown(&nobody);
-        peers.is_there(&session(1));
-        peers.gone(&session(1), Gone::Dead);
-        let now = shown(&peers);
+        let mut members = nobody();
+        let shown = |members: &Members| Peers::default().shown(members);
+        tell(&mut members, 1, Some(Gone::Dead));
+        let now = shown(&members);
         assert_eq!((now.len(), now[0].gone), (1, Some(Gone::Dead)));
-        peers.is_there(&session(2));
-        let now = shown(&peers);
+        tell(&mut members, 2, None);
+        let now = shown(&members);
         assert_eq!((now.len(), &now[0].session, now[0].gone), (1, &session(2), None));
-        peers.gone(&session(2), Gone::Silent);
-        assert_eq!(shown(&peers).len(), 2);
-        peers.is_there(&session(2));
-        assert_eq!(shown(&peers)[0].gone, None);
+        tell(&mut members, 2, Some(Gone::Silent));
+        assert_eq!(shown(&members).len(), 2);
+        tell(&mut members, 2, Some(Gone::Left));
+        assert_eq!(shown(&members).len(), 1, "a session that has left is not shown");
     }
 }

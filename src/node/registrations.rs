@@ -324,9 +324,9 @@ impl Control {
                 let is_linked = self.peers.is_linked(&from);
                 if scope != Scope::All
                     && !joined.registrar.knows(&from)
-                    && (is_linked || self.peers.is_listed(&from))
+                    && (is_linked || self.machine.is_listed(&from))
                     // Its last words may come after its goodbye.
-                    && !self.peers.is_gone(&from)
+                    && !self.machine.is_gone(&from)
                 {
                     joined.registrar.handle(now, Event::Up(from.clone()));
                     if is_linked {

@@ -20,6 +20,7 @@ use crate::registry::{Entry, TaskState};
 use crate::rules::branch::Progress;
 use crate::rules::ids::{Kind, Name, RunId, SessionId};
 use crate::rules::io::{Action, Event};
+use crate::rules::machine::Own;
 use crate::rules::record::Versions;
 use crate::signal::Signal;
 
@@ -177,8 +178,8 @@ impl Control {
         draining.wait(reply);
         let deadline = draining.deadline();
         self.draining = Some(draining);
-        let holding = self.own.values().filter(|claim| claim.phase.is_held());
-        tracing::info!(target: "handover::drain", session = %self.me, tasks = holding.count(), ?budget, "draining");
+        let holding = self.machine.all_own().filter(|own| own.claim().phase.is_held()).count();
+        tracing::info!(target: "handover::drain", session = %self.me, tasks = holding, ?budget, "draining");
         self.runner.draining(Some(deadline));
         self.feed(Event::Drain { deadline });
         self.show_state(self.machine.state());
@@ -225,23 +226,24 @@ impl Control {
             .staying(self.machine.members())
             .map(|session| session.node.clone())
             .collect();
-        let stored =
-            |name: &&Name| self.machine.is_on_disk(name) && !self.unrecorded.contains(*name);
-        let stored = self.own.keys().filter(stored);
+        let name = |own: Own<'_>| own.claim().name.clone();
+        let stored = self.machine.all_own().filter(|own| own.is_on_disk()).map(name);
+        let stored = stored.filter(|name| !self.unrecorded.contains(name)).collect();
         let entries = self.board.registry.list("").into_iter();
         let has = |entry: &Entry| {
             let is_free = matches!(entry.state, TaskState::Stored | TaskState::Released);
-            entry.session != self.me && !is_free && !self.peers.is_gone(&entry.session)
+            entry.session != self.me && !is_free && !self.machine.is_gone(&entry.session)
         };
         let elsewhere = entries.filter(has).map(|e| (e.name, e.state == TaskState::Parked));
         let elsewhere = elsewhere.collect();
-        let unrunnable = self.own.keys().filter(|name| !self.machine.is_runnable_elsewhere(name));
-        let (stored, unrunnable) = (stored.cloned().collect(), unrunnable.cloned().collect());
+        let unrunnable = self.machine.all_own().filter(|own| !own.is_runnable_elsewhere());
+        let unrunnable = unrunnable.map(name).collect();
+        let own = self.machine.all_own().map(|own| (name(own), own.claim().clone())).collect();
         let keepers = Keepers { stored, linked, elsewhere, unrunnable };
         let Some(draining) = self.draining.as_mut() else {
             return;
         };
-        let report = draining.finish(now, &self.own, &keepers, abort);
+        let report = draining.finish(now, &own, &keepers, abort);
         metrics::drained(report);
         tracing::info!(
             target: "handover::drain",
@@ -297,9 +299,8 @@ impl Control {
                 (kind.clone(), KindStatus { oldest, newest, writes, one_way: 0 })
             })
             .collect();
-        for name in self.own.keys().filter(|name| self.machine.is_one_way(name)) {
-            let kind = self.machine.spec(name).and_then(|spec| kinds.get_mut(&spec.kind));
-            if let Some(kind) = kind {
+        for own in self.machine.all_own().filter(|own| own.is_one_way()) {
+            if let Some(kind) = kinds.get_mut(own.kind()) {
                 kind.one_way += 1;
             }
         }

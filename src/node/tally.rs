@@ -9,7 +9,7 @@ use super::metrics;
 use crate::registry::TaskState;
 use crate::rules::branch::Header;
 use crate::rules::claim::{Claim, Phase};
-use crate::rules::ids::{Name, RunId, SessionId};
+use crate::rules::ids::{Kind, Name, RunId, SessionId};
 use crate::rules::io::{Cause, Origin};
 use crate::rules::machine::{Machine, Needs};
 use crate::rules::time::Time;
@@ -37,9 +37,9 @@ pub(super) struct Tally {
     /// When a name was last seen to change the session that runs it.
     moved: BTreeMap<Name, Time>,
     /// The gauges that were set, to be zeroed when nothing is counted under them.
-    tasks: BTreeMap<(String, TaskState), usize>,
+    tasks: BTreeMap<(Kind, TaskState), usize>,
     parked: BTreeMap<Needs, usize>,
-    one_way: BTreeMap<String, usize>,
+    one_way: BTreeMap<Kind, usize>,
     expired: Time,
 }
 
@@ -274,31 +274,27 @@ impl Tally {
     }
 
     /// Sets the gauges of what this node holds.
-    pub(super) fn gauge(&mut self, own: &BTreeMap<Name, Claim>, machine: &Machine) {
+    pub(super) fn gauge(&mut self, machine: &Machine) {
         let counts = self.tasks.values_mut().chain(self.parked.values_mut());
         counts.chain(self.one_way.values_mut()).for_each(|count| *count = 0);
-        for (name, claim) in own {
-            if !claim.phase.is_held() {
-                continue;
-            }
-            if let Some(needs) = machine.needs(name) {
+        for own in machine.all_own().filter(|own| own.claim().phase.is_held()) {
+            if let Some(needs) = own.needs() {
                 *self.parked.entry(needs).or_default() += 1;
             }
-            let kind = machine.spec(name).map(|spec| spec.kind.to_string());
-            let kind = kind.unwrap_or_else(|| "unknown".into());
-            if machine.is_one_way(name) {
+            let (claim, kind) = (own.claim(), own.kind().clone());
+            if own.is_one_way() {
                 *self.one_way.entry(kind.clone()).or_default() += 1;
             }
             *self.tasks.entry((kind, TaskState::of(&claim.phase))).or_default() += 1;
         }
         for ((kind, state), count) in &self.tasks {
-            metrics::tasks(kind, state.as_str(), *count);
+            metrics::tasks(kind.as_str(), state.as_str(), *count);
         }
         for (needs, count) in &self.parked {
             metrics::parked(needs, *count);
         }
         for (kind, count) in &self.one_way {
-            metrics::one_way(kind, *count);
+            metrics::one_way(kind.as_str(), *count);
         }
         self.one_way.retain(|_, count| *count > 0);
         self.tasks.retain(|_, count| *count > 0);

@@ -274,17 +274,17 @@ impl Env {
     /// counts before a datagram of its own, fresh and echoed, ends the burial (Rule 24).
     fn is_from_the_grave(&mut self, event: &Event) -> bool {
         if let Event::Record { of, record } = event
-            && self.graves.buried.contains_key(of)
+            && self.is_buried(of)
         {
             self.graves.epitaphs.insert(of.clone(), record.clone());
         }
         match event {
-            Event::Heard { from, echoed: None, .. } => self.graves.buried.contains_key(from),
+            Event::Heard { from, echoed: None, .. } => self.is_buried(from),
             Event::Heartbeat { of }
             | Event::Suspicion { of, .. }
             | Event::Record { of, .. }
             | Event::Load { of, .. }
-            | Event::CaughtUp { of } => self.graves.buried.contains_key(of),
+            | Event::CaughtUp { of } => self.is_buried(of),
             _ => false,
         }
     }

@@ -1,6 +1,5 @@
 //! What is known of names: other sessions' claims, and specs, within bounds (Rule 26).
 
-use super::local::Doing;
 use super::task::Task;
 use super::{Env, MAX_OTHER_SPECS};
 use crate::rules::claim::{Claim, Phase, Spec};
@@ -40,8 +39,7 @@ impl Task {
         if !self.admits(env) {
             return;
         }
-        if !env.graves.buried.contains_key(&claim.session)
-            && env.members.entry(&claim.session, env.now.at).is_none()
+        if !env.is_buried(&claim.session) && env.members.entry(&claim.session, env.now.at).is_none()
         {
             return;
         }

@@ -12,6 +12,7 @@ mod holding;
 mod knowledge;
 mod local;
 mod publish;
+mod status;
 mod task;
 mod tasks;
 
@@ -113,7 +114,6 @@ mod standstill;
 #[cfg(all(test, core_tests))]
 mod tests;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 pub use config::{MachineConfig, OnLostState};
@@ -122,13 +122,13 @@ pub use drain::GOODBYE;
 use env::Env;
 use local::Local;
 pub use needs::Needs;
+pub use status::Own;
 use task::Task;
 use tasks::Tasks;
 
 use super::claim::Spec;
-use super::ids::{Kind, Name, RunId, SessionId};
+use super::ids::{Kind, Name, SessionId};
 use super::io::{Action, Event, Fences, Gone, Notice, Now};
-use super::members::{Members, Peer};
 use super::message::Message;
 use super::mode::Mode;
 use super::placement::{self, Candidate};
@@ -220,100 +220,6 @@ impl Machine {
             .into_iter()
             .flatten()
             .fold(tick, Time::min)
-    }
-
-    /// See [`Env::relay_to`].
-    pub fn relay_to(&self, session: &SessionId) -> Option<&SessionId> {
-        self.env.relay_to(session)
-    }
-
-    /// My state.
-    pub fn state(&self) -> NodeState {
-        self.env.said.state
-    }
-
-    /// Whether this node has lost the right to what a node of its mode holds while it is heard, such as locks.
-    pub fn is_fenced(&self) -> bool {
-        self.env.said.state.is_fenced() || self.env.fencing.is_fenced(self.env.config.mode)
-    }
-
-    /// How many names a session has, for all that is known here.
-    pub fn held_by(&self, session: &SessionId) -> usize {
-        let names = self.env.known.claims.names_of(session);
-        let has = |name: &&Name| {
-            let claim = self.tasks.get(name).and_then(|task| task.claims.get(session));
-            claim.is_some_and(|claim| claim.phase.is_held())
-        };
-        names.iter().filter(has).count()
-    }
-
-    /// Whether this node does its part in `quorum`: a voter that has just started gives no votes, and if another one stopped
-    /// now, tasks would stand still.
-    pub fn may_vote(&self) -> bool {
-        let is_voter = self.env.config.voters.contains(&self.env.config.me.node);
-        !is_voter || self.env.now.at >= self.env.ballots.begins()
-    }
-
-    /// Whether what runs here would go on if this process ended.
-    pub fn may_end(&self) -> bool {
-        self.env.config.durable || self.env.members.iter().any(|(_, peer)| peer.keeps())
-    }
-
-    /// All sessions known.
-    pub const fn members(&self) -> &Members {
-        &self.env.members
-    }
-
-    /// The revision of a session, also of one that is buried.
-    pub fn revision_of(&self, session: &SessionId) -> Option<&str> {
-        self.env.record_of(session).map(|record| record.revision.as_str())
-    }
-
-    /// How many names are known, against [`MachineConfig::max_names`].
-    pub fn names(&self) -> usize {
-        self.env.known.names
-    }
-
-    /// A spec known.
-    pub fn spec(&self, name: &Name) -> Option<&Spec> {
-        self.tasks.get(name)?.spec.as_ref()
-    }
-
-    /// The kind of a run, if that is known here.
-    pub fn kind_of(&self, name: &Name, run: RunId) -> Option<&Kind> {
-        self.tasks.get(name)?.spec_of(run).map(|spec| &spec.kind)
-    }
-
-    /// What a task waits for that is kept here; none if it waits for nothing, or only for an order.
-    pub fn needs(&self, name: &Name) -> Option<Needs> {
-        self.tasks.get(name)?.needs(&self.env)
-    }
-
-    /// Whether another node that is there could run a task that this one has, or has let go of.
-    pub fn is_runnable_elsewhere(&self, name: &Name) -> bool {
-        self.tasks.get(name).is_some_and(|task| task.is_runnable_elsewhere(&self.env))
-    }
-
-    /// Whether the newest state of a task that this node has, or has let go of, outlasts it on its disk.
-    pub fn is_on_disk(&self, name: &Name) -> bool {
-        self.tasks.get(name).is_some_and(|task| task.is_on_disk(&self.env))
-    }
-
-    /// Whether a node that is there, or was lately, cannot go on from the newest state of a task that is held here.
-    pub fn is_one_way(&self, name: &Name) -> bool {
-        self.tasks.get(name).is_some_and(|task| task.is_one_way(&self.env))
-    }
-
-    /// Those that are there and have no link to this node, each with who relays to it, if that one has said so of late.
-    pub fn unlinked(&self) -> BTreeMap<SessionId, Option<SessionId>> {
-        let (now, patience) = (self.env.now.at, self.env.config.timing.unheard_after());
-        let lately =
-            |peer: &Peer| peer.via.as_ref().is_some_and(|(_, at)| now.since(*at) <= patience);
-        let all = self.env.members.iter().filter(|(_, peer)| peer.gone.is_none() && !peer.linked);
-        let relay = |(session, peer): (&SessionId, &Peer)| {
-            (session.clone(), self.env.relay_to(session).filter(|_| lately(peer)).cloned())
-        };
-        all.map(relay).collect()
     }
 
     /// What a session said came by way of that one: the answer goes back as it came.

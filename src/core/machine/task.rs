@@ -4,17 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use litemap::LiteMap;
 
+use super::Env;
 use super::blame::Blame;
 use super::conflict::Owed;
 use super::deliver::Gift;
 use super::found::Found;
 use super::keep::Written;
-use super::local::Local;
+use super::local::{Doing, Local};
 use super::outputs::End;
 use super::publish::Shown;
 use super::start::Calls;
 use crate::rules::branch::{Branches, Header, Position};
-use crate::rules::claim::{Desired, Spec};
+use crate::rules::claim::{Claim, Desired, Spec};
 use crate::rules::claims::Claims;
 use crate::rules::ids::{Name, RunId, SessionId};
 use crate::rules::time::Time;
@@ -145,12 +146,37 @@ impl Task {
     }
 
     /// Checks the invariants between two events.
-    pub(super) fn check(&self) -> Result<(), &'static str> {
-        let local = self.local.as_deref();
-        let of_me = |local: &Local| local.claim.name == self.name;
-        match () {
-            () if !local.is_none_or(of_me) => Err("the claim is of another name"),
-            () => local.map_or(Ok(()), Local::check),
+    pub(super) fn check(&self, env: &Env) -> Result<(), &'static str> {
+        let (local, published) = (self.local.as_deref(), self.claims.get(&env.config.me));
+        let said = |claim: &Claim| (claim.number, claim.version, claim.epoch, claim.phase.clone());
+        let is_seen = |epoch| self.claims.epoch() >= Some(epoch);
+        let is_sound = |run: &RunId, header: &Header| {
+            header.name == self.name && header.run == *run && is_seen(header.position.epoch)
+        };
+        let is_ending = local.is_some_and(|local| matches!(local.doing, Doing::Ending { .. }));
+        let invariants = [
+            (
+                self.claims.iter().all(|claim| claim.name == self.name && is_seen(claim.epoch)),
+                "a claim is of another name, or above the highest epoch",
+            ),
+            (
+                self.held.iter().all(|(run, held)| held.iter().all(|header| is_sound(run, header))),
+                "a checkpoint is of another run, or above the highest epoch",
+            ),
+            (
+                local.map(|local| said(&local.claim)) == published.map(said),
+                "this node's claim is not the one that it has published",
+            ),
+            (self.end.iter().all(|end| end.claim.phase.is_terminal()), "its end is none"),
+            (!is_ending || self.end.is_some(), "it ends without an end"),
+            (
+                self.found.is_some() == env.agenda.found.contains(&self.name),
+                "a run that was found is not on the agenda",
+            ),
+        ];
+        match invariants.into_iter().find(|(holds, _)| !holds) {
+            Some((_, broken)) => Err(broken),
+            None => local.map_or(Ok(()), Local::check),
         }
     }
 

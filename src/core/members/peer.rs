@@ -144,9 +144,22 @@ impl Peer {
 
     /// Was heard, and has not said that it is no more: in `lonely` and `quorum` it is missed.
     pub const fn may_echo(&self) -> bool {
-        self.was_met()
-            && !self.may_be_recorded()
-            && !matches!(self.gone, Some((Gone::Left | Gone::Superseded, _)))
+        self.was_met() && !self.may_be_recorded() && !self.has_ended()
+    }
+
+    /// Has said goodbye, or a newer process has replaced it: no link to it is to be had again.
+    pub const fn has_ended(&self) -> bool {
+        matches!(self.gone, Some((Gone::Left | Gone::Superseded, _)))
+    }
+
+    /// People were told that it is there, and not that it has left.
+    pub const fn is_listed(&self) -> bool {
+        self.announced && !self.has_ended()
+    }
+
+    /// People were told that it is there, and it still is.
+    pub const fn is_present(&self) -> bool {
+        self.announced && self.gone.is_none()
     }
 
     /// May be given tasks.

@@ -16,7 +16,7 @@ impl Task {
     fn answer(&mut self, env: &mut Env, question: Question) -> Answer {
         let Question { claim, spec, from, unseen } = question;
         let (verdict, step_back) = self.verdict(env, &claim);
-        let is_buried = from.is_some_and(|dead| env.graves.buried.contains_key(&dead));
+        let is_buried = from.is_some_and(|dead| env.is_buried(&dead));
         let mut answer = Answer {
             verdict: if verdict == Verdict::Ok && is_buried { Verdict::Buried } else { verdict },
             past: env.boot.past(env.now.at, env.config.timing.boot_wait),
@@ -34,7 +34,7 @@ impl Task {
         answer.known = (self.claims.iter())
             .filter(|known| known.session != claim.session)
             .filter(|known| !known.phase.is_held() || env.is_void(known))
-            .filter(|known| !env.graves.buried.contains_key(&known.session))
+            .filter(|known| !env.is_buried(&known.session))
             .filter(|known| known.beats(&claim) || known.ends(&claim))
             .take(limits::OF_ONE)
             .cloned()

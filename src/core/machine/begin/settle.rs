@@ -483,8 +483,7 @@ impl Env {
     /// A claim of a session that is gone or buried holds nothing.
     pub(super) fn is_void(&self, claim: &Claim) -> bool {
         claim.session != self.config.me
-            && (self.members.is_gone(&claim.session)
-                || self.graves.buried.contains_key(&claim.session))
+            && (self.members.is_gone(&claim.session) || self.is_buried(&claim.session))
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::desire::Order;
-use super::local::{Caller, Doing, Purpose};
+use super::local::{Caller, Purpose};
 use super::task::Task;
 use super::{Env, Machine};
 use crate::rules::claim::{Claim, Phase, Spec};

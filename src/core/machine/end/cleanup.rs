@@ -237,7 +237,7 @@ impl Task {
         let heard = local.claim.phase == Phase::Superseded
             && self.claims.iter().all(|other| {
                 other.session == env.config.me
-                    || env.graves.buried.contains_key(&other.session)
+                    || env.is_buried(&other.session)
                     || other.phase == Phase::Superseded
                     || other.has_won()
             });

@@ -6,7 +6,6 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::copies::{Copies, END};
-use super::local::Doing;
 use super::task::Task;
 use super::{Env, Machine};
 use crate::rules::claim::{Claim, Spec};

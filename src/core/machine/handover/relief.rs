@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::copies::{Copies, END};
 use super::deliver::Gift;
-use super::local::{Doing, Purpose};
+use super::local::Purpose;
 use super::recover::transfer_time;
 use super::task::Task;
 use super::{Env, Machine};

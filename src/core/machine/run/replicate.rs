@@ -8,7 +8,7 @@ use super::Env;
 use super::copies::Copies;
 use super::deliver::Gift;
 use super::keep::writing;
-use super::local::{Doing, Local, Why};
+use super::local::{Doing, Local};
 use super::recover::transfer_time;
 use super::task::Task;
 use crate::rules::branch::{Ancestor, Header, Position, higher};

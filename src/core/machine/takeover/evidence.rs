@@ -71,7 +71,7 @@ impl Machine {
 
     /// What a session that is back can do was told while it counted as buried.
     fn unbury(&mut self, session: &SessionId) {
-        if !self.env.graves.buried.contains_key(session)
+        if !self.env.is_buried(session)
             && let Some(record) = self.env.graves.epitaphs.remove(session)
         {
             self.on_record(session, record);
@@ -89,7 +89,7 @@ impl Machine {
                 return;
             }
             // Also one that is not known yet: its claims may come later, by another path.
-            if !self.env.graves.buried.contains_key(&old) {
+            if !self.env.is_buried(&old) {
                 self.gone(&old, Gone::Superseded);
             }
         }
@@ -109,7 +109,7 @@ impl Machine {
             return;
         }
         // Of one that is buried here nothing is known any more but that.
-        if !self.env.graves.buried.contains_key(of) {
+        if !self.env.is_buried(of) {
             self.env.members.gossiped(of, self.env.now.at);
         }
         for (name, claim) in changes {

@@ -14,7 +14,7 @@ impl Machine {
     pub(super) fn on_told_gone(&mut self, sessions: Vec<(SessionId, Gone)>) {
         for (session, why) in sessions.into_iter().take(limits::LISTED) {
             if is_told(why)
-                && !self.env.graves.buried.contains_key(&session)
+                && !self.env.is_buried(&session)
                 && self.env.members.told_gone(self.env.now.at, &session, why)
             {
                 self.on_gone(&session, why);
@@ -72,7 +72,7 @@ impl Env {
 
     /// What is known here of the end of a session that somebody does not hear.
     pub(super) fn end_of(&self, session: &SessionId) -> Option<Message> {
-        if self.graves.buried.contains_key(session) {
+        if self.is_buried(session) {
             return Some(Message::Buried { sessions: vec![session.clone()] });
         }
         let (why, _) = self.members.get(session)?.gone.filter(|(why, _)| is_told(*why))?;

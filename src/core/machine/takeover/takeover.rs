@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::local::{Doing, Purpose};
+use super::local::Purpose;
 use super::task::Task;
 use super::{Env, MAX_BURIED, Machine, TICK};
 use crate::rules::branch::Branches;
@@ -124,9 +124,7 @@ impl Task {
     fn vacant(&self, env: &Env) -> Option<(Claim, Time, Cause)> {
         let claims = || {
             let claims = self.claims.iter();
-            claims.filter(|c| {
-                c.phase != Phase::Superseded && !env.graves.buried.contains_key(&c.session)
-            })
+            claims.filter(|c| c.phase != Phase::Superseded && !env.is_buried(&c.session))
         };
         let top = claims().max_by(|a, b| a.order(b))?;
         // A run that was only asked for, or that its node has let go of, does not come before one that was at work.
@@ -297,6 +295,10 @@ impl Task {
 }
 
 impl Env {
+    pub(super) fn is_buried(&self, session: &SessionId) -> bool {
+        self.graves.buried.contains_key(session)
+    }
+
     /// Voids a dead session's claims (Rule 24).
     pub(super) fn bury(&mut self, session: &SessionId) {
         self.graves.buried.insert(session.clone(), self.now.at);

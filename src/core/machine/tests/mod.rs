@@ -50,10 +50,10 @@ mod spine;
 mod true_causes;
 mod world;
 
-use super::Machine;
 use super::local::Local;
 use super::task::Task;
-use crate::rules::claim::Claim;
+use super::{Machine, Needs, Own};
+use crate::rules::claim::{Claim, Spec};
 use crate::rules::ids::{Name, SessionId};
 use crate::rules::lease::Epoch;
 
@@ -71,6 +71,22 @@ impl Machine {
     fn has_end_of(&self, name: &str) -> bool {
         let task = self.tasks.get(&world::name(name));
         task.is_some_and(|task| task.copied_run(&self.env).is_some())
+    }
+
+    fn spec(&self, name: &Name) -> Option<&Spec> {
+        self.tasks.get(name)?.spec.as_ref()
+    }
+
+    fn needs(&self, name: &Name) -> Option<Needs> {
+        self.own(name)?.needs()
+    }
+
+    fn is_on_disk(&self, name: &Name) -> bool {
+        self.own(name).is_some_and(Own::is_on_disk)
+    }
+
+    fn is_one_way(&self, name: &Name) -> bool {
+        self.own(name).is_some_and(Own::is_one_way)
     }
 
     fn view(&self) -> Known<'_> {

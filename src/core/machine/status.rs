@@ -1,0 +1,157 @@
+//! The questions that the node asks the machine. None of them changes anything.
+
+use std::collections::BTreeMap;
+
+use super::task::Task;
+use super::{Env, Machine, Needs};
+use crate::rules::claim::Claim;
+use crate::rules::ids::{Kind, Name, RunId, SessionId};
+use crate::rules::members::{Members, Peer};
+use crate::rules::record::NodeState;
+
+/// A task of which this node publishes a claim.
+#[derive(Clone, Copy, Debug)]
+pub struct Own<'a> {
+    claim: &'a Claim,
+    kind: &'a Kind,
+    task: &'a Task,
+    env: &'a Env,
+}
+
+impl<'a> Own<'a> {
+    fn of(task: &'a Task, env: &'a Env) -> Option<Self> {
+        let kind = &task.local.as_ref()?.spec.kind;
+        Some(Self { claim: task.claims.get(&env.config.me)?, kind, task, env })
+    }
+
+    /// The claim, as published.
+    pub const fn claim(self) -> &'a Claim {
+        self.claim
+    }
+
+    /// The task's kind.
+    pub const fn kind(self) -> &'a Kind {
+        self.kind
+    }
+
+    /// The need of a task that is kept here; none if it waits for nothing, or only for an order.
+    pub fn needs(self) -> Option<Needs> {
+        self.task.needs(self.env)
+    }
+
+    /// Whether another node that is there could run it.
+    pub fn is_runnable_elsewhere(self) -> bool {
+        self.task.is_runnable_elsewhere(self.env)
+    }
+
+    /// Whether its newest state outlasts this node on its disk.
+    pub fn is_on_disk(self) -> bool {
+        self.task.is_on_disk(self.env)
+    }
+
+    /// Whether a node that is there, or was lately, cannot go on from its newest state.
+    pub fn is_one_way(self) -> bool {
+        self.task.is_one_way(self.env)
+    }
+}
+
+impl Machine {
+    /// A task, if this node publishes a claim of it.
+    pub fn own(&self, name: &Name) -> Option<Own<'_>> {
+        Own::of(self.tasks.get(name)?, &self.env)
+    }
+
+    /// All such tasks. Takes time in proportion to the names that are known.
+    pub fn all_own(&self) -> impl Iterator<Item = Own<'_>> {
+        self.tasks.iter().filter_map(|task| Own::of(task, &self.env))
+    }
+
+    /// Whether there is any.
+    pub fn claims_any(&self) -> bool {
+        self.env.known.claims.has_any_of(&self.env.config.me)
+    }
+
+    /// Whether a session is known to be gone, also once it is buried.
+    pub fn is_gone(&self, session: &SessionId) -> bool {
+        self.env.members.is_gone(session) || self.env.is_buried(session)
+    }
+
+    /// Whether a session [has ended](Peer::has_ended), or is buried: it is not dialled.
+    pub fn has_ended(&self, session: &SessionId) -> bool {
+        self.env.members.get(session).map_or_else(|| self.env.is_buried(session), Peer::has_ended)
+    }
+
+    /// See [`Peer::is_listed`].
+    pub fn is_listed(&self, session: &SessionId) -> bool {
+        self.env.members.get(session).is_some_and(Peer::is_listed)
+    }
+
+    /// My state.
+    pub fn state(&self) -> NodeState {
+        self.env.said.state
+    }
+
+    /// Whether this node has lost the right to what a node of its mode holds while it is heard, such as locks.
+    pub fn is_fenced(&self) -> bool {
+        self.env.said.state.is_fenced() || self.env.fencing.is_fenced(self.env.config.mode)
+    }
+
+    /// How many names a session has, for all that is known here.
+    pub fn held_by(&self, session: &SessionId) -> usize {
+        let names = self.env.known.claims.names_of(session);
+        let has = |name: &&Name| {
+            let claim = self.tasks.get(name).and_then(|task| task.claims.get(session));
+            claim.is_some_and(|claim| claim.phase.is_held())
+        };
+        names.iter().filter(has).count()
+    }
+
+    /// Whether this node does its part in `quorum`: a voter that has just started gives no votes, and if another one stopped
+    /// now, tasks would stand still.
+    pub fn may_vote(&self) -> bool {
+        let is_voter = self.env.config.voters.contains(&self.env.config.me.node);
+        !is_voter || self.env.now.at >= self.env.ballots.begins()
+    }
+
+    /// Whether what runs here would go on if this process ended.
+    pub fn may_end(&self) -> bool {
+        self.env.config.durable || self.env.members.iter().any(|(_, peer)| peer.keeps())
+    }
+
+    /// All sessions known.
+    pub const fn members(&self) -> &Members {
+        &self.env.members
+    }
+
+    /// The revision of a session, also of one that is buried.
+    pub fn revision_of(&self, session: &SessionId) -> Option<&str> {
+        self.env.record_of(session).map(|record| record.revision.as_str())
+    }
+
+    /// How many names are known, against [`MachineConfig::max_names`].
+    pub fn names(&self) -> usize {
+        self.env.known.names
+    }
+
+    /// The kind of a run, if that is known here.
+    pub fn kind_of(&self, name: &Name, run: RunId) -> Option<&Kind> {
+        self.tasks.get(name)?.spec_of(run).map(|spec| &spec.kind)
+    }
+
+    /// Those that are there and have no link to this node, each with who relays to it, if that one has said so of late.
+    pub fn unlinked(&self) -> BTreeMap<SessionId, Option<SessionId>> {
+        let (now, patience) = (self.env.now.at, self.env.config.timing.unheard_after());
+        let lately =
+            |peer: &Peer| peer.via.as_ref().is_some_and(|(_, at)| now.since(*at) <= patience);
+        let all = self.env.members.iter().filter(|(_, peer)| peer.gone.is_none() && !peer.linked);
+        let relay = |(session, peer): (&SessionId, &Peer)| {
+            (session.clone(), self.env.relay_to(session).filter(|_| lately(peer)).cloned())
+        };
+        all.map(relay).collect()
+    }
+
+    /// See [`Env::relay_to`].
+    pub fn relay_to(&self, session: &SessionId) -> Option<&SessionId> {
+        self.env.relay_to(session)
+    }
+}
