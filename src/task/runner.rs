@@ -67,6 +67,8 @@ pub(crate) struct Runner {
     config: RunnerConfig,
     events: mpsc::Sender<Event>,
     tasks: BTreeMap<Name, Entry>,
+    /// How many entries the last sweep left.
+    swept: usize,
     permit: watch::Sender<Permit>,
     drain: watch::Sender<Option<Time>>,
     slots: Slots,
@@ -134,6 +136,7 @@ impl Runner {
             config,
             events,
             tasks: BTreeMap::new(),
+            swept: 0,
             expected: None,
             permit: watch::Sender::new(Permit {
                 until: Time::ZERO,
@@ -404,6 +407,12 @@ impl Runner {
         self.alive().count()
     }
 
+    /// How many tasks are remembered, stopped ones too.
+    #[cfg(test)]
+    pub(crate) fn remembered(&self) -> usize {
+        self.tasks.len()
+    }
+
     /// The tasks that have not stopped, with the epochs they run under.
     pub(crate) fn not_stopped(&self) -> Vec<(Name, Epoch)> {
         let alive = self.tasks.iter().filter(|(_, entry)| !entry.is_over());
@@ -428,11 +437,12 @@ impl Runner {
         self.tasks.values().filter(|entry| !entry.is_over())
     }
 
-    /// Forgets tasks that are over and have said so, when they have become as many as the others.
+    /// Forgets tasks that are over and have said so, each time that the entries have doubled: a look at all of them for each
+    /// start would make a takeover of many tasks quadratic.
     fn sweep(&mut self) {
-        let told = |entry: &Entry| entry.told.load(Ordering::Acquire);
-        if self.tasks.values().filter(|entry| told(entry)).count() > self.tasks.len() / 2 {
-            self.tasks.retain(|_, entry| !told(entry));
+        if self.tasks.len() > self.swept * 2 {
+            self.tasks.retain(|_, entry| !entry.told.load(Ordering::Acquire));
+            self.swept = self.tasks.len();
         }
     }
 

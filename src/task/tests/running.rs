@@ -240,3 +240,14 @@ async fn a_run_that_panics_when_it_is_dropped_after_it_has_moved_loses_nothing()
     assert_eq!(sealed.unwrap().1[..], [4]);
     assert!(world.clock.0.elapsed() - told <= ms(101), "its cleaning up is part of its grace");
 }
+
+#[tokio::test(start_paused = true)]
+async fn tasks_that_have_ended_are_forgotten() {
+    let mut world = World::new(Counter::new(&Log::new()));
+    for number in 0..20 {
+        world.permit(Duration::from_secs(3600));
+        start(&mut world, &format!("t{number}"));
+        world.outcome().await;
+        assert!(world.runner.remembered() <= 3, "after {number} tasks");
+    }
+}
