@@ -28,7 +28,7 @@ impl Task {
         if claim.session == env.config.me {
             return;
         }
-        self.forget_asker(&claim.session);
+        self.askers.remove(&claim.session);
         self.merge(env, claim);
     }
 
@@ -81,11 +81,7 @@ impl Task {
             self.discard(env, dropped.run);
         }
         // With the last record of an end goes all that is known of its run, as where the end was kept.
-        let used = self.local.is_some()
-            || self.end.is_some()
-            || !self.held.is_empty()
-            || self.found.is_some();
-        if dropped.phase.is_terminal() && !used && self.claims.is_empty() {
+        if dropped.phase.is_terminal() && !self.is_in_use() {
             return self.forget(env);
         }
         let run = dropped.run;
@@ -103,10 +99,6 @@ impl Task {
                 self.spec = Some(spec);
             }
         }
-    }
-
-    pub(super) fn forget_asker(&mut self, session: &SessionId) {
-        self.askers.remove(session);
     }
 
     pub(super) fn learn(&mut self, env: &mut Env, spec: Spec) {

@@ -160,8 +160,8 @@ impl Task {
         env.said.state == NodeState::Up
             && !env.fencing.is_fenced(env.config.mode_of(&spec.kind))
             && !env.is_full_for(spec)
-            && env.as_candidate(env.said.load).can_run(spec, state_version)
-            && !self.has_not_read(env, spec)
+            && self.can_run_on(&env.as_candidate(env.said.load), spec, state_version)
+            && !self.has_not_read(spec)
     }
 }
 

@@ -140,6 +140,11 @@ impl Task {
         !self.claims.is_empty() || self.is_kept()
     }
 
+    /// Whether there is more of it than its past.
+    pub(super) fn is_in_use(&self) -> bool {
+        self.is_known() || self.local.is_some() || self.found.is_some()
+    }
+
     /// Whether this node has something of it that others may rely on.
     pub(super) fn is_kept(&self) -> bool {
         !self.held.is_empty() || self.end.is_some()
@@ -180,17 +185,26 @@ impl Task {
         }
     }
 
+    /// Frees what is empty: a set or a map keeps its room, and every node has a record of every task.
+    pub(super) fn shrink(&mut self) {
+        self.calls.take_if(|calls| calls.is_empty());
+        if self.askers.is_empty() {
+            self.askers = BTreeSet::new();
+        }
+        if self.writing.is_empty() {
+            self.writing = LiteMap::new();
+        }
+    }
+
     /// Whether there is nothing to remember.
     pub(super) fn is_blank(&self) -> bool {
-        !self.is_known()
+        !self.is_in_use()
             && self.claims.epoch().is_none()
-            && self.local.is_none()
             && self.spec.is_none()
             && self.other_specs.is_empty()
             && self.desired.is_none()
             && self.writing.is_empty()
             && self.readers.is_empty()
-            && self.found.is_none()
             && self.calls.is_none()
             && self.owed.is_none()
             && self.askers.is_empty()

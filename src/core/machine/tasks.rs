@@ -57,6 +57,18 @@ impl Tasks {
         self.by_name.range::<Name, _>(range).map(|(_, task)| &**task)
     }
 
+    /// The first task that passes a test: from a name on, and then from the beginning. A search that is repeated goes on where
+    /// it ended, and so passes each task about once.
+    pub(super) fn find_from(
+        &self,
+        from: Option<&Name>,
+        test: impl Fn(&Task) -> bool,
+    ) -> Option<Name> {
+        let rest = self.range((from.map_or(Bound::Unbounded, Bound::Included), Bound::Unbounded));
+        let before = self.iter().take_while(|task| Some(&task.name) < from);
+        rest.chain(before).find(|task| test(task)).map(|task| task.name.clone())
+    }
+
     pub(super) fn iter(&self) -> impl Iterator<Item = &Task> {
         self.by_name.values().map(|task| &**task)
     }
@@ -86,7 +98,7 @@ impl Tasks {
 fn act_on<R>(task: &mut Task, env: &mut Env, act: impl FnOnce(&mut Task, &mut Env) -> R) -> R {
     let was_known = task.is_known();
     let result = act(task, env);
-    task.calls.take_if(|calls| calls.is_empty());
+    task.shrink();
     debug_assert_eq!(task.check(env), Ok(()), "{task:#?}");
     env.known.names = env.known.names + usize::from(task.is_known()) - usize::from(was_known);
     result

@@ -302,7 +302,6 @@ impl Task {
         tried: &BTreeSet<SessionId>,
     ) -> Vec<Candidate<'a>> {
         let (now, late) = (env.now.at, env.config.timing.convergence());
-        let unread = self.unread(spec);
         let mut candidates: Vec<Candidate<'_>> = env
             .members
             .iter()
@@ -312,8 +311,7 @@ impl Task {
                 let load = Load { running, ..peer.load };
                 Some(Candidate { session, record: peer.record.as_ref()?, load })
             })
-            .filter(|candidate| candidate.can_run(spec, state_version))
-            .filter(|candidate| unread.is_none_or(|unread| !unread.is_by(candidate.revision())))
+            .filter(|candidate| self.can_run_on(candidate, spec, state_version))
             .collect();
         if self.may_take(env, spec, state_version) && !tried.contains(&env.config.me) {
             let load = env.load_now();

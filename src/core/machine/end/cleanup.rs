@@ -368,16 +368,11 @@ impl Task {
     /// A name of which nothing is left but what it once was: its highest epoch, its spec, what was
     /// wanted of it. Remembered as long as a tombstone, so that nothing grows for ever.
     pub(super) fn look_idle(&mut self, env: &mut Env) {
-        let used = self.local.is_some()
-            || self.end.is_some()
-            || !self.held.is_empty()
-            || self.found.is_some()
-            || !self.claims.is_empty();
         let remembered = self.claims.epoch().is_some()
             || self.spec.is_some()
             || self.desired.is_some()
             || !self.askers.is_empty();
-        if used || !remembered {
+        if self.is_in_use() || !remembered {
             self.idle = None;
             return;
         }

@@ -124,8 +124,7 @@ impl Task {
             None => return Some(Refusal::NotUp),
         };
         let has_kind = candidate.record.kinds.contains_key(&spec.kind);
-        let unread = self.unread(spec).is_some_and(|unread| unread.is_by(candidate.revision()));
-        match candidate.can_run(spec, version) && !unread {
+        match self.can_run_on(&candidate, spec, version) {
             true => candidate.load.full.then_some(Refusal::Full),
             false if has_kind && !candidate.suits(spec) => Some(Refusal::Excluded),
             false => Some(Refusal::Incompatible),

@@ -93,9 +93,7 @@ impl Task {
                     self.stop_for(env, Why::Release, grace);
                 }
             }
-            Doing::Settling(_) | Doing::Finding(_) | Doing::Fetching { .. } | Doing::Voting(_) => {
-                self.part(env);
-            }
+            _ if local.is_claiming() => self.part(env),
             Doing::Incoming { transferred: false, .. } => self.let_go(env),
             _ => {}
         }
@@ -120,9 +118,7 @@ impl Task {
                 self.withdraw_offer(env);
                 self.stop_now(env);
             }
-            Doing::Settling(_) | Doing::Finding(_) | Doing::Fetching { .. } | Doing::Voting(_) => {
-                self.part(env);
-            }
+            _ if local.is_claiming() => self.part(env),
             // Somebody has it.
             Doing::Moving { .. } if env.is_given(local) => {}
             Doing::Kept | Doing::Reconciling(_) | Doing::Sealing { .. } | Doing::Moving { .. } => {
@@ -279,20 +275,20 @@ impl Machine {
         if !late && (self.has_finds() || self.env.expects_leavings()) {
             return;
         }
-        // As long as the one last found is left there is no need to look for another.
-        if drain.left.as_ref().and_then(|name| self.tasks.get(name)).is_some_and(is_left) {
-            return;
+        let left = self.tasks.find_from(drain.left.as_ref(), is_left);
+        if left.is_some() {
+            return self.env.drain.iter_mut().for_each(|drain| drain.left.clone_from(&left));
         }
-        let left = self.tasks.iter().find(|task| is_left(task)).map(|task| task.name.clone());
-        let orphans = if left.is_none() && !late { self.orphans() } else { Vec::new() };
+        let orphans = if late { Vec::new() } else { self.orphans() };
         if !orphans.is_empty() {
             orphans.iter().for_each(|name| self.on(name, |task, env| task.take_up(env)));
             return;
         }
         // Nobody takes a copy from a node that has lost its right to speak.
-        let gives = left.is_none() && !self.env.said.state.is_fenced();
-        let relied_on = gives.then(|| self.relied_on(drain.relied_on.as_ref())).flatten();
-        let told = left.is_none() && (late || relied_on.is_none() && !self.env.watches_release());
+        let gives = !self.env.said.state.is_fenced();
+        let is_relied_on = |task: &Task| gives && task.is_relied_on(&self.env);
+        let relied_on = self.tasks.find_from(drain.relied_on.as_ref(), is_relied_on);
+        let told = late || relied_on.is_none() && !self.env.watches_release();
         if told && let Some(name) = &relied_on {
             self.env.tell(Notice::Warning(format!(
                 "too few other nodes hold a copy of {name}, and perhaps of others, that is kept here: \
@@ -300,10 +296,9 @@ impl Machine {
             )));
         }
         if let Some(drain) = &mut self.env.drain {
-            (drain.told, drain.left, drain.relied_on) = (told, left, relied_on);
+            (drain.told, drain.left, drain.relied_on) = (told, None, relied_on.clone());
         }
-        let open = self.env.drain.as_ref().and_then(|drain| drain.relied_on.clone());
-        match open {
+        match relied_on {
             _ if told => self.env.push(Action::Drained),
             Some(name) => self.on(&name, Task::take_up_released),
             _ => {}
@@ -479,8 +474,7 @@ impl Env {
 
     /// Whether a decided task has a target that is there to take it.
     pub(super) fn is_given(&self, local: &Local) -> bool {
-        let to = local.hand.as_ref().filter(|hand| hand.accepted).map(|hand| &hand.to);
-        to.is_some_and(|to| !self.members.is_gone(to))
+        local.target().is_some_and(|to| !self.members.is_gone(to))
     }
 
     /// Who has not acknowledged the goodbye may have had it from another one, whose word is not enough.

@@ -7,7 +7,6 @@ use super::drain::Drain;
 use super::local::{Doing, Local, Purpose};
 use super::recover::transfer_time;
 use super::task::Task;
-use crate::rules::branch::Header;
 use crate::rules::claim::Phase;
 use crate::rules::ids::{Name, SessionId};
 use crate::rules::io::Cause;
@@ -29,7 +28,10 @@ impl Task {
         }
         let targets = self.replica_targets(env);
         let Some(local) = &self.local else { return };
-        let Some(latest) = local.latest.clone().or_else(|| self.looked_for(local)) else {
+        // Perhaps nobody else holds the state of a task that was to start here.
+        let latest =
+            if local.is_claiming() { self.newest_here(local) } else { local.latest.as_ref() };
+        let Some(latest) = latest.cloned() else {
             return self.release(env);
         };
         if targets.is_empty() || env.holders(local) > 0 {
@@ -79,18 +81,6 @@ impl Task {
         self.local.as_deref().is_some_and(|local| {
             !self.candidates(env, &local.spec, self.state_version(local), &me).is_empty()
         })
-    }
-
-    /// The state of a task that was to start here, where this node holds it: perhaps nobody else does.
-    fn looked_for(&self, local: &Local) -> Option<Header> {
-        let starting = matches!(
-            local.doing,
-            Doing::Settling(_) | Doing::Finding(_) | Doing::Fetching { .. } | Doing::Voting(_)
-        );
-        if !starting {
-            return None;
-        }
-        self.newest_here(local).cloned()
     }
 
     /// A replica has answered: is the last commit in other hands, or will nobody have it?

@@ -42,8 +42,9 @@ const AT_ONCE: usize = 64;
 const PASS: Duration = Duration::from_millis(400);
 
 impl Task {
-    fn is_relied_on(&self, env: &Env) -> bool {
-        let Some(owner) = self.claims.owner() else { return false };
+    /// Whether too few other nodes would keep a copy without this one.
+    pub(super) fn is_relied_on(&self, env: &Env) -> bool {
+        let Some(owner) = self.claims.owner().filter(|_| self.is_kept()) else { return false };
         let (replicas, keepers) = (env.config.replicas, env.keepers());
         if replicas == 0 || keepers == 0 {
             return false;
@@ -206,20 +207,6 @@ impl Task {
 }
 
 impl Machine {
-    /// A name of which too few others keep a copy without this node: looked for from `from` on, and
-    /// then from the beginning.
-    pub(super) fn relied_on(&self, from: Option<&Name>) -> Option<Name> {
-        let within = |range: (Bound<&Name>, Bound<&Name>)| {
-            let mut tasks = self.tasks.range(range).filter(|task| task.is_kept());
-            tasks.find(|task| task.is_relied_on(&self.env)).map(|task| task.name.clone())
-        };
-        match from {
-            None => within((Bound::Unbounded, Bound::Unbounded)),
-            Some(from) => within((Bound::Included(from), Bound::Unbounded))
-                .or_else(|| within((Bound::Unbounded, Bound::Excluded(from)))),
-        }
-    }
-
     /// Names that nobody has any more, where nobody stays who could: this node is the last that knows of them. Not those
     /// whose last node knew that when it released them, nor those that a replica which is still there answers for.
     pub(super) fn orphans(&self) -> Vec<Name> {

@@ -201,12 +201,13 @@ impl Task {
     pub(super) fn expects_taker(&mut self, env: &mut Env) -> bool {
         let Some(local) = &self.local else { return false };
         let version = local.version();
-        let unread = self.unread(&local.spec);
         let joins = |(session, peer): (&SessionId, &Peer)| {
             let able = |record| {
-                let candidate = Candidate { session, record, load: peer.load };
-                candidate.can_run(&local.spec, version)
-                    && unread.is_none_or(|unread| !unread.is_by(candidate.revision()))
+                self.can_run_on(
+                    &Candidate { session, record, load: peer.load },
+                    &local.spec,
+                    version,
+                )
             };
             peer.joins() && peer.record.as_ref().is_none_or(able)
         };
@@ -233,15 +234,10 @@ impl Task {
             }
             return;
         };
-        let to = hand.to.clone();
-        let Some(latest) = local.latest.clone() else {
-            local.doing = Doing::Sealing { since: now };
-            return self.decide(env);
-        };
         local.doing = Doing::Sealing { since: now };
-        if local.replicas.copies.has(&to, latest.position) {
-            return self.decide(env);
-        }
+        let lacked =
+            local.latest.clone().filter(|it| !local.replicas.copies.has(&hand.to, it.position));
+        let Some(latest) = lacked else { return self.decide(env) };
         env.alarm_in(&self.name, transfer_time(latest.len));
         self.deliver(env, latest);
     }
@@ -256,14 +252,21 @@ impl Task {
         }
     }
 
+    /// A peer's store has failed. As a target it would wait for what it cannot keep.
     pub(super) fn seal_refused(&mut self, env: &mut Env, from: &SessionId) {
-        let Some(local) = &self.local else { return };
-        let hand = local.hand.as_ref().filter(|hand| hand.to == *from);
-        if let (Doing::Sealing { .. }, Some(hand)) = (&local.doing, hand) {
-            // It waits for what it cannot keep.
-            env.send(from, Message::Withdraw { name: self.name.clone(), epoch: hand.epoch });
-            self.offer_failed(env);
+        let is_sealing = |local: &Local| matches!(local.doing, Doing::Sealing { .. });
+        if self.local.as_deref().is_some_and(|local| is_sealing(local) && local.is_offered_to(from))
+        {
+            self.drop_target(env);
         }
+    }
+
+    /// Tells the target that the offer is over, and looks for the next one.
+    fn drop_target(&mut self, env: &mut Env) {
+        if let Some(hand) = self.local.as_ref().and_then(|local| local.hand.as_ref()) {
+            env.send(&hand.to, Message::Withdraw { name: self.name.clone(), epoch: hand.epoch });
+        }
+        self.offer_failed(env);
     }
 
     /// The single decision: this epoch has ended here for good, the next one is the target's.
@@ -289,8 +292,7 @@ impl Task {
 
     /// A link has come up: the decision may have been lost with the last one.
     pub(super) fn tell_target_again(&mut self, env: &mut Env, session: &SessionId) {
-        let is_target = |hand: &Hand| hand.accepted && hand.to == *session;
-        if self.local.as_deref().and_then(|local| local.hand.as_ref()).is_some_and(is_target) {
+        if self.local.as_deref().and_then(Local::target) == Some(session) {
             self.tell_target(env);
         }
     }
@@ -375,8 +377,7 @@ impl Task {
                 let len = local.latest.as_ref().map_or(0, |latest| latest.len);
                 let until = *since + transfer_time(len);
                 if gone || now >= until {
-                    env.send(&to, Message::Withdraw { name: self.name.clone(), epoch });
-                    self.offer_failed(env);
+                    self.drop_target(env);
                 } else {
                     env.alarm(&self.name, until);
                 }
@@ -384,15 +385,9 @@ impl Task {
             Doing::Running | Doing::Kept | Doing::Stopping(Why::Transfer) => {
                 let late = !accepted && now.since(since) >= RESEND * 2;
                 if gone || (late && !self.is_worth_waiting(env, local, hand)) {
-                    env.send(&to, Message::Withdraw { name: self.name.clone(), epoch });
-                    self.offer_failed(env);
+                    self.drop_target(env);
                 } else if late {
-                    let now = env.now.at;
-                    if let Some(hand) =
-                        self.local.as_deref_mut().and_then(|local| local.hand.as_mut())
-                    {
-                        hand.since = now;
-                    }
+                    self.edit(|local| local.hand.iter_mut().for_each(|hand| hand.since = now));
                     self.send_offer(env);
                     env.alarm_in(&self.name, RESEND * 2);
                 } else if !accepted {

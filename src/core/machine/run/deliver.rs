@@ -72,11 +72,10 @@ impl Task {
         }
         let Some(local) = &self.local else { return receivers };
         let is_newest = local.latest.as_ref() == Some(header);
-        let target = local.hand.as_ref();
         let mut add = |to: &SessionId| drop(receivers.insert(to.clone(), local.claim.clone()));
         match &local.doing {
             Doing::Over { .. } => {}
-            Doing::Sealing { .. } if is_newest => target.iter().for_each(|hand| add(&hand.to)),
+            Doing::Sealing { .. } if is_newest => local.hand.iter().for_each(|hand| add(&hand.to)),
             Doing::Settling(_)
             | Doing::Voting(_)
             | Doing::Running
@@ -89,8 +88,7 @@ impl Task {
             }
             // Checkpoints that a rollback may need, and other branches, go along with the newest (Rules 19 and 22).
             _ if self.goes_along(header) => {
-                let target = target.filter(|hand| hand.accepted).map(|hand| &hand.to);
-                local.replicas.copies.to.iter().chain(target).for_each(add);
+                local.replicas.copies.to.iter().chain(local.target()).for_each(add);
             }
             _ => {}
         }

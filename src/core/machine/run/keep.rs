@@ -151,9 +151,7 @@ impl Task {
     /// Whether this node's own store has a checkpoint.
     pub(super) fn is_stored(&self, header: &Header) -> bool {
         // One that could not be written is not held.
-        let branches = self.held.get(&header.run);
-        branches.is_some_and(|branches| branches.iter().any(|kept| kept == header))
-            && !self.writing.contains_key(&writing(header))
+        self.holds(header) && !self.writing.contains_key(&writing(header))
     }
 
     pub(super) fn on_stored(
@@ -191,8 +189,7 @@ impl Task {
             }
         }
         // Who was told meanwhile that it need not keep it does not say that it does.
-        let held = self.held.get(&run);
-        let is_held = held.is_some_and(|kept| kept.iter().any(|kept| kept.descends_from(&header)));
+        let is_held = self.checkpoints(run).any(|kept| kept.descends_from(&header));
         if let Some(from) = from.filter(|_| is_held || error.is_some()) {
             let unavailable = |why| Err(Rejection::Unavailable(limits::clipped(why, limits::TEXT)));
             let result = error.map_or(Ok(()), unavailable);

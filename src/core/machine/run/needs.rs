@@ -105,7 +105,6 @@ impl Task {
 
     /// The version of the newest state of a task held here, as far as known.
     pub(super) fn state_version(&self, local: &Local) -> Option<u32> {
-        let newest = || self.held.get(&local.claim.run)?.best();
-        Some(local.latest.as_ref().or_else(newest)?.state_version)
+        local.version().or_else(|| self.held_version(local.claim.run))
     }
 }

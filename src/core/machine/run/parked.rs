@@ -156,10 +156,7 @@ impl Task {
             // It had stopped for a move, and the offer was taken back.
             return self.unplaced(env);
         }
-        if local.claim.phase != (Phase::Parked { until_resumed: false })
-            || !matches!(local.doing, Doing::Kept)
-            || local.hand.is_some()
-        {
+        if !(local.lies_here() && local.is_parked()) {
             return;
         }
         let version = self.state_version(local);
@@ -196,14 +193,13 @@ impl Task {
         }
         let (spec, floor) = (local.spec.clone(), local.claim.floor.clone());
         let mut known = parking.map(|parking| parking.found.clone()).unwrap_or_default();
-        let held = self.held.get(&spec.run);
-        held.into_iter().flat_map(Branches::iter).for_each(|h| drop(known.admit(h.clone())));
+        self.checkpoints(spec.run).for_each(|h| drop(known.admit(h.clone())));
         let read = |version: u32| version != newest && env.is_read(&spec.kind, version);
         let Some(older) = known.best_of(floor.as_ref(), read).cloned() else { return };
         if self.may_take(env, &spec, Some(older.state_version)) {
             return self.claim(env, spec, Cause::Unparked, Purpose::Older);
         }
-        let here = held.is_some_and(|branches| branches.iter().any(|header| *header == older));
+        let here = self.holds(&older);
         env.tell_older(&self.name, newest, &older);
         if let Some(local) = &mut self.local {
             local.latest = here.then_some(older);

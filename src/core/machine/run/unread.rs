@@ -5,20 +5,30 @@ use super::local::Local;
 use super::task::Task;
 use crate::rules::claim::{Claim, Spec, Unread, Want};
 use crate::rules::limits;
+use crate::rules::placement::Candidate;
 
 impl Task {
     /// The builds that are not to be given a run: they could not read it, and nobody has resumed it since.
-    pub(super) fn unread(&self, spec: &Spec) -> Option<&Unread> {
+    fn unread(&self, spec: &Spec) -> Option<&Unread> {
         let top = self.claims.top_of(spec.run)?;
         top.unread.as_deref().filter(|_| !self.is_resumed(spec, top.heeded))
     }
 
-    /// Whether this build could not read a run. Its own memory counts as well: an owner of an older release does not
+    /// Whether a node has the kind, reads this version of the state, and is not of a build that could not read the run.
+    pub(super) fn can_run_on(
+        &self,
+        node: &Candidate<'_>,
+        spec: &Spec,
+        version: Option<u32>,
+    ) -> bool {
+        node.can_run(spec, version) && self.unread(spec).is_none_or(|by| !by.is_by(node.revision()))
+    }
+
+    /// Whether this process remembers that it could not read a run: an owner of an older release does not
     /// pass on which builds could not, and would offer the run again and again.
-    pub(super) fn has_not_read(&self, env: &Env, spec: &Spec) -> bool {
+    pub(super) fn has_not_read(&self, spec: &Spec) -> bool {
         let here = self.unread_here.as_ref();
         here.is_some_and(|(run, heeded)| *run == spec.run && !self.is_resumed(spec, *heeded))
-            || self.unread(spec).is_some_and(|unread| unread.is_by(&env.config.record.revision))
     }
 
     /// Whether somebody has resumed a run after the order of this version.

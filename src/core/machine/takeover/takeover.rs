@@ -1,17 +1,16 @@
 //! Who takes a name whose owner is gone, and when (Rules 5 to 7, 13, 24).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::local::Purpose;
 use super::task::Task;
 use super::{Env, MAX_BURIED, Machine, TICK};
-use crate::rules::branch::Branches;
 use crate::rules::claim::{Claim, Phase, Want};
 use crate::rules::ids::SessionId;
 use crate::rules::io::{Cause, Gone, Notice};
 use crate::rules::mode::Mode;
-use crate::rules::placement::{self, Candidate};
+use crate::rules::placement;
 use crate::rules::record::{NodeRecord, NodeState};
 use crate::rules::time::Time;
 
@@ -239,42 +238,28 @@ impl Task {
     /// Replicas first, as the claim names them, then the rendezvous order.
     fn takeover_rank(&self, env: &Env, top: &Claim) -> Option<(u32, Purpose)> {
         let spec = self.spec_of(top.run)?;
-        let best = self.held.get(&top.run).and_then(Branches::best);
-        let version = best.map(|header| header.state_version);
-        let unread = self.unread(spec);
-        let me = &env.config.me;
-        let up = env.members.iter().filter(|(_, peer)| peer.is_up());
-        let mut eligible: Vec<&SessionId> = up
-            .clone()
-            .filter(|(_, peer)| !peer.load.full)
-            .filter_map(|(session, peer)| {
-                let record = peer.record.as_ref()?;
-                Candidate { session, record, load: peer.load }
-                    .can_run(spec, version)
-                    .then_some(session)
-                    .filter(|_| unread.is_none_or(|unread| !unread.is_by(&record.revision)))
-            })
-            .collect();
-        let wanted = self.desired_of(top.run);
-        let cancelled = wanted.is_some_and(|desired| desired.want == Want::Cancel);
-        if self.may_take(env, spec, version) || cancelled {
+        let (me, version) = (&env.config.me, self.held_version(top.run));
+        let able = self.candidates(env, spec, version, &BTreeSet::new());
+        let mut eligible: Vec<&SessionId> =
+            able.iter().map(|candidate| candidate.session).collect();
+        // Any node can end a task that is cancelled.
+        let cancelled =
+            self.desired_of(top.run).is_some_and(|desired| desired.want == Want::Cancel);
+        if cancelled && !eligible.contains(&me) {
             eligible.push(me);
         }
-        let mut before = 0;
-        if !eligible.is_empty() {
-            let order = placement::rendezvous(&self.name, eligible);
-            let replica = |session: &SessionId| {
-                top.replicas.iter().position(|node| *node == session.node).unwrap_or(usize::MAX)
-            };
-            let mut ranked = order;
-            ranked.sort_by_key(|session| replica(session));
-            if let Some(rank) = ranked.iter().position(|session| *session == me) {
-                return Some((u32::try_from(rank).ok()?, Purpose::Run));
-            }
-            // Those may have their limits, which are not known here.
-            before = ranked.len();
+        let replica = |session: &&SessionId| {
+            top.replicas.iter().position(|node| *node == session.node).unwrap_or(usize::MAX)
+        };
+        let mut ranked = placement::rendezvous(&self.name, eligible);
+        ranked.sort_by_key(replica);
+        if let Some(rank) = ranked.iter().position(|session| *session == me) {
+            return Some((u32::try_from(rank).ok()?, Purpose::Run));
         }
-        let all = up.map(|(session, _)| session).chain(std::iter::once(me));
+        // Those may have their limits, which are not known here.
+        let before = ranked.len();
+        let up = env.members.iter().filter(|(_, peer)| peer.is_up());
+        let all = up.map(|(session, _)| session).chain([me]);
         let rank =
             placement::rendezvous(&self.name, all).iter().position(|session| *session == me)?;
         // A parked claim that was released by a holder that left is kept by the next one.
