@@ -261,7 +261,7 @@ impl Runner {
         let mut tick = tokio::time::interval(self.config.timing.gossip_interval / 2);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut push_at: Option<Instant> = None;
-        let mut pushed = Instant::now();
+        let (mut pushed, mut written) = (Instant::now(), 0);
         let mut retry_at = Instant::now();
         let mut rested = Instant::now();
         loop {
@@ -278,7 +278,9 @@ impl Runner {
                 }),
                 () = shared.renew.notified() => handle.abort(),
                 () = shared.changed.notified(), if push_at.is_none() => {
-                    let flood = shared.pending_records() >= FLOOD;
+                    // A flood that comes in waves is one as well.
+                    let goes_on = written >= FLOOD && pushed.elapsed() < COALESCE_FLOOD;
+                    let flood = goes_on || shared.pending_records() >= FLOOD;
                     let wait = if flood { COALESCE_FLOOD } else { COALESCE };
                     push_at = Some((Instant::now() + wait).max(pushed + PUSH_EVERY));
                 }
@@ -286,7 +288,7 @@ impl Runner {
                     if push_at.is_some() =>
                 {
                     push_at = None;
-                    pushed = Instant::now();
+                    (pushed, written) = (Instant::now(), shared.pending_records());
                     self.write(handle).await;
                     self.push(handle);
                 }

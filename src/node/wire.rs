@@ -203,15 +203,13 @@ pub(crate) fn encode<T: Serialize>(value: &T) -> Result<Bytes, rmp_serde::encode
 
 /// Decodes one value. Trailing bytes are an error.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, rmp_serde::decode::Error> {
-    let mut rest = bytes;
-    let value = decode_next(&mut rest)?;
-    if rest.is_empty() {
-        Ok(value)
-    } else {
-        Err(rmp_serde::decode::Error::Uncategorized(format!(
-            "{} bytes after the value",
-            rest.len()
-        )))
+    // From a slice texts are read where they stand; from a reader each would be copied first.
+    let mut decoder = rmp_serde::Deserializer::from_read_ref(bytes);
+    decoder.set_max_depth(MAX_DEPTH);
+    let value = T::deserialize(&mut decoder)?;
+    match bool::deserialize(&mut decoder) {
+        Err(rmp_serde::decode::Error::InvalidMarkerRead(_)) => Ok(value),
+        _ => Err(rmp_serde::decode::Error::Uncategorized("bytes after the value".to_owned())),
     }
 }
 
