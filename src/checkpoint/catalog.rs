@@ -26,7 +26,7 @@ pub(super) struct Run {
     pub(super) spares: BTreeMap<CheckpointKey, Header>,
     pub(super) desired: Option<Desired>,
     pub(super) deaths: StoredDeaths,
-    pub(super) end: Option<(StoredEnd, bool)>,
+    pub(super) end: Option<(Box<StoredEnd>, bool)>,
     /// Some of its checkpoints are damaged.
     pub(super) damaged: bool,
 }
@@ -111,7 +111,8 @@ impl Plan {
 /// All runs of a store.
 #[derive(Debug, Default)]
 pub(super) struct Catalog {
-    runs: BTreeMap<RunKey, Run>,
+    /// Boxed: a tree leaves much of its room empty.
+    runs: BTreeMap<RunKey, Box<Run>>,
     /// Whether the checkpoint before the newest is kept.
     spares: bool,
 }
@@ -122,23 +123,23 @@ impl Catalog {
     }
 
     pub(super) fn get(&self, key: &RunKey) -> Option<&Run> {
-        self.runs.get(key)
+        self.runs.get(key).map(|run| &**run)
     }
 
     pub(super) fn get_mut(&mut self, key: &RunKey) -> Option<&mut Run> {
-        self.runs.get_mut(key)
+        self.runs.get_mut(key).map(|run| &mut **run)
     }
 
     /// Puts a run back as it was: the undoing of [`Catalog::plan`].
     pub(super) fn restore(&mut self, key: RunKey, run: Option<Run>) {
         match run {
-            Some(run) => self.runs.insert(key, run),
+            Some(run) => self.runs.insert(key, Box::new(run)),
             None => self.runs.remove(&key),
         };
     }
 
     pub(super) fn stored(&self) -> Vec<StoredRun> {
-        let mut runs: Vec<&Run> = self.runs.values().collect();
+        let mut runs: Vec<&Run> = self.runs.values().map(|run| &**run).collect();
         runs.sort_by_key(|run| (run.spec.name.as_str(), run.spec.run));
         runs.into_iter()
             .map(|run| StoredRun {
@@ -147,7 +148,7 @@ impl Catalog {
                 damaged: run.damaged,
                 desired: run.desired.clone(),
                 deaths: run.deaths.clone(),
-                end: run.end.clone(),
+                end: run.end.clone().map(|(end, output)| (*end, output)),
             })
             .collect()
     }
@@ -187,7 +188,7 @@ impl Catalog {
         }
         let record = if known.is_some() { Change::Keep } else { Change::Write };
         let mut plan = Plan { insert: true, record, ..Plan::default() };
-        let run = self.runs.entry(run_key).or_insert_with(|| Run::new(spec.clone()));
+        let run = self.runs.entry(run_key).or_insert_with(|| Box::new(Run::new(spec.clone())));
         match run.heads.admit(header.clone()) {
             Admission::Known => return Ok(Plan::default()),
             Admission::Full => return Err(StoreError::TooManyBranches(Branches::MAX)),
@@ -213,7 +214,7 @@ impl Catalog {
         if known.is_some_and(|run| run.end.is_some() || same(run)) {
             return Plan::default();
         }
-        let run = self.runs.entry(run_key).or_insert_with(|| Run::new(spec.clone()));
+        let run = self.runs.entry(run_key).or_insert_with(|| Box::new(Run::new(spec.clone())));
         run.desired = desired.cloned();
         run.deaths = deaths.clone();
         Plan { record: Change::Write, ..Plan::default() }
@@ -230,7 +231,7 @@ impl Catalog {
         let run = self
             .runs
             .entry((spec.name.clone(), spec.run))
-            .or_insert_with(|| Run::new(spec.clone()));
+            .or_insert_with(|| Box::new(Run::new(spec.clone())));
         // What a task brought is given up only for what another end of it brought.
         let brought = |end: &StoredEnd| end.claim.phase == claim.phase;
         let kept = run.end.as_ref().is_some_and(|(known, output)| *output && brought(known));
@@ -257,7 +258,7 @@ impl Catalog {
         plan.everything = claim.phase != Phase::Failed;
         run.desired = None;
         run.deaths = StoredDeaths::default();
-        run.end = Some((end.clone(), output || kept));
+        run.end = Some((Box::new(end.clone()), output || kept));
         Ok(plan)
     }
 

@@ -80,7 +80,9 @@ impl Inner {
     }
 
     fn carry_out(&mut self, run_key: &RunKey, plan: Plan, write: Write) {
-        let states = self.states.entry(run_key.clone()).or_default();
+        // Nearly every run has one state, and a map would make room for four.
+        let states =
+            self.states.entry(run_key.clone()).or_insert_with(|| LiteMap::with_capacity(1));
         if plan.everything {
             states.clear();
         }

@@ -308,7 +308,7 @@ impl Scan {
             let mut run = Run::new(record.spec);
             run.desired = record.desired;
             run.deaths = record.deaths;
-            run.end = record.end.map(|end| (end, output));
+            run.end = record.end.map(|end| (Box::new(end), output));
             restore_branches(&mut run, self.checkpoints.remove(&run_key).unwrap_or_default());
             catalog.restore(run_key, Some(run));
         }

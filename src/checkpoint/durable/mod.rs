@@ -259,7 +259,7 @@ impl Inner {
             spec: run.spec.clone(),
             desired: run.desired.clone(),
             deaths: run.deaths.clone(),
-            end: run.end.as_ref().map(|(end, _)| end.clone()),
+            end: run.end.as_ref().map(|(end, _)| (**end).clone()),
         };
         Ok(record.seal()?)
     }
