@@ -20,7 +20,12 @@ const SETTLED: Duration = Duration::from_secs(2);
 ///
 /// The tasks wait for `wait_ms` after each step; a takeover calls the step at once. So the time
 /// from the signal to the first step elsewhere is the time in which nobody had the task.
-pub async fn sigkill(nodes: usize, tasks: u64, wait_ms: u64, ballast_mib: usize) -> anyhow::Result<Value> {
+pub async fn sigkill(
+    nodes: usize,
+    tasks: u64,
+    wait_ms: u64,
+    ballast_mib: usize,
+) -> anyhow::Result<Value> {
     let ballast = ballast_mib.to_string();
     let mut cluster = Cluster::of(nodes, &["--ballast", &ballast]).await?;
     let rhythm = Rhythm { wait_ms, ..Rhythm::default() };
