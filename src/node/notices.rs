@@ -52,10 +52,12 @@ impl Control {
                 NodeEvent::CutOffEnded
             }
             Notice::PeerUp(peer) => self.on_peer_up(peer),
-            Notice::PeerGone(peer, why) => match self.on_peer_gone(peer, why) {
-                Some(event) => event,
-                None => return,
-            },
+            Notice::PeerGone { session, why, announced } => {
+                match self.on_peer_gone(session, why, announced) {
+                    Some(event) => event,
+                    None => return,
+                }
+            }
             Notice::Started { name, epoch, cause, reason, from, freed } => {
                 let started = self.on_started(name.clone(), epoch, (cause, reason), from, freed);
                 let Some(reason) = reason else { return self.board.tell(started) };
@@ -180,6 +182,7 @@ impl Control {
 
     fn on_peer_up(&mut self, peer: SessionId) -> NodeEvent {
         tracing::info!(target: "handover::node", %peer, "peer up");
+        self.peers.add(&peer);
         self.rerouted = true;
         self.names.feed(&*self.clock, || names::Event::Up(peer.clone()));
         if self.peers.is_linked(&peer) {
@@ -190,9 +193,8 @@ impl Control {
     }
 
     /// Nothing to tell of one that was gone before this node ever met it.
-    fn on_peer_gone(&mut self, peer: SessionId, why: Gone) -> Option<NodeEvent> {
+    fn on_peer_gone(&mut self, peer: SessionId, why: Gone, listed: bool) -> Option<NodeEvent> {
         self.names.feed(&*self.clock, || names::Event::Gone(peer.clone(), why));
-        let listed = self.machine.members().get(&peer).is_some_and(|peer| peer.announced);
         let (revision, tasks) =
             (self.machine.revision_of(&peer).map(str::to_owned), self.machine.held_by(&peer));
         match why {

@@ -169,6 +169,11 @@ impl Peers {
         }
     }
 
+    /// Remembers a session, even without an address, until gossip forgets it.
+    pub(super) fn add(&mut self, session: &SessionId) {
+        self.entry(session);
+    }
+
     /// Forgets a session.
     pub(super) fn remove(&mut self, session: &SessionId) {
         self.dirty |= self.all.remove(session).is_some();
@@ -247,7 +252,9 @@ impl Peers {
         let present: BTreeSet<&NodeId> = present.map(|(session, _)| &session.node).collect();
         // A node that has come back is shown once.
         let is_shown = |(session, peer): &(&SessionId, &Peer)| {
-            peer.is_listed() && (peer.gone.is_none() || !present.contains(&session.node))
+            self.all.contains_key(session)
+                && peer.is_listed()
+                && (peer.gone.is_none() || !present.contains(&session.node))
         };
         let show = |(session, peer): (&SessionId, &Peer)| PeerStatus {
             session: session.clone(),
@@ -378,8 +385,9 @@ mod tests {
 
     #[test]
     fn who_is_gone_is_shown_as_gone_until_its_node_is_back() {
-        let mut members = nobody();
-        let shown = |members: &Members| Peers::default().shown(members);
+        let (mut peers, mut members) = (Peers::default(), nobody());
+        [1, 2].into_iter().for_each(|number| peers.add(&session(number)));
+        let shown = |members: &Members| peers.shown(members);
         tell(&mut members, 1, Some(Gone::Dead));
         let now = shown(&members);
         assert_eq!((now.len(), now[0].gone), (1, Some(Gone::Dead)));
@@ -390,5 +398,7 @@ mod tests {
         assert_eq!(shown(&members).len(), 2);
         tell(&mut members, 2, Some(Gone::Left));
         assert_eq!(shown(&members).len(), 1, "a session that has left is not shown");
+        peers.remove(&session(1));
+        assert!(peers.shown(&members).is_empty(), "nor is one that gossip has forgotten");
     }
 }

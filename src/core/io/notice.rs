@@ -41,7 +41,14 @@ pub enum Notice {
     /// A peer was seen for the first time.
     PeerUp(SessionId),
     /// A peer is gone, and why.
-    PeerGone(SessionId, Gone),
+    PeerGone {
+        /// Which.
+        session: SessionId,
+        /// Why.
+        why: Gone,
+        /// A [`Notice::PeerUp`] came before: gossip also tells of sessions that ended before this node began.
+        announced: bool,
+    },
     /// A task runs here now.
     Started {
         /// The task.

@@ -68,7 +68,7 @@ impl Task {
     /// Whether another node that lives runs it, and this one has nothing of it but copies, if that: then nothing follows.
     /// After a crash that is soon so of most names, and all are looked at again and again.
     fn is_in_good_hands(&self, env: &Env) -> bool {
-        let is_blank = self.local.is_none()
+        let has_no_part = self.local.is_none()
             && self.end.is_none()
             && self.owed.is_none()
             && self.forked.is_none()
@@ -76,7 +76,7 @@ impl Task {
             && self.free_since.is_none()
             && self.calls.is_none()
             && !self.left_alone;
-        if !is_blank {
+        if !has_no_part {
             return false;
         }
         let Some(owner) = self.claims.owner().filter(|owner| owner.phase == Phase::Running) else {

@@ -63,17 +63,17 @@ impl Copies {
         self.acked.get(peer).is_some_and(|held| *held >= position)
     }
 
-    /// All peers that have.
+    /// The peers that have acknowledged a position, or one after it.
     pub(super) fn holders(&self, position: Position) -> impl Iterator<Item = &SessionId> {
         self.acked.iter().filter(move |(_, held)| **held >= position).map(|(peer, _)| peer)
     }
 
-    /// The peers that are to have a copy, and have not.
+    /// The peers in `to` that have not acknowledged a position.
     pub(super) fn lacking(&self, position: Position) -> impl Iterator<Item = &SessionId> {
         self.to.iter().filter(move |to| !self.has(to, position))
     }
 
-    /// The peers whose answers are awaited.
+    /// The peers that [lack](Self::lacking) the awaited position.
     pub(super) fn silent(&self) -> impl Iterator<Item = &SessionId> {
         self.lacking(self.awaited)
     }

@@ -31,7 +31,7 @@ pub(super) struct Local {
     pub callers: Vec<Caller>,
     /// Where its state may be, by the claim it was taken from.
     pub prior: Prior,
-    /// The newest commit of it under my lease, or the one it was started from.
+    /// The newest commit of it under my lease, or the one it was started from or is kept with.
     pub latest: Option<Header>,
     /// Its bytes, while they are on their way to a replica or a target.
     pub bytes: Option<Bytes>,
@@ -57,7 +57,7 @@ pub(super) struct Arrival {
     pub from: Option<SessionId>,
     /// Since when it had been known to be free, if it was released.
     pub freed: Option<Time>,
-    /// It was parked, and stays so here.
+    /// The phase in which this node is to keep it, instead of running it.
     pub keep: Option<Phase>,
     /// Somebody has resumed it.
     pub resumed: Option<Resumed>,
@@ -124,7 +124,7 @@ pub(super) enum Doing {
         /// The source has decided.
         transferred: bool,
         /// The source itself ran the task when it made the offer: nobody else is asked (Rule 13).
-        settled: bool,
+        from_runner: bool,
         /// When the source was last told that it is accepted.
         said: Time,
     },

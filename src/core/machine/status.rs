@@ -66,7 +66,7 @@ impl Machine {
         self.tasks.iter().filter_map(|task| Own::of(task, &self.env))
     }
 
-    /// Whether there is any.
+    /// Whether this node publishes any claim.
     pub fn claims_any(&self) -> bool {
         self.env.known.claims.has_any_of(&self.env.config.me)
     }

@@ -10,7 +10,7 @@ use super::conflict::Owed;
 use super::deliver::Gift;
 use super::found::Found;
 use super::keep::Written;
-use super::local::{Doing, Local};
+use super::local::Local;
 use super::outputs::End;
 use super::publish::Shown;
 use super::start::Calls;
@@ -137,16 +137,16 @@ impl Task {
 
     /// Whether it counts as known, against [`super::MachineConfig::max_names`].
     pub(super) fn is_known(&self) -> bool {
-        !self.claims.is_empty() || self.is_kept()
+        !self.claims.is_empty() || self.has_copies()
     }
 
-    /// Whether there is more of it than its past.
+    /// Whether anybody claims it, or this node holds something of it. Otherwise only its epoch, spec and order are left.
     pub(super) fn is_in_use(&self) -> bool {
         self.is_known() || self.local.is_some() || self.found.is_some()
     }
 
     /// Whether this node has something of it that others may rely on.
-    pub(super) fn is_kept(&self) -> bool {
+    pub(super) fn has_copies(&self) -> bool {
         !self.held.is_empty() || self.end.is_some()
     }
 
@@ -158,7 +158,6 @@ impl Task {
         let is_sound = |run: &RunId, header: &Header| {
             header.name == self.name && header.run == *run && is_seen(header.position.epoch)
         };
-        let is_ending = local.is_some_and(|local| matches!(local.doing, Doing::Ending { .. }));
         let invariants = [
             (
                 self.claims.iter().all(|claim| claim.name == self.name && is_seen(claim.epoch)),
@@ -173,7 +172,7 @@ impl Task {
                 "this node's claim is not the one that it has published",
             ),
             (self.end.iter().all(|end| end.claim.phase.is_terminal()), "its end is none"),
-            (!is_ending || self.end.is_some(), "it ends without an end"),
+            (!self.is_ending() || self.end.is_some(), "it ends without an end"),
             (
                 self.found.is_some() == env.agenda.found.contains(&self.name),
                 "a run that was found is not on the agenda",

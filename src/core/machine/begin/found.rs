@@ -157,7 +157,7 @@ impl Task {
         env.agenda.found.remove(&self.name);
     }
 
-    /// Claims a run that was found, once it is this node's turn. The node has been up `since` then.
+    /// Claims a run that was found, once it is this node's turn. [`Machine::tick_boot`] calls this, `since` the node has been up.
     pub(super) fn claim_found(&mut self, env: &mut Env, since: Time) {
         let Some(found) = self.found.as_deref() else { return };
         if self.has_gone_on(&found.spec) || self.mine().is_some() {

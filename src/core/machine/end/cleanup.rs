@@ -187,9 +187,7 @@ impl Task {
         let Some(run) = self.end.as_deref().filter(is_revoked).map(|end| end.claim.run) else {
             return;
         };
-        let ending =
-            self.local.as_deref().is_some_and(|local| matches!(local.doing, Doing::Ending { .. }));
-        if ending {
+        if self.is_ending() {
             return;
         }
         self.drop_end(env);
@@ -271,7 +269,8 @@ impl Task {
     }
 
     fn clean_end(&mut self, env: &mut Env) {
-        let Some(end) = self.end.as_deref() else { return };
+        // The end of a run that ends here is needed until it is published, however old a peer says that it is.
+        let Some(end) = self.end.as_deref().filter(|_| !self.is_ending()) else { return };
         let (run, at) = (end.claim.run, end.at);
         let timing = &env.config.timing;
         let (retention, memory) = (timing.retention, timing.tombstone_retention);

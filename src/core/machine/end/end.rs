@@ -236,6 +236,11 @@ impl Task {
         self.ask_to_keep_end(env, waiting);
     }
 
+    /// Whether its run has ended here, and the end is not published yet.
+    pub(super) fn is_ending(&self) -> bool {
+        self.local.as_deref().is_some_and(|local| matches!(local.doing, Doing::Ending { .. }))
+    }
+
     /// An end that is being replicated: is it where it must be?
     pub(super) fn look_ending(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
@@ -346,8 +351,7 @@ impl Task {
         } else if let Some(end) = self.end.as_deref_mut().filter(|end| end.claim.run == run) {
             end.stored = true;
         }
-        let is_ending = |local: &Local| matches!(local.doing, Doing::Ending { .. });
-        if self.local.as_deref().is_some_and(is_ending) {
+        if self.is_ending() {
             env.agenda.dirty.insert(self.name.clone());
         }
         if let Some(from) = from.filter(|_| error.is_none()) {

@@ -152,7 +152,7 @@ impl Task {
         let cause = if keep.is_some() { Cause::Drain } else { cause };
         let arrival =
             Arrival { keep, from: Some(from.clone()), ..Arrival::new(cause, Purpose::Run) };
-        let doing = Doing::Incoming { transferred: false, settled: !idle, said: env.now.at };
+        let doing = Doing::Incoming { transferred: false, from_runner: !idle, said: env.now.at };
         self.replace_local(env, Local { prior, ..Local::new(claim, spec.clone(), doing, arrival) });
         self.learn(env, spec);
     }
@@ -181,7 +181,7 @@ impl Task {
             return;
         }
         match &mut local.doing {
-            Doing::Incoming { transferred: transferred @ false, settled: true, .. } => {
+            Doing::Incoming { transferred: transferred @ false, from_runner: true, .. } => {
                 *transferred = true;
                 self.take(env, sealed);
             }

@@ -44,7 +44,7 @@ const PASS: Duration = Duration::from_millis(400);
 impl Task {
     /// Whether too few other nodes would keep a copy without this one.
     pub(super) fn is_relied_on(&self, env: &Env) -> bool {
-        let Some(owner) = self.claims.owner().filter(|_| self.is_kept()) else { return false };
+        let Some(owner) = self.claims.owner().filter(|_| self.has_copies()) else { return false };
         let (replicas, keepers) = (env.config.replicas, env.keepers());
         if replicas == 0 || keepers == 0 {
             return false;

@@ -179,7 +179,8 @@ impl Machine {
     }
 
     pub(super) fn on_gone(&mut self, session: &SessionId, why: Gone) {
-        self.env.tell(Notice::PeerGone(session.clone(), why));
+        let announced = self.env.members.get(session).is_some_and(|peer| peer.announced);
+        self.env.tell(Notice::PeerGone { session: session.clone(), why, announced });
         self.env.evidence.rivalries.remove(session);
         self.env.touch_vacant(session);
         self.each(|task, env| task.peer_gone(env, session));

@@ -7,10 +7,11 @@ use uuid::Uuid;
 
 use super::rules_claims::{publish, run, short};
 use super::world::{Disk, MS, Setup, World, name};
-use crate::rules::claim::{Claim, Phase};
+use crate::rules::claim::{Claim, Phase, Want};
 use crate::rules::ids::{NodeId, SessionId};
 use crate::rules::io::{Event, Notice};
 use crate::rules::lease::Epoch;
+use crate::rules::machine::local::Doing;
 use crate::rules::message::Message;
 use crate::rules::record::NodeState;
 use crate::rules::stored::StoredEnd;
@@ -895,4 +896,33 @@ fn a_second_run_that_is_released_is_taken_up_although_the_first_has_ended() {
     others.iter().for_each(|node| world.give(node, Event::Cordon(false)));
     world.run_for(S * 20);
     assert_eq!(world.running("a").len(), 1);
+}
+
+/// The end that it waits to replicate was cleaned away, and the task never ended here.
+#[test]
+fn an_old_end_from_a_peer_leaves_a_task_that_is_ending_its_end() {
+    let setup = Setup::default();
+    let (mut world, ..) = World::owned(0, 3, &setup);
+    world.run_for(setup.timing.boot_wait + S);
+    let (owner, _, third) = world.roles("a");
+    let mine = world.claim_of(&owner, "a").unwrap().clone();
+    let spec = world.nodes[&owner].machine.spec(&name("a")).unwrap().clone();
+    world.nodes.values_mut().for_each(|node| node.disk_full = true);
+    world.give(&owner, Event::Want { call: 99, name: name("a"), run: None, want: Want::Cancel });
+    world.run_for(S);
+    let is_ending = |world: &World| {
+        let local = world.nodes[&owner].machine.local("a");
+        local.is_some_and(|local| matches!(local.doing, Doing::Ending { .. }))
+    };
+    assert!(is_ending(&world), "no store takes the end");
+
+    let epoch = mine.epoch.next();
+    let claim = Claim { session: third.clone(), epoch, phase: Phase::Cancelled, ..mine };
+    let age = setup.timing.retention + setup.timing.tombstone_retention + S;
+    let message = Message::Ended { claim, spec, output: None, last: None, age };
+    world.give(&owner, Event::Message { from: third, message });
+    world.nodes.values_mut().for_each(|node| node.disk_full = false);
+    world.run_for(S * 10);
+    assert!(!is_ending(&world));
+    assert_eq!(world.running("a"), []);
 }

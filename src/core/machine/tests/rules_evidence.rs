@@ -64,7 +64,7 @@ fn a_node_back_from_isolation_gives_those_it_does_not_hear_yet_the_floor() {
     world.run_for(S * 5);
     let taken = world.stretches.iter().filter(|s| s.start > cut);
     assert_eq!(taken.filter(|s| s.session == nodes[0]).count(), 0, "it seized what others run");
-    let silent = |n: &Notice| matches!(n, Notice::PeerGone(_, Gone::Silent));
+    let silent = |n: &Notice| matches!(n, Notice::PeerGone { why: Gone::Silent, .. });
     assert_eq!(world.told(&nodes[0], silent), 0);
 }
 
@@ -77,8 +77,7 @@ fn nodes_that_meet_again_give_a_third_that_neither_hears_the_floor() {
     let met = world.now;
     world.mend(&nodes[0], &nodes[1]);
     let silent = |w: &World| {
-        let silent =
-            |n: &Notice| matches!(n, Notice::PeerGone(of, Gone::Silent) if *of == nodes[2]);
+        let silent = |n: &Notice| matches!(n, Notice::PeerGone { session: of, why: Gone::Silent, .. } if *of == nodes[2]);
         w.told(&nodes[0], silent) + w.told(&nodes[1], silent)
     };
     world.run_for(T - S);

@@ -52,7 +52,8 @@ fn a_joiner_learns_who_has_left() {
     assert!(world.nodes[&joiner].machine.view().names_of(&nodes[2]).len() > 1, "gossip told");
     assert_eq!(gone(&world, &joiner, &nodes[2]), Some(Gone::Left));
     world.run_for(S * 20);
-    let gone = |why| move |notice: &Notice| matches!(notice, Notice::PeerGone(_, w) if *w == why);
+    let gone =
+        |why| move |notice: &Notice| matches!(notice, Notice::PeerGone { why: w, .. } if *w == why);
     assert_eq!(world.told(&joiner, gone(Gone::Silent)), 0);
     assert_eq!(world.told(&joiner, gone(Gone::Dead)), 0);
     assert_eq!(world.told(&joiner, |n| *n == Notice::PeerUp(nodes[2].clone())), 0);

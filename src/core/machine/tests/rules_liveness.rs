@@ -158,7 +158,7 @@ fn a_node_back_from_isolation_seizes_nothing() {
     world.heal();
     world.run_for(S * 5);
     assert!(!takers(&world, cut).contains(&nodes[0]));
-    let silent = |notice: &Notice| matches!(notice, Notice::PeerGone(_, Gone::Silent));
+    let silent = |notice: &Notice| matches!(notice, Notice::PeerGone { why: Gone::Silent, .. });
     assert_eq!(world.told(&nodes[0], silent), 0);
 }
 
@@ -347,7 +347,8 @@ fn a_firewall_that_begins_to_reject_streams_costs_one_takeover_at_most() {
         world.run_for(MS * 50);
     }
     for (at, with) in pairs {
-        let died = world.told(at, |n| matches!(n, Notice::PeerGone(of, _) if of == with));
+        let died =
+            world.told(at, |n| matches!(n, Notice::PeerGone { session: of, .. } if of == with));
         assert!(died <= 1, "{with} died {died} times for {at}");
     }
     for i in 0..8 {
