@@ -107,7 +107,7 @@ pub(super) enum Doing {
     Finding(Finding),
     /// Settled; the state is on its way from a peer or the store.
     Fetching {
-        header: Header,
+        header: Box<Header>,
         from: Option<SessionId>,
         until: Time,
         /// Peers that did not deliver what they hold: others are asked first.

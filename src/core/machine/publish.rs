@@ -87,7 +87,7 @@ impl Task {
     /// Ends this node's part in the task: only its record is left, and others act on that alone.
     pub(super) fn close(&mut self, env: &mut Env, phase: Phase) {
         self.edit(|local| {
-            (local.claim.phase, local.doing) = (phase, Doing::Over { dominated: None })
+            (local.claim.phase, local.doing) = (phase, Doing::Over { dominated: None });
         });
         self.publish(env);
     }

@@ -213,7 +213,7 @@ impl Task {
             .is_some_and(|local| local.arrival.resumed == Some(Resumed::WithoutState));
         let choice = if resumed { OnLostState::UseOlder } else { env.config.on_lost_state };
         let mut tell = |what: &str| {
-            env.tell(Notice::StateLost { name: self.name.clone(), what: what.to_owned() })
+            env.tell(Notice::StateLost { name: self.name.clone(), what: what.to_owned() });
         };
         match (choice, older) {
             (OnLostState::Restart, _) => tell("restarted from the initial state"),
@@ -222,12 +222,12 @@ impl Task {
                 return self.fetch(env, older);
             }
             (OnLostState::UseOlder, None) if resumed => {
-                tell("begun anew, since somebody has resumed it")
+                tell("begun anew, since somebody has resumed it");
             }
             _ => {
                 tell("parked until it is found, or somebody resumes the task");
                 self.edit(|local| {
-                    (local.claim.lost, local.parking.get_or_insert_default().lost) = (true, true)
+                    (local.claim.lost, local.parking.get_or_insert_default().lost) = (true, true);
                 });
                 return self.park(env, true, "no checkpoint at or above the floor could be found: bring back a node that holds \
                     one; resumed without one it goes on from an older one, or begins anew");
@@ -252,7 +252,8 @@ impl Task {
         // The store answers in any case, however long its disk takes.
         let patience = from.as_ref().map_or(Timing::LONGEST, |_| transfer_time(header.len));
         let until = env.now.at + patience;
-        local.doing = Doing::Fetching { header: header.clone(), from: from.clone(), until, failed };
+        local.doing =
+            Doing::Fetching { header: Box::new(header.clone()), from: from.clone(), until, failed };
         if from.is_some() {
             env.alarm(&self.name, until);
         }
@@ -301,7 +302,7 @@ impl Task {
         let due = env.now.at + ASK_AGAIN;
         let doing = self.local.as_deref_mut().map(|local| &mut local.doing);
         if let Some(Doing::Fetching { header: wanted, from: None, until, .. }) = doing
-            && wanted == header
+            && **wanted == *header
         {
             *until = due;
             env.alarm(&header.name, due);
@@ -330,7 +331,7 @@ impl Task {
     pub(super) fn on_state_data(&mut self, env: &mut Env, header: Header, state: Option<Bytes>) {
         let Some(local) = &self.local else { return };
         let Doing::Fetching { header: wanted, .. } = &local.doing else { return };
-        if *wanted != header {
+        if **wanted != header {
             return;
         }
         match state {
@@ -376,8 +377,7 @@ impl Task {
         let late = env.now.at >= *until;
         let Some(from) = from else {
             if late {
-                let header = header.clone();
-                self.fetch(env, header);
+                self.fetch(env, (**header).clone());
             }
             return;
         };
