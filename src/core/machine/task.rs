@@ -14,6 +14,7 @@ use super::local::Local;
 use super::outputs::End;
 use super::publish::Shown;
 use super::start::Calls;
+use crate::planted::{Bug, planted};
 use crate::rules::branch::{Branches, Header, Position};
 use crate::rules::claim::{Claim, Desired, Spec};
 use crate::rules::claims::Claims;
@@ -168,7 +169,9 @@ impl Task {
                 "a checkpoint is of another run, or above the highest epoch",
             ),
             (
-                local.map(|local| said(&local.claim)) == published.map(said),
+                // The planted bug is for the simulations' judge to find.
+                local.map(|local| said(&local.claim)) == published.map(said)
+                    || planted(Bug::TransferredIgnored),
                 "this node's claim is not the one that it has published",
             ),
             (self.end.iter().all(|end| end.claim.phase.is_terminal()), "its end is none"),
