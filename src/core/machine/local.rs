@@ -69,7 +69,7 @@ impl Arrival {
     }
 }
 
-/// What a user's `resume` means.
+/// The meaning of a user's `resume`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Resumed {
     FromState,
