@@ -138,7 +138,7 @@ impl Machine {
         self.tasks.get(name)?.spec_of(run).map(|spec| &spec.kind)
     }
 
-    /// Those that are there and have no link to this node, each with who relays to it, if that one has said so of late.
+    /// The sessions that are there and have no link to this node, each with its relay if that has confirmed it of late.
     pub fn unlinked(&self) -> BTreeMap<SessionId, Option<SessionId>> {
         let (now, patience) = (self.env.now.at, self.env.config.timing.unheard_after());
         let lately =

@@ -65,7 +65,7 @@ impl Task {
         let end = end.filter(|_| !planted(Bug::EndForgotten));
         let damaged = stored.damaged && stored.checkpoints.is_empty();
         for header in stored.checkpoints {
-            // Whoever wrote that may be back: all nodes may have been replaced at once.
+            // The build that wrote it may be back: all nodes may have been replaced at once.
             let read = Versions { oldest: 0, newest: header.state_version };
             env.versions.readers.see(env.now.at, &header.kind, read);
             self.claims.raise(header.position.epoch);

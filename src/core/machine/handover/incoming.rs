@@ -148,7 +148,7 @@ impl Task {
             session: Some(from.clone()),
             ..Prior::default()
         };
-        // What waits for `resume` is not taken out of parking by an offer.
+        // A task that waits for `resume` is not taken out of parking by an offer.
         let cause = if keep.is_some() { Cause::Drain } else { cause };
         let arrival =
             Arrival { keep, from: Some(from.clone()), ..Arrival::new(cause, Purpose::Run) };

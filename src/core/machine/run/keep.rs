@@ -31,7 +31,7 @@ impl Task {
         if spec.name != name || claim.name != name || spec.run != run || header.kind != spec.kind {
             return;
         }
-        // Of what was let go gossip tells, and forgets it in time; this may have been long on its way.
+        // Gossip tells of released claims, and forgets them in time; this message may have been long on its way.
         let is_old = self.claims.epoch().is_some_and(|seen| seen > claim.epoch);
         if claim.session == *from && !claim.phase.is_free() && !is_old {
             self.learn_claim(env, claim.clone());
@@ -56,7 +56,7 @@ impl Task {
                     && owner.epoch > position.epoch
                     && owner.session != *from
                     && owner.phase.is_held()
-                    // What it hands over is not a zombie's.
+                    // The source of a handover is no zombie.
                     && !matches!(&owner.phase, Phase::Incoming { from: source } if source == from)
                     && !env.is_void(owner)
             })
@@ -121,7 +121,7 @@ impl Task {
         if let Admission::Kept { superseded } = &admission {
             let run = header.run;
             self.writing.insert(writing(&header), superseded.clone());
-            // What it contains goes with its being stored.
+            // The store drops its ancestors when it stores it.
             env.push(Action::Store { spec: spec.clone(), header, state, from });
             self.note_pins(env, run);
             if header_writer != env.config.me {
@@ -164,7 +164,7 @@ impl Task {
         let (name, run, position) = (header.name.clone(), header.run, header.position);
         let superseded = self.writing.remove(&writing(&header)).unwrap_or_default();
         if error.is_none() {
-            // What it contains has gone with that; what was taken in and is not named by its line has not.
+            // The store has dropped its ancestors, but not merged branches that its line does not name.
             let is_left = |old: &Header| !header.descends_from(old);
             let headers: Vec<Header> = superseded.iter().filter(|h| is_left(h)).cloned().collect();
             if !headers.is_empty() {
@@ -182,13 +182,13 @@ impl Task {
         }
         if from.is_some() && self.forked.is_some() {
             env.agenda.dirty.insert(name.clone());
-            // Whoever wrote it may be gone before it is taken in, and so may this node. Who yields takes nothing in.
+            // Its writer may be gone before it is taken in, and so may this node. A node that yields takes nothing in.
             let doing = self.local.as_deref().map(|local| &local.doing);
             if !matches!(doing, None | Some(Doing::Stopping(Why::Yield { .. } | Why::Lost))) {
                 self.load_pins(env);
             }
         }
-        // Who was told meanwhile that it need not keep it does not say that it does.
+        // A checkpoint that was dropped as obsolete meanwhile is not acknowledged.
         let is_held = self.checkpoints(run).any(|kept| kept.descends_from(&header));
         if let Some(from) = from.filter(|_| is_held || error.is_some()) {
             let unavailable = |why| Err(Rejection::Unavailable(limits::clipped(why, limits::TEXT)));

@@ -64,7 +64,7 @@ impl Task {
         local.claim.note = limits::clipped(note, Claim::MAX_NOTE);
         local.doing = Doing::Kept;
         local.parking.get_or_insert_default().since = Some(env.now.at);
-        // What is kept is replicated as what runs is: this may be the last copy.
+        // A kept task is replicated like a running one: this may be the last copy.
         if local.latest.is_none() {
             let branches = self.held.get(&local.claim.run);
             local.latest = branches.and_then(|b| b.best_from(local.claim.floor.as_ref())).cloned();

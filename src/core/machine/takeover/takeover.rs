@@ -256,7 +256,7 @@ impl Task {
         if let Some(rank) = ranked.iter().position(|session| *session == me) {
             return Some((u32::try_from(rank).ok()?, Purpose::Run));
         }
-        // Those may have their limits, which are not known here.
+        // The eligible nodes may have their limits, which are not known here.
         let before = ranked.len();
         let up = env.members.iter().filter(|(_, peer)| peer.is_up());
         let all = up.map(|(session, _)| session).chain([me]);
