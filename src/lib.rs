@@ -103,6 +103,7 @@ mod external;
 #[cfg(test)]
 mod fuzz;
 pub(crate) mod gossip;
+pub mod inspect;
 pub(crate) mod key;
 pub(crate) mod link;
 pub(crate) mod net;

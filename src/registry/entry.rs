@@ -2,10 +2,11 @@
 
 use std::fmt;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::rules::claim::{Claim, Phase};
 use crate::rules::ids::{Name, NodeId, RunId, SessionId};
+use crate::rules::later;
 use crate::rules::lease::Epoch;
 
 /// Who holds a name, as far as this node knows: at most a round of gossip old while the cluster is
@@ -93,7 +94,7 @@ impl Entry {
 }
 
 /// What is being done with a task.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum TaskState {
@@ -125,6 +126,10 @@ pub enum TaskState {
     Failed,
     /// Ended by request.
     Cancelled,
+}
+
+impl later::Public for TaskState {
+    const UNKNOWN: &'static str = "running";
 }
 
 impl TaskState {

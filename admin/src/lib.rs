@@ -1,0 +1,1 @@
+//! An axum router to see and steer a handover cluster.

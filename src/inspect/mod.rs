@@ -1,0 +1,23 @@
+//! See and steer a cluster: the answers for the person on call. Any node answers for all.
+//!
+//! | question | ask |
+//! |---|---|
+//! | Is anything wrong? | [`Node::overview`](crate::Node::overview) |
+//! | Which node runs which task? | [`Node::tasks`](crate::Node::tasks) |
+//! | Why does this task stand still? | [`AnyTask::why`](crate::AnyTask::why) |
+//! | Can I stop this node? | [`Node::can_stop`](crate::Node::can_stop) |
+//! | Was anything run twice? | [`Node::history`](crate::Node::history) |
+//!
+//! The crate `handover-admin` serves these types as JSON. A field that ends in `_ms` is a duration in milliseconds, measured
+//! by one node's own clock; one that ends in `_unix_ms` is a time of day. Texts are for people, may change between
+//! releases, and can quote names and errors of users: show them as text.
+
+mod history;
+mod node;
+mod stop;
+mod task;
+
+pub use history::{Happened, Happening, History, HistoryQuery, Totals};
+pub use node::{DrainProgress, LongStep, NodeInfo, NodeReport, Overview, Trouble};
+pub use stop::{Move, Obstacle, StopCheck, Taker, Verdict, Votes};
+pub use task::{Activity, Sort, TaskInfo, TaskPage, TaskQuery, Unanswered, Why};
