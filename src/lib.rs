@@ -84,6 +84,7 @@
 //! - [`NodeBuilder`]: every setting with its default.
 //! - [`Task`] and [`Cx`]: what a task does and is given. [`Run`] is the form with a loop of one's own.
 //! - [`Handle`]: a task by name, from any node.
+//! - [`inspect`]: seeing and steering a cluster, for the person on call.
 //! - [`Nodes`], [`Strategy`] and [`Rebalancing`]: where tasks run, and whether they move when nodes join.
 //! - [`Names`]: what lives and dies with its node: names, groups, processes that answer messages, locks.
 //! - [`signal`]: SIGTERM and SIGINT. The library installs no handler unless asked, and ends the process only
@@ -132,9 +133,10 @@ pub use self::net::{
     Datagrams, InvalidLimit, Listener, Network, NetworkLimits, Stream, SystemNetwork,
 };
 pub use self::node::{
-    DrainReport, Events, Executor, Handle, HandleError, Held, KindStatus, LeaveError, LockError,
-    MailError, Names, Node, NodeBuilder, NodeClosed, NodeEvent, OutputError, PeerStatus, Process,
-    RegisterNameError, Registration, RunError, RunningTask, Seeds, StartError, Status, Trigger,
+    AnyTask, ChildError, DrainReport, Events, Executor, Handle, HandleError, Happenings, Held,
+    KindStatus, LeaveError, LockError, MailError, Names, Node, NodeBuilder, NodeClosed, NodeError,
+    NodeEvent, NodeOrder, OutputError, PeerStatus, Process, RegisterNameError, Registration,
+    RunError, RunningTask, Seeds, StartError, Status, Trigger, WeakNode,
 };
 pub use self::post::{Message, Request};
 pub use self::registry::{Entry, NameEvent, NameWatch, Registered, TaskEvent, TaskState, Watch};

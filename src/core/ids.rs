@@ -309,6 +309,12 @@ pub struct RunId {
 }
 
 impl RunId {
+    /// When the run was asked for, by its uuid (version 7), in Unix milliseconds.
+    pub(crate) fn started_unix_ms(self) -> Option<u64> {
+        let (seconds, nanos) = self.uuid.get_timestamp()?.to_unix();
+        Some(seconds * 1000 + u64::from(nanos) / 1_000_000)
+    }
+
     /// Whether another job has the name by now, and not this one under a higher number.
     pub(crate) fn is_replaced_by(self, now: Self) -> bool {
         self < now && self.uuid != now.uuid

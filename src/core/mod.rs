@@ -9,6 +9,7 @@ pub mod claims;
 pub mod deaths;
 #[cfg(all(test, core_tests))]
 mod deaths_tests;
+pub mod family;
 pub mod ids;
 pub mod io;
 pub mod later;

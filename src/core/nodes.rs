@@ -83,6 +83,20 @@ impl Nodes {
         Ok(self)
     }
 
+    /// For people: "with the label gpu, other than a".
+    pub(crate) fn describe(&self) -> String {
+        fn part<T: ToString>(lead: &str, items: &[T], between: &str) -> Option<String> {
+            let items: Vec<String> = items.iter().map(T::to_string).collect();
+            (!items.is_empty()).then(|| format!("{lead} {}", items.join(between)))
+        }
+        let parts = [
+            part("with the label", &self.labels, " and "),
+            part("named", &self.only, " or "),
+            part("other than", &self.except, " and "),
+        ];
+        parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
+    }
+
     /// Whether a node with these labels is among them.
     pub(crate) fn admit(&self, node: &NodeId, labels: &[Label]) -> bool {
         self.labels.iter().all(|label| labels.contains(label))

@@ -240,6 +240,8 @@ mod tests {
             durable: None,
             voters: None,
             labels: Vec::new(),
+            retention: BTreeMap::new(),
+            inspects: false,
         }
     }
 

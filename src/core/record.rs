@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -123,6 +124,17 @@ pub struct NodeRecord {
         deserialize_with = "limits::list::<_, _, { limits::OF_ONE }>"
     )]
     pub labels: Vec<Label>,
+    /// The retention of the kinds that have one of their own.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub retention: BTreeMap<Kind, Duration>,
+    /// It answers the questions of `inspect`, and keeps the history.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub inspects: bool,
+}
+
+impl NodeRecord {
+    /// Ten years: as good as for ever, and far from overflowing.
+    pub const MAX_RETENTION: Duration = Duration::from_secs(3650 * 24 * 3600);
 }
 
 /// A session's changing load, for placement only.

@@ -59,7 +59,7 @@ pub enum Happened {
         /// The first step that ran on the new node, from 1.
         step: Option<u64>,
     },
-    /// The sum of the moves that one node recorded within a second. It outlasts the single entries.
+    /// The sum of the moves that one node recorded at about the same time. It outlasts the single entries.
     #[non_exhaustive]
     Moves {
         /// How many.
@@ -196,12 +196,14 @@ pub struct Totals {
     pub longest_gap_ms: u64,
     /// The most work that one task did again.
     pub redone_ms: u64,
-    /// Processes that ended or fell silent without a goodbye.
+    /// Processes that died.
     pub crashes: u64,
+    /// Nodes that fell silent.
+    pub silences: u64,
     /// Drains that have ended.
     pub drains: u64,
     /// How often two nodes ran a task at once.
     pub twice: u64,
-    /// "151 moves, longest gap 9 ms; 1 crash, 2 s redone; run twice: none"
+    /// "151 moves, longest gap 9 ms, 2 s redone; 1 crash; run twice: none"
     pub text: String,
 }

@@ -13,9 +13,15 @@
 //! releases, and can quote names and errors of users: show them as text.
 
 mod history;
+pub(crate) mod log;
 mod node;
 mod stop;
+pub(crate) mod summary;
 mod task;
+mod telling;
+pub(crate) mod verdict;
+pub(crate) mod why;
+pub(crate) mod words;
 
 pub use history::{Happened, Happening, History, HistoryQuery, Totals};
 pub use node::{DrainProgress, LongStep, NodeInfo, NodeReport, Overview, Trouble};

@@ -21,7 +21,7 @@ pub struct Overview {
     pub now_unix_ms: u64,
     /// "as shop-2 sees it; it hears all 4 others"
     pub view: String,
-    /// "212 tasks: 210 run, 1 moves, 1 NEEDS YOU"
+    /// "212 tasks: 210 run, 2 move; 1 NEEDS YOU"
     pub summary: String,
     /// "deploy r41 > r42: 3 of 5 nodes", while the nodes have different revisions.
     pub deploy: Option<String>,

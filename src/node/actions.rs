@@ -18,6 +18,7 @@ use crate::rules::branch::Header;
 use crate::rules::claim::Claim;
 use crate::rules::ids::{Name, SessionId};
 use crate::rules::io::{Action, Origin};
+use crate::rules::machine::Own;
 use crate::rules::message::Message;
 use crate::task::{Past, Permit};
 
@@ -64,7 +65,8 @@ impl Control {
                     metrics::checkpoint_age(&header.kind, Duration::from_millis(age));
                 }
                 self.tally.begun(self.clock.boot(), &spec.name, spec.run, &from);
-                self.runner.expect(&spec.name, Past { as_is, failed, closely, proof });
+                let retried = self.machine.own(&spec.name).is_some_and(Own::is_retried);
+                self.runner.expect(&spec.name, Past { as_is, failed, closely, proof, retried });
                 self.runner.start(spec, lease, from, lineage, seq);
             }
             Action::Reepoch { name, lease } => self.runner.reepoch(&name, lease),
@@ -185,17 +187,24 @@ impl Control {
 
     /// Sends a frame. One that no link takes is lost, as it would be with the link.
     pub(super) fn send(&mut self, to: &SessionId, frame: &Wire) {
+        self.send_each(std::slice::from_ref(to), frame);
+    }
+
+    /// The same to several sessions, encoded once.
+    pub(super) fn send_each(&mut self, all: &[SessionId], frame: &Wire) {
         let bytes = match wire::encode(frame) {
             Ok(bytes) => bytes,
             Err(error) => {
-                tracing::error!(target: "handover::link", peer = %to, %error, "a message cannot be encoded");
+                tracing::error!(target: "handover::link", peers = ?all, %error, "a message cannot be encoded");
                 return;
             }
         };
-        self.want(to);
-        if let Err(error) = self.links.send(to, class(&bytes), bytes) {
-            metrics::message_dropped();
-            tracing::debug!(target: "handover::link", peer = %to, %error, "a message was not sent");
+        for (to, bytes) in all.iter().zip(std::iter::repeat_n(bytes, all.len())) {
+            self.want(to);
+            if let Err(error) = self.links.send(to, class(&bytes), bytes) {
+                metrics::message_dropped();
+                tracing::debug!(target: "handover::link", peer = %to, %error, "a message was not sent");
+            }
         }
     }
 

@@ -1,7 +1,7 @@
 //! Code that does not return to the runtime of the tasks. Once it has taken all threads, this node is heard and does
 //! nothing: nobody else would take its tasks.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::control::{Control, GAUGES};
@@ -22,11 +22,23 @@ pub(super) struct Runtime {
     pub(super) is_blocked: bool,
     /// Tasks that were told of: some take as long at every step.
     told: BTreeSet<Name>,
+    /// Code that had not returned for long at the last look.
+    blocking: BTreeMap<Name, Duration>,
 }
 
 impl Runtime {
     pub(super) const fn new(ends: bool) -> Self {
-        Self { ends, is_blocked: false, told: BTreeSet::new() }
+        Self { ends, is_blocked: false, told: BTreeSet::new(), blocking: BTreeMap::new() }
+    }
+
+    /// For how long a task's code has not returned, if that is long.
+    pub(super) fn blocks(&self, name: &Name) -> Option<Duration> {
+        self.blocking.get(name).copied()
+    }
+
+    /// The tasks whose code has not returned for long.
+    pub(super) fn blockers(&self) -> Vec<&Name> {
+        self.blocking.keys().collect()
     }
 }
 
@@ -37,6 +49,9 @@ impl Control {
             return;
         }
         let (blocking, still) = self.runner.look();
+        let lasting = blocking.iter().map(|code| (code.name.clone(), GAUGES * code.looks));
+        let long = PATIENCE.min(self.silence_floor / 2);
+        self.runtime.blocking = lasting.filter(|(_, lasts)| *lasts >= long).collect();
         for Blocking { name, epoch, looks, overdue, writes } in &blocking {
             if *overdue {
                 self.feed(Event::Unstoppable { name: name.clone(), epoch: *epoch });

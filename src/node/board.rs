@@ -10,10 +10,15 @@ use super::command::Goodbye;
 use super::drain::DrainReport;
 use super::event::{Events, NodeEvent};
 use super::status::PeerStatus;
+use crate::inspect::log::Record;
+use crate::inspect::{DrainProgress, Happening};
 use crate::post::{Office, Offices};
 use crate::registry::{Directory, Registry};
 use crate::rules::names::Scope;
 use crate::rules::record::NodeState;
+
+/// How many entries of the history a reader may be behind.
+const HAPPENINGS: usize = 1024;
 
 /// The node at a glance.
 #[derive(Clone, Debug)]
@@ -28,6 +33,8 @@ pub(crate) struct View {
     pub(crate) votes: bool,
     /// A drain has begun; it never ends otherwise than with the node.
     pub(crate) draining: bool,
+    /// A person has ordered the drain, in the place of a signal.
+    pub(crate) ordered_to_drain: bool,
     /// The control loop has ended.
     pub(crate) closed: bool,
     /// The other nodes.
@@ -57,6 +64,8 @@ pub(crate) struct Board {
     view: watch::Sender<View>,
     /// None once the node has closed, which ends the readers' streams.
     events: Mutex<Option<Told>>,
+    /// How far the drain is.
+    drain: Mutex<Option<DrainProgress>>,
     /// How the drain went, also when the loop has ended.
     report: OnceLock<DrainReport>,
     /// How the goodbye went, likewise.
@@ -67,6 +76,7 @@ pub(crate) struct Board {
 #[derive(Debug)]
 struct Told {
     sender: broadcast::Sender<NodeEvent>,
+    happenings: broadcast::Sender<Arc<Happening>>,
     /// What was told before anybody could listen, for the first who does.
     early: Option<VecDeque<NodeEvent>>,
     /// How many more there were.
@@ -92,18 +102,29 @@ impl Board {
                 lacks_nodes: false,
                 votes: true,
                 draining: false,
+                ordered_to_drain: false,
                 closed: false,
                 peers: Arc::new([]),
             }),
             events: Mutex::new(Some(Told {
                 sender: broadcast::channel(backlog.max(1)).0,
+                happenings: broadcast::channel(HAPPENINGS).0,
                 early: Some(VecDeque::new()),
                 missed: 0,
                 backlog,
             })),
+            drain: Mutex::new(None),
             report: OnceLock::new(),
             goodbye: OnceLock::new(),
         }
+    }
+
+    pub(crate) fn show_drain(&self, progress: DrainProgress) {
+        *self.drain.lock().unwrap_or_else(PoisonError::into_inner) = Some(progress);
+    }
+
+    pub(crate) fn drain_progress(&self) -> Option<DrainProgress> {
+        *self.drain.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// There is one drain in a node's life.
@@ -163,6 +184,27 @@ impl Board {
                 Events::new(early, told.sender.subscribe())
             }
             None => Events::new(VecDeque::new(), broadcast::channel(1).1),
+        }
+    }
+
+    pub(crate) fn later_events(&self) -> Events {
+        let events = self.events.lock().unwrap_or_else(PoisonError::into_inner);
+        let later = events.as_ref().map(|told| told.sender.subscribe());
+        Events::new(VecDeque::new(), later.unwrap_or_else(|| broadcast::channel(1).1))
+    }
+
+    /// Tells readers of an entry of the history. Without any, its sentence is not even made.
+    pub(crate) fn tell_happened(&self, record: &Record) {
+        let events = self.events.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(told) = events.as_ref().filter(|told| told.happenings.receiver_count() > 0) {
+            let _ = told.happenings.send(Arc::new(record.tell()));
+        }
+    }
+
+    pub(crate) fn happenings(&self) -> broadcast::Receiver<Arc<Happening>> {
+        match &*self.events.lock().unwrap_or_else(PoisonError::into_inner) {
+            Some(told) => told.happenings.subscribe(),
+            None => broadcast::channel(1).1,
         }
     }
 

@@ -21,6 +21,7 @@ use super::control::{Closing, Control, Inputs, Unanswered};
 use super::disk::{self, Disk};
 use super::error::StartError;
 use super::executor::{Executor, Running};
+use super::inspect::{Chronicle, Promises, Symptoms};
 use super::intake::MAX_WAITING;
 use super::peers::Peers;
 use super::queries::Queries;
@@ -37,7 +38,7 @@ use crate::rules::ids::SessionId;
 use crate::rules::limits;
 use crate::rules::machine::{Machine, MachineConfig};
 use crate::rules::record::NodeRecord;
-use crate::task::{Kinds, Runner, RunnerConfig, Throttle};
+use crate::task::{Host, Kinds, Runner, RunnerConfig, Throttle};
 
 /// Requests of handles that wait for the control loop; a handle waits beyond that.
 const COMMANDS: usize = 1024;
@@ -69,8 +70,15 @@ pub(super) async fn start(mut config: Config) -> Result<Node, StartError> {
     let (call_timeout, executor) = (settings.call_timeout, settings.executor);
 
     let (ready, started) = oneshot::channel();
-    let parts =
-        Parts { config, tasks, kinds: kinds.clone(), board: board.clone(), commands: queue };
+    let host = Host::default();
+    let parts = Parts {
+        config,
+        tasks,
+        kinds: kinds.clone(),
+        board: board.clone(),
+        commands: queue,
+        host: host.clone(),
+    };
     let running = Running::spawn(executor, launch(parts, ready)).map_err(StartError::Thread)?;
     let up = match started.await {
         Ok(Ok(up)) => up,
@@ -84,7 +92,7 @@ pub(super) async fn start(mut config: Config) -> Result<Node, StartError> {
             )));
         }
     };
-    Ok(Node(Arc::new(Inner {
+    let inner = Arc::new(Inner {
         cluster,
         session: up.session,
         address: up.address,
@@ -101,7 +109,10 @@ pub(super) async fn start(mut config: Config) -> Result<Node, StartError> {
         dead_after,
         kinds,
         running,
-    })))
+    });
+    let weak = Arc::downgrade(&inner);
+    host.get_or_init(|| weak);
+    Ok(Node(inner))
 }
 
 /// After that long a link over which nothing comes is cut: well before its peer may be given up.
@@ -122,6 +133,7 @@ struct Parts {
     kinds: Arc<Kinds>,
     board: Arc<Board>,
     commands: mpsc::Receiver<Command>,
+    host: Host,
 }
 
 /// Starts and runs the control loop.
@@ -139,7 +151,7 @@ async fn launch(parts: Parts, ready: oneshot::Sender<Result<Up, StartError>>) {
 }
 
 async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
-    let Parts { config, tasks, kinds, board, commands } = parts;
+    let Parts { config, tasks, kinds, board, commands, host } = parts;
     let settings = &config.settings;
     let (clock, network) = (settings.clock.clone(), settings.network.clone());
     let wall_ms = clock.wall_ms();
@@ -188,6 +200,8 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
         durable: Some(disk.keep.is_durable()),
         voters: config.voters.digest(),
         labels: config.labels.clone(),
+        retention: kinds.retentions(),
+        inspects: true,
     };
     sockets.gossip.set_record(&record)?;
     // Not before it can be heard of: what nobody knows proves nothing to anybody.
@@ -234,6 +248,7 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
             drain_budget: settings.drain_budget,
             closure_grace: config.timing.stop_grace,
             office: board.tasks.clone(),
+            host,
         },
         runner_events,
     );
@@ -249,6 +264,10 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
     );
     let control = Control {
         cluster: settings.cluster.clone(),
+        chronicle: Chronicle::new(&me, now, wall_ms),
+        promises: Promises::default(),
+        symptoms: Symptoms::new(now),
+        drain_budget: settings.drain_budget,
         me,
         address,
         revision,
@@ -478,6 +497,7 @@ mod tests {
             kinds: Arc::default(),
             board: Arc::new(Board::new(4096)),
             commands: queue,
+            host: Host::default(),
         };
         let (control, inputs) = assemble(parts).await.unwrap();
         (control, inputs, commands)

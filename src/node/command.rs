@@ -6,6 +6,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::drain::DrainReport;
+use super::inspect::Read;
 use super::registrations::Wish;
 use super::status::Status;
 use super::wire::{Answer, Query};
@@ -66,6 +67,12 @@ pub(crate) enum Command {
     Leave { reply: oneshot::Sender<Farewell> },
     /// End at once.
     Close,
+    /// Answer at once.
+    Ping { reply: oneshot::Sender<()> },
+    /// Answer a question of a person.
+    Read(Read),
+    /// A task has begun or ceased to wait for a child.
+    Waits(Name),
     /// Describe everything.
     Status { reply: oneshot::Sender<Status> },
     /// What drives gossip panics at its next turn.

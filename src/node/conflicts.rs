@@ -8,8 +8,11 @@ use super::event::NodeEvent;
 use super::metrics;
 use super::queries::Asker;
 use super::wire::{Query, Wire};
+use crate::inspect::Happened;
+use crate::inspect::words::ms;
 use crate::registry::TaskEvent;
-use crate::rules::ids::{Name, SessionId};
+use crate::rules::claim::Phase;
+use crate::rules::ids::{Name, NodeId, SessionId};
 use crate::rules::time::Time;
 
 /// A conflict that was lost here is told again to who has not confirmed it, after this long.
@@ -27,7 +30,10 @@ impl Control {
     pub(super) fn on_conflict(&mut self, name: Name, kept: SessionId, stopped: SessionId) {
         tracing::warn!(target: "handover::conflict", %name, %kept, %stopped, "two nodes held the task");
         if stopped == self.me && !self.tally.losing(self.clock.boot(), &name, &kept) {
-            self.tell_conflict(name, kept, Duration::ZERO);
+            // Both may have run it to its end, apart.
+            let finished =
+                self.machine.own(&name).is_some_and(|own| own.claim().phase == Phase::Finished);
+            self.tell_conflict(name, kept, Duration::ZERO, finished);
         }
     }
 
@@ -43,12 +49,13 @@ impl Control {
     pub(super) fn on_overlap(&mut self, name: Name, theirs: Option<(Time, Duration)>) {
         if let Some((kept, overlap)) = self.tally.overlapped(&name, theirs) {
             tracing::warn!(target: "handover::conflict", %name, %kept, ?overlap, "two copies were there for so long, even if one stood still meanwhile");
-            self.tell_conflict(name, kept, overlap);
+            self.tell_conflict(name, kept, overlap, !overlap.is_zero());
         }
     }
 
-    fn tell_conflict(&mut self, name: Name, kept: SessionId, overlap: Duration) {
+    fn tell_conflict(&mut self, name: Name, kept: SessionId, overlap: Duration, twice: bool) {
         let conflict = Conflict { name, kept, overlap };
+        self.record_conflict(&conflict, self.me.node.clone(), twice);
         let now = self.clock.boot();
         // A session that is silent may be back.
         let others = self.peers.sessions().filter(|session| !self.machine.has_ended(session));
@@ -74,9 +81,18 @@ impl Control {
         conflict: Conflict,
     ) {
         if self.conflicts.heard(&from, number, oldest) {
+            if self.records_nothing(&from) && self.is_witness(1) {
+                self.record_conflict(&conflict, from.node.clone(), !conflict.overlap.is_zero());
+            }
             self.show_conflict(conflict, from.clone());
         }
         self.send(&from, &Wire::ConflictHeard { number });
+    }
+
+    fn record_conflict(&mut self, conflict: &Conflict, stopped: NodeId, twice: bool) {
+        let (kept, overlap_ms) = (conflict.kept.node.clone(), ms(conflict.overlap));
+        let what = Happened::Conflict { kept, stopped, overlap_ms, twice };
+        self.record(Some(conflict.name.clone()), what);
     }
 
     /// Shows it to users here; those whose copy it was hear it from the node as well.

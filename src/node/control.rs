@@ -22,6 +22,7 @@ use super::conflicts::Conflicts;
 use super::disk::Keep;
 use super::draining::Draining;
 use super::event::NodeEvent;
+use super::inspect::{Chronicle, Promises, Symptoms};
 use super::metrics;
 use super::peers::Peers;
 use super::pending::Pending;
@@ -112,6 +113,10 @@ pub(super) struct Control {
     pub(super) queries: Queries,
     pub(super) tally: Tally,
     pub(super) conflicts: Conflicts,
+    pub(super) chronicle: Chronicle,
+    pub(super) promises: Promises,
+    pub(super) symptoms: Symptoms,
+    pub(super) drain_budget: Duration,
     pub(super) draining: Option<Draining>,
     /// Who waits for the goodbye.
     pub(super) goodbye: Vec<oneshot::Sender<Farewell>>,
@@ -258,6 +263,8 @@ impl Control {
         }
         self.measure_overlaps(now);
         self.tell_conflicts(now);
+        self.keep_history(now);
+        self.show_drain(now);
         if self.draining.as_mut().is_some_and(|draining| draining.is_overdue(now)) {
             tracing::warn!(target: "handover::drain", "the drain budget is spent: steps are dropped, what is left is released");
             self.feed(Event::DrainNow);
@@ -293,9 +300,27 @@ impl Control {
             self.gauged = now;
             self.set_gauges();
             self.look_at_runtime();
+            self.runner.untold_waits().into_iter().for_each(|name| self.on_waits(name));
             self.report_unlinked(now);
             self.disk.save_members(self.gossip.address_book(), now, self.clock.wall_ms());
         }
+    }
+
+    /// Counting takes a pass over the drain's tasks, so not at each of its turns.
+    fn show_drain(&self, now: Time) {
+        let Some(draining) = self.draining.as_ref().filter(|drain| !drain.is_over()) else {
+            return;
+        };
+        let shown_ms = self.board.drain_progress().map_or(0, |shown| shown.elapsed_ms);
+        if draining.lasts(now) >= Duration::from_millis(shown_ms) + LOOK / 2 {
+            self.board.show_drain(draining.progress(now));
+        }
+    }
+
+    /// Tells the user of an event, and remembers it if it is a sign of trouble.
+    pub(super) fn announce(&mut self, event: NodeEvent) {
+        self.symptoms.note(self.clock.boot(), &event);
+        self.board.tell(event);
     }
 
     /// A name stands for other addresses than before: nodes that came since may know nobody else.
@@ -321,7 +346,7 @@ impl Control {
                 false => "check their addresses, the key and the cluster's name",
             };
             tracing::warn!(target: "handover::gossip", tried, "no seed answers: {remedy}; trying on");
-            self.board.tell(NodeEvent::SeedsUnreachable { tried });
+            self.announce(NodeEvent::SeedsUnreachable { tried });
         }
     }
 

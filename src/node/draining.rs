@@ -6,6 +6,8 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use super::drain::DrainReport;
+use crate::inspect::DrainProgress;
+use crate::inspect::words::ms;
 use crate::rules::claim::{Claim, Phase};
 use crate::rules::ids::{Name, NodeId};
 use crate::rules::io::CutStep;
@@ -47,6 +49,8 @@ pub(super) struct Draining {
     deadline: Time,
     /// When the report is given as things stand.
     give_up: Time,
+    /// How many tasks were held at the beginning.
+    tasks: usize,
     hurried: bool,
     forced: Option<Signal>,
     fates: BTreeMap<Name, Fate>,
@@ -61,6 +65,7 @@ impl Draining {
             begun: now,
             deadline: now + budget,
             give_up: now + budget + WIND_UP,
+            tasks: 0,
             hurried: false,
             forced: None,
             fates: BTreeMap::new(),
@@ -68,6 +73,31 @@ impl Draining {
             waiting: Vec::new(),
             report: None,
         }
+    }
+
+    /// Notes how many tasks are held at the beginning.
+    pub(super) fn of(self, tasks: usize) -> Self {
+        Self { tasks, ..self }
+    }
+
+    pub(super) const fn lasts(&self, now: Time) -> Duration {
+        now.since(self.begun)
+    }
+
+    pub(super) fn progress(&self, now: Time) -> DrainProgress {
+        let total = self.tasks.max(self.fates.len());
+        let (done, elapsed) = match &self.report {
+            Some(report) => {
+                let left = report.unstoppable.len() + report.abandoned.len();
+                (total.saturating_sub(left), report.elapsed)
+            }
+            None => {
+                let done = self.fates.values().filter(|fate| !matches!(fate, Fate::Unstoppable));
+                (done.count(), self.lasts(now))
+            }
+        };
+        let (elapsed_ms, budget_ms) = (ms(elapsed), ms(self.deadline.since(self.begun)));
+        DrainProgress { total, done, elapsed_ms, budget_ms, over: self.is_over() }
     }
 
     pub(super) const fn deadline(&self) -> Time {

@@ -45,12 +45,14 @@ pub struct Handle<T> {
     node: Node,
     name: Result<Name, InvalidName>,
     run: Option<RunId>,
+    /// The kind that the task must have; none for any.
+    kind: Option<&'static str>,
     task: PhantomData<fn() -> T>,
 }
 
 impl<T> Clone for Handle<T> {
     fn clone(&self) -> Self {
-        Self { node: self.node.clone(), name: self.name.clone(), run: self.run, task: PhantomData }
+        Self { node: self.node.clone(), name: self.name.clone(), ..*self }
     }
 }
 
@@ -63,13 +65,26 @@ impl<T> fmt::Debug for Handle<T> {
     }
 }
 
-impl<T: Job> Handle<T> {
-    pub(crate) const fn new(
-        node: Node,
-        name: Result<Name, InvalidName>,
-        run: Option<RunId>,
-    ) -> Self {
-        Self { node, name, run, task: PhantomData }
+impl Handle<()> {
+    pub(super) const fn of_any_kind(node: Node, name: Result<Name, InvalidName>) -> Self {
+        Self { node, name, run: None, kind: None, task: PhantomData }
+    }
+}
+
+impl<T> Handle<T> {
+    pub(crate) fn new(node: Node, name: Result<Name, InvalidName>, run: Option<RunId>) -> Self
+    where
+        T: Job,
+    {
+        Self { node, name, run, kind: Some(T::kind()), task: PhantomData }
+    }
+
+    /// The task's name.
+    ///
+    /// # Errors
+    /// The handle was made with a name that cannot exist.
+    pub fn name(&self) -> Result<Name, InvalidName> {
+        self.name.clone()
     }
 
     /// Which run this handle speaks of; none for whatever run the name has.
@@ -190,7 +205,10 @@ impl<T: Job> Handle<T> {
     ///
     /// # Errors
     /// It failed, was cancelled or replaced; it is unknown, or of another kind; or its output is kept no longer.
-    pub async fn output(&self) -> Result<T::Output, OutputError> {
+    pub async fn output(&self) -> Result<T::Output, OutputError>
+    where
+        T: Job,
+    {
         let name = self.name.clone()?;
         let (state, run, note) = self.ended(&name).await?;
         match state {
@@ -200,7 +218,7 @@ impl<T: Job> Handle<T> {
             _ => return Err(OutputError::Superseded),
         }
         if let Some(running) = self.other_kind(&name).await? {
-            let asked = asked::<T>().map_err(|error| OutputError::Unreadable(error.to_string()))?;
+            let asked = self.asked().map_err(|error| OutputError::Unreadable(error.to_string()))?;
             return Err(OutputError::OtherKind { name, running, asked });
         }
         // A link to those who have it may only just have broken, or not be up yet.
@@ -387,7 +405,7 @@ impl<T: Job> Handle<T> {
         let Some(running) = self.other_kind(name).await? else {
             return Ok(());
         };
-        let asked = asked::<T>().map_err(|error| HandleError::Refused(error.to_string()))?;
+        let asked = self.asked().map_err(|error| HandleError::Refused(error.to_string()))?;
         Err(HandleError::OtherKind { name: name.clone(), running, asked })
     }
 
@@ -415,16 +433,22 @@ impl<T: Job> Handle<T> {
     /// The kind of the task, if it is known to be another one than this handle's. What `run` has returned is
     /// of the right kind; a handle made from a name alone may not be.
     async fn other_kind(&self, name: &Name) -> Result<Option<Kind>, NodeClosed> {
-        let Some(run) = self.entry().map(|entry| entry.run).filter(|_| self.run.is_none()) else {
+        let unchecked = self.entry().map(|entry| entry.run).filter(|_| self.run.is_none());
+        let (Some(run), Some(kind)) = (unchecked, self.kind) else {
             return Ok(None);
         };
         for attempt in 0..KNOW_THE_KIND {
             let query = Query::Kind { name: name.clone(), run };
             if let Some(Answer::Kind(running)) = self.ask(query, attempt).await? {
-                return Ok(Some(running).filter(|running| running.as_str() != T::kind()));
+                return Ok(Some(running).filter(|running| running.as_str() != kind));
             }
         }
         Ok(None)
+    }
+
+    /// The kind that this handle is for.
+    fn asked(&self) -> Result<Kind, InvalidName> {
+        Kind::new(self.kind.unwrap_or_default())
     }
 
     async fn ask(&self, query: Query, attempt: usize) -> Result<Option<Answer>, NodeClosed> {
@@ -443,9 +467,4 @@ impl<T: Job> Handle<T> {
             Err(_) => Ok(None),
         }
     }
-}
-
-/// The kind that a handle is for.
-fn asked<T: Job>() -> Result<Kind, InvalidName> {
-    Kind::new(T::kind())
 }

@@ -61,7 +61,7 @@ impl Control {
             }
             GossipEvent::Stranger { from, why } => {
                 tracing::warn!(target: "handover::gossip", %from, why, "datagrams that cannot be opened");
-                self.board.tell(NodeEvent::Stranger { from, why: why.to_owned() });
+                self.announce(NodeEvent::Stranger { from, why: why.to_owned() });
             }
             GossipEvent::Unanswered { by } => self.warn(format!(
                 "{by} is heard, and has answered no message for long: if a network between the nodes drops long datagrams, \
@@ -160,6 +160,7 @@ impl Control {
         match event {
             LinkEvent::Up { session, address } => {
                 self.peers.link_up(&session, address);
+                self.chronicle.linked(&session);
                 self.rerouted = true;
                 self.tell_conflicts(self.clock.boot());
                 self.feed(Event::LinkUp { with: session.clone() });
@@ -219,6 +220,8 @@ impl Control {
                 self.on_told_conflict(from, (number, oldest), conflict);
             }
             Some(Wire::ConflictHeard { number }) => self.conflicts.confirmed(&from, number),
+            Some(Wire::Happened(page)) => self.on_happened(from, *page),
+            Some(Wire::Missed(seen)) => self.on_missed(&from, &seen),
             None => {}
         }
     }
@@ -267,6 +270,7 @@ impl Control {
                     self.note_progress(header);
                 }
                 self.note_stop(name, header, lost.is_some());
+                self.tally.sealed(name, header, *lost);
             }
             Event::Ended { name, .. } => {
                 // No commit has the progress of the last step.
@@ -278,6 +282,7 @@ impl Control {
                 }
                 self.note_stop(name, None, false);
             }
+            Event::Failing { name, times, .. } => self.record_failing(name, *times),
             Event::Stuck { name, .. } => self.note_stop(name, None, false),
             _ => {}
         }
@@ -363,11 +368,11 @@ impl Control {
     }
 
     /// Says what the store has found damaged.
-    pub(super) fn report_damage(&self, damage: Vec<Damage>) {
+    pub(super) fn report_damage(&mut self, damage: Vec<Damage>) {
         for damage in damage {
             let what = damage.to_string();
             tracing::error!(target: "handover::task", what, "damage in the data directory");
-            self.board.tell(NodeEvent::Damaged { what });
+            self.announce(NodeEvent::Damaged { what });
         }
     }
 

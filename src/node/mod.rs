@@ -6,6 +6,7 @@ mod blocking;
 mod board;
 mod boot;
 mod builder;
+mod children;
 mod command;
 mod conflicts;
 mod control;
@@ -17,6 +18,7 @@ mod event;
 mod executor;
 mod groups;
 mod handle;
+mod inspect;
 mod intake;
 mod locks;
 mod mail;
@@ -38,11 +40,13 @@ mod tally;
 pub(crate) mod wire;
 
 pub use builder::NodeBuilder;
+pub use children::ChildError;
 pub use drain::{DrainReport, Trigger};
 pub use error::{HandleError, LeaveError, NodeClosed, OutputError, RunError, StartError};
 pub use event::{Events, NodeEvent};
 pub use executor::Executor;
 pub use handle::Handle;
+pub use inspect::{AnyTask, Happenings, NodeError, NodeOrder};
 pub use locks::LockError;
 pub use mail::MailError;
 pub use names::{Held, Names, RegisterNameError, Registration};
@@ -52,7 +56,7 @@ pub use status::{KindStatus, PeerStatus, RunningTask, Status};
 
 use std::fmt;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -87,6 +91,17 @@ const SAME_SIGNAL: Duration = Duration::from_secs(1);
 /// may still happen.
 #[derive(Clone)]
 pub struct Node(Arc<Inner>);
+
+/// A [`Node`] that does not keep the node alive: for background tasks that are to end with it.
+#[derive(Clone, Debug)]
+pub struct WeakNode(Weak<Inner>);
+
+impl WeakNode {
+    /// The node, unless its last clone has been dropped.
+    pub fn upgrade(&self) -> Option<Node> {
+        self.0.upgrade().map(Node)
+    }
+}
 
 struct Inner {
     cluster: String,
@@ -258,6 +273,11 @@ impl Node {
         self.0.board.events()
     }
 
+    /// As [`Node::events`], but leaves what has happened since the start to the first caller of that.
+    pub fn later_events(&self) -> Events {
+        self.0.board.later_events()
+    }
+
     /// This node's session.
     pub fn session(&self) -> &SessionId {
         &self.0.session
@@ -387,13 +407,16 @@ impl Node {
     /// The trigger is any future, or [`signal::term_or_int()`](crate::signal::term_or_int), whose
     /// second and third signals cut the drain short (see [`Trigger`]). Dropping the future before
     /// the trigger has fired changes nothing; after that the drain goes on without a report.
+    /// [`NodeOrder::Drain`] from any node counts as the trigger.
     pub async fn drain_on(&self, trigger: impl Trigger) -> DrainReport {
-        let mut signals = trigger.signals();
-        if signals.next().await.is_none() {
-            // No trigger can fire any more, which is not the same as one that has.
-            std::future::pending::<()>().await;
-        }
-        let begun = Instant::now();
+        let mut signals = trigger.signals().fuse();
+        let mut views = self.0.board.views();
+        // When the first signal came. A trigger that can fire no more is not one that has fired.
+        let mut begun = tokio::select! {
+            biased;
+            Some(_) = signals.next() => Some(Instant::now()),
+            _ = views.wait_for(|view| view.ordered_to_drain) => None,
+        };
         let budget = self.0.drain_budget;
         let drained = self.request(|reply| Command::Drain { budget, reply });
         tokio::pin!(drained);
@@ -407,7 +430,7 @@ impl Node {
                     let command = match hurried {
                         Some((of, at)) if of == signal && at.elapsed() < SAME_SIGNAL => continue,
                         Some(_) => Command::Abort { signal },
-                        None if begun.elapsed() < SAME_SIGNAL => continue,
+                        None if begun.get_or_insert_with(Instant::now).elapsed() < SAME_SIGNAL => continue,
                         None => {
                             hurried = Some((signal, Instant::now()));
                             Command::Hurry { signal }
@@ -467,6 +490,19 @@ impl Node {
         // Closed already: nothing to ask for.
         let _ = self.send(Command::Close).await;
         self.0.running.join().await;
+    }
+
+    /// Makes one round trip through the node's own thread, and asks no other node: for a liveness probe.
+    ///
+    /// # Errors
+    /// The node was closed.
+    pub async fn ping(&self) -> Result<(), NodeClosed> {
+        self.request(|reply| Command::Ping { reply }).await
+    }
+
+    /// A handle that does not keep the node alive.
+    pub fn downgrade(&self) -> WeakNode {
+        WeakNode(Arc::downgrade(&self.0))
     }
 
     /// The names that this and other nodes hold.

@@ -3,6 +3,7 @@
 use super::control::Control;
 use super::event::NodeEvent;
 use super::metrics;
+use super::tally::Measured;
 use crate::error::one_line;
 use crate::registry::TaskState;
 use crate::rules::claim::Phase;
@@ -85,6 +86,7 @@ impl Control {
             }
             Notice::Parked { name, why } => {
                 tracing::warn!(target: "handover::task", %name, why = one_line(&why), "parked");
+                self.record_halt(&name, TaskState::Parked, &why);
                 if let Some(draining) = &mut self.draining {
                     draining.parked(&name);
                 }
@@ -92,6 +94,7 @@ impl Control {
             }
             Notice::Quarantined { name, why } => {
                 tracing::warn!(target: "handover::task", %name, "held back: {}", one_line(&why));
+                self.record_halt(&name, TaskState::Quarantined, &why);
                 NodeEvent::Quarantined { name }
             }
             Notice::Unstoppable { name } => {
@@ -127,7 +130,7 @@ impl Control {
             Notice::Unstored { text, elsewhere } => return self.warn_unstored(text, elsewhere),
             Notice::Warning(text) => return self.warn(text),
         };
-        self.board.tell(event);
+        self.announce(event);
     }
 
     /// Something a person should look at.
@@ -140,6 +143,9 @@ impl Control {
     /// told now and then.
     pub(super) fn warn_unstored(&mut self, text: String, elsewhere: bool) {
         metrics::unstored(elsewhere);
+        if !elsewhere {
+            self.symptoms.unstored(self.clock.boot(), &text);
+        }
         let seldom = if elsewhere { &mut self.unstored_elsewhere } else { &mut self.unstored };
         match seldom.speak(self.clock.boot()) {
             None => {}
@@ -177,6 +183,9 @@ impl Control {
         tracing::info!(target: "handover::node", session = %self.me, ?state, "state");
         self.names.bar_locks(self.machine.is_fenced());
         self.show_state(state);
+        if matches!(state, NodeState::Up | NodeState::Cordoned) {
+            self.record_join();
+        }
         NodeEvent::State { state }
     }
 
@@ -221,6 +230,9 @@ impl Control {
             Gone::Silent => {}
         }
         self.peers.gone(&peer, why);
+        if listed {
+            self.record_crash(&peer, why, tasks);
+        }
         self.rerouted = true;
         listed.then_some(NodeEvent::PeerGone { peer, why })
     }
@@ -252,6 +264,14 @@ impl Control {
                 _ => freed,
             };
             let arrival = self.tally.moved_here(now, &name, cause, idle_since);
+            // The source of a handover has measured it better.
+            let is_handover = matches!(cause, Cause::Drain | Cause::Moved | Cause::Rollback);
+            if !is_handover || self.records_nothing(from) {
+                let step = self.runner.account(&name).map(|(account, _)| account.step);
+                let redone = self.tally.redone_here(now.1, &name, cause, arrival.gap);
+                let measured = Measured { gap: arrival.gap, redone, step };
+                self.record_move(&name, (from, &self.me.clone()), cause, measured);
+            }
             metrics::moved_here(
                 cause,
                 from_revision.unwrap_or_else(|| "unknown".into()),
@@ -264,7 +284,10 @@ impl Control {
 
     fn on_moved(&mut self, name: Name, to: SessionId, epoch: Epoch) -> NodeEvent {
         tracing::info!(target: "handover::move", %name, %to, %epoch, "moved");
+        let measured = self.tally.measure(self.clock.boot(), &name);
         self.tally.moved_away(self.clock.boot(), &name);
+        let cause = if self.draining.is_some() { Cause::Drain } else { Cause::Moved };
+        self.record_move(&name, (&self.me.clone(), &to), cause, measured);
         if let Some(draining) = &mut self.draining {
             draining.moved(&name);
         }
@@ -289,6 +312,9 @@ impl Control {
     fn on_task_ended(&mut self, name: Name, phase: &Phase) -> NodeEvent {
         let state = TaskState::of(phase);
         tracing::info!(target: "handover::task", %name, %state, "ended");
+        if let Some(own) = self.machine.own(&name).filter(|_| state == TaskState::Failed) {
+            self.record_halt(&name, state, &own.claim().note.clone());
+        }
         if let Some(draining) = &mut self.draining {
             draining.ended(&name);
         }

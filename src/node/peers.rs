@@ -220,6 +220,14 @@ impl Peers {
             .collect()
     }
 
+    /// The nodes that [`Self::unlinked`] has named, and that still are.
+    pub(super) fn told_unlinked(&self, members: &Members) -> Vec<&NodeId> {
+        let is_there = |session| members.get(session).is_some_and(Peer::is_present);
+        let told =
+            self.all.iter().filter(|(session, peer)| peer.told_unlinked && is_there(session));
+        told.map(|(session, _)| &session.node).collect()
+    }
+
     /// Whether a session is known there.
     pub(super) fn is_at(&self, address: SocketAddr) -> bool {
         self.all.values().any(|peer| peer.address() == Some(address))

@@ -16,6 +16,8 @@ use super::queries::{Asker, Handle};
 use super::status::{KindStatus, RunningTask, Status};
 use super::wire::{Answer, Query, Wire};
 use crate::checkpoint::Request;
+use crate::inspect::Happened;
+use crate::inspect::words::ms;
 use crate::registry::{Entry, TaskState};
 use crate::rules::branch::Progress;
 use crate::rules::ids::{Kind, Name, RunId, SessionId};
@@ -58,6 +60,10 @@ impl Control {
                 self.feed(Event::Leave);
             }
             Command::Close => self.ending = Some(Ending::Closed),
+            // The caller may have stopped waiting.
+            Command::Ping { reply } => _ = reply.send(()),
+            Command::Read(read) => read.run(self),
+            Command::Waits(name) => self.on_waits(name),
             Command::Status { reply } => {
                 // Whoever asked may have stopped waiting.
                 let _ = reply.send(self.status());
@@ -141,11 +147,15 @@ impl Control {
                 let runs_for = since.map(|since| self.clock.boot().since(since));
                 self.reply(whom, runs_for.map(Answer::RunsFor));
             }
+            Query::Inspect(question) => {
+                let reply = self.inspect(*question);
+                self.reply(whom, reply.map(|reply| Answer::Inspected(Box::new(reply))));
+            }
             Query::Later => self.reply(whom, None),
         }
     }
 
-    fn progress_of(&self, name: &Name, run: RunId) -> Option<Progress> {
+    pub(super) fn progress_of(&self, name: &Name, run: RunId) -> Option<Progress> {
         let entry = self.board.registry.get(name).filter(|entry| entry.run == run)?;
         if let Some(progress) = self.runner.progress(name) {
             return Some(progress);
@@ -168,17 +178,19 @@ impl Control {
         }
     }
 
-    fn drain(&mut self, budget: Duration, reply: oneshot::Sender<DrainReport>) {
+    pub(super) fn drain(&mut self, budget: Duration, reply: oneshot::Sender<DrainReport>) {
         if let Some(draining) = &mut self.draining {
             draining.wait(reply);
             return;
         }
         let now = self.clock.boot();
-        let mut draining = Draining::new(now, budget);
+        let holding = self.machine.all_own().filter(|own| own.claim().phase.is_held()).count();
+        let mut draining = Draining::new(now, budget).of(holding);
         draining.wait(reply);
         let deadline = draining.deadline();
+        self.board.show_drain(draining.progress(now));
         self.draining = Some(draining);
-        let holding = self.machine.all_own().filter(|own| own.claim().phase.is_held()).count();
+        self.record(None, Happened::Draining { tasks: holding });
         tracing::info!(target: "handover::drain", session = %self.me, tasks = holding, ?budget, "draining");
         self.runner.draining(Some(deadline));
         self.feed(Event::Drain { deadline });
@@ -261,7 +273,18 @@ impl Control {
             "drained"
         );
         self.board.drained(report.clone());
+        let drained = Happened::Drained {
+            moved: report.moved + report.released,
+            parked: report.parked,
+            cut: report.cut.len(),
+            left: report.unstoppable.len() + report.abandoned.len(),
+            elapsed_ms: ms(report.elapsed),
+        };
+        self.board.show_drain(draining.progress(now));
         draining.tell();
+        // Before the goodbye, which follows at once.
+        self.record(None, drained);
+        self.send_history();
     }
 
     fn status(&self) -> Status {

@@ -3,8 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use uuid::Uuid;
-
 use super::metrics;
 use crate::registry::TaskState;
 use crate::rules::branch::Header;
@@ -58,6 +56,8 @@ struct Stopped {
     begun: Begun,
     /// The share of the run's work so far that its stop has thrown away.
     redone: f64,
+    /// The same as a time, and the number of the step that comes next.
+    sealed: (Duration, Option<u64>),
 }
 
 /// A conflict that this node loses.
@@ -99,6 +99,14 @@ pub(super) struct Arrival {
     pub(super) gap: Option<Duration>,
     /// The share of the run's work so far that has to be done again.
     pub(super) redone: Option<f64>,
+}
+
+/// The facts of a move, as far as one of its two nodes has measured them.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Measured {
+    pub(super) gap: Option<Duration>,
+    pub(super) redone: Duration,
+    pub(super) step: Option<u64>,
 }
 
 impl Tally {
@@ -149,12 +157,45 @@ impl Tally {
             false => 0.0,
         };
         if self.stopped.len() < MAX {
-            self.stopped.insert(name.clone(), Stopped { at: now, begun, redone });
+            self.stopped.insert(
+                name.clone(),
+                Stopped { at: now, begun, redone, sealed: Default::default() },
+            );
         }
         if let Some(Losing { kept, seen }) = self.losing.remove(name) {
             let lost = Lost { kept, begun: begun.at, seen, stopped: now, asked: None };
             self.lost.insert(name.clone(), lost);
         }
+    }
+
+    /// The task that has just stopped left this state, and lost so much work.
+    pub(super) fn sealed(&mut self, name: &Name, sealed: Option<&Header>, lost: Option<Duration>) {
+        if let Some(stopped) = self.stopped.get_mut(name) {
+            stopped.sealed =
+                (lost.unwrap_or_default(), sealed.map(|header| header.position.seq + 1));
+        }
+    }
+
+    /// The handover of a task that runs elsewhere by now. Nothing is measured of one that did not run here.
+    pub(super) fn measure(&self, now: Time, name: &Name) -> Measured {
+        self.stopped.get(name).map_or_else(Measured::default, |stopped| {
+            let (redone, step) = stopped.sealed;
+            Measured { gap: Some(now.since(stopped.at)), redone, step }
+        })
+    }
+
+    /// The work that a task does again here, `gap` after the last sign of life of the node that had it.
+    pub(super) fn redone_here(
+        &self,
+        wall_ms: u64,
+        name: &Name,
+        cause: Cause,
+        gap: Option<Duration>,
+    ) -> Duration {
+        let begun = self.running.get(name).filter(|_| cause == Cause::Crash);
+        let written_ms = begun.and_then(|begun| begun.written_ms.or(begun.run.started_unix_ms()));
+        let age = written_ms.map_or(0, |written_ms| wall_ms.saturating_sub(written_ms));
+        Duration::from_millis(age).saturating_sub(gap.unwrap_or_default())
     }
 
     /// Which sessions to ask now since when they have been running a task.
@@ -305,7 +346,7 @@ impl Tally {
 /// The share of the time a run has been worked on that lies after its checkpoint: all of it where
 /// there is none. By wall clocks, for people.
 fn share(run: RunId, written_ms: Option<u64>, stopped_ms: u64) -> f64 {
-    let begun_ms = begun_ms(run.uuid).unwrap_or(stopped_ms);
+    let begun_ms = run.started_unix_ms().unwrap_or(stopped_ms);
     let whole = stopped_ms.saturating_sub(begun_ms);
     let Some(written_ms) = written_ms else {
         return 1.0;
@@ -314,15 +355,11 @@ fn share(run: RunId, written_ms: Option<u64>, stopped_ms: u64) -> f64 {
     if again == 0 { 0.0 } else { (again as f64 / whole.max(1) as f64).min(1.0) }
 }
 
-/// When a run was asked for, by its uuid (version 7), Unix milliseconds.
-fn begun_ms(run: Uuid) -> Option<u64> {
-    let (seconds, nanos) = run.get_timestamp()?.to_unix();
-    Some(seconds * 1000 + u64::from(nanos) / 1_000_000)
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, clippy::expect_used)]
+
+    use uuid::Uuid;
 
     use super::*;
     use crate::node::fresh_uuid;

@@ -8,6 +8,8 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::inspect::{Question, Reply};
+use crate::inspect::log::{Page, Seen};
 use crate::rules::branch::Progress;
 use crate::rules::ids::{Kind, Name, RunId, SessionId};
 use crate::rules::later::grows;
@@ -73,6 +75,12 @@ pub(crate) enum Wire {
         /// Of what it was told.
         number: u64,
     },
+    /// Entries of the history. Only to nodes whose record says that they inspect.
+    #[serde(rename = "e")]
+    Happened(Box<Page>),
+    /// Asks for the entries of the history that come after those seen. Only to such nodes.
+    #[serde(rename = "m")]
+    Missed(Seen),
 }
 
 /// What one node asks another about a task.
@@ -106,6 +114,8 @@ pub(crate) enum Query {
         /// The task.
         name: Name,
     },
+    /// A question of a person. Only to nodes whose record says that they inspect.
+    Inspect(Box<Question>),
     /// Something that only a later build asks. Its asker is told at once that this node does not know. Never sent.
     #[serde(skip_serializing)]
     Later,
@@ -121,7 +131,7 @@ impl Query {
             | Self::Output { name, .. }
             | Self::Kind { name, .. }
             | Self::Yielded { name } => Some(name),
-            Self::Later => None,
+            Self::Inspect(_) | Self::Later => None,
         }
     }
 }
@@ -140,6 +150,8 @@ pub(crate) enum Answer {
     Kind(Kind),
     /// It has been running for this long.
     RunsFor(Duration),
+    /// The answer to [`Query::Inspect`].
+    Inspected(Box<Reply>),
     /// Something that only a later build answers: the asker waits no longer, and asks elsewhere. Never sent.
     #[serde(skip_serializing)]
     Later,

@@ -60,6 +60,11 @@ impl Registry {
         found
     }
 
+    /// Reads every entry, in no order. The control loop may have to wait meanwhile: be quick.
+    pub(crate) fn scan(&self, mut read: impl FnMut(&Entry)) {
+        self.entries.iter().for_each(|entry| read(&entry));
+    }
+
     /// The claim that owns a name has changed; `revision` is its node's, where known.
     pub(crate) fn set(&self, name: &Name, claim: Option<&Claim>, revision: Option<String>) {
         let old = self.get(name);

@@ -1,9 +1,10 @@
 //! What a step is given: who it is, how to report, and how to do work that is tracked.
 
+use std::any::Any;
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{Instrument, Span};
 
+use super::activity::{SharedAccount, Wait, Waiting};
 use super::orders::{Gate, Orders, gated};
 use super::polls::Polls;
 use crate::clock::SharedClock;
@@ -22,7 +24,7 @@ use crate::error::{Error, Result};
 use crate::post::{Inbox, Message, Request};
 use crate::rules::branch::Progress;
 use crate::rules::claim::Spec;
-use crate::rules::ids::RunId;
+use crate::rules::ids::{Name, RunId};
 use crate::rules::lease::{Fence, Lease};
 use crate::rules::limits;
 use crate::rules::time::Time;
@@ -54,7 +56,13 @@ pub(crate) struct Shared {
     /// What the task's code runs behind, if anything.
     pub(crate) gate: Option<Gate>,
     pub(crate) inbox: Inbox,
+    pub(crate) account: SharedAccount,
+    pub(crate) host: Host,
 }
+
+/// The node that tasks run on, once it has started. Weak, since the node ends with its last handle; without its type,
+/// since the node is built on this module.
+pub(crate) type Host = Arc<OnceLock<Weak<dyn Any + Send + Sync>>>;
 
 /// What one step runs under.
 #[derive(Clone, Debug)]
@@ -90,8 +98,10 @@ impl Cx {
     pub fn progress(&self, done: u64, total: u64) {
         let mut progress = self.lock();
         let progress = progress.get_or_insert_default();
-        progress.done = done;
-        progress.total = total;
+        if (progress.done, progress.total) != (done, total) {
+            (progress.done, progress.total) = (done, total);
+            self.shared.account.lock().progressed = self.shared.clock.boot();
+        }
     }
 
     /// A line for people beside the progress; cut to [`Cx::MAX_NOTE`] bytes.
@@ -115,6 +125,7 @@ impl Cx {
     /// Waits until this task is to go to another node, or to stop for another reason. A step that waits for something
     /// should end early then, with [`Step::More`](crate::Step::More), or it keeps a drain waiting. Cancel-safe.
     pub async fn leaving(&self) {
+        let _waiting = self.waiting(Wait::Leaving);
         let mut orders = self.shared.orders.clone();
         if orders.wait_for(|orders| orders.halt.is_some()).await.is_err() {
             // Its loop is gone, and so is this step in a moment.
@@ -159,6 +170,7 @@ impl Cx {
     /// As [`Cx::try_receive`], but waits for a message; none once the task is to leave ([`Cx::leaving`]): end the step
     /// then, with [`Step::More`](crate::Step::More). Cancel-safe.
     pub async fn receive<M: Message>(&self) -> Option<Request<M>> {
+        let _waiting = self.waiting(Wait::Message);
         tokio::select! {
             biased;
             () = self.leaving() => None,
@@ -244,6 +256,23 @@ impl Cx {
             scope: self.scope.clone(),
             force: false,
         }
+    }
+
+    pub(crate) fn task(&self) -> &Name {
+        &self.shared.spec.name
+    }
+
+    pub(crate) fn host(&self) -> Option<Arc<dyn Any + Send + Sync>> {
+        self.shared.host.get()?.upgrade()
+    }
+
+    pub(crate) const fn shared(&self) -> &Arc<Shared> {
+        &self.shared
+    }
+
+    /// Notes a wait in the task's account, until the guard is dropped.
+    pub(crate) fn waiting(&self, wait: Wait) -> Waiting<'_> {
+        Waiting::new(&self.shared, wait)
     }
 
     /// See [`Polls::writing`].

@@ -4,6 +4,7 @@ use std::any::type_name;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -56,6 +57,7 @@ pub struct Erased(pub(crate) Arc<dyn AnyKind>);
 pub(crate) trait AnyKind: Send + Sync {
     fn versions(&self) -> Versions;
     fn retry(&self) -> Retry;
+    fn times(&self) -> Times;
     fn max_running(&self) -> Option<usize>;
     fn mode(&self) -> Option<Mode>;
     fn pin(&self) -> bool;
@@ -88,6 +90,14 @@ pub(crate) trait AnyKind: Send + Sync {
         let _ = (args, mine, theirs, writing);
         Ok(Choice::MoreProgress)
     }
+}
+
+/// The time limits and the retention of a kind, where it has any.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Times {
+    pub(crate) step: Option<Duration>,
+    pub(crate) run: Option<Duration>,
+    pub(crate) retention: Option<Duration>,
 }
 
 /// How states are written.
@@ -210,6 +220,10 @@ impl<T: Task> AnyKind for Stepped<T> {
 
     fn retry(&self) -> Retry {
         self.0.retry()
+    }
+
+    fn times(&self) -> Times {
+        Times { step: self.0.timeout(), run: self.0.run_timeout(), retention: self.0.retention() }
     }
 
     fn max_running(&self) -> Option<usize> {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -11,7 +12,7 @@ use serde::de::DeserializeOwned;
 
 use super::Retry;
 use super::codec::{self, DecodeError, EncodeError, Limits, Value};
-use super::erased::{AnyKind, Job};
+use super::erased::{AnyKind, Job, Times};
 use crate::rules::ids::{InvalidName, Kind};
 use crate::rules::mode::Mode;
 use crate::rules::record::Versions;
@@ -55,6 +56,7 @@ pub(crate) struct Registered {
     pub(crate) erased: Arc<dyn AnyKind>,
     pub(crate) versions: Versions,
     pub(crate) retry: Retry,
+    pub(crate) times: Times,
     /// The version that states are written in, if the code can.
     pub(crate) writes: Arc<AtomicU32>,
     pub(crate) mode: Option<Mode>,
@@ -76,6 +78,7 @@ impl Kinds {
         let registered = Registered {
             versions: erased.versions(),
             retry: erased.retry(),
+            times: erased.times(),
             writes: Arc::new(AtomicU32::new(erased.versions().newest)),
             max_running: erased.max_running(),
             mode: erased.mode(),
@@ -109,6 +112,12 @@ impl Kinds {
     pub(crate) fn modes(&self) -> BTreeMap<Kind, Mode> {
         let mode = |(kind, of): (&Kind, &Registered)| Some((kind.clone(), of.mode?));
         self.kinds.iter().filter_map(mode).collect()
+    }
+
+    /// The retention of the kinds that have one of their own.
+    pub(crate) fn retentions(&self) -> BTreeMap<Kind, Duration> {
+        let time = |(kind, of): (&Kind, &Registered)| Some((kind.clone(), of.times.retention?));
+        self.kinds.iter().filter_map(time).collect()
     }
 
     /// The kinds whose tasks are finished where they are, if there is time.

@@ -9,6 +9,7 @@ use serde::de::DeserializeOwned;
 use crate::error::Result;
 use crate::rules::mode::Mode;
 
+mod activity;
 mod codec;
 mod cx;
 mod dropped;
@@ -29,8 +30,11 @@ mod scrutiny;
 mod task_loop;
 #[cfg(test)]
 mod tests;
+pub(crate) mod timeouts;
 
+pub(crate) use self::activity::{Account, ChildWait, Held, Wait, Waiting};
 pub use self::codec::{DecodeError, EncodeError, Value};
+pub(crate) use self::cx::Host;
 pub use self::cx::{Cx, Tracked};
 pub use self::erased::Job;
 pub(crate) use self::kinds::Kinds;
@@ -131,6 +135,28 @@ pub trait Task: Send + Sync + 'static {
     /// When a failed step is tried again.
     fn retry(&self) -> Retry {
         Retry::default()
+    }
+
+    /// How long one step may take; none, the default, for no limit. A step that takes longer is dropped at its next `await`,
+    /// and counts as a failed attempt with the error "the step timed out". The next attempt waits for closures of
+    /// [`Cx::blocking`], which nothing can drop. The time begins anew after each wait in [`Cx::receive`] or [`Cx::wait`].
+    fn timeout(&self) -> Option<Duration> {
+        None
+    }
+
+    /// How long a run may take; none, the default, for no limit. The time counts from the call that started the run, by the
+    /// nodes' wall clocks, through moves and pauses. Once it is over, the step is dropped and the run fails with "the run
+    /// timed out"; a paused or parked task fails when it goes on. The state is kept as after any failure, and
+    /// [`Handle::retry`](crate::Handle::retry) goes on from it without this limit.
+    fn run_timeout(&self) -> Option<Duration> {
+        None
+    }
+
+    /// How long the output of a run of this kind, or the last state of a failed one, is kept; none, the default, for
+    /// [`Timing::retention`](crate::Timing::retention). Until then `run` joins the ended run. Ten years at most. Nodes of the
+    /// first release go by their `Timing`.
+    fn retention(&self) -> Option<Duration> {
+        None
     }
 
     /// Reads a state that older code wrote, of a version from [`Task::OLDEST_STATE_VERSION`] up to

@@ -50,6 +50,11 @@ impl Retry {
         Self { first, longest, ..self }
     }
 
+    /// How often in a row a step is attempted.
+    pub(crate) fn budget(&self) -> u32 {
+        self.attempts.max(1)
+    }
+
     /// So many attempts in a row each node has, where there are several.
     pub(crate) fn of_one_node(&self) -> u32 {
         (self.attempts / 2).clamp(2, 8)

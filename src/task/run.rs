@@ -5,6 +5,7 @@ use std::fmt;
 use std::future::Future;
 use std::ops::Deref;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -15,7 +16,9 @@ use tokio::sync::{mpsc, watch};
 use super::codec::{Limits, Value};
 use super::cx::Turn;
 use super::dropped::forgotten;
-use super::erased::{AnyKind, Erased, Instance, Job, Unreadable, Writing, decode, encode, loss_of};
+use super::erased::{
+    AnyKind, Erased, Instance, Job, Times, Unreadable, Writing, decode, encode, loss_of,
+};
 use super::{Cx, Retry, Step};
 use crate::error::{Error, Result};
 use crate::rules::mode::Mode;
@@ -83,6 +86,21 @@ pub trait Run: Send + Sync + 'static {
     /// As [`Task::retry`](super::Task::retry). A checkpoint counts as progress.
     fn retry(&self) -> Retry {
         Retry::default()
+    }
+
+    /// As [`Task::timeout`](super::Task::timeout), from one checkpoint to the next.
+    fn timeout(&self) -> Option<Duration> {
+        None
+    }
+
+    /// As [`Task::run_timeout`](super::Task::run_timeout).
+    fn run_timeout(&self) -> Option<Duration> {
+        None
+    }
+
+    /// As [`Task::retention`](super::Task::retention).
+    fn retention(&self) -> Option<Duration> {
+        None
     }
 
     /// As [`Task::upgrade`](super::Task::upgrade).
@@ -260,6 +278,10 @@ impl<R: Run> AnyKind for RunKind<R> {
 
     fn retry(&self) -> Retry {
         self.0.retry()
+    }
+
+    fn times(&self) -> Times {
+        Times { step: self.0.timeout(), run: self.0.run_timeout(), retention: self.0.retention() }
     }
 
     fn max_running(&self) -> Option<usize> {

@@ -17,8 +17,8 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 use tracing::Instrument;
 
-use super::Cx;
-use super::cx::Shared;
+use super::activity::{Account, SharedAccount};
+use super::cx::{Host, Shared};
 use super::kinds::Kinds;
 use super::line::{Line, Throttle};
 use super::orders::{Gate, Halt, Orders, Permit, Slots, Wires};
@@ -26,6 +26,8 @@ use super::polls::Polls;
 use super::pulse::Pulse;
 use super::reconcile;
 use super::task_loop::{Manners, Past, TaskLoop};
+use super::timeouts::Timeouts;
+use super::{Cx, Retry};
 use crate::clock::SharedClock;
 use crate::error::Error;
 use crate::post::{Inbox, Office};
@@ -60,6 +62,7 @@ pub(crate) struct RunnerConfig {
     pub(crate) closure_grace: Duration,
     /// Where messages to tasks arrive.
     pub(crate) office: Arc<Office>,
+    pub(crate) host: Host,
 }
 
 /// Runs the tasks of a node. Its methods never wait; dropping it cancels every task.
@@ -100,6 +103,8 @@ struct Entry {
     over: Arc<AtomicBool>,
     /// Set once it has been sent.
     told: Arc<AtomicBool>,
+    /// The machine was last told that it waits for a child.
+    waits: bool,
     /// Dropped with its entry: that ends the loop, and with it everything of the task but closures.
     handle: Option<AbortOnDropHandle<()>>,
 }
@@ -180,6 +185,23 @@ impl Runner {
             Origin::Checkpoint { header, .. } => header.progress.clone(),
         };
         let clock = &self.config.clock;
+        let past = self.expected.take().filter(|(of, _)| *of == name).map(|(_, past)| past);
+        let past = past.unwrap_or_default();
+        let (now, wall_ms) = (clock.boot(), clock.wall_ms());
+        let age = |unix_ms: Option<u64>| {
+            Duration::from_millis(unix_ms.map_or(0, |then| wall_ms.saturating_sub(then)))
+        };
+        let run_age = age(spec.run.started_unix_ms());
+        let state_age = match &from {
+            Origin::Initial => run_age,
+            Origin::Checkpoint { header, .. } => age(Some(header.wall_ms)),
+        };
+        let timeouts = Timeouts {
+            step: kind.times.step,
+            run: (kind.times.run.filter(|_| !past.retried))
+                .map(|limit| (limit, now + limit.saturating_sub(run_age))),
+        };
+        let account = Account::resumed(seq + 1, past.failed, now.back(state_age));
         let mode = kind.mode.unwrap_or(self.config.mode);
         let gate = mode.fences().then(|| {
             let (permit, orders) = (self.permit.subscribe(), orders.subscribe());
@@ -198,6 +220,8 @@ impl Runner {
             tracker: TaskTracker::new(),
             polls: Polls::default(),
             inbox: Inbox::new(Arc::clone(&self.config.office), spec.name.clone()),
+            account: SharedAccount::new(account),
+            host: Arc::clone(&self.config.host),
         });
         let wires = Wires {
             orders: ordered,
@@ -217,9 +241,6 @@ impl Runner {
         let cx = Cx::new(Arc::clone(&shared), lease.clone(), seq);
         let writing = (self.config.revision.clone(), self.config.throttle);
         let mut line = Line::new(spec.clone(), lease, from, lineage, seq, writing);
-        let past = self.expected.take().filter(|(of, _)| *of == name).map(|(_, past)| past);
-        let past = past.unwrap_or_default();
-        let now = self.config.clock.boot();
         line.begin(now);
         line.commit_closely(now + past.closely, now + past.proof);
         let manners = Manners {
@@ -227,6 +248,7 @@ impl Runner {
             drain_budget: self.config.drain_budget,
             closure_grace: self.config.closure_grace,
             past,
+            timeouts,
         };
         let (over, told) = (Arc::<AtomicBool>::default(), Arc::<AtomicBool>::default());
         let task = TaskLoop::new(spec, kind, cx, line, wires, manners);
@@ -239,7 +261,8 @@ impl Runner {
         );
         let whole = shared.polls.watch(whole.instrument(span));
         let handle = AbortOnDropHandle::new(self.config.handle.spawn(whole));
-        self.tasks.insert(name, Entry { shared, orders, over, told, handle: Some(handle) });
+        self.tasks
+            .insert(name, Entry { shared, orders, over, told, waits: false, handle: Some(handle) });
     }
 
     /// Notes the past of the task that starts next.
@@ -343,6 +366,36 @@ impl Runner {
         let entry = self.tasks.get(name)?;
         let progress = entry.shared.progress.lock();
         progress.unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// The account of a task that runs here, and how its kind retries.
+    pub(crate) fn account(&self, name: &Name) -> Option<(Account, Option<Retry>)> {
+        let shared = &self.tasks.get(name).filter(|entry| !entry.is_over())?.shared;
+        let retry = self.config.kinds.get(&shared.spec.kind).map(|kind| kind.retry);
+        Some((shared.account.lock().clone(), retry))
+    }
+
+    /// Reads the account of each task that runs here.
+    pub(crate) fn each_account(&self, mut read: impl FnMut(&Name, &Account)) {
+        for (name, entry) in self.tasks.iter().filter(|(_, entry)| !entry.is_over()) {
+            read(name, &entry.shared.account.lock());
+        }
+    }
+
+    /// Whether a task waits for a child, and its epoch; none if that is as at the last call.
+    pub(crate) fn waits_anew(&mut self, name: &Name) -> Option<(Epoch, bool)> {
+        let entry = self.tasks.get_mut(name)?;
+        let waits = !entry.shared.account.lock().children.is_empty();
+        let is_news = std::mem::replace(&mut entry.waits, waits) != waits;
+        is_news.then(|| (entry.orders.borrow().lease.epoch, waits))
+    }
+
+    /// The tasks for which [`Self::waits_anew`] has news.
+    pub(crate) fn untold_waits(&self) -> Vec<Name> {
+        let is_told =
+            |entry: &Entry| entry.waits != entry.shared.account.lock().children.is_empty();
+        let untold = self.tasks.iter().filter(|(_, entry)| !is_told(entry));
+        untold.map(|(name, _)| name.clone()).collect()
     }
 
     /// Completes when the user's runtime has been shut down, and all tasks with it.

@@ -15,6 +15,7 @@ use tokio::time::{sleep, timeout};
 use tracing::Span;
 
 use self::users::{discard, guarded};
+use super::activity::Held;
 use super::codec::Limits;
 use super::cx::{Cx, Turn};
 use super::erased::{self, AnyKind, Instance, Unreadable, Writing};
@@ -22,11 +23,13 @@ use super::kinds::Registered;
 use super::line::Line;
 use super::orders::{Halt, Wires, changed, gated};
 use super::scrutiny::{Length, Scrutiny};
+use super::timeouts::Timeouts;
 use super::{Retry, Step};
 use crate::error::{Error, Result, one_line};
 use crate::rules::branch::Position;
-use crate::rules::claim::Spec;
+use crate::rules::claim::{Claim, Spec};
 use crate::rules::io::{Event, Outcome, Stuck};
+use crate::rules::limits;
 use crate::rules::time::Time;
 
 /// A task that waits for a transfer slot goes on stepping if its steps are shorter than this: it
@@ -49,6 +52,7 @@ pub(crate) struct Manners {
     /// What a stopped task leaves behind may take so long to end.
     pub(crate) closure_grace: Duration,
     pub(crate) past: Past,
+    pub(crate) timeouts: Timeouts,
 }
 
 /// The past of a task that starts.
@@ -62,6 +66,8 @@ pub(crate) struct Past {
     pub(crate) closely: Duration,
     /// The first state after so long is committed at once.
     pub(crate) proof: Duration,
+    /// Somebody has retried the run after a failure, which lifts its time limit.
+    pub(crate) retried: bool,
 }
 
 pub(crate) struct TaskLoop {
@@ -166,7 +172,8 @@ impl TaskLoop {
         loop {
             // A step that never waits must not keep its worker from the other tasks.
             tokio::task::yield_now().await;
-            let attempt = match self.boundary(resume_at.take()).await {
+            let due = resume_at.take().map(|at| self.manners.timeouts.cap(at));
+            let attempt = match self.boundary(due).await {
                 Ok(Next::Stop) => return Box::pin(self.stop(None)).await,
                 Ok(Next::Step) => self.attempt().await,
                 Err(error) => Attempt::Failed(error),
@@ -186,6 +193,13 @@ impl TaskLoop {
                 Attempt::Stepped(Step::Wait(wait)) => {
                     resume_at = Some(self.wires.now() + wait);
                     self.settle().await
+                }
+                // The step gave up a wait because the task leaves: that is no failure.
+                Attempt::Failed(error) if error.is_moved() && self.obey().0.is_some() => {
+                    discard(self.instance.take());
+                    self.fall_back();
+                    resume_at = Some(self.wires.now());
+                    continue;
                 }
                 Attempt::Failed(error) => Err(error),
             };
@@ -261,6 +275,11 @@ impl TaskLoop {
                 _ => None,
             };
             let wait = timer.map(|at| self.wires.until(at));
+            {
+                let mut account = self.cx.shared().account.lock();
+                let by = if self.awaited.is_some() { Held::Replica } else { Held::Permit };
+                (account.next, account.held) = (resume_at.filter(|_| paused), held.then_some(by));
+            }
             tokio::select! {
                 biased;
                 () = changed(&mut self.wires.orders) => {}
@@ -289,6 +308,9 @@ impl TaskLoop {
 
     /// One attempt at a step, under the permit and the order to stop.
     async fn attempt(&mut self) -> Attempt {
+        if let Some(error) = self.manners.timeouts.of_run(self.wires.now()) {
+            return Attempt::Failed(error);
+        }
         let instance = match &mut self.instance {
             Some(instance) => instance,
             none => {
@@ -320,7 +342,9 @@ impl TaskLoop {
         });
         let started = self.wires.now();
         let gate = self.wires.gate.clone();
-        let mut step = pin!(gated(gate, guarded(instance.as_mut(), &mut self.cx)));
+        self.cx.shared().account.lock().begin(started, self.line.seq() + 1);
+        let expiry = self.manners.timeouts.expiry(self.cx.shared());
+        let mut step = pin!(gated(gate, guarded(instance.as_mut(), &mut self.cx, expiry)));
         let result = loop {
             let (halt, ordered) = obey(&mut self.wires, &mut self.line, &mut self.awaited);
             let cut = match halt {
@@ -377,6 +401,7 @@ impl TaskLoop {
     /// A step has gone well, and others may follow.
     async fn settle(&mut self) -> Result<()> {
         self.line.advance();
+        self.cx.shared().account.lock().stepped(self.wires.now());
         self.unkept += self.last_step;
         let forced = self.cx.takes_force();
         if forced || self.wires.now() >= self.line.due_at() {
@@ -388,8 +413,9 @@ impl TaskLoop {
         {
             self.keep()?;
         }
-        if self.line.seq() > self.failures.at {
+        if self.failures.in_a_row > 0 && self.line.seq() > self.failures.at {
             self.failures.in_a_row = 0;
+            self.cx.shared().account.lock().attempts = 0;
         }
         Ok(())
     }
@@ -451,6 +477,7 @@ impl TaskLoop {
     fn fall_back(&mut self) {
         self.line.fall_back();
         self.unkept = Duration::ZERO;
+        self.cx.shared().account.lock().fall_back(self.line.seq() + 1);
         let kept = self.line.kept();
         self.cx.report(kept.and_then(|(header, _)| header.progress.clone()));
     }
@@ -502,6 +529,8 @@ impl TaskLoop {
         self.failures.careful = true;
         self.fall_back();
         let attempts = self.failures.in_a_row;
+        let text = limits::clipped(error.to_string(), Claim::MAX_NOTE);
+        self.cx.shared().account.lock().failed(self.wires.now(), attempts, text);
         let delay = self.failures.retry.delay(attempts, rand::random());
         match delay.filter(|_| !error.is_fatal()) {
             Some(delay) => {

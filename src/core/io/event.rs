@@ -202,6 +202,15 @@ pub enum Event {
         /// Whether it waits.
         resting: bool,
     },
+    /// A task's step has begun to wait for a child, or has ceased to.
+    Waiting {
+        /// The task.
+        name: Name,
+        /// The epoch it runs under.
+        epoch: Epoch,
+        /// Whether it waits.
+        waits: bool,
+    },
     /// A task has failed so often in a row that another node should try it.
     Failing {
         /// The task.

@@ -47,12 +47,14 @@ impl Task {
     /// Everything that may follow from what is known of a name now.
     fn look(&mut self, env: &mut Env) {
         if self.is_in_good_hands(env) {
+            self.look_children(env);
             return self.show(env);
         }
         self.look_conflict(env);
         self.look_cut(env);
         self.look_task(env);
         self.look_branches(env);
+        self.look_parent(env);
         self.look_desired(env);
         self.look_free(env);
         self.look_takeover(env);
@@ -62,6 +64,7 @@ impl Task {
         self.look_cleanup(env);
         self.look_idle(env);
         self.look_following(env);
+        self.look_children(env);
         self.show(env);
     }
 

@@ -89,6 +89,9 @@ impl Machine {
             Event::Failing { name, epoch, times } => {
                 self.on(&name, |task, env| task.on_failing(env, epoch, times));
             }
+            Event::Waiting { name, epoch, waits } => {
+                self.on(&name, |task, env| task.on_waiting(env, epoch, waits));
+            }
             Event::Resting { name, epoch, resting } => {
                 self.on(&name, |task, env| task.on_resting(env, epoch, resting));
             }

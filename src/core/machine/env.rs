@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, VecDeque};
 use super::config::MachineConfig;
 use super::local::Local;
 use super::{
-    agenda, balance, boot, drain, evidence, fence, holding, knowledge, publish, standstill,
-    takeover, trials, versions, voting,
+    agenda, balance, boot, children, drain, evidence, fence, holding, knowledge, publish,
+    standstill, takeover, trials, versions, voting,
 };
 use crate::rules::ids::{RunId, SessionId};
 use crate::rules::io::{Action, CallError, Now};
@@ -33,6 +33,7 @@ pub(super) struct Env {
     pub numbers: holding::Numbers,
     pub versions: versions::Revisions,
     pub boot: boot::Boot,
+    pub families: children::Families,
     pub trials: trials::Trials,
     pub balance: balance::Balance,
     pub ballots: voting::Ballots,
@@ -87,6 +88,7 @@ impl Env {
             numbers: holding::Numbers::default(),
             versions: versions::Revisions::default(),
             boot: boot::Boot::default(),
+            families: children::Families::default(),
             trials: trials::Trials::default(),
             balance: balance::Balance::default(),
             ballots: voting::Ballots::new(now.at, config.timing.silence_floor, config.max_names),

@@ -9,6 +9,7 @@ mod copies;
 mod dispatch;
 mod env;
 mod holding;
+mod holdup;
 mod knowledge;
 mod local;
 mod publish;
@@ -35,7 +36,9 @@ mod start;
 #[path = "begin/voting.rs"]
 mod voting;
 
-// It runs, or is kept until it can: `replicate`, `deliver` and `keep`, `desire`; `parked` and the rest where something is wrong.
+// It runs, or is kept until it can: `replicate`, `deliver` and `keep`, `desire`, `children`; `parked` and the rest where something is wrong.
+#[path = "run/children.rs"]
+mod children;
 #[path = "run/deliver.rs"]
 mod deliver;
 #[path = "run/desire.rs"]
@@ -56,6 +59,7 @@ mod unread;
 mod versions;
 
 // It goes to another node: `drain` or `balance`, `transfer` at the source, `incoming` at the target, `parting`, `relief`.
+// `rehearsal` is the dry run of a drain.
 #[path = "handover/balance.rs"]
 mod balance;
 #[path = "handover/cut.rs"]
@@ -66,6 +70,8 @@ mod drain;
 mod incoming;
 #[path = "handover/parting.rs"]
 mod parting;
+#[path = "handover/rehearsal.rs"]
+mod rehearsal;
 #[path = "handover/relief.rs"]
 mod relief;
 #[path = "handover/transfer.rs"]
@@ -120,8 +126,10 @@ pub use config::{MachineConfig, OnLostState};
 #[cfg(test)]
 pub use drain::GOODBYE;
 use env::Env;
+pub use holdup::{Bar, Holdup, Lack, Stopping};
 use local::Local;
 pub use needs::Needs;
+pub use rehearsal::{Depth, Rehearsal};
 pub use status::Own;
 use task::Task;
 use tasks::Tasks;

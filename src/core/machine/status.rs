@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use super::task::Task;
-use super::{Env, Machine, Needs};
+use super::{Env, Machine, MachineConfig, Needs};
 use crate::rules::claim::Claim;
 use crate::rules::ids::{Kind, Name, RunId, SessionId};
 use crate::rules::members::{Members, Peer};
-use crate::rules::record::NodeState;
+use crate::rules::record::{NodeRecord, NodeState};
 
 /// A task of which this node publishes a claim.
 #[derive(Clone, Copy, Debug)]
@@ -44,6 +44,11 @@ impl<'a> Own<'a> {
         self.task.is_runnable_elsewhere(self.env)
     }
 
+    /// Whether its run has failed before, and somebody retried it.
+    pub fn is_retried(self) -> bool {
+        self.task.claims.retried(self.claim.run).is_some()
+    }
+
     /// Whether its newest state outlasts this node on its disk.
     pub fn is_on_disk(self) -> bool {
         self.task.is_on_disk(self.env)
@@ -61,9 +66,10 @@ impl Machine {
         Own::of(self.tasks.get(name)?, &self.env)
     }
 
-    /// All such tasks. Takes time in proportion to the names that are known.
+    /// All such tasks.
     pub fn all_own(&self) -> impl Iterator<Item = Own<'_>> {
-        self.tasks.iter().filter_map(|task| Own::of(task, &self.env))
+        let names = self.env.known.claims.names_of(&self.env.config.me);
+        names.into_iter().filter_map(|name| self.own(&name))
     }
 
     /// Whether this node publishes any claim.
@@ -118,9 +124,24 @@ impl Machine {
         self.env.config.durable || self.env.members.iter().any(|(_, peer)| peer.keeps())
     }
 
+    /// The settings that it was made with.
+    pub const fn config(&self) -> &MachineConfig {
+        &self.env.config
+    }
+
+    /// Whether this node runs as many tasks as it may.
+    pub fn is_full(&self) -> bool {
+        self.env.load_now().running >= self.env.config.record.max_running
+    }
+
     /// All sessions known.
     pub const fn members(&self) -> &Members {
         &self.env.members
+    }
+
+    /// The record of a session, also of one that is buried.
+    pub fn record_of(&self, session: &SessionId) -> Option<&NodeRecord> {
+        self.env.record_of(session)
     }
 
     /// The revision of a session, also of one that is buried.

@@ -32,8 +32,14 @@ impl Tasks {
         let result = act_on(task, env, act);
         let is_blank = task.is_blank();
         match new {
-            Some(task) if !is_blank => drop(self.by_name.insert(name.clone(), task)),
-            None if is_blank => drop(self.by_name.remove(name)),
+            Some(task) if !is_blank => {
+                self.by_name.insert(name.clone(), task);
+                env.add_child(name);
+            }
+            None if is_blank => {
+                self.by_name.remove(name);
+                env.remove_child(name);
+            }
             _ => return result,
         }
         env.known.remembered = self.by_name.len();
@@ -42,8 +48,11 @@ impl Tasks {
 
     /// The same with each task of which anything is known, in the order of their names.
     pub(super) fn each(&mut self, env: &mut Env, mut act: impl FnMut(&mut Task, &mut Env)) {
-        self.by_name.retain(|_, task| {
+        self.by_name.retain(|name, task| {
             act_on(task, env, &mut act);
+            if task.is_blank() {
+                env.remove_child(name);
+            }
             !task.is_blank()
         });
         env.known.remembered = self.by_name.len();

@@ -188,6 +188,8 @@ fn records_of_the_first_release_are_read_and_written_alike() {
         durable: None,
         voters: None,
         labels: Vec::new(),
+        retention: BTreeMap::new(),
+        inspects: false,
     };
     let full = NodeRecord {
         rollout: Some(6),

@@ -14,9 +14,17 @@ use crate::task::Step;
 use crate::task::cx::Cx;
 use crate::task::erased::Instance;
 
-/// Runs a step to its end. Nothing that a failed attempt began may run beside the next one.
-pub(super) async fn guarded(instance: &mut dyn Instance, cx: &mut Cx) -> Result<Step<Bytes>> {
-    let step = AssertUnwindSafe(Contained(Some(instance.step(cx)))).catch_unwind().await;
+/// Runs a step to its end, or until `expiry`. Nothing that a failed attempt began may run beside the next one.
+pub(super) async fn guarded(
+    instance: &mut dyn Instance,
+    cx: &mut Cx,
+    expiry: Option<BoxFuture<'static, Error>>,
+) -> Result<Step<Bytes>> {
+    let step = tokio::select! {
+        biased;
+        step = AssertUnwindSafe(Contained(Some(instance.step(cx)))).catch_unwind() => step,
+        error = Contained(expiry) => Ok(Err(error)),
+    };
     let result = step.unwrap_or_else(|panic| Err(Error::panicked("a step", &*panic)));
     if result.is_err() {
         cx.abandon();

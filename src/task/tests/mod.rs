@@ -156,6 +156,7 @@ impl World {
             drain_budget: Duration::from_secs(25),
             closure_grace: Duration::from_secs(1),
             office: Offices::default().open(&Scope::Tasks, Arc::default()),
+            host: Arc::default(),
         };
         change(&mut config);
         let (sender, events) = mpsc::channel(64);

@@ -432,7 +432,7 @@ impl Task {
         local.claim.phase = Phase::Running;
         (local.claim.resting, local.claim.lost) = (false, false);
         local.claim.note.clear();
-        local.doing = Doing::Running;
+        (local.doing, local.steps.waits) = (Doing::Running, false);
         (local.steps.since, local.steps.went_on, local.steps.past) = (env.now.at, env.now.at, None);
         let ran_here = local.steps.began.replace(local.claim.epoch).is_some();
         (local.steps.unstoppable, local.steps.stop_by, local.replicas.fresh) =

@@ -290,7 +290,7 @@ impl Env {
     }
 
     /// The voters that are there, this node among them if it is one.
-    fn voters(&self) -> Vec<SessionId> {
+    pub(super) fn voters(&self) -> Vec<SessionId> {
         let voters = &self.config.voters;
         let digest = voters.digest();
         let others = self.members.iter().filter(|(session, peer)| {

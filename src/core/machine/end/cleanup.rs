@@ -1,5 +1,7 @@
 //! Records that have served their time, and ends that outlive their writers (Rules 8 and 12).
 
+use std::time::Duration;
+
 use super::Env;
 use super::blame::Blame;
 use super::copies::Copies;
@@ -10,9 +12,25 @@ use crate::rules::branch::{Branches, Header};
 use crate::rules::claim::{Claim, Phase, Spec};
 use crate::rules::ids::RunId;
 use crate::rules::io::{Action, Cause, Notice};
-use crate::rules::record::NodeState;
+use crate::rules::record::{NodeRecord, NodeState};
 
 impl Task {
+    /// For how long the end of a run is kept whole: while its parent lives (Rule 29), or else as its kind says. A node that
+    /// does not run the kind keeps copies for those that do, and so for the longest time that one of them names.
+    pub(super) fn retention(&self, env: &Env) -> Duration {
+        if env.has_living_parent(&self.name) {
+            return NodeRecord::MAX_RETENTION;
+        }
+        let of_kind = self.spec.as_ref().and_then(|Spec { kind, .. }| {
+            let says = |record: &NodeRecord| record.retention.get(kind).copied();
+            if env.config.record.kinds.contains_key(kind) {
+                return says(&env.config.record);
+            }
+            env.members.iter().filter_map(|(_, peer)| says(peer.record.as_ref()?)).max()
+        });
+        of_kind.map_or(env.config.timing.retention, |time| time.min(NodeRecord::MAX_RETENTION))
+    }
+
     /// An end whose writer is gone: who holds it publishes it on, else the name's home does.
     pub(super) fn look_end(&mut self, env: &mut Env) {
         self.outlive_failures(env);
@@ -109,8 +127,8 @@ impl Task {
     /// it is forgotten the numbers of runs have begun anew.
     pub(super) fn kept_end(&self, env: &Env, claim: &Claim) -> Option<&Claim> {
         let End { claim: end, at, .. } = self.end.as_deref()?;
-        let timing = &env.config.timing;
-        let over = env.now.at.since(*at) >= timing.retention + timing.tombstone_retention;
+        let memory = self.retention(env) + env.config.timing.tombstone_retention;
+        let over = env.now.at.since(*at) >= memory;
         (end.ends(claim) && !(over && claim.run.uuid > end.run.uuid)).then_some(end)
     }
 
@@ -273,7 +291,7 @@ impl Task {
         let Some(end) = self.end.as_deref().filter(|_| !self.is_ending()) else { return };
         let (run, at) = (end.claim.run, end.at);
         let timing = &env.config.timing;
-        let (retention, memory) = (timing.retention, timing.tombstone_retention);
+        let (retention, memory) = (self.retention(env), timing.tombstone_retention);
         if env.now.at.since(at) < retention {
             return env.alarm(&self.name, at + retention);
         }
@@ -355,7 +373,7 @@ impl Task {
     /// The checkpoints of a run that lost against another are kept for the retention (Rule 8).
     fn clean_replaced(&mut self, env: &mut Env, run: RunId) {
         let since = *self.outdated.entry(run).or_insert(env.now.at);
-        let due = since + env.config.timing.retention;
+        let due = since + self.retention(env);
         if env.now.at < due {
             return env.alarm(&self.name, due);
         }

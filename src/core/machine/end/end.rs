@@ -271,7 +271,7 @@ impl Task {
         self.answer_for_end(env, copies);
         self.answer_callers(env, Ok(run));
         env.tell(Notice::Ended { name: self.name.clone(), phase });
-        let retention = env.config.timing.retention;
+        let retention = self.retention(env);
         env.alarm_in(&self.name, retention);
     }
 
@@ -424,7 +424,7 @@ impl Task {
             None => self.set_end(env, End::new(claim, env.now.at.back(age), bare)),
         }
         self.forget_runs(env, run);
-        let retention = env.config.timing.retention;
+        let retention = self.retention(env);
         env.alarm_in(&name, retention);
         self.store_end(env, spec, output, Some(from.clone()));
         env.agenda.dirty.insert(name);
@@ -437,7 +437,7 @@ impl Task {
         // That of an earlier run is older.
         let same = |end: &Claim| ended.is_none_or(|known| known.run == end.run);
         let kept = self.end.as_deref().filter(|end| same(&end.claim));
-        let retention = env.config.timing.retention;
+        let retention = self.retention(env);
         !ended.is_some_and(|end| end.expired)
             && kept.is_none_or(|end| env.now.at.since(end.at) < retention)
     }

@@ -82,7 +82,7 @@ impl Task {
     /// The run whose end is held here whole and can still be read.
     pub(super) fn copied_run(&self, env: &Env) -> Option<RunId> {
         let end = self.end.as_deref()?;
-        let young = env.now.at.since(end.at) < env.config.timing.retention;
+        let young = env.now.at.since(end.at) < self.retention(env);
         let mine = self.local.as_deref();
         let over = mine.is_none_or(|local| local.is_over());
         (young && over && !end.bare).then_some(end.claim.run)

@@ -120,7 +120,7 @@ impl Task {
     }
 
     /// The highest claim of a name nobody alive holds, since when, and why.
-    fn vacant(&self, env: &Env) -> Option<(Claim, Time, Cause)> {
+    pub(super) fn vacant(&self, env: &Env) -> Option<(Claim, Time, Cause)> {
         let claims = || {
             let claims = self.claims.iter();
             claims.filter(|c| c.phase != Phase::Superseded && !env.is_buried(&c.session))
@@ -211,7 +211,7 @@ impl Task {
     }
 
     /// The mode under which a name is taken: the owner's, or, where that has let go of it, this node's own.
-    fn mode_for(&self, env: &Env, top: &Claim) -> Mode {
+    pub(super) fn mode_for(&self, env: &Env, top: &Claim) -> Mode {
         let own = || self.spec_of(top.run).map(|spec| env.config.mode_of(&spec.kind));
         if top.phase.is_held() { top.terms.mode } else { own().unwrap_or(top.terms.mode) }
     }

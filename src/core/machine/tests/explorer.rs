@@ -145,6 +145,8 @@ fn record(voters: &Voters) -> NodeRecord {
         durable: None,
         voters: voters.digest(),
         labels: Vec::new(),
+        retention: BTreeMap::new(),
+        inspects: false,
         rollout: None,
     }
 }

@@ -130,6 +130,8 @@ impl World {
             durable: Some(setup.durable),
             voters: voters.digest(),
             labels: setup.labels.iter().map(|label| Label::new(label).unwrap()).collect(),
+            retention: BTreeMap::new(),
+            inspects: false,
         };
         let stored = disk.runs.values().map(|run| StoredRun {
             spec: run.spec.clone(),

@@ -1,0 +1,91 @@
+//! The names of children: `PARENT~RUN/KEY`. The name alone says whose child a task is, so the relation needs no field in
+//! gossip or on disk, and nodes of the first release pass it on.
+
+use super::ids::{InvalidName, Name, RunId};
+
+/// Whether a child is cancelled with its parent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Bond {
+    /// It is.
+    Attached,
+    /// It goes on.
+    Detached,
+}
+
+/// The run that started a child.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Parent {
+    /// Its task.
+    pub name: Name,
+    /// See [`tag`].
+    pub run: u32,
+}
+
+/// Hexadecimal digits of a [`tag`].
+const DIGITS: usize = 8;
+
+/// The random end of a run's uuid. Its number would not do: that can change while the run lives (Rule 8).
+pub const fn tag(run: RunId) -> u32 {
+    run.uuid.as_u128() as u32
+}
+
+/// The name of a run's child; none if the key would make it read as somebody else's.
+pub fn child(
+    parent: &Name,
+    run: RunId,
+    bond: Bond,
+    key: &str,
+) -> Result<Option<Name>, InvalidName> {
+    let mark = if bond == Bond::Attached { '~' } else { '+' };
+    let name = Name::new(format!("{parent}{mark}{:0DIGITS$x}/{key}", tag(run)))?;
+    let is_own = parent_of(&name).is_some_and(|(found, _)| found.name == *parent);
+    Ok(is_own.then_some(name))
+}
+
+/// The parent that a name speaks of, if any.
+pub fn parent_of(name: &Name) -> Option<(Parent, Bond)> {
+    let text = name.as_str();
+    text.rmatch_indices(['~', '+']).find_map(|(at, mark)| {
+        let (digits, rest) = text[at + 1..].split_at_checked(DIGITS)?;
+        let is_tag = digits.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'));
+        let run =
+            u32::from_str_radix(digits, 16).ok().filter(|_| is_tag && rest.starts_with('/'))?;
+        let bond = if mark == "~" { Bond::Attached } else { Bond::Detached };
+        Some((Parent { name: Name::new(&text[..at]).ok()?, run }, bond))
+    })
+}
+
+#[cfg(all(test, core_tests))]
+mod tests {
+    #![allow(clippy::unwrap_used, clippy::expect_used)]
+
+    use proptest::prelude::*;
+    use uuid::Uuid;
+
+    use super::*;
+
+    const PIECES: &str = "(~|\\+|/|é|0badf00d|~0badf00d/|[a-z]){1,12}";
+
+    proptest! {
+        #[test]
+        fn a_childs_name_gives_back_its_parent(
+            parent in PIECES, key in PIECES, uuid: u128, attached: bool,
+        ) {
+            let (name, run) = (Name::new(parent).unwrap(), RunId { number: 1, uuid: Uuid::from_u128(uuid) });
+            let bond = if attached { Bond::Attached } else { Bond::Detached };
+            match child(&name, run, bond, &key).unwrap() {
+                Some(child) => prop_assert_eq!(parent_of(&child), Some((Parent { name, run: tag(run) }, bond))),
+                None => prop_assert!(key.contains("0badf00d/")),
+            }
+        }
+    }
+
+    #[test]
+    fn ordinary_names_have_no_parent() {
+        for name in
+            ["import/42", "a+b@example.org/mail", "~0badf00d/x", "a~0badf00d", "a~0BADF00D/x"]
+        {
+            assert_eq!(parent_of(&Name::new(name).unwrap()), None, "{name}");
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! A dry run of this node's drain. Changes nothing.
+
+use std::collections::BTreeMap;
+
+use super::holdup::Lack;
+use super::task::Task;
+use super::{Env, Machine};
+use crate::rules::claim::{Phase, Spec};
+use crate::rules::ids::{Kind, Name, NodeId, SessionId};
+use crate::rules::io::Gone;
+use crate::rules::members::Peer;
+use crate::rules::message::Refusal;
+use crate::rules::placement::Candidate;
+use crate::rules::record::NodeState;
+
+/// The outcome of a drain that began now.
+#[derive(Clone, Debug, Default)]
+pub struct Rehearsal {
+    /// Each task that is held here, with the node that would get it.
+    pub moves: Vec<(Name, Option<NodeId>)>,
+    /// The first task that runs and would find no node, and how many there are.
+    pub stranded: Option<(Name, Lack, usize)>,
+    /// Tasks of which no other live node is known to hold the state or the output.
+    pub only_here: Vec<Name>,
+    /// Whether another node stays that can keep copies.
+    pub has_keeper: bool,
+    /// Whether this node has a data directory.
+    pub durable: bool,
+    /// Other nodes that are draining, and still run tasks.
+    pub draining: Vec<NodeId>,
+    /// Other nodes that are joining.
+    pub joining: Vec<NodeId>,
+    /// The silent nodes, if this node and those that it hears are no majority beside them.
+    pub outnumbered_by: Vec<NodeId>,
+    /// If this node is a voter: the other voters that stay, and how many are a majority.
+    pub voters: Option<(Vec<NodeId>, usize)>,
+}
+
+/// How much a rehearsal finds out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Depth {
+    /// Enough for a verdict: any node with room stands for the one that the strategy would choose.
+    Verdict,
+    /// Everything.
+    Full,
+}
+
+/// The nodes that could take tasks, as they fill up.
+struct Takers<'a> {
+    nodes: Vec<Candidate<'a>>,
+    /// Tasks of kinds with a limit. Other nodes do not publish their limits: they are taken to have this node's.
+    of_kind: BTreeMap<(&'a SessionId, &'a Kind), usize>,
+}
+
+impl Machine {
+    /// See the module. Takes time in proportion to this node's tasks; with [`Depth::Full`] to all that are known.
+    pub fn rehearse_drain(&self, depth: Depth) -> Rehearsal {
+        let env = &self.env;
+        let nodes = |which: &dyn Fn(&Peer) -> bool| -> Vec<NodeId> {
+            let chosen = env.members.iter().filter(|(_, peer)| which(peer));
+            chosen.map(|(session, _)| session.node.clone()).collect()
+        };
+        let present = nodes(&Peer::is_present);
+        let mut silent =
+            nodes(&|peer| peer.announced && matches!(peer.gone, Some((Gone::Silent, _))));
+        silent.retain(|node| !present.contains(node) && *node != env.config.me.node);
+        let keepers = nodes(&Peer::keeps);
+        let mut voters: Vec<NodeId> = env.voters().into_iter().map(|voter| voter.node).collect();
+        voters.retain(|voter| keepers.contains(voter));
+        let drains = |peer: &Peer| peer.is_live() && peer.state == NodeState::Draining;
+        let mut rehearsal = Rehearsal {
+            has_keeper: !keepers.is_empty(),
+            durable: env.config.durable,
+            draining: nodes(&|peer| drains(peer) && peer.load.running > 0),
+            joining: nodes(&Peer::joins),
+            outnumbered_by: if silent.len() > present.len() { silent } else { Vec::new() },
+            voters: (env.config.voters.contains(&env.config.me.node))
+                .then(|| (voters, env.config.voters.quorum())),
+            ..Rehearsal::default()
+        };
+        let mut takers = self.takers();
+        for own in self.all_own().filter(|own| own.claim().phase.is_held()) {
+            let Some(task) = self.tasks.get(&own.claim().name) else { continue };
+            let Some(local) = task.local.as_deref() else { continue };
+            let (spec, version) = (&local.spec, task.state_version(local));
+            let to = match local.claim.phase.is_kept() {
+                // It takes no room, and any node can keep it.
+                true => keepers.first().cloned(),
+                false => takers.take(env, task, (spec, version), depth),
+            };
+            if to.is_none() && !local.claim.phase.is_kept() {
+                let lack = || (task.name.clone(), takers.lack(env, task, spec, version), 0);
+                rehearsal.stranded.get_or_insert_with(lack).2 += 1;
+            }
+            rehearsal.moves.push((task.name.clone(), to));
+        }
+        if depth == Depth::Full || keepers.is_empty() {
+            let alone = self.tasks.iter().filter(|task| task.is_only_here(env, &present));
+            rehearsal.only_here = alone.map(|task| task.name.clone()).collect();
+        }
+        rehearsal
+    }
+
+    fn takers(&self) -> Takers<'_> {
+        let env = &self.env;
+        let up = env.members.iter().filter(|(_, peer)| peer.is_up());
+        let nodes = up.filter_map(|(session, peer)| {
+            Some(Candidate { session, record: peer.record.as_ref()?, load: peer.load })
+        });
+        let mut of_kind = BTreeMap::new();
+        for task in self.tasks.iter().take_while(|_| !env.config.kind_limits.is_empty()) {
+            let runs = task.claims.holder().filter(|c| c.phase.is_held() && !c.phase.is_kept());
+            if let Some((claim, spec)) = runs.and_then(|c| Some((c, task.spec_of(c.run)?))) {
+                *of_kind.entry((&claim.session, &spec.kind)).or_default() += 1;
+            }
+        }
+        Takers { nodes: nodes.collect(), of_kind }
+    }
+}
+
+impl<'a> Takers<'a> {
+    /// Gives a task to a node that has room for it.
+    fn take(
+        &mut self,
+        env: &Env,
+        task: &Task,
+        (spec, version): (&'a Spec, Option<u32>),
+        depth: Depth,
+    ) -> Option<NodeId> {
+        let limit = env.config.kind_limits.get(&spec.kind);
+        let mut able = self.nodes.iter().filter(|node| {
+            let of_kind = || self.of_kind.get(&(node.session, &spec.kind)).copied().unwrap_or(0);
+            !node.load.full
+                && node.running() < node.max_running()
+                && limit.is_none_or(|limit| of_kind() < *limit)
+                && task.can_run_on(node, spec, version)
+        });
+        let to = match depth {
+            Depth::Verdict => able.next()?.session,
+            Depth::Full => env.config.strategy.choose(spec, &able.copied().collect::<Vec<_>>())?,
+        };
+        self.nodes.iter_mut().find(|node| node.session == to)?.load.running += 1;
+        if limit.is_some() {
+            *self.of_kind.entry((to, &spec.kind)).or_default() += 1;
+        }
+        Some(to.node.clone())
+    }
+
+    /// Why no other node takes a task.
+    fn lack(&self, env: &Env, task: &Task, spec: &Spec, version: Option<u32>) -> Lack {
+        let there = env.members.iter().filter(|(_, peer)| peer.is_present());
+        let there: Vec<Candidate<'_>> = there
+            .filter_map(|(session, peer)| {
+                Some(Candidate { session, record: peer.record.as_ref()?, load: peer.load })
+            })
+            .collect();
+        let can_run = |node: &Candidate<'_>| task.can_run_on(node, spec, version);
+        let suits = there.iter().any(|node| node.suits(spec));
+        let refusal = match () {
+            () if self.nodes.iter().any(can_run) => Refusal::Full,
+            () if there.iter().any(can_run) => Refusal::NotUp,
+            () if !suits && there.iter().any(|node| node.record.kinds.contains_key(&spec.kind)) => {
+                Refusal::Excluded
+            }
+            () => Refusal::Incompatible,
+        };
+        let (kind, nodes) = (spec.kind.clone(), spec.nodes.as_deref().cloned());
+        Lack { refusal, kind, version: version.filter(|_| suits), nodes }
+    }
+}
+
+impl Task {
+    /// Whether this node has its state or output, and none of the nodes that are present is known to.
+    fn is_only_here(&self, env: &Env, present: &[NodeId]) -> bool {
+        let owner = self.claims.holder().filter(|owner| owner.phase != Phase::Cancelled);
+        let Some(owner) = owner else { return false };
+        let has = self.best_held(owner.run).is_some() || self.copied_run(env) == Some(owner.run);
+        let mut holders = owner.replicas.iter().chain([&owner.session.node]);
+        has && !holders.any(|node| present.contains(node))
+    }
+}

@@ -1,0 +1,158 @@
+//! The reason why a task does not simply run, as far as this node knows. Changes nothing.
+
+use std::collections::BTreeSet;
+
+use super::local::{Doing, Local, Why};
+use super::task::Task;
+use super::{Env, Machine, Needs};
+use crate::rules::claim::{Phase, Spec};
+use crate::rules::ids::{Kind, Name, NodeId, SessionId};
+use crate::rules::io::Gone;
+use crate::rules::message::Refusal;
+use crate::rules::nodes::Nodes;
+use crate::rules::time::Time;
+
+/// See the module.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Holdup {
+    /// It is parked for want of a node.
+    NoNode(Lack),
+    /// The builds that run its kind cannot read its state or its args.
+    Unread(String),
+    /// It waits for its trial (Rule 28).
+    Trial,
+    /// These nodes have not said yet whether it may start, or what they hold of it.
+    Answers(Vec<NodeId>),
+    /// Its checkpoint is on the way.
+    Checkpoint,
+    /// Too few voters have voted for it.
+    Votes,
+    /// It was told to stop, and its step has not ended.
+    Stops(Stopping),
+    /// Its code did not stop in the time that it had.
+    Unstoppable,
+    /// No live node holds it.
+    Vacant {
+        /// Why its last owner is gone, if it is.
+        gone: Option<Gone>,
+        /// Since when.
+        since: Time,
+        /// The reason why this node does not take it.
+        bar: Option<Bar>,
+    },
+}
+
+/// The node that a task lacks.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Lack {
+    /// Why no node will do.
+    pub refusal: Refusal,
+    /// The task's kind.
+    pub kind: Kind,
+    /// The version of its state, if some node runs the kind and reads other versions.
+    pub version: Option<u32>,
+    /// The nodes that may run it.
+    pub nodes: Option<Nodes>,
+}
+
+/// The purpose of a stop.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Stopping {
+    /// A handover or a release, to this node if one has accepted.
+    Move(Option<NodeId>),
+    /// A pause.
+    Pause,
+    /// A cancellation.
+    Cancel,
+    /// Another copy or run has won, or branches are to be reconciled.
+    Conflict,
+}
+
+/// Keeps this node from a takeover.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Bar {
+    /// Too few nodes hear this one for the task's mode.
+    Fenced,
+    /// Nobody hears this node, so it may be the one that is cut off.
+    Alone,
+    /// Too many nodes fell silent at once (Rule 7).
+    Brake(Time),
+    /// No node can run it.
+    NoNode(Lack),
+}
+
+impl Machine {
+    /// The holdup of a task; none if it runs, has ended, or only its owner can tell.
+    pub fn holdup(&self, name: &Name) -> Option<Holdup> {
+        let task = self.tasks.get(name)?;
+        match task.mine() {
+            Some(local) => task.own_holdup(&self.env, local),
+            None => task.vacancy(&self.env),
+        }
+    }
+
+    /// Since when this node has been running a task, keeping it, or holding its end.
+    pub fn since(&self, name: &Name) -> Option<Time> {
+        let task = self.tasks.get(name)?;
+        let local = task.local.as_deref()?;
+        match local.claim.phase {
+            Phase::Running => Some(local.steps.since),
+            ref phase if phase.is_kept() => local.parking.as_ref()?.since,
+            ref phase if phase.is_terminal() => Some(task.end.as_ref()?.at),
+            _ => None,
+        }
+    }
+}
+
+impl Task {
+    fn own_holdup(&self, env: &Env, local: &Local) -> Option<Holdup> {
+        let nodes = |of: &BTreeSet<SessionId>| of.iter().map(|of| of.node.clone()).collect();
+        Some(match &local.doing {
+            Doing::Settling(settling) => Holdup::Answers(nodes(&settling.waiting)),
+            Doing::Finding(finding) => Holdup::Answers(nodes(&finding.waiting)),
+            Doing::Fetching { .. } | Doing::Incoming { .. } => Holdup::Checkpoint,
+            Doing::Voting(_) if !env.has_votes(local) => Holdup::Votes,
+            Doing::Stopping(_) if local.steps.unstoppable => Holdup::Unstoppable,
+            Doing::Stopping(why) => Holdup::Stops(match why {
+                Why::Transfer | Why::Release => {
+                    Stopping::Move(local.target().map(|to| to.node.clone()))
+                }
+                Why::Pause => Stopping::Pause,
+                Why::Cancel => Stopping::Cancel,
+                Why::Yield { .. } | Why::Lost | Why::Reconcile => Stopping::Conflict,
+            }),
+            _ => match self.needs(env)? {
+                Needs::Node(_, version) => Holdup::NoNode(self.lack(env, &local.spec, version)),
+                Needs::Build(_) => Holdup::Unread(self.why_kept(env, local)),
+                Needs::Trial => Holdup::Trial,
+                // The claim's note tells these, on every node.
+                Needs::State | Needs::Quarantine => return None,
+            },
+        })
+    }
+
+    fn vacancy(&self, env: &Env) -> Option<Holdup> {
+        let (top, since, _) = self.vacant(env)?;
+        let (now, mode) = (env.now.at, self.mode_for(env, &top));
+        let version = self.held_version(top.run);
+        let lacking =
+            |spec: &&Spec| self.candidates(env, spec, version, &BTreeSet::new()).is_empty();
+        let bar = match env.members.brake().filter(|until| now < *until) {
+            _ if env.fencing.is_fenced(mode) => Some(Bar::Fenced),
+            Some(until) => Some(Bar::Brake(until)),
+            None if !env.members.may_take_over(now, mode) => Some(Bar::Alone),
+            None => (self.spec_of(top.run).filter(lacking))
+                .map(|spec| Bar::NoNode(self.lack(env, spec, version))),
+        };
+        let gone = env.members.get(&top.session).and_then(|peer| peer.gone).map(|(why, _)| why);
+        Some(Holdup::Vacant { gone, since, bar })
+    }
+
+    /// Why no node runs the task.
+    fn lack(&self, env: &Env, spec: &Spec, version: Option<u32>) -> Lack {
+        let refusal = env.why_nobody(spec, version);
+        // Any version of the state is beside the point where nobody has the kind.
+        let version = version.filter(|_| env.why_nobody(spec, None) != refusal);
+        Lack { refusal, kind: spec.kind.clone(), version, nodes: spec.nodes.as_deref().cloned() }
+    }
+}

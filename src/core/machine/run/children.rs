@@ -1,0 +1,143 @@
+//! Children: their ends are kept while their parent lives, and its cancellation reaches them (Rule 29).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Env;
+use super::task::Task;
+use crate::rules::claim::{Desired, Phase, Want};
+use crate::rules::family::{self, Bond, Parent};
+use crate::rules::ids::Name;
+use crate::rules::io::Action;
+use crate::rules::lease::Epoch;
+use crate::rules::time::Time;
+
+/// The children that are known, by their parents. A parent writes its fate here, and its children read it.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Families(BTreeMap<Parent, Family>);
+
+#[derive(Clone, Debug)]
+struct Family {
+    fate: Fate,
+    children: BTreeSet<Name>,
+}
+
+/// The state of a parent's run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fate {
+    /// Not known here, since then: gossip or a disk may yet bring it.
+    Unknown(Time),
+    /// It goes on, or has failed and can be retried.
+    Lives,
+    Cancelled,
+    Over,
+}
+
+impl Families {
+    #[cfg(all(test, core_tests))]
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+}
+
+impl Env {
+    /// Notes a task that has become known, if it is a child.
+    pub(super) fn add_child(&mut self, name: &Name) {
+        let Some((parent, _)) = family::parent_of(name) else { return };
+        let family = self.families.0.entry(parent.clone()).or_insert_with(|| {
+            self.agenda.dirty.insert(parent.name);
+            Family { fate: Fate::Unknown(self.now.at), children: BTreeSet::new() }
+        });
+        family.children.insert(name.clone());
+    }
+
+    /// Forgets a task as a child.
+    pub(super) fn remove_child(&mut self, name: &Name) {
+        let Some((parent, _)) = family::parent_of(name) else { return };
+        let Some(family) = self.families.0.get_mut(&parent) else { return };
+        family.children.remove(name);
+        if family.children.is_empty() {
+            self.families.0.remove(&parent);
+        }
+    }
+
+    /// Whether a task is the child of a run that may still ask for its result.
+    pub(super) fn has_living_parent(&self, name: &Name) -> bool {
+        family::parent_of(name).is_some_and(|(parent, _)| {
+            let fate = self.families.0.get(&parent).map(|family| family.fate);
+            !matches!(fate, Some(Fate::Cancelled | Fate::Over))
+        })
+    }
+}
+
+impl Task {
+    /// Tells the children of this task's runs what has become of their parent.
+    pub(super) fn look_children(&mut self, env: &mut Env) {
+        if env.families.0.is_empty() {
+            return;
+        }
+        let of = |run| Parent { name: self.name.clone(), run };
+        let families = env.families.0.range(of(0)..=of(u32::MAX));
+        let known: Vec<(u32, Fate)> = families.map(|(of, family)| (of.run, family.fate)).collect();
+        for (run, before) in known {
+            let fate = self.fate(env, run, before);
+            if let Some(family) = env.families.0.get_mut(&of(run)).filter(|_| fate != before) {
+                family.fate = fate;
+                env.agenda.later.extend(family.children.iter().cloned());
+            }
+        }
+    }
+
+    fn fate(&self, env: &mut Env, run: u32, before: Fate) -> Fate {
+        let claim = self.claims.owner().filter(|claim| family::tag(claim.run) == run);
+        let is_cancelled = self
+            .desired
+            .as_deref()
+            .is_some_and(|order| family::tag(order.run) == run && order.want == Want::Cancel);
+        match (claim.map(|claim| &claim.phase), before) {
+            (Some(Phase::Cancelled), _) | (_, Fate::Cancelled) => Fate::Cancelled,
+            (Some(Phase::Finished), _) => Fate::Over,
+            (Some(Phase::Failed), _) if !self.is_retained(env) => Fate::Over,
+            _ if is_cancelled => Fate::Cancelled,
+            (Some(_), _) => Fate::Lives,
+            (None, _) if self.found_run().is_some_and(|found| family::tag(found) == run) => {
+                Fate::Lives
+            }
+            (None, Fate::Over) => Fate::Over,
+            (None, Fate::Lives | Fate::Unknown(_)) => {
+                let since = if let Fate::Unknown(since) = before { since } else { env.now.at };
+                let until = since + env.config.timing.dead_node_grace;
+                if env.now.at >= until {
+                    return Fate::Over;
+                }
+                env.alarm(&self.name, until);
+                Fate::Unknown(since)
+            }
+        }
+    }
+
+    /// The owner of a child cancels it once its parent is cancelled.
+    pub(super) fn look_parent(&mut self, env: &mut Env) {
+        let Some(run) = self.mine().map(|local| local.claim.run) else { return };
+        let Some((parent, Bond::Attached)) = family::parent_of(&self.name) else { return };
+        let follows = env.families.0.get(&parent).is_some_and(|of| of.fate == Fate::Cancelled);
+        if follows && self.wanted() != Want::Cancel {
+            let version = self.desired_of(run).map_or(0, |known| known.version).saturating_add(1);
+            let (name, writer) = (self.name.clone(), env.config.me.clone());
+            let desired = Desired { name, run, version, writer, want: Want::Cancel };
+            env.push(Action::PublishDesired(desired.clone()));
+            self.learn_desired(env, desired);
+        }
+    }
+
+    /// A task that waits for a child gives up its place, or parents could fill a cluster and wait for ever.
+    pub(super) fn on_waiting(&mut self, env: &mut Env, epoch: Epoch, waits: bool) {
+        let Some(local) = self.local.as_deref_mut().filter(|local| local.is_of_loop(epoch)) else {
+            return;
+        };
+        local.steps.waits = waits;
+        env.numbers.holding.insert(local.claim.number, &local.spec.kind, !waits);
+        if waits {
+            env.agenda.dirty.append(&mut env.agenda.passed_over);
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! The sentences at the top of the first screen, and the troubles that only the whole cluster shows.
+
+use std::collections::BTreeMap;
+
+use super::words::{count, list};
+use super::{NodeInfo, Trouble, Why};
+use crate::registry::TaskState;
+use crate::rules::ids::NodeId;
+use crate::rules::io::Gone;
+use crate::rules::record::{NodeRecord, NodeState};
+
+/// "as shop-2 sees it; it hears all 4 others"
+pub(crate) fn view(me: &NodeId, nodes: &[NodeInfo]) -> String {
+    let heard = nodes.iter().filter(|node| node.gone.is_none()).count().saturating_sub(1);
+    let unheard: Vec<&NodeId> =
+        nodes.iter().filter(|node| node.gone.is_some()).map(|node| &node.node).collect();
+    let hears = match (heard, unheard.as_slice()) {
+        (0, []) => "it knows no other node".to_owned(),
+        (1, []) => "it hears the other node".to_owned(),
+        (heard, []) => format!("it hears all {heard} others"),
+        (0, unheard) => format!("it does not hear {}", list(unheard)),
+        (heard, unheard) => {
+            format!("it hears {}, and not {}", count(heard, "other", "others"), list(unheard))
+        }
+    };
+    format!("as {me} sees it; {hears}")
+}
+
+/// "212 tasks: 210 run, 2 move; 1 NEEDS YOU"
+pub(crate) fn summary(tasks: &BTreeMap<TaskState, usize>, needs_you: usize) -> String {
+    use TaskState::*;
+    let of = |states: &[TaskState]| -> usize {
+        states.iter().filter_map(|state| tasks.get(state)).sum()
+    };
+    let groups = [
+        (of(&[Running]), "runs", "run"),
+        (of(&[Stored, Starting, Moving, Recovering, Released]), "moves", "move"),
+        (of(&[Paused]), "paused", "paused"),
+        (of(&[Parked, Quarantined]), "parked", "parked"),
+        (of(&[Failed]), "failed", "failed"),
+        (of(&[Finished, Cancelled, Superseded]), "ended", "ended"),
+    ];
+    let parts = groups.into_iter().filter(|(tasks, ..)| *tasks > 0);
+    let parts: Vec<String> = parts.map(|(tasks, one, many)| count(tasks, one, many)).collect();
+    let all = match tasks.values().sum::<usize>() {
+        0 => "no tasks".to_owned(),
+        all => format!("{}: {}", count(all, "task", "tasks"), parts.join(", ")),
+    };
+    match needs_you {
+        0 => format!("{all}; nothing needs you"),
+        troubles => format!("{all}; {}", count(troubles, "NEEDS YOU", "NEED YOU")),
+    }
+}
+
+/// "deploy r41 > r42: 3 of 5 nodes". The newest revision is the one that placement takes for it.
+pub(crate) fn deploy(records: &[&NodeRecord]) -> Option<String> {
+    let newest = &records.iter().max_by_key(|record| (record.rollout, record.since_ms))?.revision;
+    let mut older: Vec<&String> = records.iter().map(|record| &record.revision).collect();
+    older.retain(|revision| *revision != newest);
+    let (have, all) = (records.len() - older.len(), records.len());
+    older.sort_unstable();
+    older.dedup();
+    (have < all).then(|| format!("deploy {} > {newest}: {have} of {all} nodes", list(&older)))
+}
+
+/// The troubles that no single node reports. `full` tells whether every node that is up is full.
+pub(crate) fn of_cluster(nodes: &[NodeInfo], full: bool) -> Vec<Trouble> {
+    let trouble =
+        |node: Option<&NodeId>, why| Trouble { task: None, node: node.cloned(), why, alike: 0 };
+    let mut troubles = Vec::new();
+    let present = || nodes.iter().filter(|node| node.gone.is_none());
+    let is_any_up = present().any(|node| node.state == NodeState::Up);
+    if is_any_up && full {
+        let text =
+            "every node is full: no task can start, and a node that stops or dies finds no taker";
+        troubles.push(trouble(
+            None,
+            Why::urgent("cluster_full", text, "raise `max_running`, or start another node"),
+        ));
+    }
+    if let Some(node) = present().find(|node| !is_any_up && node.state == NodeState::Cordoned) {
+        let text = "every node that stays is cordoned: no task can start or be taken over";
+        let why = Why::urgent("all_cordoned", text, "uncordon a node");
+        troubles.push(trouble(None, why.with_command("uncordon", node.node.as_str())));
+    }
+    for node in nodes.iter().filter(|node| node.gone == Some(Gone::Silent)) {
+        let text = "is silent: the network is cut, its host is lost, or its process stands still; if it lives, its tasks can run twice";
+        let advice = "mend its network, or make sure that its process has ended";
+        troubles.push(trouble(Some(&node.node), Why::urgent("silent", text, advice)));
+    }
+    troubles
+}
+
+/// Makes one of troubles that have the same key, in the order of the first of each.
+pub(crate) fn grouped<K: Ord + Clone>(
+    troubles: impl IntoIterator<Item = (K, Trouble)>,
+) -> Vec<(K, Trouble)> {
+    let (mut places, mut groups) = (BTreeMap::new(), Vec::<(K, Trouble)>::new());
+    for (key, trouble) in troubles {
+        match places.get(&key).and_then(|place: &usize| groups.get_mut(*place)) {
+            Some((_, first)) => {
+                first.alike = first.alike.saturating_add(trouble.alike).saturating_add(1)
+            }
+            None => {
+                places.insert(key.clone(), groups.len());
+                groups.push((key, trouble));
+            }
+        }
+    }
+    groups
+}

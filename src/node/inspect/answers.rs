@@ -1,0 +1,178 @@
+//! This node's answers to the questions of people.
+
+use std::cmp::Reverse;
+
+use super::question::{Brief, MAX_TROUBLED, Question, Reply};
+use crate::inspect::summary::grouped;
+use crate::inspect::verdict::Prospect;
+use crate::inspect::why::{Facts, may_be_troubled};
+use crate::inspect::words::ms;
+use crate::inspect::{
+    Activity, LongStep, NodeReport, Overview, StopCheck, TaskInfo, Trouble, Unanswered,
+};
+use crate::node::control::Control;
+use crate::registry::TaskState;
+use crate::rules::claim::Phase;
+use crate::rules::family;
+use crate::rules::ids::Name;
+use crate::rules::machine::{Depth, Own};
+
+impl Control {
+    /// None to a question of a later build.
+    pub(in crate::node) fn inspect(&mut self, question: Question) -> Option<Reply> {
+        Some(match question {
+            Question::Tasks(names) => {
+                Reply::Tasks(names.iter().filter_map(|name| self.describe(name, None)).collect())
+            }
+            Question::Troubled => {
+                let troubled = self.troubled().into_iter().map(|task| task.name);
+                Reply::Troubled(troubled.take(MAX_TROUBLED).collect())
+            }
+            Question::Brief => Reply::Brief(Box::new(self.brief())),
+            Question::Stop => Reply::Stop(Box::new(self.check_stop(Depth::Full))),
+            Question::Promise { to, ticket } => self.promise(to, ticket),
+            Question::Withdraw { ticket } => {
+                self.promises.withdraw(ticket);
+                Reply::Done
+            }
+            Question::Order(order) => {
+                self.obey(order)?;
+                Reply::Done
+            }
+            Question::Later => return None,
+        })
+    }
+
+    /// A task as this node knows it. `unanswered` says why its owner, if that is another node, does not speak for itself.
+    pub(super) fn describe(&self, name: &Name, unanswered: Option<Unanswered>) -> Option<TaskInfo> {
+        let (entry, now) = (self.board.registry.get(name)?, self.clock.boot());
+        let is_own = entry.session == self.me;
+        let account = self.runner.account(name).filter(|_| is_own);
+        let step = account.as_ref().map(|(account, _)| account.step);
+        let cut = self.machine.own(name).and_then(|own| own.claim().cut);
+        let facts = Facts {
+            now,
+            entry: &entry,
+            holdup: self.machine.holdup(name),
+            account,
+            cut: cut.filter(|cut| Some(cut.step) == step).map_or(0, |cut| cut.times),
+            blocks: self.runtime.blocks(name),
+            runtime_blocked: self.runtime.is_blocked,
+            drain_budget: self.drain_budget,
+        };
+        let activity = is_own.then(|| {
+            let progress = self.progress_of(name, entry.run).filter(|p| *p != Default::default());
+            let known = facts.activity();
+            Activity {
+                since_ms: self.machine.since(name).map(|since| ms(now.since(since))),
+                progress_age_ms: known.progress_age_ms.filter(|_| progress.is_some()),
+                progress,
+                last_error: (entry.state == TaskState::Failed)
+                    .then(|| entry.note.clone())
+                    .or(known.last_error),
+                ..known
+            }
+        });
+        let unanswered = (!is_own).then(|| unanswered.unwrap_or(Unanswered::Moved));
+        Some(TaskInfo {
+            why: facts.why(unanswered),
+            kind: self.machine.kind_of(name, entry.run).cloned(),
+            started_unix_ms: entry.run.started_unix_ms(),
+            parent: family::parent_of(name).map(|(parent, _)| parent.name),
+            name: entry.name,
+            state: entry.state,
+            node: entry.node,
+            run: entry.run,
+            activity,
+            unanswered,
+        })
+    }
+
+    /// This node's tasks that need a person, or whose last attempt failed, in the order of their names.
+    fn troubled(&self) -> Vec<TaskInfo> {
+        let (now, mut names) = (self.clock.boot(), Vec::new());
+        self.runner.each_account(|name, account| {
+            let is_held_up =
+                self.runtime.blocks(name).is_some() || self.machine.holdup(name).is_some();
+            if is_held_up || may_be_troubled(account, now, self.drain_budget) {
+                names.push(name.clone());
+            }
+        });
+        let is_well =
+            |phase: &Phase| matches!(phase, Phase::Running | Phase::Finished | Phase::Cancelled);
+        let claims = self.machine.all_own().map(Own::claim);
+        names.extend(claims.filter(|claim| !is_well(&claim.phase)).map(|claim| claim.name.clone()));
+        names.sort_unstable_by(|a, b| a.as_str().cmp(b.as_str()));
+        names.dedup();
+        let is_troubled = |task: &TaskInfo| {
+            task.activity.as_ref().is_some_and(|own| task.why.needs_you || own.attempts > 0)
+        };
+        names.iter().filter_map(|name| self.describe(name, None)).filter(is_troubled).collect()
+    }
+
+    fn brief(&self) -> Brief {
+        let now = self.clock.boot();
+        let mut longest: Option<LongStep> = None;
+        self.runner.each_account(|name, account| {
+            let lasts = account.busy_for(now).map(ms);
+            if let Some(step_ms) =
+                lasts.filter(|_| lasts > longest.as_ref().map(|step| step.step_ms))
+            {
+                longest = Some(LongStep { task: name.clone(), step_ms });
+            }
+        });
+        let of_node = self.own_troubles().into_iter().map(|why| {
+            (
+                why.reason.clone(),
+                Trouble { task: None, node: Some(self.me.node.clone()), why, alike: 0 },
+            )
+        });
+        let of_tasks = self.troubled().into_iter().filter(|task| task.why.needs_you);
+        let all: Vec<_> = of_node.chain(of_tasks.map(keyed)).collect();
+        let needs_you = all.len();
+        let mut troubles = grouped(all);
+        troubles.truncate(Overview::MAX_TROUBLES);
+        let check = self.check_stop(Depth::Verdict);
+        let report = NodeReport {
+            ready: self.board.view().ready,
+            up_ms: ms(now.since(self.symptoms.started)),
+            longest_step: longest,
+            drain: self.draining.as_ref().map(|draining| draining.progress(now)),
+        };
+        Brief {
+            report,
+            tasks: check.tasks,
+            stop: check.verdict,
+            stop_text: check.text,
+            needs_you,
+            troubles,
+        }
+    }
+
+    fn check_stop(&self, depth: Depth) -> StopCheck {
+        let (now, mut steps) = (self.clock.boot(), Vec::new());
+        let least = if self.draining.is_some() { 0 } else { ms(self.drain_budget) };
+        self.runner.each_account(|name, account| {
+            let step_ms = ms(account.keeps_drain(now));
+            if step_ms > least {
+                steps.push(LongStep { task: name.clone(), step_ms });
+            }
+        });
+        steps.sort_by_key(|step| Reverse(step.step_ms));
+        let prospect = Prospect {
+            rehearsal: self.machine.rehearse_drain(depth),
+            steps,
+            budget_ms: ms(self.drain_budget),
+            drain: self.draining.as_ref().map(|draining| draining.progress(now)),
+            promised: self.promised_to_other_than(&self.me),
+        };
+        prospect.weigh(self.me.node.clone())
+    }
+}
+
+/// A task's trouble, with the key under which it is grouped with others: its reason and its kind.
+pub(super) fn keyed(task: TaskInfo) -> (String, Trouble) {
+    let key =
+        format!("{} {}", task.why.reason, task.kind.as_ref().map_or("", |kind| kind.as_str()));
+    (key, Trouble { task: Some(task.name), node: Some(task.node), why: task.why, alike: 0 })
+}

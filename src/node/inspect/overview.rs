@@ -1,0 +1,140 @@
+//! The first screen: one question to every node, and what this node knows of those that do not answer.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::answers::keyed;
+use super::question::{Question, Reply};
+use super::stopping::unknown;
+use crate::inspect::summary::{self, grouped};
+use crate::inspect::{HistoryQuery, NodeInfo, Overview, Unanswered, Verdict};
+use crate::node::control::Control;
+use crate::node::{Node, NodeClosed};
+use crate::registry::TaskState;
+use crate::rules::ids::SessionId;
+use crate::rules::io::Gone;
+use crate::rules::record::{NodeRecord, NodeState};
+
+/// The nodes as gossip tells of them.
+struct Roll {
+    nodes: Vec<(SessionId, NodeInfo)>,
+    deploy: Option<String>,
+    /// Every node that is up is full.
+    full: bool,
+}
+
+impl Node {
+    /// The first screen: whether anything needs a person, and how each node is. Asks every node once, and waits a second at
+    /// most. Its size does not grow with the number of tasks.
+    ///
+    /// # Errors
+    /// The node was closed.
+    pub async fn overview(&self) -> Result<Overview, NodeClosed> {
+        let Roll { nodes, deploy, full } = self.read(|control| control.roll()).await?;
+        let questions: Vec<_> = nodes.iter().map(|(to, _)| (to.clone(), Question::Brief)).collect();
+        let answers = self.inquire_all(questions).await?;
+        let (mut tasks, mut held) = (BTreeMap::<TaskState, usize>::new(), BTreeMap::new());
+        self.registry().scan(|entry| {
+            *tasks.entry(entry.state).or_default() += 1;
+            *held.entry(entry.session.nonce).or_default() += usize::from(!entry.state.is_ended());
+        });
+        let (mut infos, mut answered) = (Vec::new(), BTreeSet::new());
+        let (mut troubles, mut needs_you) = (Vec::new(), 0usize);
+        for ((session, mut info), answer) in nodes.into_iter().zip(answers) {
+            info.tasks = held.get(&session.nonce).copied().unwrap_or(0);
+            match answer {
+                Ok(Reply::Brief(brief)) => {
+                    (info.tasks, info.stop, info.stop_text) =
+                        (brief.tasks, brief.stop, brief.stop_text);
+                    info.report = Some(brief.report);
+                    needs_you = needs_you.saturating_add(brief.needs_you);
+                    troubles.extend(brief.troubles);
+                    answered.insert(session);
+                }
+                other => {
+                    let why = other.err().unwrap_or(Unanswered::TimedOut);
+                    (info.unanswered, info.stop_text) =
+                        (Some(why), unknown(session.node, why).text);
+                }
+            }
+            infos.push(info);
+        }
+        let of_cluster =
+            summary::of_cluster(&infos, full).into_iter().map(|t| (t.why.reason.clone(), t));
+        let unspoken = self.troubled_without(&answered).await?.into_iter().map(keyed);
+        let reported = troubles.len();
+        troubles.extend(of_cluster.chain(unspoken));
+        needs_you = needs_you.saturating_add(troubles.len() - reported);
+        // A node's trouble is often the cause of its tasks'.
+        troubles.sort_by_key(|(_, trouble)| trouble.task.is_some());
+        let troubles = grouped(troubles).into_iter().take(Overview::MAX_TROUBLES);
+        let last_hour = HistoryQuery {
+            since: Duration::from_secs(3600),
+            limit: 0,
+            conflicts: true,
+            ..HistoryQuery::default()
+        };
+        let me = self.session().node.clone();
+        Ok(Overview {
+            cluster: self.0.cluster.clone(),
+            now_unix_ms: self.0.clock.wall_ms(),
+            view: summary::view(&me, &infos),
+            seen_by: me,
+            summary: summary::summary(&tasks, needs_you),
+            deploy,
+            tasks: tasks
+                .into_iter()
+                .map(|(state, count)| (state.as_str().to_owned(), count))
+                .collect(),
+            needs_you,
+            troubles: troubles.map(|(_, trouble)| trouble).collect(),
+            nodes: infos,
+            last_hour: self.history(&last_hour).await?.totals,
+        })
+    }
+}
+
+impl Control {
+    fn roll(&self) -> Roll {
+        let info = |session: &SessionId, state, gone: Option<Gone>, record: Option<&NodeRecord>| {
+            NodeInfo {
+                node: session.node.clone(),
+                revision: record.map(|record| record.revision.clone()),
+                state,
+                gone,
+                labels: record.map(|record| record.labels.clone()).unwrap_or_default(),
+                tasks: 0,
+                max_running: record.map(|record| record.max_running),
+                stop: Verdict::Unknown,
+                stop_text: String::new(),
+                report: None,
+                unanswered: None,
+            }
+        };
+        let (own, state) = (&self.machine.config().record, self.machine.state());
+        let mut nodes = vec![(self.me.clone(), info(&self.me, state, None, Some(own)))];
+        let (mut records, mut full) = (vec![own], state != NodeState::Up || self.machine.is_full());
+        for shown in self.peers.shown(self.machine.members()) {
+            // An earlier process of this very node has been replaced.
+            if shown.gone.is_some() && shown.session.node == self.me.node {
+                continue;
+            }
+            let record =
+                self.machine.members().get(&shown.session).and_then(|peer| peer.record.as_ref());
+            if shown.gone.is_none() {
+                records.extend(record);
+                // A node whose runtime is blocked says that it is full, too.
+                let at_limit = record.is_some_and(|record| shown.running >= record.max_running);
+                full &= shown.state != NodeState::Up || at_limit;
+            }
+            nodes.push((
+                shown.session.clone(),
+                info(&shown.session, shown.state, shown.gone, record),
+            ));
+        }
+        nodes.sort_by(|(a, _), (b, _)| (&a.node, a).cmp(&(&b.node, b)));
+        // A node that has died again and again is shown once.
+        nodes.dedup_by(|later, earlier| later.1.gone.is_some() && later.0.node == earlier.0.node);
+        Roll { nodes, deploy: summary::deploy(&records), full }
+    }
+}

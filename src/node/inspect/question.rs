@@ -1,0 +1,193 @@
+//! The questions that people have one node ask of another.
+//!
+//! Other releases read this too: see "How formats may grow" in CONTRIBUTING.md before you change it.
+
+use std::fmt;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use super::NodeOrder;
+use crate::inspect::{
+    NodeReport, Overview, StopCheck, TaskInfo, TaskQuery, Trouble, Unanswered, Verdict,
+};
+use crate::node::command::Command;
+use crate::node::control::Control;
+use crate::node::queries::Asker;
+use crate::node::wire::{Answer, Query};
+use crate::node::{Node, NodeClosed};
+use crate::rules::ids::{Name, NodeId, SessionId};
+use crate::rules::later::{self, grows};
+use crate::rules::limits;
+
+/// How long a node is given to answer.
+const PATIENCE: Duration = Duration::from_secs(1);
+/// Bound on the names in [`Reply::Troubled`]: the default of `max_names`.
+pub(super) const MAX_TROUBLED: usize = 100_000;
+
+/// Sent only to nodes whose record says that they inspect.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
+pub(crate) enum Question {
+    /// How are these tasks of yours?
+    Tasks(#[serde(deserialize_with = "limits::list::<_, _, { TaskQuery::MAX_LIMIT }>")] Vec<Name>),
+    /// Which of your tasks fail, or need a person?
+    Troubled,
+    /// How are you?
+    Brief,
+    /// Could you be stopped?
+    Stop,
+    /// Tell no other session yes for a minute, unless you have promised that for another one.
+    Promise { to: SessionId, ticket: u64 },
+    /// That promise has come to nothing.
+    Withdraw { ticket: u64 },
+    /// Do this.
+    Order(NodeOrder),
+    /// A question of a later build. Never sent.
+    #[serde(skip_serializing)]
+    Later,
+}
+
+grows!(Question, "Later");
+
+/// The answer to a [`Question`].
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
+pub(crate) enum Reply {
+    /// Those of the tasks that the node knows.
+    Tasks(
+        #[serde(deserialize_with = "limits::list::<_, _, { TaskQuery::MAX_LIMIT }>")] Vec<TaskInfo>,
+    ),
+    Troubled(#[serde(deserialize_with = "limits::list::<_, _, MAX_TROUBLED>")] Vec<Name>),
+    Brief(Box<Brief>),
+    Stop(Box<StopCheck>),
+    /// The promise is given. A voter that has just started gives no votes yet.
+    Promised {
+        votes: bool,
+    },
+    /// Another node has the promise, for so much longer.
+    Taken {
+        by: NodeId,
+        left_ms: u64,
+    },
+    Done,
+    /// An answer of a later build. Never sent.
+    #[serde(skip_serializing)]
+    Later,
+}
+
+grows!(Reply, "Later");
+
+/// One node's part of the first screen.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Brief {
+    pub(super) report: NodeReport,
+    /// How many tasks it holds.
+    pub(super) tasks: usize,
+    #[serde(deserialize_with = "later::known")]
+    pub(super) stop: Verdict,
+    pub(super) stop_text: String,
+    /// How many troubles it has, listed or not.
+    pub(super) needs_you: usize,
+    /// Each with the key under which it is grouped with others.
+    #[serde(deserialize_with = "limits::rows::<_, _, { Overview::MAX_TROUBLES }>")]
+    pub(super) troubles: Vec<(String, Trouble)>,
+}
+
+/// The answer of one node, or why there is none.
+pub(super) type Asked = Result<Reply, Unanswered>;
+
+/// Code that runs on the control loop, between two events.
+pub(crate) struct Read(Box<dyn FnOnce(&mut Control) + Send>);
+
+impl Read {
+    pub(in crate::node) fn run(self, control: &mut Control) {
+        self.0(control);
+    }
+}
+
+impl fmt::Debug for Read {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Read")
+    }
+}
+
+impl Node {
+    /// Runs a closure on the control loop. Keep it short: everything else waits meanwhile.
+    pub(super) async fn read<R: Send + 'static>(
+        &self,
+        read: impl FnOnce(&mut Control) -> R + Send + 'static,
+    ) -> Result<R, NodeClosed> {
+        self.request(|reply: oneshot::Sender<R>| {
+            Command::Read(Read(Box::new(move |control| {
+                // The caller may have stopped waiting.
+                if !reply.is_closed() {
+                    let _ = reply.send(read(control));
+                }
+            })))
+        })
+        .await
+    }
+
+    /// Asks one session, which may be this node's own.
+    pub(super) async fn inquire(
+        &self,
+        to: SessionId,
+        question: Question,
+    ) -> Result<Asked, NodeClosed> {
+        let (asker, answer) = oneshot::channel();
+        let sent = self.read(move |control| {
+            if to == control.me {
+                let reply = control.inspect(question);
+                let _ = asker.send(reply.map(|reply| Answer::Inspected(Box::new(reply))));
+            } else {
+                control.reaches(&to)?;
+                control.ask_of(&to, Query::Inspect(Box::new(question)), Asker::Handle(asker));
+            }
+            Ok(())
+        });
+        if let Err(unanswered) = sent.await? {
+            return Ok(Err(unanswered));
+        }
+        Ok(match timeout(PATIENCE, answer).await {
+            Ok(Ok(Some(Answer::Inspected(reply)))) => Ok(*reply),
+            _ => Err(Unanswered::TimedOut),
+        })
+    }
+
+    /// Asks several sessions at once. The answers come in the order of the questions.
+    pub(super) async fn inquire_all(
+        &self,
+        questions: impl IntoIterator<Item = (SessionId, Question)>,
+    ) -> Result<Vec<Asked>, NodeClosed> {
+        let asked = questions.into_iter().map(|(to, question)| self.inquire(to, question));
+        join_all(asked).await.into_iter().collect()
+    }
+
+    /// This node's session and those of the nodes that are there, the oldest first.
+    pub(super) async fn present(&self) -> Result<Vec<SessionId>, NodeClosed> {
+        self.read(|control| {
+            let present = control.machine.members().iter().filter(|(_, peer)| peer.is_present());
+            let mut all: Vec<SessionId> = present.map(|(session, _)| session.clone()).collect();
+            all.push(control.me.clone());
+            all.sort_unstable();
+            all
+        })
+        .await
+    }
+}
+
+impl Control {
+    /// Whether another session can be asked.
+    pub(super) fn reaches(&self, session: &SessionId) -> Result<(), Unanswered> {
+        let peer = self.machine.members().get(session).filter(|peer| peer.gone.is_none());
+        match &peer.ok_or(Unanswered::Gone)?.record {
+            Some(record) if !record.inspects => Err(Unanswered::OldRelease),
+            Some(_) if self.peers.is_linked(session) => Ok(()),
+            _ => Err(Unanswered::NoLink),
+        }
+    }
+}

@@ -1,0 +1,228 @@
+//! Asking whether a node may be stopped, and giving it orders.
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
+
+use super::promises::HOLDS;
+use super::question::{Question, Reply};
+use crate::inspect::words::{list, ms};
+use crate::inspect::{DrainProgress, Happened, Obstacle, StopCheck, Unanswered, Verdict};
+use crate::node::control::Control;
+use crate::node::{Node, NodeClosed};
+use crate::rules::ids::{NodeId, SessionId};
+use crate::rules::io::Event;
+use crate::rules::later::grows;
+
+/// An order for any node of the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self", rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum NodeOrder {
+    /// As [`Node::cordon`].
+    Cordon,
+    /// As [`Node::uncordon`].
+    Uncordon,
+    /// As SIGTERM: the node drains, and its [`Node::drain_on`] returns the report, so that most programs then leave and exit.
+    /// Nothing takes a drain back.
+    Drain,
+    /// An order of a later release. No node obeys it.
+    #[doc(hidden)]
+    Later,
+}
+
+grows!(NodeOrder, "later");
+
+/// Why a node could not be asked, or given an order.
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+#[non_exhaustive]
+pub enum NodeError {
+    /// No node of this id is there.
+    #[error("no live node is called {asked:?}: the nodes are {}", list(.known))]
+    Unknown {
+        /// The id that was asked for.
+        asked: String,
+        /// The nodes that are there.
+        known: Vec<NodeId>,
+    },
+    /// The node has not confirmed the order. After [`Unanswered::TimedOut`] it may obey all the same.
+    #[error("{node} {}: give the order on its own host, or try again", .why.text())]
+    Unanswered {
+        /// The node.
+        node: NodeId,
+        /// Why not.
+        why: Unanswered,
+    },
+    /// This node was closed.
+    #[error(transparent)]
+    Closed(#[from] NodeClosed),
+}
+
+impl Node {
+    /// Tells whether any node of the cluster may be stopped now, by a dry run of its drain. The cluster remembers a yes for a
+    /// minute, or until that node drains or is gone: meanwhile it tells every other node to wait, whichever node is asked.
+    /// The same node may be asked again.
+    ///
+    /// A node that is heard and does not answer within a second makes the verdict `Wait`. Nodes of the first release are not
+    /// asked, and their own verdict is `Unknown`. Where two live processes share the id, the older one is meant. The dry run
+    /// calls a [`Strategy::own`](crate::Strategy::own) for each task. Cancel-safe: at worst the others wait for a minute.
+    ///
+    /// # Errors
+    /// No such node is there, or this one was closed.
+    pub async fn can_stop(&self, node: impl AsRef<str>) -> Result<StopCheck, NodeError> {
+        let (session, all) = self.session_of(node.as_ref()).await?;
+        let first = self.check_stop(&session).await?;
+        if first.verdict != Verdict::Yes {
+            return Ok(first);
+        }
+        let ticket = self.fresh_uuid().as_u128() as u64;
+        let (obstacle, not_voting) = self.gather_promises(&session, ticket, &all).await?;
+        // Another node may have begun to drain since the first dry run, and so given up its own promise.
+        let mut check = self.check_stop(&session).await?;
+        if let Some(obstacle) =
+            obstacle.filter(|new| check.obstacles.iter().all(|o| o.reason != new.reason))
+        {
+            check.object(obstacle);
+        }
+        if check
+            .votes
+            .is_some_and(|votes| votes.staying.saturating_sub(not_voting.len()) < votes.needed)
+        {
+            let text = format!("{} has just started, and gives no votes yet", list(&not_voting));
+            check.object(Obstacle::new(
+                "young_voter",
+                Verdict::Wait,
+                text,
+                "wait for the silence floor",
+            ));
+        }
+        if check.verdict == Verdict::Yes {
+            check.reserved_ms = Some(ms(HOLDS));
+        } else {
+            self.inquire_all(all.into_iter().map(|to| (to, Question::Withdraw { ticket }))).await?;
+        }
+        Ok(check)
+    }
+
+    /// As [`Node::can_stop`], but the cluster remembers nothing: for people who only look.
+    ///
+    /// # Errors
+    /// As there.
+    pub async fn rehearse_stop(&self, node: impl AsRef<str>) -> Result<StopCheck, NodeError> {
+        let (session, _) = self.session_of(node.as_ref()).await?;
+        Ok(self.check_stop(&session).await?)
+    }
+
+    /// Gives an order to any node of the cluster, and notes it in the history. Returns when that node has it. Where two live
+    /// processes share the id, the older one is meant.
+    ///
+    /// # Errors
+    /// See [`NodeError`].
+    pub async fn order(&self, node: impl AsRef<str>, order: NodeOrder) -> Result<(), NodeError> {
+        let (session, _) = self.session_of(node.as_ref()).await?;
+        let node = session.node.clone();
+        let word = format!("{order:?}").to_lowercase();
+        if let Err(why) = self.inquire(session, Question::Order(order)).await? {
+            return Err(NodeError::Unanswered { node, why });
+        }
+        // A node that has drained itself may be closed by now.
+        let _ = self.record(None, Happened::Ordered { order: word, node: Some(node) }).await;
+        Ok(())
+    }
+
+    /// How far this node's drain is; none before it has begun. Answered from memory, and at most 50 ms old.
+    pub fn drain_progress(&self) -> Option<DrainProgress> {
+        self.0.board.drain_progress()
+    }
+
+    /// The oldest live session of a node, and all live sessions.
+    async fn session_of(&self, node: &str) -> Result<(SessionId, Vec<SessionId>), NodeError> {
+        let all = self.present().await?;
+        match all.iter().find(|session| session.node.as_str() == node) {
+            Some(session) => Ok((session.clone(), all)),
+            None => {
+                let mut known: Vec<NodeId> = all.into_iter().map(|session| session.node).collect();
+                known.sort_unstable();
+                Err(NodeError::Unknown { asked: node.to_owned(), known })
+            }
+        }
+    }
+
+    async fn check_stop(&self, session: &SessionId) -> Result<StopCheck, NodeClosed> {
+        Ok(match self.inquire(session.clone(), Question::Stop).await? {
+            Ok(Reply::Stop(check)) => *check,
+            other => unknown(session.node.clone(), other.err().unwrap_or(Unanswered::TimedOut)),
+        })
+    }
+
+    /// Asks for the promise of all nodes. Returns the first obstacle, and the other nodes that give no votes yet.
+    async fn gather_promises(
+        &self,
+        to: &SessionId,
+        ticket: u64,
+        mut all: &[SessionId],
+    ) -> Result<(Option<Obstacle>, Vec<NodeId>), NodeClosed> {
+        let (mut not_voting, mut has_first) = (Vec::new(), false);
+        while !all.is_empty() {
+            // The oldest node that answers comes first and alone: askers that began at once would refuse each other.
+            let (now, later) = all.split_at(if has_first { all.len() } else { 1 });
+            let ask = |of: &SessionId| (of.clone(), Question::Promise { to: to.clone(), ticket });
+            let questions: Vec<_> = now.iter().map(ask).collect();
+            for (of, answer) in now.iter().zip(self.inquire_all(questions).await?) {
+                match answer {
+                    Ok(Reply::Promised { votes }) => {
+                        has_first = true;
+                        not_voting.extend((!votes && of != to).then(|| of.node.clone()));
+                    }
+                    Ok(Reply::Taken { by, left_ms }) => {
+                        return Ok((Some(Obstacle::promised(&by, left_ms)), Vec::new()));
+                    }
+                    Err(Unanswered::OldRelease | Unanswered::Gone) => {}
+                    other => {
+                        let why = other.err().unwrap_or(Unanswered::TimedOut).text();
+                        let text = format!("{} {why}, and may have told another node yes", of.node);
+                        let obstacle =
+                            Obstacle::new("unconfirmed", Verdict::Wait, text, "ask again");
+                        return Ok((Some(obstacle), Vec::new()));
+                    }
+                }
+            }
+            all = later;
+        }
+        Ok((None, not_voting))
+    }
+}
+
+/// The verdict on a node that has not answered.
+pub(super) fn unknown(node: NodeId, why: Unanswered) -> StopCheck {
+    let mut check = StopCheck::blank(node);
+    let advice = match why {
+        Unanswered::OldRelease => {
+            "stop it with SIGTERM while no other node stops: its exit code tells how the drain went"
+        }
+        _ => "ask again, or ask that node itself",
+    };
+    check.object(Obstacle::new(
+        "unanswered",
+        Verdict::Unknown,
+        format!("it {}", why.text()),
+        advice,
+    ));
+    check
+}
+
+impl Control {
+    /// None for an order that this build does not know.
+    pub(super) fn obey(&mut self, order: NodeOrder) -> Option<()> {
+        tracing::info!(target: "handover::node", session = %self.me, ?order, "an order has arrived");
+        match order {
+            NodeOrder::Cordon => self.feed(Event::Cordon(true)),
+            NodeOrder::Uncordon => self.feed(Event::Cordon(false)),
+            NodeOrder::Drain => {
+                self.drain(self.drain_budget, oneshot::channel().0);
+                self.board.update(|view| !std::mem::replace(&mut view.ordered_to_drain, true));
+            }
+            NodeOrder::Later => return None,
+        }
+        Some(())
+    }
+}

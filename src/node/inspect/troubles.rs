@@ -1,0 +1,206 @@
+//! The troubles of this node itself.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use crate::inspect::Why;
+use crate::inspect::words::{count, list, ms, span};
+use crate::node::control::Control;
+use crate::node::event::NodeEvent;
+use crate::rules::ids::NodeId;
+use crate::rules::members::Peer;
+use crate::rules::mode::Mode;
+use crate::rules::record::NodeState;
+use crate::rules::time::Time;
+
+/// A symptom that recurs while its cause lasts counts for so long: somewhat more than the time between two reports of it.
+const RECURS: Duration = Duration::from_secs(25);
+/// A symptom that is reported once counts for so long.
+const ONCE: Duration = Duration::from_secs(3600);
+
+/// The signs of trouble that leave no other trace in the node.
+#[derive(Debug)]
+pub(in crate::node) struct Symptoms {
+    pub(super) started: Time,
+    /// The nodes that do not answer, while nobody hears this one.
+    pub(super) cut_off: Option<Vec<NodeId>>,
+    stranger: Option<(Time, SocketAddr, String)>,
+    /// The seeds that did not answer.
+    seeds: Option<String>,
+    unstored: Option<(Time, String)>,
+    damage: Option<(Time, String)>,
+}
+
+impl Symptoms {
+    pub(in crate::node) const fn new(started: Time) -> Self {
+        Self { started, cut_off: None, stranger: None, seeds: None, unstored: None, damage: None }
+    }
+
+    /// Remembers an event, if it is a symptom.
+    pub(in crate::node) fn note(&mut self, now: Time, event: &NodeEvent) {
+        match event {
+            NodeEvent::CutOff { missed } => self.cut_off = Some(missed.clone()),
+            NodeEvent::CutOffEnded => self.cut_off = None,
+            NodeEvent::Stranger { from, why } => self.stranger = Some((now, *from, why.clone())),
+            NodeEvent::SeedsUnreachable { tried } => self.seeds = Some(tried.clone()),
+            NodeEvent::PeerUp { .. } => self.seeds = None,
+            NodeEvent::Damaged { what } => self.damage = Some((now, what.clone())),
+            _ => {}
+        }
+    }
+
+    /// This node's store did not take something.
+    pub(in crate::node) fn unstored(&mut self, now: Time, text: &str) {
+        self.unstored = Some((now, text.to_owned()));
+    }
+}
+
+impl Control {
+    /// The worst first.
+    pub(super) fn own_troubles(&self) -> Vec<Why> {
+        let troubles = [self.of_process(), self.of_network(), self.of_settings(), self.of_disk()];
+        troubles.into_iter().flatten().flatten().collect()
+    }
+
+    fn of_process(&self) -> Vec<Option<Why>> {
+        let restart = "restart the process: its tasks go on elsewhere";
+        let blocked = self.runtime.is_blocked.then(|| {
+            let by = match self.runtime.blockers().as_slice() {
+                [] => "something other than a task".to_owned(),
+                tasks => list(tasks),
+            };
+            let text = format!("runs nothing: code of {by} blocks all threads of its runtime");
+            Why::urgent(
+                "runtime_blocked",
+                text,
+                format!("{restart}; do such work in `Cx::blocking`"),
+            )
+        });
+        let lost = self.lost.then(|| {
+            Why::urgent("runtime_lost", "has lost the runtime that its tasks ran on", restart)
+        });
+        let mute = self.mute.then(|| {
+            Why::urgent(
+                "gossip_ended",
+                "does not gossip any more, and will be taken for dead",
+                restart,
+            )
+        });
+        vec![blocked, lost, mute]
+    }
+
+    fn of_network(&self) -> Vec<Option<Why>> {
+        let (now, symptoms) = (self.clock.boot(), &self.symptoms);
+        let fenced = self.fenced.last().map(|mode| match mode {
+            Mode::Quorum => {
+                let voters = &self.machine.config().voters;
+                let all: Vec<&NodeId> = voters.iter().collect();
+                let text = format!(
+                    "has stopped its tasks: fewer than {} of the voters {} hear it",
+                    voters.quorum(),
+                    list(&all)
+                );
+                Why::urgent("fenced", text, "bring voters back, or mend the network")
+            }
+            _ => Why::urgent(
+                "fenced",
+                "has stopped its tasks: nobody hears it",
+                "mend its network, or bring other nodes back",
+            ),
+        });
+        let cut_off = symptoms.cut_off.as_ref().filter(|_| fenced.is_none()).map(|missed| {
+            let text = format!("is heard by nobody: it is cut off, or {} are down; if they live, its tasks run there too", list(missed));
+            Why::urgent("cut_off", text, "look at its network")
+        });
+        let stranger = symptoms.stranger.as_ref().filter(|(at, ..)| now.since(*at) < RECURS);
+        let stranger = stranger.map(|(_, from, why)| {
+            let (cause, advice) = why.split_once(": ").unwrap_or((why, "look at that node"));
+            Why::urgent(
+                "stranger",
+                format!("gets datagrams from {from} that it cannot open: {cause}"),
+                advice,
+            )
+        });
+        let seeds = symptoms.seeds.as_ref().map(|tried| {
+            let text = format!("is alone: no seed answers ({tried})");
+            Why::urgent("no_seed", text, "check the seeds' addresses, the cluster's key and its name: a node with another key or name gets no answer")
+        });
+        let unlinked = self.peers.told_unlinked(self.machine.members());
+        let unlinked = (!unlinked.is_empty()).then(|| {
+            let text = format!("hears {} by UDP, and cannot connect over TCP: checkpoints and tasks do not get there directly", list(&unlinked));
+            Why::urgent("unlinked", text, "open the port for TCP too, or mend `advertise`")
+        });
+        vec![fenced, cut_off, stranger, seeds, unlinked]
+    }
+
+    fn of_settings(&self) -> Vec<Option<Why>> {
+        let config = self.machine.config();
+        let present = || self.machine.members().iter().filter(|(_, peer)| peer.is_present());
+        let differs = |peer: &Peer| {
+            peer.record.as_ref().is_some_and(|record| record.voters != config.record.voters)
+        };
+        let others = present()
+            .filter(|(session, peer)| config.voters.contains(&session.node) && differs(peer));
+        let others: Vec<&NodeId> = others.map(|(session, _)| &session.node).collect();
+        let voters = (!others.is_empty()).then(|| {
+            let text = format!(
+                "has another list of voters than {}, whose votes it does not count",
+                list(&others)
+            );
+            Why::urgent("other_voters", text, "give all nodes the same `voters`")
+        });
+        // A replacement may overlap with its predecessor, which then drains.
+        let stays = |peer: &Peer| peer.keeps() && self.draining.is_none();
+        let namesake = present()
+            .any(|(session, peer)| session.node == self.me.node && stays(peer))
+            .then(|| {
+                Why::urgent(
+                    "same_id",
+                    "shares its id with another live process",
+                    "give each node a `node_id` of its own",
+                )
+            });
+        let names = self.machine.names();
+        let crowded = (names >= config.max_names).then(|| {
+            let text = format!(
+                "knows {}, as many as it may: no new task starts",
+                count(names, "task", "tasks")
+            );
+            Why::urgent(
+                "too_many_names",
+                text,
+                "raise `max_names`, or shorten `retention` and `tombstone_retention`",
+            )
+        });
+        let age = self.clock.boot().since(self.symptoms.started);
+        let is_late = age > (config.timing.solo_after + config.timing.boot_wait) * 2;
+        let joining =
+            self.machine.state() == NodeState::Joining && is_late && self.symptoms.seeds.is_none();
+        let joining = joining.then(|| {
+            let text = format!(
+                "has been joining for {}: it waits to hear from nodes that it knows of",
+                span(ms(age))
+            );
+            Why::urgent("joining", text, "start the other nodes, or mend the network")
+        });
+        vec![voters, namesake, crowded, joining]
+    }
+
+    fn of_disk(&self) -> Vec<Option<Why>> {
+        let (now, symptoms) = (self.clock.boot(), &self.symptoms);
+        let lasts =
+            |(at, _): &&(Time, String)| now.since(*at) < RECURS || !self.unrecorded.is_empty();
+        let unstored = symptoms.unstored.as_ref().filter(lasts).map(|(_, text)| {
+            Why::urgent("disk", format!("cannot write to its store: {text}"), "make room in its data directory, or replace the disk; until then only replicas have new checkpoints")
+        });
+        let damage =
+            symptoms.damage.as_ref().filter(|(at, _)| now.since(*at) < ONCE).map(|(_, what)| {
+                Why::urgent(
+                    "damage",
+                    format!("has found damage in its data directory: {what}"),
+                    "check its disk",
+                )
+            });
+        vec![unstored, damage]
+    }
+}

@@ -1,0 +1,170 @@
+//! A task's account of itself: written by its loop and its steps, read only when somebody asks.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use super::cx::Shared;
+use crate::rules::ids::Name;
+use crate::rules::time::Time;
+
+/// See the module.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Account {
+    /// The number of the step that runs or comes next, from 1.
+    pub(crate) step: u64,
+    /// When the present step began; none between steps.
+    pub(crate) began: Option<Time>,
+    /// When the present step began, or last ceased to wait for a message or a child.
+    pub(crate) busy_since: Time,
+    /// The length of its longer steps of late, without such waits.
+    pub(crate) usual: Option<Duration>,
+    /// When its progress last changed.
+    pub(crate) progressed: Time,
+    /// Failed attempts in a row.
+    pub(crate) attempts: u32,
+    pub(crate) failure: Option<Box<Failure>>,
+    /// When the next step or attempt is due, if not at once.
+    pub(crate) next: Option<Time>,
+    /// Keeps the next step from beginning.
+    pub(crate) held: Option<Held>,
+    /// How many of its futures wait for a message.
+    receivers: u32,
+    /// How many would end the step early for a drain.
+    listeners: u32,
+    /// The children that it waits for.
+    pub(crate) children: Vec<ChildWait>,
+}
+
+/// The last attempt that failed.
+#[derive(Clone, Debug)]
+pub(crate) struct Failure {
+    /// When the first of its row did.
+    pub(crate) since: Time,
+    /// None if that was on another node.
+    pub(crate) error: Option<String>,
+}
+
+/// A reason for the loop to begin no step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Held {
+    /// No replica has acknowledged a forced checkpoint.
+    Replica,
+    /// The node has no permit (Rule 17).
+    Permit,
+}
+
+/// A wait for a child.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ChildWait {
+    pub(crate) name: Name,
+    /// The child has not started, since every node is full.
+    pub(crate) for_room: bool,
+}
+
+/// The thing that a future of a step waits for.
+#[derive(Clone, Debug)]
+pub(crate) enum Wait {
+    Message,
+    Leaving,
+    Child(ChildWait),
+}
+
+impl Account {
+    /// The account of a task that starts here. Its last good step, which wrote its state, ended at `written`.
+    pub(super) fn resumed(step: u64, attempts: u32, written: Time) -> Self {
+        let failure = (attempts > 0).then(|| Box::new(Failure { since: written, error: None }));
+        Self { step, attempts, failure, progressed: written, ..Self::default() }
+    }
+
+    /// Whether its step waits for a message.
+    pub(crate) const fn receives(&self) -> bool {
+        self.receivers > 0
+    }
+
+    /// For how long the present step has been at work; none between steps, and while it waits for a message or a child.
+    pub(crate) fn busy_for(&self, now: Time) -> Option<Duration> {
+        let is_busy = self.began.is_some() && !self.receives() && self.children.is_empty();
+        is_busy.then(|| now.since(self.busy_since))
+    }
+
+    /// For how long a drain may have to wait for a step.
+    pub(crate) fn keeps_drain(&self, now: Time) -> Duration {
+        match self.busy_for(now) {
+            Some(busy) if self.listeners == 0 => busy.max(self.usual.unwrap_or_default()),
+            _ => Duration::ZERO,
+        }
+    }
+
+    pub(super) fn begin(&mut self, now: Time, step: u64) {
+        (self.step, self.began, self.busy_since) = (step, Some(now), now);
+        (self.next, self.held) = (None, None);
+    }
+
+    /// A step has gone well. One long step among short ones raises `usual` at once, and fades slowly.
+    pub(super) fn stepped(&mut self, now: Time) {
+        let faded = self.usual.map_or(Duration::ZERO, |usual| usual - usual / 16);
+        self.usual = Some(now.since(self.busy_since).max(faded));
+        (self.step, self.began) = (self.step + 1, None);
+    }
+
+    /// The task goes back to its last kept state, after which this step comes.
+    pub(super) const fn fall_back(&mut self, step: u64) {
+        (self.step, self.began) = (step, None);
+    }
+
+    pub(super) fn failed(&mut self, now: Time, attempts: u32, error: String) {
+        let before = self.failure.as_ref().filter(|_| self.attempts > 0);
+        let since = before.map_or(now, |failure| failure.since);
+        self.failure = Some(Box::new(Failure { since, error: Some(error) }));
+        self.attempts = attempts;
+    }
+}
+
+/// An [`Account`] that several threads reach.
+#[derive(Debug)]
+pub(crate) struct SharedAccount(Mutex<Account>);
+
+impl SharedAccount {
+    pub(super) const fn new(account: Account) -> Self {
+        Self(Mutex::new(account))
+    }
+
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Account> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Stands in the account for as long as a future waits.
+pub(crate) struct Waiting<'a> {
+    shared: &'a Shared,
+    wait: Wait,
+}
+
+impl<'a> Waiting<'a> {
+    pub(super) fn new(shared: &'a Shared, wait: Wait) -> Self {
+        let mut account = shared.account.lock();
+        match &wait {
+            Wait::Message => account.receivers += 1,
+            Wait::Leaving => account.listeners += 1,
+            Wait::Child(child) => account.children.push(child.clone()),
+        }
+        drop(account);
+        Self { shared, wait }
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        let mut account = self.shared.account.lock();
+        match &self.wait {
+            Wait::Leaving => return account.listeners -= 1,
+            Wait::Message => account.receivers -= 1,
+            Wait::Child(child) => {
+                if let Some(at) = account.children.iter().position(|known| known == child) {
+                    account.children.swap_remove(at);
+                }
+            }
+        }
+        account.busy_since = self.shared.clock.boot();
+    }
+}
