@@ -1,0 +1,161 @@
+//! The right to read, and the right to change. GET reads; every other method changes.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use axum::extract::{ConnectInfo, Request, State};
+use axum::http::uri::Authority;
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use sha2::{Digest, Sha256};
+
+use crate::Shared;
+use crate::error::{ApiError, SetupError};
+
+/// The shortest token.
+const MIN_TOKEN: usize = 16;
+/// A proxy on the same host makes every request come from loopback. These headers give it away.
+const FORWARDED: [&str; 4] = ["forwarded", "x-forwarded-for", "x-real-ip", "via"];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Right {
+    Read,
+    Change,
+}
+
+/// Digests, so that the time of a comparison tells nothing of a token.
+pub(crate) struct Tokens {
+    read: Option<[u8; 32]>,
+    change: Option<[u8; 32]>,
+}
+
+fn digest(token: &str) -> [u8; 32] {
+    // Files and secret stores add line ends, and Windows a byte order mark.
+    Sha256::digest(token.trim_start_matches('\u{feff}').trim()).into()
+}
+
+impl Tokens {
+    pub(crate) fn new(read: Option<&str>, change: Option<&str>) -> Result<Self, SetupError> {
+        let checked = |token: Option<&str>, right| {
+            let Some(token) = token else { return Ok(None) };
+            let bare = token.trim_start_matches('\u{feff}').trim();
+            let is_fit =
+                bare.len() >= MIN_TOKEN && bare.bytes().all(|byte| byte.is_ascii_graphic());
+            if is_fit { Ok(Some(digest(bare))) } else { Err(SetupError::Token(right)) }
+        };
+        let tokens = Self { read: checked(read, "read")?, change: checked(change, "change")? };
+        if tokens.read.is_some() && tokens.read == tokens.change {
+            return Err(SetupError::SameTokens);
+        }
+        Ok(tokens)
+    }
+
+    fn right_of(&self, request: &Request) -> Result<Right, ApiError> {
+        if self.read.is_none() && self.change.is_none() {
+            return from_loopback(request).map(|()| Right::Change);
+        }
+        let refuse = |word, message| ApiError::new(StatusCode::UNAUTHORIZED, word, message);
+        let given = text(request.headers(), header::AUTHORIZATION.as_str());
+        let given = given.and_then(|value| value.split_once(' '));
+        let Some((_, token)) = given.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"))
+        else {
+            return Err(refuse(
+                "no_token",
+                "this node needs a token: send it as `Authorization: Bearer TOKEN`",
+            ));
+        };
+        match Some(digest(token)) {
+            token if token == self.change => Ok(Right::Change),
+            token if token == self.read => Ok(Right::Read),
+            _ => Err(refuse(
+                "wrong_token",
+                "the token is neither this node's read token nor its change token: check it",
+            )),
+        }
+    }
+}
+
+fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    headers.get(name)?.to_str().ok()
+}
+
+/// The host and port that the client has asked for.
+fn authority(request: &Request) -> Option<Authority> {
+    let named = text(request.headers(), header::HOST.as_str()).and_then(|host| host.parse().ok());
+    named.or_else(|| request.uri().authority().cloned())
+}
+
+fn from_loopback(request: &Request) -> Result<(), ApiError> {
+    let is_loopback = |ip: IpAddr| ip.to_canonical().is_loopback();
+    // A page elsewhere can make its own name stand for loopback.
+    let names_loopback = |asked: Authority| {
+        let host = asked.host().trim_matches(['[', ']']);
+        host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(is_loopback)
+    };
+    let cause = match request.extensions().get::<ConnectInfo<SocketAddr>>() {
+        None => {
+            "it cannot tell where this request comes from: serve it with `into_make_service_with_connect_info::<SocketAddr>()`, or"
+        }
+        Some(ConnectInfo(from)) if !is_loopback(from.ip()) => {
+            "this request comes from another host: ask on the node's own, or"
+        }
+        _ if FORWARDED.iter().any(|name| request.headers().contains_key(*name)) => {
+            "a proxy has forwarded this request: ask directly, or"
+        }
+        _ if !authority(request).is_some_and(names_loopback) => {
+            "this request names another host: ask for localhost or 127.0.0.1, or"
+        }
+        _ => return Ok(()),
+    };
+    let message = format!(
+        "without a token the router answers on loopback only, and {cause} give it tokens (`Admin::read_token`, `Admin::change_token`)"
+    );
+    Err(ApiError::new(StatusCode::FORBIDDEN, "not_loopback", message))
+}
+
+/// Whether a browser sends this for a page from elsewhere. Other clients send neither header.
+fn is_cross_origin(request: &Request) -> bool {
+    let headers = request.headers();
+    if let Some(site) = text(headers, "sec-fetch-site") {
+        return !matches!(site, "same-origin" | "none");
+    }
+    text(headers, header::ORIGIN.as_str()).is_some_and(|origin| {
+        let theirs = origin.split_once("://").and_then(|(_, host)| host.parse::<Authority>().ok());
+        theirs.is_none() || theirs != authority(request)
+    })
+}
+
+fn admit(shared: &Shared, request: &Request) -> Result<Right, ApiError> {
+    let right = shared.tokens.right_of(request)?;
+    let refuse = |word, message| Err(ApiError::new(StatusCode::FORBIDDEN, word, message));
+    match matches!(*request.method(), Method::GET | Method::HEAD) {
+        false if right == Right::Read => {
+            refuse("read_only", "this token may only read: use the change token")
+        }
+        // A browser adds no token by itself, so only a router without one is open to other pages.
+        false if shared.tokens.change.is_none() && is_cross_origin(request) => refuse(
+            "cross_origin",
+            "a page from elsewhere may change nothing: use this node's own page",
+        ),
+        _ => Ok(right),
+    }
+}
+
+pub(crate) async fn guard(
+    State(shared): State<Arc<Shared>>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    let mut response = match admit(&shared, &request) {
+        Ok(right) => {
+            request.extensions_mut().insert(right);
+            next.run(request).await
+        }
+        Err(refusal) => refusal.into_response(),
+    };
+    let headers = response.headers_mut();
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response
+}

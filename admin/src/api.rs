@@ -1,0 +1,198 @@
+//! The JSON routes. Each is one call of the library; parameters are in the query, where a name needs no second escaping.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::{FromRequestParts, Path, Query, State};
+use axum::http::StatusCode;
+use axum::http::request::Parts;
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, post};
+use axum::{Extension, Json, Router};
+use handover::inspect::{History, HistoryQuery, Sort, StopCheck, TaskInfo, TaskPage, TaskQuery};
+use handover::{Kind, Name, NodeId, NodeOrder, TaskState};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use crate::Shared;
+use crate::access::Right;
+use crate::error::ApiError;
+
+/// The longest query: a name, escaped throughout, and all filters fit many times.
+const MAX_QUERY: usize = 4096;
+
+type Answer<T> = Result<Json<T>, ApiError>;
+type Asked = State<Arc<Shared>>;
+
+pub(crate) fn routes() -> Router<Arc<Shared>> {
+    Router::new()
+        .route("/rights", get(rights))
+        .route("/overview", get(overview))
+        .route("/tasks", get(tasks))
+        .route("/task", get(task))
+        .route("/task/{order}", post(order_task))
+        .route("/history", get(history))
+        .route("/node/can-stop", get(rehearse_stop).post(can_stop))
+        .route("/node/{order}", post(order_node))
+        .method_not_allowed_fallback(async || {
+            let message = "this route takes another method: GET reads, POST changes";
+            ApiError::new(StatusCode::METHOD_NOT_ALLOWED, "bad_method", message)
+        })
+        .fallback(async || not_found())
+}
+
+fn not_found() -> ApiError {
+    ApiError::new(
+        StatusCode::NOT_FOUND,
+        "not_found",
+        "there is no such route: docs/operating.md lists them",
+    )
+}
+
+/// A query whose faults are told as all other errors are. A parameter without a value counts as absent, as forms send them.
+struct Params<T>(T);
+
+impl<T: DeserializeOwned, S: Sync> FromRequestParts<S> for Params<T> {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
+        let query = parts.uri.query().unwrap_or_default();
+        if query.len() > MAX_QUERY {
+            return Err(ApiError::bad_request(format!(
+                "the query is longer than {MAX_QUERY} bytes"
+            )));
+        }
+        let has_value =
+            |pair: &&str| pair.split_once('=').is_none_or(|(_, value)| !value.is_empty());
+        let given: Vec<&str> = query.split('&').filter(has_value).collect();
+        let uri = format!("/?{}", given.join("&")).parse().map_err(ApiError::bad_request)?;
+        let parsed = Query::try_from_uri(&uri).map_err(|refusal| {
+            ApiError::bad_request(
+                refusal.body_text().replace("Failed to deserialize query string", "bad query"),
+            )
+        });
+        parsed.map(|Query(params)| Self(params))
+    }
+}
+
+fn limit(asked: Option<usize>, default: usize, max: usize) -> Result<usize, ApiError> {
+    let limit = Some(asked.unwrap_or(default)).filter(|limit| *limit <= max);
+    limit.ok_or_else(|| ApiError::bad_request(format!("`limit` may be {max} at most")))
+}
+
+async fn rights(Extension(right): Extension<Right>) -> Json<Value> {
+    Json(json!({ "read": true, "change": right == Right::Change }))
+}
+
+async fn overview(State(shared): Asked) -> Result<Response, ApiError> {
+    Ok(Json(&*shared.load.overview(&shared.node()?).await?).into_response())
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Listing {
+    prefix: String,
+    kind: Option<Kind>,
+    state: Option<TaskState>,
+    node: Option<NodeId>,
+    failing: bool,
+    sort: Sort,
+    descending: bool,
+    offset: usize,
+    limit: Option<usize>,
+}
+
+async fn tasks(State(shared): Asked, Params(asked): Params<Listing>) -> Answer<TaskPage> {
+    let mut query = TaskQuery::default();
+    (query.prefix, query.kind, query.state, query.node) =
+        (asked.prefix, asked.kind, asked.state, asked.node);
+    (query.failing, query.sort, query.descending) = (asked.failing, asked.sort, asked.descending);
+    (query.offset, query.limit) =
+        (asked.offset, limit(asked.limit, query.limit, TaskQuery::MAX_LIMIT)?);
+    Ok(Json(shared.load.read(shared.node()?.tasks(&query)).await??))
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct OfTask {
+    name: Name,
+    to: Option<NodeId>,
+}
+
+async fn task(State(shared): Asked, Params(asked): Params<OfTask>) -> Answer<TaskInfo> {
+    Ok(Json(shared.load.read(shared.node()?.task(asked.name.as_str()).info()).await??))
+}
+
+async fn order_task(
+    State(shared): Asked,
+    Path(order): Path<String>,
+    Params(asked): Params<OfTask>,
+) -> Answer<TaskInfo> {
+    let (_turn, task) = (shared.load.change()?, shared.node()?.task(asked.name.as_str()));
+    match (order.as_str(), &asked.to) {
+        ("pause", None) => task.pause().await?,
+        ("resume", None) => task.resume().await?,
+        ("cancel", None) => task.cancel().await?,
+        ("retry", None) => task.retry().await?,
+        ("move", Some(to)) => task.move_to(to.as_str()).await?,
+        ("pause" | "resume" | "cancel" | "retry" | "move", _) => {
+            return Err(ApiError::bad_request(
+                "`to` names the node of a move, and belongs to no other order",
+            ));
+        }
+        _ => return Err(not_found()),
+    }
+    tracing::info!(target: "handover::admin", name = %asked.name, order, "an order was given");
+    Ok(Json(task.info().await?))
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct OfHistory {
+    /// In seconds.
+    since: Option<u64>,
+    task: Option<Name>,
+    node: Option<NodeId>,
+    conflicts: bool,
+    limit: Option<usize>,
+}
+
+async fn history(State(shared): Asked, Params(asked): Params<OfHistory>) -> Answer<History> {
+    let mut query = HistoryQuery::default();
+    query.since = asked.since.map_or(query.since, Duration::from_secs);
+    (query.task, query.node, query.conflicts) = (asked.task, asked.node, asked.conflicts);
+    query.limit = limit(asked.limit, query.limit, HistoryQuery::MAX_LIMIT)?;
+    Ok(Json(shared.load.read(shared.node()?.history(&query)).await??))
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct OfNode {
+    node: NodeId,
+}
+
+async fn rehearse_stop(State(shared): Asked, Params(asked): Params<OfNode>) -> Answer<StopCheck> {
+    Ok(Json(shared.load.read(shared.node()?.rehearse_stop(asked.node.as_str())).await??))
+}
+
+async fn can_stop(State(shared): Asked, Params(asked): Params<OfNode>) -> Answer<StopCheck> {
+    let _turn = shared.load.change()?;
+    Ok(Json(shared.node()?.can_stop(asked.node.as_str()).await?))
+}
+
+async fn order_node(
+    State(shared): Asked,
+    Path(order): Path<String>,
+    Params(asked): Params<OfNode>,
+) -> Answer<Value> {
+    let order = match order.as_str() {
+        "cordon" => NodeOrder::Cordon,
+        "uncordon" => NodeOrder::Uncordon,
+        "drain" => NodeOrder::Drain,
+        _ => return Err(not_found()),
+    };
+    let _turn = shared.load.change()?;
+    shared.node()?.order(asked.node.as_str(), order).await?;
+    Ok(Json(json!({ "node": asked.node })))
+}

@@ -1,0 +1,118 @@
+//! Errors of the set-up, and of requests.
+
+use axum::Json;
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use handover::{HandleError, InvalidName, NodeClosed, NodeError};
+use serde_json::json;
+
+/// Why no router was made.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum SetupError {
+    /// The token with this right could be guessed, or cannot be sent.
+    #[error(
+        "the {0} token must have at least 16 visible ASCII characters and no others: make one with `handover keygen`"
+    )]
+    Token(&'static str),
+    /// The read token would have the right to change.
+    #[error(
+        "the read token and the change token are the same: make another with `handover keygen`"
+    )]
+    SameTokens,
+    /// The router cannot be mounted there.
+    #[error("the path {0:?} may have only `/`, letters, digits, `-` and `_`")]
+    Path(String),
+}
+
+/// A refusal: a word for programs, and a sentence for people.
+#[derive(Clone, Debug)]
+pub(crate) struct ApiError {
+    status: StatusCode,
+    word: &'static str,
+    message: String,
+}
+
+impl ApiError {
+    pub(crate) fn new(status: StatusCode, word: &'static str, message: impl ToString) -> Self {
+        Self { status, word, message: message.to_string() }
+    }
+
+    pub(crate) fn bad_request(message: impl ToString) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, "bad_request", message)
+    }
+
+    pub(crate) fn busy(message: impl ToString) -> Self {
+        Self::new(StatusCode::TOO_MANY_REQUESTS, "busy", message)
+    }
+}
+
+impl IntoResponse for ApiError {
+    fn into_response(self) -> Response {
+        let body = Json(json!({ "error": self.word, "message": self.message }));
+        let mut response = (self.status, body).into_response();
+        let extra = match self.status {
+            StatusCode::UNAUTHORIZED => Some((header::WWW_AUTHENTICATE, "Bearer")),
+            StatusCode::TOO_MANY_REQUESTS => Some((header::RETRY_AFTER, "1")),
+            _ => None,
+        };
+        response
+            .headers_mut()
+            .extend(extra.map(|(name, value)| (name, HeaderValue::from_static(value))));
+        response
+    }
+}
+
+impl From<NodeClosed> for ApiError {
+    fn from(_: NodeClosed) -> Self {
+        Self::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "unavailable",
+            "this node has ended: ask another one",
+        )
+    }
+}
+
+impl From<InvalidName> for ApiError {
+    fn from(error: InvalidName) -> Self {
+        Self::bad_request(error)
+    }
+}
+
+impl From<HandleError> for ApiError {
+    fn from(error: HandleError) -> Self {
+        // The library's texts name its methods; people here have commands and buttons.
+        let refused = |text: &str| Self::new(StatusCode::CONFLICT, "refused", text);
+        match error {
+            HandleError::InvalidName(error) => error.into(),
+            HandleError::Closed(closed) => closed.into(),
+            HandleError::Unknown => Self::new(StatusCode::NOT_FOUND, "unknown_task", error),
+            HandleError::TimedOut => Self::new(StatusCode::GATEWAY_TIMEOUT, "timed_out", error),
+            HandleError::NotReady => Self::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "unavailable",
+                "this node is joining, draining or cut off: give the order through another one",
+            ),
+            HandleError::Ended => {
+                refused("the task has ended already; only one that has failed can be retried")
+            }
+            HandleError::Cancelled => {
+                refused("the task has been cancelled, which nothing takes back")
+            }
+            other => refused(&other.to_string()),
+        }
+    }
+}
+
+impl From<NodeError> for ApiError {
+    fn from(error: NodeError) -> Self {
+        match error {
+            NodeError::Closed(closed) => closed.into(),
+            NodeError::Unknown { .. } => Self::new(StatusCode::NOT_FOUND, "unknown_node", error),
+            NodeError::Unanswered { why: handover::inspect::Unanswered::TimedOut, .. } => {
+                Self::new(StatusCode::GATEWAY_TIMEOUT, "timed_out", error)
+            }
+            _ => Self::new(StatusCode::CONFLICT, "refused", error),
+        }
+    }
+}

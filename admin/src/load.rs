@@ -1,0 +1,81 @@
+//! Bounds the work that people and their tools cause, so that the cluster's tasks do not notice them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use handover::Node;
+use handover::inspect::Overview;
+use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
+use tokio::time::{Instant, sleep_until, timeout};
+
+use crate::error::ApiError;
+
+/// Requests of one kind that may be under way or waiting.
+const WAITING: usize = 2048;
+/// Reads that are worked on at once, and the least time that each keeps its turn: 200 a second at most.
+const READS: (usize, Duration) = (4, Duration::from_millis(20));
+/// How long a read waits for its turn.
+const PATIENCE: Duration = Duration::from_secs(5);
+/// The least time between two rounds of questions to all nodes.
+const BETWEEN_OVERVIEWS: Duration = Duration::from_millis(100);
+
+pub(crate) struct Load {
+    /// Changes have room of their own: no crowd of readers keeps a person from cancelling a task.
+    changes: Semaphore,
+    reads: Semaphore,
+    turns: Arc<Semaphore>,
+    /// The last overview, and when it was begun.
+    overview: Mutex<Option<(Instant, Arc<Overview>)>>,
+}
+
+impl Default for Load {
+    fn default() -> Self {
+        Self {
+            changes: Semaphore::new(WAITING),
+            reads: Semaphore::new(WAITING),
+            turns: Arc::new(Semaphore::new(READS.0)),
+            overview: Mutex::new(None),
+        }
+    }
+}
+
+fn busy() -> ApiError {
+    ApiError::busy("this node is asked too much at once: try again in a second, or ask another one")
+}
+
+impl Load {
+    pub(crate) fn change(&self) -> Result<SemaphorePermit<'_>, ApiError> {
+        self.changes.try_acquire().map_err(|_| busy())
+    }
+
+    /// Runs a read when it is its turn.
+    pub(crate) async fn read<T>(&self, read: impl Future<Output = T>) -> Result<T, ApiError> {
+        let _waiting = self.reads.try_acquire().map_err(|_| busy())?;
+        let turn = timeout(PATIENCE, self.turns.clone().acquire_owned()).await;
+        let turn = turn.map_err(|_| busy())?.map_err(|_| busy())?;
+        let rested = Instant::now() + READS.1;
+        let answer = read.await;
+        tokio::spawn(async move {
+            sleep_until(rested).await;
+            drop(turn);
+        });
+        Ok(answer)
+    }
+
+    /// An overview that was begun after this call, so that it shows the event which made a page ask. All who wait share one.
+    pub(crate) async fn overview(&self, node: &Node) -> Result<Arc<Overview>, ApiError> {
+        let _waiting = self.reads.try_acquire().map_err(|_| busy())?;
+        let asked = Instant::now();
+        // An asynchronous lock, held as the turn to ask: the others wait for that answer anyway.
+        let mut last = self.overview.lock().await;
+        match &*last {
+            Some((begun, overview)) if *begun >= asked => return Ok(overview.clone()),
+            Some((begun, _)) => sleep_until(*begun + BETWEEN_OVERVIEWS).await,
+            None => {}
+        }
+        let begun = Instant::now();
+        let overview = Arc::new(node.overview().await?);
+        *last = Some((begun, overview.clone()));
+        Ok(overview)
+    }
+}

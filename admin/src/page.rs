@@ -1,0 +1,49 @@
+//! The page's files, embedded. They hold no data, so they need no token.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::OriginalUri;
+use axum::http::header;
+use axum::response::{IntoResponse, Redirect, Response};
+use axum::routing::get;
+
+use crate::Shared;
+
+const SCRIPT: &str = "text/javascript; charset=utf-8";
+
+/// Path, type and content.
+const FILES: &[(&str, &str, &str)] = &[
+    ("/index.html", "text/html; charset=utf-8", include_str!("../page/index.html")),
+    ("/app.css", "text/css; charset=utf-8", include_str!("../page/app.css")),
+    ("/app.js", SCRIPT, include_str!("../page/app.js")),
+];
+
+/// Nothing comes from elsewhere, no text becomes a script, and no other page can put its buttons under a click.
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
+    img-src 'self' data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+
+pub(crate) fn routes() -> Router<Arc<Shared>> {
+    let routes = Router::new().route("/", get(index));
+    FILES.iter().fold(routes, |routes, file| routes.route(file.0, get(async || send(file))))
+}
+
+fn send((_, kind, content): &(&str, &'static str, &'static str)) -> Response {
+    let headers = [
+        (header::CONTENT_TYPE, *kind),
+        (header::CONTENT_SECURITY_POLICY, POLICY),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (header::REFERRER_POLICY, "no-referrer"),
+        // The next deploy may bring another page.
+        (header::CACHE_CONTROL, "no-cache"),
+    ];
+    (headers, *content).into_response()
+}
+
+/// Under `/admin` the page's relative addresses would lead beside the router, and a nested router is not asked for `/admin/`.
+pub(crate) async fn index(OriginalUri(uri): OriginalUri) -> Response {
+    match uri.path().rsplit('/').next() {
+        Some("") | None => send(&FILES[0]),
+        Some(last) => Redirect::temporary(&format!("./{last}/index.html")).into_response(),
+    }
+}

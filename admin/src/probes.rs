@@ -1,0 +1,38 @@
+//! `/live` and `/ready`, for platforms. They need no token, and tell nothing but their answer.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::routing::get;
+use tokio::time::timeout;
+
+use crate::Shared;
+
+/// How long the node's own thread may take to answer.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+pub(crate) fn routes() -> Router<Arc<Shared>> {
+    Router::new().route("/live", get(live)).route("/ready", get(ready))
+}
+
+/// Asks no peer: a platform that restarted nodes for the network's faults would turn a cut into an outage.
+async fn live(State(shared): State<Arc<Shared>>) -> (StatusCode, &'static str) {
+    let Ok(node) = shared.node() else {
+        return (StatusCode::SERVICE_UNAVAILABLE, "the node has ended\n");
+    };
+    match timeout(PATIENCE, node.ping()).await {
+        Ok(Ok(())) => (StatusCode::OK, "live\n"),
+        Ok(Err(_)) => (StatusCode::SERVICE_UNAVAILABLE, "the node has ended\n"),
+        Err(_) => (StatusCode::SERVICE_UNAVAILABLE, "the node's own thread does not answer\n"),
+    }
+}
+
+async fn ready(State(shared): State<Arc<Shared>>) -> (StatusCode, &'static str) {
+    match shared.node().is_ok_and(|node| node.is_ready()) {
+        true => (StatusCode::OK, "ready\n"),
+        false => (StatusCode::SERVICE_UNAVAILABLE, "not ready: `handover status` tells why\n"),
+    }
+}

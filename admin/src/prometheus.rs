@@ -1,0 +1,104 @@
+//! `/metrics`: the first screen as gauges, and the process's own metrics where they are recorded.
+
+use std::collections::BTreeMap;
+use std::fmt::Write;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
+use handover::inspect::Overview;
+use metrics_exporter_prometheus::PrometheusBuilder;
+
+use crate::Shared;
+use crate::error::ApiError;
+
+/// The recorder collects samples until it is tidied.
+const UPKEEP: Duration = Duration::from_secs(5);
+
+pub(crate) type Render = Arc<dyn Fn() -> String + Send + Sync>;
+
+/// The process has a recorder of metrics already.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "this process records its metrics already: pass that recorder's `render` to `Admin::metrics`"
+)]
+#[non_exhaustive]
+pub struct RecorderInstalled;
+
+/// Installs a Prometheus recorder for the whole process, and returns the argument for [`Admin::metrics`](crate::Admin::metrics).
+/// Call it before the node starts. It costs each step a sample, whether or not anybody reads them.
+///
+/// # Errors
+/// Another recorder has been installed.
+///
+/// # Panics
+/// Outside of a Tokio runtime.
+pub fn record_metrics() -> Result<impl Fn() -> String + Send + Sync + 'static, RecorderInstalled> {
+    let recorder = PrometheusBuilder::new().install_recorder().map_err(|_| RecorderInstalled)?;
+    let tidied = recorder.clone();
+    tokio::spawn(async move {
+        loop {
+            tokio::time::sleep(UPKEEP).await;
+            tidied.run_upkeep();
+        }
+    });
+    Ok(move || recorder.render())
+}
+
+pub(crate) async fn text(State(shared): State<Arc<Shared>>) -> Result<Response, ApiError> {
+    let mut text = gauges(&*shared.load.overview(&shared.node()?).await?);
+    if let Some(render) = &shared.metrics {
+        text.push_str(&shared.load.read(async { render() }).await?);
+    }
+    Ok(([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response())
+}
+
+/// Labels are the library's own words, never a user's.
+fn gauges(overview: &Overview) -> String {
+    let mut nodes = BTreeMap::from([("answers", 0), ("gone", 0), ("unanswered", 0)]);
+    for node in &overview.nodes {
+        let state = match (node.gone, node.unanswered) {
+            (Some(_), _) => "gone",
+            (None, Some(_)) => "unanswered",
+            (None, None) => "answers",
+        };
+        *nodes.entry(state).or_default() += 1;
+    }
+    let by_state = |state: &str, count: usize| (format!("{{state=\"{state}\"}}"), count as u64);
+    let plain = |value: u64| vec![(String::new(), value)];
+    let all = [
+        (
+            "needs_you",
+            "Tasks and other troubles that need a person",
+            plain(overview.needs_you as u64),
+        ),
+        (
+            "tasks",
+            "Tasks of the whole cluster",
+            overview.tasks.iter().map(|(s, n)| by_state(s, *n)).collect(),
+        ),
+        (
+            "nodes",
+            "Nodes, by whether they answer",
+            nodes.iter().map(|(s, n)| by_state(s, *n)).collect(),
+        ),
+        (
+            "run_twice_last_hour",
+            "Times that two nodes ran a task at once",
+            plain(overview.last_hour.twice),
+        ),
+        ("crashes_last_hour", "Processes that died", plain(overview.last_hour.crashes)),
+    ];
+    let mut text = String::new();
+    for (name, help, samples) in all {
+        let name = format!("handover_cluster_{name}");
+        // Writing to a string cannot fail.
+        let _ = writeln!(text, "# HELP {name} {help}, as this node sees it.\n# TYPE {name} gauge");
+        for (labels, value) in samples {
+            let _ = writeln!(text, "{name}{labels} {value}");
+        }
+    }
+    text
+}
