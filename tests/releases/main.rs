@@ -7,6 +7,7 @@
 #![allow(unreachable_pub, reason = "a program has no callers")]
 
 mod first;
+mod inspect;
 #[allow(dead_code, unreachable_pub, reason = "other tests use the rest of it")]
 #[path = "../support/mod.rs"]
 mod support;
@@ -32,6 +33,7 @@ fn main() -> ExitCode {
         trial("pause_resume_and_cancel_work_from_the_other_build", "ledger_node", orders),
         trial("names_calls_and_locks_work_between_the_builds", "talker", names),
         trial("a_data_directory_goes_to_today_s_build_and_back", "talker", data_directory),
+        trial("the_first_release_is_shown_as_unable_to_answer", "talker", inspect::first_release),
         needing_first("the_program_in_api_is_one_for_the_first_release", first::test_api),
     ];
     if std::env::var_os("RECORD").is_some() {

@@ -36,6 +36,10 @@ impl Place {
         fs::read_to_string(self.log(id)).unwrap()
     }
 
+    pub fn secret(&self) -> String {
+        format!("that of {}", self.path().display())
+    }
+
     pub fn path(&self) -> &Path {
         self.0.path()
     }
@@ -43,7 +47,7 @@ impl Place {
 
 pub struct Talker {
     process: Process<Event>,
-    address: SocketAddr,
+    pub address: SocketAddr,
     orders: u64,
 }
 
@@ -52,7 +56,7 @@ impl Talker {
     pub async fn start(place: &Place, id: &str, build: &Build, seeds: &[&Self]) -> Self {
         let mut command = tokio::process::Command::new(&build.program);
         command.args(["--id", id, "--revision", build.revision]);
-        command.arg("--secret").arg(format!("that of {}", place.path().display()));
+        command.arg("--secret").arg(place.secret());
         command.arg("--data-dir").arg(place.path().join(id));
         for seed in seeds {
             command.args(["--seed", &seed.address.to_string()]);

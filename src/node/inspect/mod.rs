@@ -10,6 +10,8 @@ mod overview;
 mod promises;
 mod question;
 mod stopping;
+#[cfg(test)]
+mod tests;
 mod troubles;
 
 pub use any_task::AnyTask;

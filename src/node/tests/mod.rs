@@ -17,12 +17,14 @@ use crate::signal::Signal;
 use crate::task::{Cx, Step, Task};
 
 mod blocking;
+mod children;
 mod cut_steps;
 #[cfg(feature = "redb")]
 mod damage;
 mod failing;
 mod fencing;
 mod hostile;
+mod inspecting;
 mod large;
 mod later;
 mod logging;
@@ -35,6 +37,7 @@ mod released;
 mod releases;
 mod seeds;
 mod starting;
+mod stopping;
 mod task_messages;
 mod tunnel;
 mod unlinked;

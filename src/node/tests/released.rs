@@ -201,6 +201,9 @@ fn records_of_the_first_release_are_read_and_written_alike() {
     };
     let durable = NodeRecord { durable: Some(true), ..node.clone() };
     check_wire("nodes_with_later_fields", [("durable", durable)]);
+    let retention = BTreeMap::from([(Kind::new("k").unwrap(), Duration::from_secs(7))]);
+    let inspects = NodeRecord { retention, inspects: true, ..node.clone() };
+    check_wire("nodes_that_inspect", [("with_retention", inspects)]);
     check_wire("nodes", [("plain", node), ("with_all_fields", full)]);
     check_wire("loads", [("full", Load { running: 3, full: true })]);
 }

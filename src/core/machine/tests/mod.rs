@@ -17,6 +17,7 @@ mod model_check;
 mod regressions;
 mod rules_asked;
 mod rules_checkpoints;
+mod rules_children;
 mod rules_claims;
 mod rules_custody;
 mod rules_desired;
