@@ -1,5 +1,8 @@
 //! The data directory: who it belongs to, and what a node must remember of its last life.
 
+#[cfg(feature = "redb")]
+pub(crate) mod peek;
+
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;

@@ -12,6 +12,8 @@
 //! by one node's own clock; one that ends in `_unix_ms` is a time of day. Texts are for people, may change between
 //! releases, and can quote names and errors of users: show them as text.
 
+#[cfg(feature = "redb")]
+mod directory;
 mod history;
 pub(crate) mod log;
 mod node;
@@ -23,6 +25,10 @@ pub(crate) mod verdict;
 pub(crate) mod why;
 pub(crate) mod words;
 
+#[cfg(feature = "redb")]
+pub use directory::{
+    AtStart, Directory, KeptCheckpoint, KeptRun, ReadDirectoryError, read_directory,
+};
 pub use history::{Happened, Happening, History, HistoryQuery, Totals};
 pub use node::{DrainProgress, LongStep, NodeInfo, NodeReport, Overview, Trouble};
 pub use stop::{Move, Obstacle, StopCheck, Taker, Verdict, Votes};

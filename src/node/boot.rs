@@ -57,6 +57,7 @@ struct Up {
 pub(super) async fn start(mut config: Config) -> Result<Node, StartError> {
     let tasks = Handle::try_current().map_err(|_| StartError::NoRuntime)?;
     metrics::describe();
+    let promises = super::explain::Promises::of(&config);
     let settings = &mut config.settings;
     let kinds = Arc::new(std::mem::take(&mut settings.kinds));
     let board = Arc::new(Board::new(settings.event_backlog));
@@ -94,6 +95,7 @@ pub(super) async fn start(mut config: Config) -> Result<Node, StartError> {
     };
     let inner = Arc::new(Inner {
         cluster,
+        promises,
         session: up.session,
         address: up.address,
         clock,

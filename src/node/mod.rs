@@ -16,6 +16,7 @@ mod draining;
 mod error;
 mod event;
 mod executor;
+mod explain;
 mod groups;
 mod handle;
 mod inspect;
@@ -105,6 +106,7 @@ impl WeakNode {
 
 struct Inner {
     cluster: String,
+    promises: explain::Promises,
     session: SessionId,
     address: SocketAddr,
     clock: SharedClock,

@@ -4,6 +4,7 @@
 mod failing_disk;
 mod load;
 mod medium;
+mod overlay;
 mod rows;
 #[cfg(test)]
 mod tests;
@@ -18,6 +19,7 @@ use redb::{Database, ReadableDatabase, ReadableTable};
 
 use self::load::{Fault, Loaded, guarded};
 use self::medium::{FileMedium, Medium};
+pub(super) use self::overlay::peek;
 use self::rows::{COMMITS, Record, Table};
 use super::catalog::{Catalog, Change, CheckpointKey, Run, RunKey, key};
 use super::{CheckpointStore, Damage, StoreError, Write, envelope};
