@@ -1,0 +1,194 @@
+//! Draining a node, and following the drain to its end.
+
+use std::time::{Duration, Instant};
+
+use handover::NodeId;
+use handover::inspect::{DrainProgress, Happened, Happening, History, NodeInfo, Overview, Verdict};
+use serde::de::IgnoredAny;
+use serde_json::json;
+
+use super::{can_stop, tasks};
+use crate::args::Drain;
+use crate::failure::{Code, Failure, Outcome};
+use crate::out::Out;
+use crate::page::{Tone, plain, prompt};
+use crate::remote::Remote;
+use crate::text::{command, millis, span};
+
+const LOOK: Duration = Duration::from_millis(250);
+/// A drain that stands still is told of this often.
+const REMIND: Duration = Duration::from_secs(5);
+/// For so long the drain may be out of sight: its last entry has to reach the node that answers.
+const PATIENCE: Duration = Duration::from_secs(10);
+const LISTED: usize = 5;
+
+pub(super) fn run(remote: &Remote, out: &mut Out, args: &Drain) -> Outcome {
+    let node = &args.node;
+    let asked = Instant::now();
+    let before = remote.get::<Overview>("overview", &[])?.value;
+    let report = find(&before, node).and_then(|info| info.report.as_ref());
+    let has_begun = report.is_some_and(|report| report.drain.is_some());
+    if !args.force && !has_begun {
+        let check = can_stop::ask(remote, node, false)?;
+        if check.value.verdict != Verdict::Yes {
+            let message = format!(
+                "{node} was not drained: wait with `can-stop --wait`, or drain it anyway with --force"
+            );
+            let refusal = json!({ "error": "not_now", "message": message, "check": check });
+            out.either(&refusal, |page| {
+                can_stop::draw(page, &check.value, false);
+                page.text(Tone::Strong.of(&message));
+            });
+            return Ok(Code::NotNow);
+        }
+    }
+    let ordered = match has_begun {
+        true => Ok(()),
+        false => remote.order::<IgnoredAny>("node/drain", &[("node", node.to_string())]).map(drop),
+    };
+    match ordered {
+        Ok(()) => out.either(&json!({ "node": node }), |page| {
+            page.text(plain(format!("{node} drains{}", if has_begun { " already" } else { "" })));
+            if !args.watch {
+                page.indented(prompt(&command("drain --watch", node.as_str())));
+            }
+        }),
+        // A node may exit before it has answered; the history tells.
+        Err(failure) if args.watch && failure.code == Code::Uncertain => out.note(&failure.message),
+        Err(failure) => return Err(failure),
+    }
+    if !args.watch {
+        return Ok(Code::Done);
+    }
+    let age_ms = report.filter(|_| has_begun).map_or(0, |report| report.up_ms);
+    let from_unix_ms = before.now_unix_ms.saturating_sub(age_ms);
+    Follower { remote, node, asked, age_ms, from_unix_ms }.follow(out)
+}
+
+fn find<'a>(overview: &'a Overview, node: &NodeId) -> Option<&'a NodeInfo> {
+    let mut processes = overview.nodes.iter().filter(|info| info.node == *node);
+    processes.find(|info| info.gone.is_none())
+}
+
+struct Follower<'a> {
+    remote: &'a Remote,
+    node: &'a NodeId,
+    /// When this command began.
+    asked: Instant,
+    /// How long before that the drain may have begun.
+    age_ms: u64,
+    /// That time by a clock of the cluster: older entries are those of earlier processes.
+    from_unix_ms: u64,
+}
+
+impl Follower<'_> {
+    fn follow(&self, out: &mut Out) -> Outcome {
+        let (mut seen, mut told) = (Instant::now(), None::<(DrainProgress, Instant)>);
+        loop {
+            let lost = match self.look() {
+                Ok(Sight::End(end)) => return Ok(self.tell_end(out, &end)),
+                Ok(Sight::Progress(now)) => {
+                    seen = Instant::now();
+                    let is_old = |(then, at): (DrainProgress, Instant)| {
+                        let has_moved = (then.done, then.total) != (now.done, now.total);
+                        at.elapsed() >= if has_moved { LOOK * 4 } else { REMIND }
+                    };
+                    if told.is_none_or(is_old) {
+                        self.tell_progress(out, now);
+                        told = Some((now, Instant::now()));
+                    }
+                    None
+                }
+                Ok(Sight::Nothing) => Some(None),
+                Err(failure) if failure.may_pass() => Some(Some(failure)),
+                Err(failure) => return Err(failure),
+            };
+            if let Some(failure) = lost.filter(|_| seen.elapsed() > PATIENCE) {
+                return Err(
+                    self.out_of_sight(told.map(|(progress, _)| progress), failure.is_some())
+                );
+            }
+            std::thread::sleep(LOOK);
+        }
+    }
+
+    fn look(&self) -> Result<Sight, Failure> {
+        if let Some(end) = self.end()? {
+            return Ok(Sight::End(end));
+        }
+        let overview = self.remote.get::<Overview>("overview", &[])?.value;
+        let drain = find(&overview, self.node).and_then(|info| info.report.as_ref()?.drain);
+        Ok(drain.filter(|drain| !drain.over).map_or(Sight::Nothing, Sight::Progress))
+    }
+
+    /// The entry that tells how the drain of this process has ended.
+    fn end(&self) -> Result<Option<Happening>, Failure> {
+        let back_ms = self.age_ms.saturating_add(millis(self.asked.elapsed()));
+        let since = back_ms.div_ceil(1000).max(1).to_string();
+        let query = [("node", self.node.to_string()), ("since", since), ("limit", "1000".into())];
+        let entries = self.remote.get::<History>("history", &query)?.value.entries;
+        let ends = |entry: &Happening| match &entry.what {
+            Happened::Drained { .. } => entry.node == *self.node,
+            Happened::Crashed { node, .. } => node == self.node,
+            _ => false,
+        };
+        let ends = entries
+            .into_iter()
+            .filter(|entry| ends(entry) && entry.at_unix_ms >= self.from_unix_ms);
+        // A process that is killed after its drain has still drained.
+        Ok(ends.min_by_key(|entry| !matches!(entry.what, Happened::Drained { .. })))
+    }
+
+    fn tell_progress(&self, out: &mut Out, drain: DrainProgress) {
+        let filters = [("node", self.node.to_string()), ("state", "running".into())];
+        let left = tasks::list(self.remote, &filters, 0, LISTED).ok().map(|list| list.value);
+        let (total, left) = left.map_or((0, Vec::new()), |list| (list.total, list.tasks));
+        out.either(&json!({ "node": self.node, "drain": drain, "waits_for": left }), |page| {
+            let (elapsed, budget) = (span(drain.elapsed_ms), span(drain.budget_ms));
+            page.text(plain(format!(
+                "{} of {} handed over after {elapsed}; the budget is {budget}",
+                drain.done, drain.total
+            )));
+            for task in &left {
+                page.indented(plain(format!("waits for {}, which {}", task.name, task.why.text)));
+            }
+            if total > left.len() {
+                page.indented(plain(format!("and for {} more", total - left.len())));
+            }
+        });
+    }
+
+    fn tell_end(&self, out: &mut Out, end: &Happening) -> Code {
+        let is_clean = matches!(end.what, Happened::Drained { left: 0, .. });
+        out.either(&json!({ "node": self.node, "clean": is_clean, "end": end }), |page| {
+            page.text(if is_clean { Tone::Good } else { Tone::Bad }.of(&end.text));
+            if !matches!(end.what, Happened::Drained { left: 0, parked: 0, .. }) {
+                page.indented(prompt("handover status"));
+            }
+        });
+        Code::needs_you(!is_clean)
+    }
+
+    fn out_of_sight(&self, last: Option<DrainProgress>, nobody_answers: bool) -> Failure {
+        let node = self.node;
+        let last = last.map(|drain| {
+            format!(" ({} of {} were handed over at the last look)", drain.done, drain.total)
+        });
+        let cause = match nobody_answers {
+            true => "no node in --url answers any more; ask another node",
+            false => "the node does not tell of its drain, and has left no report; look",
+        };
+        let history = command("history --node", node.as_str());
+        let message = format!(
+            "the end of the drain of {node} was not seen{}: {cause} with `{history}`",
+            last.unwrap_or_default()
+        );
+        Failure::new(Code::Uncertain, "outcome_unknown", message)
+    }
+}
+
+enum Sight {
+    Progress(DrainProgress),
+    End(Happening),
+    Nothing,
+}

@@ -1,0 +1,79 @@
+//! The commands.
+
+mod can_stop;
+mod directory;
+mod drain;
+mod events;
+mod explain;
+mod history;
+mod orders;
+mod status;
+mod task;
+mod tasks;
+mod watch;
+
+use clap::CommandFactory;
+use serde_json::json;
+
+use crate::args::{Args, Command, Common};
+use crate::failure::{Code, Failure, Outcome};
+use crate::out::Out;
+use crate::remote::Remote;
+
+pub(crate) fn run(command: Command, common: &Common, out: &mut Out) -> Outcome {
+    let remote = || Remote::new(common);
+    match command {
+        Command::Status { check, watch } => status::run(&remote()?, out, check, &watch),
+        Command::Why { name } => task::why(&remote()?, out, &name),
+        Command::Show { name } => task::show(&remote()?, out, &name),
+        Command::Tasks(args) => tasks::run(&remote()?, out, &args),
+        Command::CanStop(args) => can_stop::run(&remote()?, out, &args),
+        Command::Drain(args) => drain::run(&remote()?, out, &args),
+        Command::Cordon { node } => orders::cordon(&remote()?, out, &node, true),
+        Command::Uncordon { node } => orders::cordon(&remote()?, out, &node, false),
+        Command::Twice { since, check } => history::twice(&remote()?, out, since, check),
+        Command::History(args) => history::list(&remote()?, out, &args),
+        Command::Events => events::run(&remote()?, out, common.timeout),
+        Command::Pause(of) => Ok(orders::give(&remote()?, out, "pause", &of.names, None)),
+        Command::Resume { all_parked: true, .. } => orders::resume_parked(&remote()?, out),
+        Command::Resume { names, .. } => Ok(orders::give(&remote()?, out, "resume", &names, None)),
+        Command::Cancel(of) => Ok(orders::give(&remote()?, out, "cancel", &of.names, None)),
+        Command::Retry(of) => Ok(orders::give(&remote()?, out, "retry", &of.names, None)),
+        Command::Move { names, to } => {
+            Ok(orders::give(&remote()?, out, "move", &names.names, Some(&to)))
+        }
+        Command::Explain(settings) => explain::run(common, out, settings),
+        Command::Dir { path } => directory::run(out, &path),
+        Command::Keygen => keygen(out),
+        Command::Completions { shell } => Ok(completions(out, shell)),
+    }
+}
+
+/// 256 bits, in characters that need no quoting in a shell, a URL or a manifest.
+fn keygen(out: &mut Out) -> Outcome {
+    let mut bytes = [0; 32];
+    getrandom::fill(&mut bytes).map_err(|error| {
+        Failure::new(
+            Code::Failed,
+            "no_randomness",
+            format!("the system gives no random bytes: {error}"),
+        )
+    })?;
+    let secret: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+    match out.json {
+        true => out.value(&json!({ "secret": secret })),
+        false => out.write(format!("{secret}\n").as_bytes()),
+    }
+    Ok(Code::Done)
+}
+
+fn completions(out: &mut Out, shell: clap_complete::Shell) -> Code {
+    // The generator panics on a closed pipe.
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut Args::command(), "handover", &mut script);
+    match out.json {
+        true => out.value(&json!({ "script": String::from_utf8_lossy(&script) })),
+        false => out.write(&script),
+    }
+    Code::Done
+}

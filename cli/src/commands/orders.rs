@@ -1,0 +1,107 @@
+//! Orders to tasks, and the cordon.
+
+use handover::inspect::TaskInfo;
+use handover::{Name, NodeId, TaskState};
+use serde::de::IgnoredAny;
+use serde_json::json;
+
+use super::{task, tasks};
+use crate::failure::{Code, Failure, Outcome};
+use crate::out::{Out, complain};
+use crate::page::{plain, prompt};
+use crate::remote::Remote;
+use crate::text::{command, counted};
+
+/// Gives the order to each task. In JSON each has a line: its name with `task`, or with `error` and `message`.
+pub(super) fn give(
+    remote: &Remote,
+    out: &mut Out,
+    order: &str,
+    names: &[Name],
+    to: Option<&NodeId>,
+) -> Code {
+    let mut first = None;
+    // A fault of the token or of all addresses would only be met again, and waited for again.
+    let mut hopeless: Option<Code> = None;
+    for (at, name) in names.iter().enumerate() {
+        if hopeless.is_some() && !out.json {
+            out.note(&format!(
+                "The order was not sent for {}.",
+                counted(names.len() - at, "further task")
+            ));
+            break;
+        }
+        let mut query = vec![("name", name.to_string())];
+        query.extend(to.map(|to| ("to", to.to_string())));
+        let answer = match hopeless {
+            Some(code) => Err(Failure::new(
+                code,
+                "not_sent",
+                "the order was not sent, after the error before",
+            )),
+            None => remote.order::<TaskInfo>(&format!("task/{order}"), &query),
+        };
+        match answer {
+            Ok(task) => out.either(&json!({ "name": name, "task": task }), |page| {
+                page.text(plain(told(order, &task.value)));
+            }),
+            Err(failure) => {
+                // Looking for similar names costs requests, and a script may give thousands.
+                let failure = if first.is_none() {
+                    task::with_similar(remote, name, failure)
+                } else {
+                    failure
+                };
+                let Failure { code, error, message } = failure;
+                first.get_or_insert(code);
+                hopeless = matches!(code, Code::Unreachable | Code::Forbidden).then_some(code);
+                match out.json {
+                    true => out.value(&json!({ "name": name, "error": error, "message": message })),
+                    false => complain(&format!("{order} {name}: {message}")),
+                }
+            }
+        }
+    }
+    first.unwrap_or(Code::Done)
+}
+
+/// The cluster has taken the order; the task may not have obeyed yet.
+fn told(order: &str, task: &TaskInfo) -> String {
+    let TaskInfo { name, node, state, .. } = task;
+    match (order, state) {
+        ("pause", TaskState::Paused) => format!("{name} is paused on {node}"),
+        ("cancel", TaskState::Cancelled) => format!("{name} is cancelled"),
+        ("move", state) => format!("{name} is on {node}, {}", state.as_str()),
+        (_, state) => {
+            format!("{name} was told to {order}; it is {} on {node} at this moment", state.as_str())
+        }
+    }
+}
+
+pub(super) fn resume_parked(remote: &Remote, out: &mut Out) -> Outcome {
+    let mut names = Vec::new();
+    for state in [TaskState::Parked, TaskState::Quarantined] {
+        let list = tasks::list(remote, &[("state", state.as_str().into())], 0, usize::MAX)?;
+        names.extend(list.value.tasks.into_iter().map(|task| task.name));
+    }
+    if names.is_empty() {
+        out.note("No task is parked or quarantined.");
+    }
+    Ok(give(remote, out, "resume", &names, None))
+}
+
+pub(super) fn cordon(remote: &Remote, out: &mut Out, node: &NodeId, on: bool) -> Outcome {
+    let path = if on { "node/cordon" } else { "node/uncordon" };
+    let answer = remote.order::<IgnoredAny>(path, &[("node", node.to_string())])?;
+    out.either(&answer, |page| {
+        if on {
+            page.text(plain(format!(
+                "{node} is cordoned: it keeps its tasks and takes no others, until"
+            )));
+            page.indented(prompt(&command("uncordon", node.as_str())));
+        } else {
+            page.text(plain(format!("{node} takes tasks again")));
+        }
+    });
+    Ok(Code::Done)
+}

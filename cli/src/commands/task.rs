@@ -1,0 +1,132 @@
+//! One task: `why` and `show`.
+
+use handover::Name;
+use handover::inspect::{Activity, History, TaskInfo, TaskPage, TaskQuery};
+use serde_json::json;
+
+use super::history;
+use crate::failure::{Code, Failure, Outcome};
+use crate::out::Out;
+use crate::page::{Page, Tone, plain, prompt};
+use crate::remote::{Answer, Remote};
+use crate::text::{fraction, joined, moment, span};
+
+pub(super) fn why(remote: &Remote, out: &mut Out, name: &Name) -> Outcome {
+    let task = find(remote, name)?;
+    out.either(&task, |page| sentence(page, &task.value));
+    Ok(Code::Done)
+}
+
+pub(super) fn show(remote: &Remote, out: &mut Out, name: &Name) -> Outcome {
+    let task = find(remote, name)?;
+    let past =
+        remote.get::<History>("history", &[("task", name.to_string()), ("limit", "50".into())])?;
+    out.either(&json!({ "task": task, "history": past }), |page| {
+        sentence(page, &task.value);
+        page.blank();
+        let facts = facts(&task.value).into_iter();
+        page.table(
+            &[],
+            facts.filter_map(|(label, fact)| Some(vec![plain(label), plain(fact?)])).collect(),
+        );
+        page.blank();
+        history::entries(page, &past.value, false);
+    });
+    Ok(Code::Done)
+}
+
+fn find(remote: &Remote, name: &Name) -> Result<Answer<TaskInfo>, Failure> {
+    let found = remote.get("task", &[("name", name.to_string())]);
+    found.map_err(|failure| with_similar(remote, name, failure))
+}
+
+/// Adds the names that may have been meant, if the failure is that of an unknown task.
+pub(super) fn with_similar(remote: &Remote, name: &Name, failure: Failure) -> Failure {
+    if failure.error != "unknown_task" {
+        return failure;
+    }
+    let name = name.as_str();
+    let folder = name.rfind('/').map_or("", |at| &name[..=at]);
+    let but_last = name.char_indices().last().map_or("", |(at, _)| &name[..at]);
+    let mut prefixes = vec![but_last, folder, ""];
+    prefixes.dedup();
+    let mut similar = Vec::new();
+    // From the nearest names to all, for one page may not hold them all.
+    for prefix in prefixes {
+        let query = [("prefix", prefix.to_owned()), ("limit", TaskQuery::MAX_LIMIT.to_string())];
+        let Ok(page) = remote.get::<TaskPage>("tasks", &query) else { break };
+        let names = page.value.tasks.into_iter().map(|task| task.name);
+        similar.extend(names.filter_map(|other| Some((distance(name, other.as_str())?, other))));
+        if !similar.is_empty() {
+            break;
+        }
+    }
+    similar.sort_by(|a, b| (a.0, a.1.as_str()).cmp(&(b.0, b.1.as_str())));
+    let next = match joined(similar.iter().take(3).map(|(_, other)| other)) {
+        names if names.is_empty() => "`handover tasks` lists the names; a task that has ended is forgotten after its retention".into(),
+        names => format!("similar names: {names}"),
+    };
+    Failure { message: format!("no task is named {name}; {next}"), ..failure }
+}
+
+/// None if the other name is not similar.
+fn distance(name: &str, other: &str) -> Option<usize> {
+    let (name, other) = (name.to_lowercase(), other.to_lowercase());
+    let distance = strsim::osa_distance(&name, &other);
+    (distance <= (name.chars().count() / 3).max(1) || other.contains(&name)).then_some(distance)
+}
+
+fn sentence(page: &mut Page, task: &TaskInfo) {
+    let tone = if task.why.needs_you { Tone::Bad } else { Tone::Plain };
+    page.text(tone.of(format!("{} on {} {}", task.name, task.node, task.why.text)));
+    if let Some(silence) = task.unanswered.filter(|it| !task.why.text.contains(it.text())) {
+        page.indented(Tone::Warning.of(format!(
+            "This is the last that was heard: {} {}.",
+            task.node,
+            silence.text()
+        )));
+    }
+    if let Some(advice) = &task.why.advice {
+        page.indented(plain(advice));
+    }
+    if let Some(command) = &task.why.command {
+        page.indented(prompt(command));
+    }
+}
+
+fn facts(task: &TaskInfo) -> [(&'static str, Option<String>); 12] {
+    let unknown = Activity::default();
+    let of = task.activity.as_ref().unwrap_or(&unknown);
+    let timed = |before: &str, ms: Option<u64>| {
+        ms.map(|ms| format!("{before}{}", span(ms))).unwrap_or_default()
+    };
+    let progress = of.progress.as_ref().map(|progress| {
+        let figures = format!("{} {}", fraction(progress), progress.note);
+        figures.trim_end().to_owned() + &timed(", unchanged for ", of.progress_age_ms)
+    });
+    let step = of.step.map(|step| {
+        format!(
+            "{step}{}{}",
+            timed(", running for ", of.step_ms),
+            timed("; longer steps take ", of.usual_step_ms)
+        )
+    });
+    let attempts = (of.attempts > 0).then(|| {
+        let limit = of.max_attempts.map(|limit| format!(" of {limit}")).unwrap_or_default();
+        format!("{}{limit} failed{}", of.attempts, timed(" within ", of.failing_ms))
+    });
+    [
+        ("kind", task.kind.as_ref().map(ToString::to_string)),
+        ("state", Some(task.state.as_str().to_owned() + &timed(" for ", of.since_ms))),
+        ("node", Some(task.node.to_string())),
+        ("run", Some(task.run.to_string())),
+        ("started", task.started_unix_ms.map(moment)),
+        ("parent", task.parent.as_ref().map(ToString::to_string)),
+        ("progress", progress),
+        ("step", step),
+        ("attempts", attempts),
+        ("last error", of.last_error.clone()),
+        ("next try", of.next_try_ms.map(|ms| format!("in {}", span(ms)))),
+        ("waits for", of.waits_for.clone()),
+    ]
+}
