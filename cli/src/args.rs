@@ -19,7 +19,9 @@ Examples:
   handover help COMMAND              All options of a command, with examples
 
 Environment:
-  HANDOVER_URL     As --url
+  HANDOVER_URL     As --url: the router's address, with its mount path if it has
+                   one. Several, with commas between them, are tried in turn; an
+                   order that may have arrived at one is never sent to another
   HANDOVER_TOKEN   The router's read token, or its change token for orders
   NO_COLOR         No colours, also on a terminal
   COLUMNS          The width to wrap at
@@ -52,14 +54,10 @@ pub(crate) struct Args {
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Options of every command")]
 pub(crate) struct Common {
-    /// Where the router is mounted [default: http://127.0.0.1:7070]
-    ///
-    /// Several, with commas between them, are tried in turn. An order that
-    /// may have arrived at one of them is never sent to another.
-    #[arg(long, global = true, value_hint = ValueHint::Url, verbatim_doc_comment)]
-    #[allow(rustdoc::bare_urls, reason = "it is help text")]
+    /// The router's address [default: 127.0.0.1:7070]
+    #[arg(long, global = true, value_hint = ValueHint::Url)]
     pub(crate) url: Option<String>,
-    /// Read the token from this file instead of HANDOVER_TOKEN
+    /// The file with the token [default: HANDOVER_TOKEN]
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) token_file: Option<PathBuf>,
     /// The wait for an answer [default: 10s; orders 40s]

@@ -15,8 +15,8 @@ use crate::rules::ids::{Kind, Name, NodeId, RunId};
 use crate::rules::stored::{Running, StoredEnd, StoredRun};
 
 /// Reads the data directory of a node that is stopped, and changes no byte of it: it needs no right to write, makes no
-/// file, and repairs only in memory what a killed process has left. It holds no lock while it reads, so a node can start
-/// meanwhile.
+/// file, and repairs only in memory what a killed process has left. It tries the directory's lock for an instant before and after,
+/// and holds none while it reads, so a node can start meanwhile.
 ///
 /// Blocks until it has read and checked the whole checkpoint file. If the structure of that file is damaged, the rows that
 /// can be saved are held in memory for that time.

@@ -176,8 +176,9 @@ impl Promises {
         if mode == Mode::Quorum {
             return format!(
                 "No task runs twice, as long as clocks keep their rate and a task's code stops within {}. A virtual machine \
-                 that is paused together with its clocks can go on for {}: only the fencing token covers that.",
+                 that is paused together with its clocks can go on for {}, or {} with the longest steps: only the fencing token covers that.",
                 time(timing.stop_grace),
+                time(timing.fenced_within(&usual)),
                 time(timing.fenced_within(&longest)),
             );
         }

@@ -1,0 +1,14 @@
+//! The program `handover`, as people and scripts run it: against real nodes behind the real router, and against servers that
+//! are something else.
+#![allow(clippy::unwrap_used, clippy::expect_used)]
+
+#[path = "program/connecting.rs"]
+mod connecting;
+#[path = "program/directory.rs"]
+mod directory;
+#[path = "program/offline.rs"]
+mod offline;
+#[path = "program/running.rs"]
+mod running;
+#[path = "program/work.rs"]
+mod work;

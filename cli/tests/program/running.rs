@@ -1,0 +1,139 @@
+//! Running the program, with no environment but the one that a test gives.
+
+use std::process::{Output, Stdio};
+use std::time::Duration;
+
+use serde_json::Value;
+use tokio::io::{AsyncBufReadExt, BufReader, Lines};
+use tokio::process::{Child, ChildStdout, Command};
+
+pub(crate) async fn soon<F: Future>(work: F) -> F::Output {
+    tokio::time::timeout(Duration::from_secs(90), work).await.expect("it should not take that long")
+}
+
+pub(crate) async fn until(mut holds: impl AsyncFnMut() -> bool) {
+    soon(async {
+        while !holds().await {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    })
+    .await;
+}
+
+#[derive(Debug)]
+pub(crate) struct Call(pub(crate) Command);
+
+pub(crate) fn handover(args: &[&str]) -> Call {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_handover"));
+    command.args(args).env_clear().kill_on_drop(true);
+    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    Call(command)
+}
+
+impl Call {
+    pub(crate) fn env(mut self, key: &str, value: &str) -> Self {
+        self.0.env(key, value);
+        self
+    }
+
+    pub(crate) fn at(self, url: &str) -> Self {
+        self.env("HANDOVER_URL", url)
+    }
+
+    pub(crate) async fn run(mut self) -> Ran {
+        soon(self.0.spawn().unwrap().wait_with_output()).await.unwrap().into()
+    }
+
+    /// Runs it, and expects this exit code.
+    pub(crate) async fn exits(self, code: i32) -> Ran {
+        let ran = self.run().await;
+        assert_eq!(ran.code, code, "{ran:#?}");
+        ran
+    }
+
+    pub(crate) fn spawn(mut self) -> Running {
+        let mut child = self.0.spawn().unwrap();
+        let lines = BufReader::new(child.stdout.take().unwrap()).lines();
+        Running { child, lines }
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Ran {
+    pub(crate) code: i32,
+    pub(crate) out: String,
+    pub(crate) err: String,
+}
+
+impl From<Output> for Ran {
+    fn from(Output { status, stdout, stderr }: Output) -> Self {
+        let text = |bytes| String::from_utf8(bytes).unwrap();
+        Self { code: status.code().expect("no signal"), out: text(stdout), err: text(stderr) }
+    }
+}
+
+impl Ran {
+    #[track_caller]
+    pub(crate) fn says(self, text: &str) -> Self {
+        assert!(unwrapped(&self.out).contains(text), "no {text:?} in\n{}\n{}", self.out, self.err);
+        self
+    }
+
+    #[track_caller]
+    pub(crate) fn warns(self, text: &str) -> Self {
+        assert!(unwrapped(&self.err).contains(text), "no {text:?} in\n{}\n{}", self.err, self.out);
+        self
+    }
+
+    #[track_caller]
+    pub(crate) fn hides(self, text: &str) -> Self {
+        assert!(!self.out.contains(text) && !self.err.contains(text), "{text:?} in {self:#?}");
+        self
+    }
+
+    #[track_caller]
+    pub(crate) fn json(&self) -> Value {
+        serde_json::from_str(&self.out).expect(&self.out)
+    }
+
+    pub(crate) fn json_lines(&self) -> Vec<Value> {
+        self.out.lines().map(|line| serde_json::from_str(line).expect(line)).collect()
+    }
+}
+
+fn unwrapped(text: &str) -> String {
+    text.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+/// A command that goes on.
+#[derive(Debug)]
+pub(crate) struct Running {
+    pub(crate) child: Child,
+    lines: Lines<BufReader<ChildStdout>>,
+}
+
+impl Running {
+    /// Reads up to a line that has the text.
+    pub(crate) async fn line_with(&mut self, text: &str) -> String {
+        let mut before = Vec::new();
+        loop {
+            match soon(self.lines.next_line()).await.unwrap() {
+                Some(line) if line.contains(text) => return line,
+                Some(line) => before.push(line),
+                None => panic!("it ended without {text:?}: {before:#?}"),
+            }
+        }
+    }
+
+    /// Waits for its first remark on standard error.
+    pub(crate) async fn remark(&mut self) -> String {
+        let mut lines = BufReader::new(self.child.stderr.as_mut().unwrap()).lines();
+        soon(lines.next_line()).await.unwrap().unwrap()
+    }
+
+    /// Closes the pipe, as `head` does, and waits for the end.
+    pub(crate) async fn hang_up(self) -> Ran {
+        drop(self.lines);
+        soon(self.child.wait_with_output()).await.unwrap().into()
+    }
+}
