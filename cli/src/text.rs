@@ -3,7 +3,7 @@
 use std::fmt::Write;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use handover::{Progress, Timing};
+use handover::{NodeId, Progress, Timing};
 
 /// Reads "90s", "1.5h", "1h30m" and the like.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, &'static str> {
@@ -124,6 +124,14 @@ pub(crate) fn fraction(progress: &Progress) -> String {
 
 pub(crate) fn joined<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
     items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
+}
+
+/// A sentence about a task with the task's node before it, unless it names that node itself.
+pub(crate) fn on_node(node: &NodeId, text: &str) -> String {
+    match text.split([' ', ',', ';', ':']).any(|word| word == node.as_str()) {
+        true => text.to_owned(),
+        false => format!("on {node} {text}"),
+    }
 }
 
 /// The word that a unit variant has in JSON.

@@ -2,6 +2,8 @@
 //! are something else.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+#[path = "program/cluster.rs"]
+mod cluster;
 #[path = "program/connecting.rs"]
 mod connecting;
 #[path = "program/directory.rs"]
@@ -10,5 +12,9 @@ mod directory;
 mod offline;
 #[path = "program/running.rs"]
 mod running;
+#[path = "program/seeing.rs"]
+mod seeing;
+#[path = "program/steering.rs"]
+mod steering;
 #[path = "program/work.rs"]
 mod work;

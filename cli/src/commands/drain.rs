@@ -140,9 +140,15 @@ impl Follower<'_> {
     }
 
     fn tell_progress(&self, out: &mut Out, drain: DrainProgress) {
-        let filters = [("node", self.node.to_string()), ("state", "running".into())];
-        let left = tasks::list(self.remote, &filters, 0, LISTED).ok().map(|list| list.value);
-        let (total, left) = left.map_or((0, Vec::new()), |list| (list.total, list.tasks));
+        let (mut total, mut left) = (0, Vec::new());
+        for state in ["moving", "running"] {
+            let filters = [("node", self.node.to_string()), ("state", state.into())];
+            if let Ok(list) = tasks::list(self.remote, &filters, 0, LISTED) {
+                total = list.value.total.saturating_add(total);
+                left.extend(list.value.tasks);
+            }
+        }
+        left.truncate(LISTED);
         out.either(&json!({ "node": self.node, "drain": drain, "waits_for": left }), |page| {
             let (elapsed, budget) = (span(drain.elapsed_ms), span(drain.budget_ms));
             page.text(plain(format!(

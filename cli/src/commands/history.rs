@@ -105,7 +105,7 @@ pub(super) fn sentence(entry: &Happening, with_name: bool) -> Span {
         _ => Tone::Plain,
     };
     match entry.task.as_ref().filter(|_| with_name) {
-        Some(task) => tone.of(format!("{task} {}", entry.text)),
+        Some(task) => tone.of(format!("{task}: {}", entry.text)),
         None => tone.of(&entry.text),
     }
 }

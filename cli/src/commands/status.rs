@@ -9,7 +9,7 @@ use crate::failure::{Code, Outcome};
 use crate::out::Out;
 use crate::page::{Page, Span, Tone, plain, prompt};
 use crate::remote::Remote;
-use crate::text::{command, span, time_of_day, word};
+use crate::text::{command, on_node, span, time_of_day, word};
 
 /// The default revision is a hash; its beginning tells builds apart.
 const REVISION: usize = 12;
@@ -59,7 +59,7 @@ fn draw(page: Page, overview: &Overview) -> Page {
 
 fn trouble(Trouble { task, node, why, alike, .. }: &Trouble) -> Vec<Vec<Span>> {
     let (subject, mut text) = match (task, node) {
-        (Some(task), Some(node)) => (task.as_str(), format!("on {node} {}", why.text)),
+        (Some(task), Some(node)) => (task.as_str(), on_node(node, &why.text)),
         (Some(task), None) => (task.as_str(), why.text.clone()),
         (None, Some(node)) => (node.as_str(), why.text.clone()),
         (None, None) => ("the cluster", why.text.clone()),

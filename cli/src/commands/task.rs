@@ -9,7 +9,7 @@ use crate::failure::{Code, Failure, Outcome};
 use crate::out::Out;
 use crate::page::{Page, Tone, plain, prompt};
 use crate::remote::{Answer, Remote};
-use crate::text::{fraction, joined, moment, span};
+use crate::text::{fraction, joined, moment, on_node, span};
 
 pub(super) fn why(remote: &Remote, out: &mut Out, name: &Name) -> Outcome {
     let task = find(remote, name)?;
@@ -78,7 +78,7 @@ fn distance(name: &str, other: &str) -> Option<usize> {
 
 fn sentence(page: &mut Page, task: &TaskInfo) {
     let tone = if task.why.needs_you { Tone::Bad } else { Tone::Plain };
-    page.text(tone.of(format!("{} on {} {}", task.name, task.node, task.why.text)));
+    page.text(tone.of(format!("{} {}", task.name, on_node(&task.node, &task.why.text))));
     if let Some(silence) = task.unanswered.filter(|it| !task.why.text.contains(it.text())) {
         page.indented(Tone::Warning.of(format!(
             "This is the last that was heard: {} {}.",

@@ -73,9 +73,13 @@ impl From<Output> for Ran {
 }
 
 impl Ran {
+    pub(crate) fn has(&self, text: &str) -> bool {
+        unwrapped(&self.out).contains(text)
+    }
+
     #[track_caller]
     pub(crate) fn says(self, text: &str) -> Self {
-        assert!(unwrapped(&self.out).contains(text), "no {text:?} in\n{}\n{}", self.out, self.err);
+        assert!(self.has(text), "no {text:?} in\n{}\n{}", self.out, self.err);
         self
     }
 
@@ -129,6 +133,10 @@ impl Running {
     pub(crate) async fn remark(&mut self) -> String {
         let mut lines = BufReader::new(self.child.stderr.as_mut().unwrap()).lines();
         soon(lines.next_line()).await.unwrap().unwrap()
+    }
+
+    pub(crate) async fn end(self) -> Ran {
+        soon(self.child.wait_with_output()).await.unwrap().into()
     }
 
     /// Closes the pipe, as `head` does, and waits for the end.

@@ -1,0 +1,141 @@
+//! The commands that change something.
+
+use std::time::Duration;
+
+use handover::{NodeState, TaskState};
+
+use crate::cluster::Cluster;
+use crate::running::until;
+use crate::work::{Does, becomes};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn orders_are_obeyed_and_go_on_after_a_name_that_fails() {
+    let cluster = Cluster::of(2).await;
+    let (_, other) = cluster.start("one", Does::Three).await;
+    cluster.start("two", Does::Three).await;
+    cluster
+        .call(&["move", "one", "--to", other.id])
+        .exits(0)
+        .await
+        .says(&format!("one is on {}", other.id));
+    until(async || other.node.whereis("one").unwrap().node.as_str() == other.id).await;
+
+    cluster
+        .call(&["pause", "one", "tow", "two"])
+        .exits(4)
+        .await
+        .warns("pause tow: no task")
+        .warns("similar names: two");
+    for name in ["one", "two"] {
+        cluster.becomes(name, TaskState::Paused).await;
+    }
+    cluster.call(&["resume", "one"]).exits(0).await;
+    cluster.becomes("one", TaskState::Running).await;
+    let lines = cluster.call(&["cancel", "--json", "none", "two"]).exits(4).await.json_lines();
+    assert_eq!([&lines[0]["error"], &lines[1]["task"]["name"]], ["unknown_task", "two"]);
+    cluster.becomes("two", TaskState::Cancelled).await;
+    cluster.call(&["resume", "two"]).exits(1).await.warns("resume two:");
+
+    cluster.pin("three", Does::Fail, "b").await;
+    cluster.becomes("three", TaskState::Failed).await;
+    cluster.work.open_gate();
+    cluster.call(&["retry", "three"]).exits(0).await;
+    cluster.becomes("three", TaskState::Running).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn all_parked_means_no_paused_task() {
+    let cluster = Cluster::of(2).await;
+    cluster.call(&["resume", "--all-parked"]).exits(0).await.warns("No task is parked");
+    for (name, on) in [("parked", "b"), ("paused", "a")] {
+        cluster.pin(name, Does::Three, on).await;
+        cluster.becomes(name, TaskState::Running).await;
+    }
+    cluster.call(&["pause", "paused"]).exits(0).await;
+    cluster.members[1].node.drain().await;
+    cluster.members[1].node.leave().await.unwrap();
+    becomes(&cluster.members[0].node, "parked", TaskState::Parked).await;
+    cluster
+        .call(&["resume", "--all-parked"])
+        .exits(0)
+        .await
+        .says("parked was told to resume")
+        .hides("paused");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_yes_is_reserved_and_a_peek_is_not() {
+    let cluster = Cluster::of(3).await;
+    let (owner, other) = cluster.start("t", Does::Three).await;
+    cluster
+        .call(&["can-stop", other.id, "--peek", "--wait", "60s"])
+        .exits(0)
+        .await
+        .hides("No other node");
+    let yes = cluster.call(&["can-stop", owner.id, "-v", "--wait", "50s"]).exits(0).await;
+    yes.says("It holds 1 task").says("No other node is told yes").says("TASK WOULD GO TO t");
+    cluster.call(&["can-stop", other.id]).exits(75).await.says("was told yes");
+    let waited = cluster.call(&["can-stop", other.id, "--wait", "300ms", "--json"]).exits(75).await;
+    assert_eq!(waited.json()["verdict"], "wait");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_whose_tasks_nobody_would_take_is_drained_only_when_that_has_changed() {
+    let cluster = Cluster::of(2).await;
+    let (owner, other) = cluster.start("t", Does::Three).await;
+    cluster.call(&["cordon", other.id]).exits(0).await.says("is cordoned");
+    until(async || other.node.state() == NodeState::Cordoned).await;
+    cluster.soon_says(&["can-stop", owner.id, "--peek"], "would stand still").await;
+    cluster.call(&["drain", owner.id]).exits(75).await.says("would stand still").says("--force");
+    assert_eq!(
+        cluster.call(&["drain", owner.id, "--json"]).exits(75).await.json()["error"],
+        "not_now"
+    );
+    assert_eq!(owner.node.state(), NodeState::Up);
+
+    let mut waiting = cluster.call(&["can-stop", owner.id, "--wait", "80s"]).spawn();
+    assert!(waiting.remark().await.contains("asking again"));
+    cluster.call(&["uncordon", other.id]).exits(0).await;
+    assert_eq!(waiting.end().await.code, 0);
+    cluster.call(&["drain", owner.id]).exits(0).await.says("drains");
+    // It follows a drain that has begun, or is over.
+    cluster.call(&["drain", owner.id, "--watch"]).exits(0).await.says("drained in").says("1 moved");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_drain_is_followed_past_the_end_of_the_node_that_answers() {
+    let cluster = Cluster::of(2).await;
+    let (owner, other) = cluster.start("slow", Does::Hang).await;
+    let drain =
+        |urls: &str| cluster.call(&["drain", owner.id, "--watch", "--force"]).at(urls).spawn();
+    let mut both = drain(&format!("{},{}", owner.url, other.url));
+    both.line_with("0 of 1 handed over").await;
+    both.line_with("waits for slow").await;
+    let mut alone = drain(&owner.url);
+    alone.line_with("0 of 1 handed over").await;
+    owner.server.abort();
+    until(async || owner.server.is_finished()).await;
+    cluster.work.open_gate();
+    both.line_with("drained in").await;
+    assert_eq!(both.end().await.code, 0);
+    let blind = alone.end().await.warns("was not seen (0 of 1").warns("ask another node");
+    assert_eq!(blind.code, 5);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_drain_that_loses_a_task_or_its_node_is_not_clean() {
+    let last = Cluster::with(1, |node| node.drain_budget(Duration::from_millis(200))).await;
+    last.start("t", Does::Three).await;
+    last.call(&["drain", "a", "--watch"]).exits(75).await.says("would be lost");
+    let lines =
+        last.call(&["drain", "a", "--watch", "--force", "--json"]).exits(3).await.json_lines();
+    assert_eq!(lines.last().unwrap()["clean"], false);
+
+    let cluster = Cluster::of(3).await;
+    let (owner, other) = cluster.start("slow", Does::Hang).await;
+    let mut drain = cluster.call(&["drain", owner.id, "--watch", "--force"]).at(&other.url).spawn();
+    drain.line_with("waits for slow").await;
+    owner.node.close().await;
+    drain.line_with("with 1 task").await;
+    assert_eq!(drain.end().await.code, 3);
+}
