@@ -33,6 +33,7 @@ pub(crate) fn routes() -> Router<Arc<Shared>> {
         .route("/task", get(task))
         .route("/task/{order}", post(order_task))
         .route("/history", get(history))
+        .route("/explain", get(explain))
         .route("/node/can-stop", get(rehearse_stop).post(can_stop))
         .route("/node/{order}", post(order_node))
         .method_not_allowed_fallback(async || {
@@ -164,6 +165,10 @@ async fn history(State(shared): Asked, Params(asked): Params<OfHistory>) -> Answ
     (query.task, query.node, query.conflicts) = (asked.task, asked.node, asked.conflicts);
     query.limit = limit(asked.limit, query.limit, HistoryQuery::MAX_LIMIT)?;
     Ok(Json(shared.load.read(shared.node()?.history(&query)).await??))
+}
+
+async fn explain(State(shared): Asked) -> Answer<Value> {
+    Ok(Json(json!({ "sentences": shared.node()?.explain() })))
 }
 
 #[derive(Deserialize)]

@@ -47,6 +47,7 @@ pub(super) struct Promises {
     timing: Timing,
     mode: Mode,
     kind_modes: BTreeMap<Kind, Mode>,
+    retentions: BTreeMap<Kind, Duration>,
     voters: Voters,
     known_dead: bool,
     replicas: usize,
@@ -65,6 +66,7 @@ impl Promises {
             timing: config.timing.clone(),
             mode: settings.mode,
             kind_modes: settings.kinds.modes(),
+            retentions: settings.kinds.retentions(),
             voters: config.voters.clone(),
             known_dead: settings.known_dead,
             replicas: settings.replicas,
@@ -297,10 +299,13 @@ impl Promises {
     }
 
     fn retention(&self) -> String {
+        let own =
+            |(kind, kept): (&Kind, &Duration)| format!("; of the kind {kind}, for {}", time(*kept));
         format!(
-            "The output of a task stays readable for {} after its end. The end is remembered for another {}: a node or a \
+            "The output of a task stays readable for {} after its end{}. The end is remembered for another {}: a node or a \
              data directory that is away for longer can start a finished task again.",
             time(self.timing.retention),
+            self.retentions.iter().map(own).collect::<String>(),
             time(self.timing.tombstone_retention),
         )
     }

@@ -15,21 +15,27 @@ use crate::remote::Remote;
 use crate::text::{now_unix_ms, time_of_day};
 
 const PATIENCE: Duration = Duration::from_secs(60);
-const AGAIN: Duration = Duration::from_millis(500);
+const AGAIN: Duration = Duration::from_millis(250);
+/// A node that drains may still answer, and end each stream at once.
+const LONGEST_PAUSE: Duration = Duration::from_secs(4);
 const LONGEST_EVENT: usize = 1 << 20;
 
 pub(super) fn run(remote: &Remote, out: &mut Out, patience: Option<Duration>) -> Outcome {
     let mut stream = remote.stream("events")?;
+    let mut pause = AGAIN;
     loop {
+        let began = Instant::now();
         out.note("Listening; times are UTC.");
         follow(BufReader::new(stream), out);
         if out.is_closed() {
             return Ok(Code::Done);
         }
         tell(out, "gap", &json!({}));
+        pause = if began.elapsed() < AGAIN { LONGEST_PAUSE.min(pause * 2) } else { AGAIN };
+        remote.prefer_next();
         let until = Instant::now() + patience.unwrap_or(PATIENCE);
         stream = loop {
-            std::thread::sleep(AGAIN);
+            std::thread::sleep(pause);
             match remote.stream("events") {
                 Err(failure) if failure.may_pass() && Instant::now() < until => {}
                 stream => break stream?,

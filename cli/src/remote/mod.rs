@@ -116,6 +116,11 @@ impl Remote {
         })
     }
 
+    /// Has the next stream asked of another address first.
+    pub(crate) fn prefer_next(&self) {
+        self.answered.set(self.answered.get().map(|at| (at + 1) % self.addresses.len()));
+    }
+
     /// Goes to the next address only after [`Code::Unreachable`], which no order gets that may have arrived.
     fn in_turn<T>(&self, ask: impl Fn(&Address, bool) -> Result<T, Failure>) -> Result<T, Failure> {
         let last = self.answered.take();

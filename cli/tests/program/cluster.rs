@@ -40,8 +40,8 @@ impl Cluster {
                 node = node.seeds(first.node.address());
             }
             let node = change(node).start().await.unwrap();
-            let router = Admin::new(&node).read_token(READ).change_token(CHANGE).router().unwrap();
-            let app = axum::Router::new().nest("/admin", router);
+            let admin = Admin::new(&node).read_token(READ).change_token(CHANGE);
+            let app = admin.router_at::<()>("/admin").unwrap();
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let url = format!("{}/admin/", listener.local_addr().unwrap());
             let serve =
@@ -80,7 +80,7 @@ impl Cluster {
 
     /// Starts a task that only this node may run.
     pub(crate) async fn pin(&self, name: &str, does: Does, on: &str) {
-        let nodes = Nodes::only([on]).unwrap();
+        let nodes = Nodes::all().only([on]).unwrap();
         self.members[0].node.run_on::<Work>(name, does, nodes).await.unwrap();
     }
 

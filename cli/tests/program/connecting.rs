@@ -200,7 +200,7 @@ async fn twice_lists_conflicts_and_check_tells_scripts() {
             "at_unix_ms": 1000, "node": "b", "task": "pay/1", "text": "ran on a and b for 4 s\u{1b}[2J",
             "what": { "conflict": { "kept": "a", "stopped": "b", "overlap_ms": 4000, "twice": true } },
         }],
-        "totals": { "moves": 0, "longest_gap_ms": 0, "redone_ms": 0, "crashes": 0, "drains": 0, "twice": 1, "text": "" },
+        "totals": { "moves": 0, "longest_gap_ms": 0, "redone_ms": 0, "crashes": 0, "silences": 0, "drains": 0, "twice": 1, "text": "" },
     });
     let body = history.to_string();
     let server = Fake::start(move |_| ok(&body)).await;

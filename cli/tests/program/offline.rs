@@ -134,6 +134,10 @@ impl Task for Pay {
         Ok(Step::Done(()))
     }
 
+    fn retention(&self) -> Option<Duration> {
+        Some(Duration::from_secs(300))
+    }
+
     fn mode(&self) -> Option<Mode> {
         Some(Mode::Quorum)
     }
@@ -146,6 +150,7 @@ async fn a_node_explains_itself_as_its_builder_does_with_the_modes_of_its_kinds(
     assert_eq!(node.explain(), builder().explain().unwrap());
     let of_kind = node.explain().into_iter().find(|text| text.contains("kind pay")).unwrap();
     assert!(of_kind.contains("mode quorum") && of_kind.contains("No task runs twice"), "{of_kind}");
+    assert!(node.explain().concat().contains("1 h after its end; of the kind pay, for 5 min"));
     let endless = builder().drain_budget(Duration::MAX).checkpoint_every(Duration::MAX, 0);
     assert_eq!(endless.explain().unwrap().len(), node.explain().len());
     node.close().await;
