@@ -3,7 +3,9 @@
 use std::time::{Duration, Instant};
 
 use handover::NodeId;
-use handover::inspect::{DrainProgress, Happened, Happening, History, NodeInfo, Overview, Verdict};
+use handover::inspect::{
+    DrainProgress, Happened, Happening, History, NodeInfo, Overview, Unanswered, Verdict,
+};
 use serde::de::IgnoredAny;
 use serde_json::json;
 
@@ -20,6 +22,8 @@ const LOOK: Duration = Duration::from_millis(250);
 const REMIND: Duration = Duration::from_secs(5);
 /// For so long the drain may be out of sight: its last entry has to reach the node that answers.
 const PATIENCE: Duration = Duration::from_secs(10);
+/// A node that dies in its drain counts as alive until the silence floor has passed.
+const LONGEST_SILENCE: Duration = Duration::from_secs(120);
 const LISTED: usize = 5;
 
 pub(super) fn run(remote: &Remote, out: &mut Out, args: &Drain) -> Outcome {
@@ -60,6 +64,9 @@ pub(super) fn run(remote: &Remote, out: &mut Out, args: &Drain) -> Outcome {
     if !args.watch {
         return Ok(Code::Done);
     }
+    if before.seen_by == *node && before.nodes.len() > 1 && remote.has_one_address() {
+        out.note(&format!("{node} itself answers, and may exit before it tells the end: name another node in --url too."));
+    }
     let age_ms = report.filter(|_| has_begun).map_or(0, |report| report.up_ms);
     let from_unix_ms = before.now_unix_ms.saturating_sub(age_ms);
     Follower { remote, node, asked, age_ms, from_unix_ms }.follow(out)
@@ -83,12 +90,18 @@ struct Follower<'a> {
 
 impl Follower<'_> {
     fn follow(&self, out: &mut Out) -> Outcome {
-        let (mut seen, mut told) = (Instant::now(), None::<(DrainProgress, Instant)>);
+        let (mut heard, mut listed) = (Instant::now(), Instant::now());
+        let mut told = None::<(DrainProgress, Instant)>;
+        let mut was_mute = false;
         loop {
-            let lost = match self.look() {
-                Ok(Sight::End(end)) => return Ok(self.tell_end(out, &end)),
-                Ok(Sight::Progress(now)) => {
-                    seen = Instant::now();
+            let sight = match self.look() {
+                Err(failure) if failure.may_pass() => Sight::Blind,
+                sight => sight?,
+            };
+            match sight {
+                Sight::End(end) => return Ok(self.tell_end(out, &end)),
+                Sight::Progress(now) => {
+                    (heard, listed, was_mute) = (Instant::now(), Instant::now(), false);
                     let is_old = |(then, at): (DrainProgress, Instant)| {
                         let has_moved = (then.done, then.total) != (now.done, now.total);
                         at.elapsed() >= if has_moved { LOOK * 4 } else { REMIND }
@@ -97,16 +110,18 @@ impl Follower<'_> {
                         self.tell_progress(out, now);
                         told = Some((now, Instant::now()));
                     }
-                    None
                 }
-                Ok(Sight::Nothing) => Some(None),
-                Err(failure) if failure.may_pass() => Some(Some(failure)),
-                Err(failure) => return Err(failure),
-            };
-            if let Some(failure) = lost.filter(|_| seen.elapsed() > PATIENCE) {
-                return Err(
-                    self.out_of_sight(told.map(|(progress, _)| progress), failure.is_some())
-                );
+                Sight::Mute(why) if heard.elapsed() < LONGEST_SILENCE => {
+                    listed = Instant::now();
+                    if heard.elapsed() > REMIND && !std::mem::replace(&mut was_mute, true) {
+                        out.note(&format!("{} {}; still waiting", self.node, why.text()));
+                    }
+                }
+                _ if listed.elapsed() > PATIENCE => {
+                    let last = told.map(|(progress, _)| progress);
+                    return Err(self.out_of_sight(last, matches!(sight, Sight::Blind)));
+                }
+                _ => {}
             }
             std::thread::sleep(LOOK);
         }
@@ -117,8 +132,12 @@ impl Follower<'_> {
             return Ok(Sight::End(end));
         }
         let overview = self.remote.get::<Overview>("overview", &[])?.value;
-        let drain = find(&overview, self.node).and_then(|info| info.report.as_ref()?.drain);
-        Ok(drain.filter(|drain| !drain.over).map_or(Sight::Nothing, Sight::Progress))
+        let Some(info) = find(&overview, self.node) else { return Ok(Sight::Nothing) };
+        Ok(match (info.report.as_ref().and_then(|report| report.drain), info.unanswered) {
+            (Some(drain), _) if !drain.over => Sight::Progress(drain),
+            (_, Some(why)) => Sight::Mute(why),
+            _ => Sight::Nothing,
+        })
     }
 
     /// The entry that tells how the drain of this process has ended.
@@ -196,5 +215,9 @@ impl Follower<'_> {
 enum Sight {
     Progress(DrainProgress),
     End(Happening),
+    /// The node counts as alive, and does not answer.
+    Mute(Unanswered),
     Nothing,
+    /// No address answers.
+    Blind,
 }

@@ -72,9 +72,7 @@ fn told(order: &str, task: &TaskInfo) -> String {
         ("pause", TaskState::Paused) => format!("{name} is paused on {node}"),
         ("cancel", TaskState::Cancelled) => format!("{name} is cancelled"),
         ("move", state) => format!("{name} is on {node}, {}", state.as_str()),
-        (_, state) => {
-            format!("{name} was told to {order}; it is {} on {node} at this moment", state.as_str())
-        }
+        _ => format!("{name} was told to {order}; now it {}", task.why.text),
     }
 }
 

@@ -116,6 +116,10 @@ impl Remote {
         })
     }
 
+    pub(crate) const fn has_one_address(&self) -> bool {
+        self.addresses.len() == 1
+    }
+
     /// Has the next stream asked of another address first.
     pub(crate) fn prefer_next(&self) {
         self.answered.set(self.answered.get().map(|at| (at + 1) % self.addresses.len()));

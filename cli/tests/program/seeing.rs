@@ -146,14 +146,18 @@ async fn all_lists_more_than_the_largest_page() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_task_whose_owner_does_not_answer_is_marked() {
-    // Nobody takes the task over, for nobody else may run it.
-    let cluster = Cluster::of(2).await;
+    // The task stays with its silent owner for a minute.
+    let cluster = Cluster::with(2, |node| node.known_dead(false)).await;
     cluster.pin("t", Does::Three, "b").await;
     cluster.becomes("t", TaskState::Running).await;
-    let remark = async || cluster.call(&["tasks"]).exits(0).await;
-    remark().await.hides("?");
+    cluster.soon_says(&["tasks"], "t work running b").await;
     cluster.members[1].node.close().await;
-    remark().await.says("t work running? b").warns("the last that was heard: b");
+    cluster
+        .call(&["tasks"])
+        .exits(0)
+        .await
+        .says("t work running? b")
+        .warns("the last that was heard: b");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -74,7 +74,7 @@ async fn a_yes_is_reserved_and_a_peek_is_not() {
         .hides("No other node");
     let yes = cluster.call(&["can-stop", owner.id, "-v", "--wait", "50s"]).exits(0).await;
     yes.says("It holds 1 task").says("No other node is told yes").says("TASK WOULD GO TO t");
-    cluster.call(&["can-stop", other.id]).exits(75).await.says("was told yes");
+    cluster.soon_says(&["can-stop", other.id], "was told yes").await;
     let waited = cluster.call(&["can-stop", other.id, "--wait", "300ms", "--json"]).exits(75).await;
     assert_eq!(waited.json()["verdict"], "wait");
 }
