@@ -31,6 +31,8 @@ mod load;
 mod page;
 mod probes;
 mod prometheus;
+#[cfg(unix)]
+pub mod systemd;
 
 use std::fmt;
 use std::net::SocketAddr;

@@ -1,0 +1,241 @@
+//! Tells systemd how a node is: ready, stopping, how far its drain is, and that it is alive.
+//!
+//! ```no_run
+//! # async fn main_() -> handover::Result<()> {
+//! let node = handover::Node::builder("sheep").start().await?;
+//! handover_admin::systemd::notify(&node)?; // does nothing without NOTIFY_SOCKET
+//! # Ok(()) }
+//! ```
+//!
+//! | message | when |
+//! |---|---|
+//! | `READY=1` | once [`Node::may_next_start`]: `systemctl restart` returns when the next host may follow |
+//! | `STATUS=` | whenever it changes: what the node waits for, or "handing over 12 of 40" |
+//! | `STOPPING=1` | when the drain begins |
+//! | `EXTEND_TIMEOUT_USEC=` | 30 s from now, each time that more tasks have left the node |
+//! | `WATCHDOG=1` | at half of `WatchdogSec`, while your runtime and the node's control loop both answer; peers play no part |
+
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::time::Duration;
+use std::{env, io, process};
+
+use handover::inspect::DrainProgress;
+use handover::{Node, NodeState, WeakNode};
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+
+/// The node is looked at so often. A look reads memory, and does not wake the control loop.
+const LOOK_EVERY: Duration = Duration::from_millis(200);
+
+/// The time that a task earns by leaving. It covers all that follows the last one: open requests,
+/// the goodbye, and a busy disk.
+const EXTENSION: Duration = Duration::from_secs(30);
+
+/// Keeps systemd informed for as long as the node lives, if `NOTIFY_SOCKET` is set. Returns whether it is.
+///
+/// Call it once, on the runtime that serves your requests: the watchdog is fed from there. It does
+/// not keep the node alive, and never waits for systemd.
+///
+/// # Errors
+/// See [`NotifyError`]. Nothing is sent then.
+///
+/// # Panics
+/// Outside of a tokio runtime with timers.
+pub fn notify(node: &Node) -> Result<bool, NotifyError> {
+    Ok(Notifier::from_env()?.map(|notifier| notifier.spawn(node)).is_some())
+}
+
+/// Why systemd cannot be told anything.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum NotifyError {
+    /// A variable does not hold what systemd writes there.
+    #[error("{name} is {value:?}, and should be {expected}: leave it to systemd, or unset it")]
+    Variable {
+        /// The variable.
+        name: &'static str,
+        /// Its value.
+        value: OsString,
+        /// The form that it should have.
+        expected: &'static str,
+    },
+    /// The process could not open a socket.
+    #[error(
+        "no socket for systemd could be opened: allow AF_UNIX in RestrictAddressFamilies, and check LimitNOFILE"
+    )]
+    Socket(#[source] io::Error),
+}
+
+/// The same as [`notify`], for a socket and a watchdog that do not come from the environment.
+#[derive(Debug)]
+pub struct Notifier {
+    /// It stays unconnected: systemd binds its address anew when it is executed again.
+    socket: UnixDatagram,
+    address: SocketAddr,
+    watchdog: Option<Duration>,
+}
+
+impl Notifier {
+    /// Takes an absolute path or, on Linux, `@` and an abstract name.
+    ///
+    /// # Errors
+    /// See [`NotifyError`]. Nothing has to listen there yet.
+    pub fn new(socket: impl AsRef<OsStr>) -> Result<Self, NotifyError> {
+        let address = address(socket.as_ref()).ok_or_else(|| NotifyError::Variable {
+            name: "NOTIFY_SOCKET",
+            value: socket.as_ref().to_owned(),
+            expected: "a Unix socket: an absolute path, or @ and an abstract name",
+        })?;
+        let socket = UnixDatagram::unbound().map_err(NotifyError::Socket)?;
+        socket.set_nonblocking(true).map_err(NotifyError::Socket)?;
+        Ok(Self { socket, address, watchdog: None })
+    }
+
+    /// Feeds a watchdog that bites after so long; zero for none, which is the default.
+    #[must_use]
+    pub fn watchdog(self, after: Duration) -> Self {
+        Self { watchdog: Some(after).filter(|after| !after.is_zero()), ..self }
+    }
+
+    /// Begins to tell, from the runtime that this is called on, until the node has ended or is dropped.
+    ///
+    /// # Panics
+    /// Outside of a tokio runtime with timers.
+    pub fn spawn(self, node: &Node) {
+        let node = node.downgrade();
+        tokio::spawn(async move { tokio::join!(self.report(&node), self.feed(&node)) });
+    }
+
+    fn from_env() -> Result<Option<Self>, NotifyError> {
+        let Some(socket) = variable("NOTIFY_SOCKET") else { return Ok(None) };
+        // A child inherits the variables of the process that systemd watches.
+        let is_watched = number("WATCHDOG_PID")?.is_none_or(|pid| pid == u64::from(process::id()));
+        let micros = number("WATCHDOG_USEC")?.filter(|_| is_watched).unwrap_or(0);
+        Ok(Some(Self::new(socket)?.watchdog(Duration::from_micros(micros))))
+    }
+
+    /// Tells each change. A message that was not taken is made anew at the next look.
+    async fn report(&self, node: &WeakNode) {
+        let (mut told, mut has_warned) = (Told::default(), false);
+        while let Some(now) = node.upgrade().map(|node| told.updated(&node)) {
+            if now != told {
+                match self.send(&now.message(&told)) {
+                    Ok(()) => told = now,
+                    Err(error) if !std::mem::replace(&mut has_warned, true) => {
+                        tracing::warn!(target: "handover::admin", %error, "systemd takes no message at NOTIFY_SOCKET; trying on");
+                    }
+                    Err(_) => {}
+                }
+            }
+            sleep(LOOK_EVERY).await;
+        }
+    }
+
+    /// A blocked runtime does not run this, and a blocked control loop does not answer it.
+    async fn feed(&self, node: &WeakNode) {
+        let Some(after) = self.watchdog else { return };
+        let half = (after / 2).max(Duration::from_millis(1));
+        let mut ticks = interval(half);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            ticks.tick().await;
+            let Some(node) = node.upgrade() else { return };
+            match timeout(half, node.ping()).await {
+                Ok(Ok(())) => {
+                    // The next tick would come just as the watchdog bites.
+                    if self.send("WATCHDOG=1\n").is_err() {
+                        ticks.reset_after(half.min(LOOK_EVERY));
+                    }
+                }
+                Ok(Err(_closed)) => return,
+                Err(_late) => {}
+            }
+        }
+    }
+
+    fn send(&self, message: &str) -> io::Result<()> {
+        self.socket.send_to_addr(message.as_bytes(), &self.address).map(drop)
+    }
+}
+
+/// The state of the node, as systemd knows it.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Told {
+    ready: bool,
+    stopping: bool,
+    /// So many tasks have left in the drain.
+    done: usize,
+    status: String,
+}
+
+impl Told {
+    fn updated(&self, node: &Node) -> Self {
+        let (may_next_start, drain) = (node.may_next_start(), node.drain_progress());
+        Self {
+            ready: self.ready || (may_next_start && drain.is_none()),
+            stopping: self.stopping || drain.is_some(),
+            done: drain.map_or(0, |drain| drain.done).max(self.done),
+            status: drain.map_or_else(|| status(node, may_next_start), drain_status),
+        }
+    }
+
+    /// One datagram with all that has changed.
+    fn message(&self, before: &Self) -> String {
+        let mut message = String::new();
+        if self.ready && !before.ready {
+            message += "READY=1\n";
+        }
+        if self.stopping && !before.stopping {
+            message += "STOPPING=1\n";
+        }
+        if self.done > before.done {
+            message += &format!("EXTEND_TIMEOUT_USEC={}\n", EXTENSION.as_micros());
+        }
+        message + &format!("STATUS={}\n", self.status)
+    }
+}
+
+fn drain_status(DrainProgress { done, total, over, .. }: DrainProgress) -> String {
+    match over {
+        false => format!("handing over {done} of {total}"),
+        true => format!("the drain is over: {done} of {total}"),
+    }
+}
+
+/// Holds no name or other text from outside, where a line break would begin another assignment.
+fn status(node: &Node, may_next_start: bool) -> String {
+    let peers = node.peers().iter().filter(|peer| peer.gone.is_none()).count();
+    let state = match node.state() {
+        NodeState::Joining if peers == 0 => return "waiting for another node to answer".into(),
+        NodeState::Joining => "joining: waiting for the others",
+        NodeState::Fencing | NodeState::Fenced => "not heard by enough nodes: tasks are stopped",
+        _ if !node.is_ready() => "not ready",
+        _ if !may_next_start => "waiting until it may vote",
+        NodeState::Cordoned => "cordoned",
+        _ => "up",
+    };
+    format!("{state}; hears {peers} other {}", if peers == 1 { "node" } else { "nodes" })
+}
+
+fn address(socket: &OsStr) -> Option<SocketAddr> {
+    match socket.as_bytes() {
+        [b'/', ..] => SocketAddr::from_pathname(socket).ok(),
+        #[cfg(target_os = "linux")]
+        [b'@', name @ ..] if !name.is_empty() => {
+            use std::os::linux::net::SocketAddrExt;
+            SocketAddr::from_abstract_name(name).ok()
+        }
+        _ => None,
+    }
+}
+
+fn variable(name: &str) -> Option<OsString> {
+    env::var_os(name).filter(|value| !value.is_empty())
+}
+
+fn number(name: &'static str) -> Result<Option<u64>, NotifyError> {
+    let Some(value) = variable(name) else { return Ok(None) };
+    let number = value.to_str().and_then(|text| text.parse().ok());
+    number.map(Some).ok_or(NotifyError::Variable { name, value, expected: "a whole number" })
+}
