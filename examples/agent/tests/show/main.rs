@@ -1,0 +1,116 @@
+//! A client's transcript is exactly right while real processes are deployed and killed.
+
+#![allow(clippy::unwrap_used, clippy::expect_used)]
+
+mod browser;
+mod positions;
+mod script;
+
+use std::time::Duration;
+
+use agent::cluster::{Cluster, Settings};
+use agent::model::Role::{Assistant, User};
+use agent::stand_in;
+use axum::http::StatusCode;
+use serde_json::json;
+
+use self::browser::Browser;
+use self::script::Script;
+
+/// For anything that is waited for.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Three nodes, and the conversation `test`.
+async fn cluster(model_url: String, answers: u64) -> Cluster {
+    let program = env!("CARGO_BIN_EXE_agent").into();
+    let settings = Settings { program, port: 0, model_url, model: "any".into() };
+    let cluster = Cluster::start(settings).await.unwrap();
+    let begun = cluster.put("/chat/test", &json!({"text": "Count.", "answers": answers})).await;
+    assert_eq!(begun.unwrap(), StatusCode::NO_CONTENT);
+    cluster
+}
+
+/// The test is the model here, so the deploy and the crash are sure to fall in mid-sentence.
+#[tokio::test]
+async fn a_deploy_loses_no_token_and_a_crash_leaves_no_mix() {
+    let mut model = Script::start().await;
+    let mut cluster = cluster(model.url(), 2).await;
+    let mut browser = Browser::open(&cluster, "test");
+    let (one, two) = ((Assistant, "Eins, zwölf, drei."), (Assistant, "Then four"));
+
+    model.asked("Go on with the next step.").await.tokens(&["Eins,", " zw"]);
+    browser.shows(&[(Assistant, "Eins, zw")]).await;
+    cluster.deploy().await.unwrap();
+    model.asked_last("Eins, zw").await.tokens(&["ölf,", " drei."]).finish("stop");
+    model.asked("Go on with the next step.").await.tokens(&["Then", " four"]).finish("length");
+    model.asked("Then four").await.tokens(&[" cats"]);
+    let seen = browser.shows(&[one, (Assistant, "Then four cats")]).await;
+    assert_eq!(seen.rewinds, [0; 0], "a deploy takes nothing back");
+    assert!(seen.streams >= 2, "the browser's own node was replaced too");
+
+    // The new text is as long as the lost one: a position alone would not tell them apart.
+    cluster.crash("test").await.unwrap();
+    model.asked(two.1).await.tokens(&[" dogs", " bark"]);
+    let two = (Assistant, "Then four dogs bark");
+    assert_eq!(browser.shows(&[one, two]).await.rewinds, [1], "the last turn alone is redone");
+
+    // A message interrupts, counts once, and survives a crash right after it was confirmed.
+    let say = "/chat/test/messages/m-1";
+    for _ in 0..2 {
+        assert_eq!(cluster.put(say, &"Stop\n\n✋").await.unwrap(), StatusCode::NO_CONTENT);
+    }
+    model.asked("Stop\n\n✋").await;
+    cluster.deploy().await.unwrap(); // two kills in a row would put the task on trial
+    model.asked_last("Stop\n\n✋").await;
+    let say = cluster.put("/chat/test/messages/m-2", &"Well?").await;
+    assert_eq!(say.unwrap(), StatusCode::NO_CONTENT);
+    model.asked("Well?").await;
+    cluster.crash("test").await.unwrap();
+
+    // A model that fails in mid-answer costs that step.
+    let said = [one, two, (User, "Stop\n\n✋"), (User, "Well?")];
+    model.asked("Well?").await.tokens(&["No"]);
+    browser.shows(&[&said[..], &[(Assistant, "No")]].concat()).await;
+    model.break_off();
+    model.asked("Well?").await.tokens(&["Yes."]).finish("stop");
+    let all = [&said[..], &[(Assistant, "Yes.")]].concat();
+    assert_eq!(browser.shows(&all).await.rewinds, [1, 4]);
+    Browser::open(&cluster, "test").shows(&all).await;
+}
+
+/// Tokens flow here while the nodes come and go.
+#[tokio::test]
+async fn the_stand_in_talks_on_through_a_deploy_and_a_crash() {
+    let model = stand_in::start(Duration::from_millis(10)).await.unwrap();
+    let mut cluster = cluster(model, 2000).await;
+    let mut browser = Browser::open(&cluster, "test");
+
+    browser.until(|seen| !seen.turns.is_empty()).await;
+    cluster.deploy().await.unwrap();
+    let turns = browser.until(|_| true).await.turns.len();
+    let seen = browser.until(|seen| seen.turns.len() > turns + 1).await;
+    assert_eq!(seen.rewinds, [0; 0], "a deploy takes nothing back");
+
+    cluster.crash("test").await.unwrap();
+    let turns = browser.until(|_| true).await.turns.len() + 1;
+    let seen = browser.until(|seen| seen.turns.len() > turns).await;
+    let fresh = Browser::open(&cluster, "test").until(|seen| seen.turns.len() > turns).await;
+    assert_eq!(seen.turns[..turns], fresh.turns[..turns]);
+    for (_, answer) in &seen.turns[..turns] {
+        let words: Vec<String> = answer.split(' ').map(str::to_owned).collect();
+        let fits = |(place, word)| stand_in::choices(place).contains(word);
+        assert!(answer.starts_with("I am no language model"), "{answer}");
+        assert!(words.iter().enumerate().all(fits), "{answer}");
+        assert!(stand_in::choices(words.len()).is_empty(), "{answer}");
+    }
+
+    for (path, body, status) in [
+        ("/chat/a%20b", json!({"text": "x", "answers": 1}), StatusCode::BAD_REQUEST),
+        ("/chat/long", json!({"text": "x", "answers": 9999}), StatusCode::BAD_REQUEST),
+        ("/chat/test/messages/1", json!(" "), StatusCode::BAD_REQUEST),
+        ("/chat/test/messages/1", json!("x".repeat(3001)), StatusCode::BAD_REQUEST),
+        ("/chat/none/messages/1", json!("x"), StatusCode::NOT_FOUND),
+    ] {
+        assert_eq!(cluster.put(path, &body).await.unwrap(), status, "{path}");
+    }
+}
