@@ -141,7 +141,7 @@ pub struct KeptCheckpoint {
 pub enum AtStart {
     /// It goes on from its checkpoint, or begins at its first step if it has none.
     Resumes,
-    /// Processes have died with it: it waits for its trial, which needs a second node.
+    /// Processes have died with it: it goes on, on trial, when no other suspect runs.
     Suspect,
     /// Its process died while it was on trial: it waits for `resume`, or another revision.
     Quarantined,
