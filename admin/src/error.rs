@@ -90,7 +90,7 @@ impl From<HandleError> for ApiError {
             HandleError::TimedOut => Self::new(StatusCode::GATEWAY_TIMEOUT, "timed_out", error),
             HandleError::NotReady => Self::new(
                 StatusCode::SERVICE_UNAVAILABLE,
-                "unavailable",
+                "not_ready",
                 "this node is joining, draining or cut off: give the order through another one",
             ),
             HandleError::Ended => {

@@ -1,7 +1,7 @@
 //! Server-sent events. One task reads the node's streams and encodes each event once, for as long as anybody listens.
 
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use axum::body::{Body, Bytes};
@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::Shared;
 use crate::error::ApiError;
+use crate::load::lock;
 
 /// Streams that may be open at once.
 const MAX_STREAMS: usize = 2048;
@@ -35,10 +36,6 @@ const KEEP_ALIVE: Duration = Duration::from_secs(15);
 /// None while nobody listens.
 #[derive(Default)]
 pub(crate) struct Hub(Arc<Mutex<Option<broadcast::Sender<Bytes>>>>);
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 fn frame(event: &str, data: &impl Serialize) -> Option<String> {
     // JSON has no raw line break, so no text of a user can end the event.

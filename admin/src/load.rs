@@ -1,11 +1,11 @@
 //! Bounds the work that people and their tools cause, so that the cluster's tasks do not notice them.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use handover::Node;
 use handover::inspect::Overview;
-use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::error::ApiError;
@@ -24,8 +24,21 @@ pub(crate) struct Load {
     changes: Semaphore,
     reads: Semaphore,
     turns: Arc<Semaphore>,
-    /// The last overview, and when it was begun.
-    overview: Mutex<Option<(Instant, Arc<Overview>)>>,
+    /// One request at a time asks all nodes.
+    asking: Semaphore,
+    round: Mutex<Option<Round>>,
+}
+
+/// The last round of questions for an overview.
+#[derive(Clone)]
+struct Round {
+    begun: Instant,
+    /// None if its request was dropped before the end.
+    overview: Option<Arc<Overview>>,
+}
+
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Default for Load {
@@ -34,7 +47,8 @@ impl Default for Load {
             changes: Semaphore::new(WAITING),
             reads: Semaphore::new(WAITING),
             turns: Arc::new(Semaphore::new(READS.0)),
-            overview: Mutex::new(None),
+            asking: Semaphore::new(1),
+            round: Mutex::new(None),
         }
     }
 }
@@ -66,16 +80,19 @@ impl Load {
     pub(crate) async fn overview(&self, node: &Node) -> Result<Arc<Overview>, ApiError> {
         let _waiting = self.reads.try_acquire().map_err(|_| busy())?;
         let asked = Instant::now();
-        // An asynchronous lock, held as the turn to ask: the others wait for that answer anyway.
-        let mut last = self.overview.lock().await;
-        match &*last {
-            Some((begun, overview)) if *begun >= asked => return Ok(overview.clone()),
-            Some((begun, _)) => sleep_until(*begun + BETWEEN_OVERVIEWS).await,
+        let _turn = self.asking.acquire().await.map_err(|_| busy())?;
+        let last = lock(&self.round).clone();
+        match last {
+            Some(Round { begun, overview: Some(overview) }) if begun >= asked => {
+                return Ok(overview);
+            }
+            Some(Round { begun, .. }) => sleep_until(begun + BETWEEN_OVERVIEWS).await,
             None => {}
         }
         let begun = Instant::now();
+        *lock(&self.round) = Some(Round { begun, overview: None });
         let overview = Arc::new(node.overview().await?);
-        *last = Some((begun, overview.clone()));
+        *lock(&self.round) = Some(Round { begun, overview: Some(overview.clone()) });
         Ok(overview)
     }
 }

@@ -49,7 +49,7 @@ pub struct Activity {
     pub step: Option<u64>,
     /// For how long the present step has run; none between steps.
     pub step_ms: Option<u64>,
-    /// How long its longer steps have taken of late; none before the first has ended on this node.
+    /// How long its longer steps have taken of late, after their last wait for a message or a child; none before the first has ended on this node.
     pub usual_step_ms: Option<u64>,
     /// How many attempts in a row have failed.
     pub attempts: u32,

@@ -15,7 +15,7 @@ use crate::gossip::Table;
 use crate::link::Class;
 use crate::registry::{Entry, TaskEvent};
 use crate::rules::branch::Header;
-use crate::rules::claim::Claim;
+use crate::rules::claim::{Claim, Phase};
 use crate::rules::ids::{Name, SessionId};
 use crate::rules::io::{Action, Origin};
 use crate::rules::machine::Own;
@@ -219,6 +219,9 @@ impl Control {
         if claim.is_none() {
             self.progress.remove(name);
             self.unrecorded.remove(name);
+        }
+        if claim.is_some_and(|claim| claim.session == self.me && claim.phase == Phase::Paused) {
+            self.tally.paused(name);
         }
         if claim.is_none_or(|claim| claim.session != self.me) {
             let before = self.board.registry.get(name).and_then(|entry| entry.ran_on);

@@ -238,6 +238,11 @@ impl Tally {
         }
     }
 
+    /// It is paused here: the time until it moves is no gap.
+    pub(super) fn paused(&mut self, name: &Name) {
+        self.stopped.remove(name);
+    }
+
     /// It was released here: whoever takes it measures the gap.
     pub(super) fn released(&mut self, name: &Name) {
         if let Some(stopped) = self.stopped.remove(name) {

@@ -126,7 +126,8 @@ pub(super) fn refused(
         ("not_found", _) => return not_admin(address, "it does not know this request"),
         (_, 401 | 403) => (Code::Forbidden, message),
         (_, 400) => (Code::Usage, message),
-        (_, 500..) if is_order => (Code::Uncertain, message),
+        // A node that is not ready has changed nothing, so the next one may be asked.
+        (word, 500..) if is_order && word != "not_ready" => (Code::Uncertain, message),
         (_, 429 | 500..) => (Code::Unreachable, format!("{address}: {message}")),
         _ => (Code::Failed, message),
     };

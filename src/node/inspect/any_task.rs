@@ -2,6 +2,7 @@
 
 use crate::inspect::{Happened, TaskInfo, Unanswered, Why};
 use crate::node::{Handle, HandleError, Node};
+use crate::registry::TaskState;
 use crate::rules::ids::{InvalidName, Name, NodeId};
 
 /// How often a task that moves is followed to its next node.
@@ -82,8 +83,12 @@ impl AnyTask {
     /// As [`Handle::retry`]. This node need not run the task's kind.
     ///
     /// # Errors
-    /// As there.
+    /// As there; and the run has not failed, so that there is nothing to retry.
     pub async fn retry(&self) -> Result<(), HandleError> {
+        if self.handle().state() == Some(TaskState::Running) {
+            let text = "the run has not failed, it is running; pause and then resume makes its next attempt at once";
+            return Err(HandleError::Refused(text.to_owned()));
+        }
         self.handle().retry().await?;
         self.note("retry", None).await
     }

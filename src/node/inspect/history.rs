@@ -51,6 +51,8 @@ pub(in crate::node) struct Chronicle {
     unasked: BTreeSet<SessionId>,
     /// The last peer that was asked, and when.
     asked: (Option<SessionId>, Option<Time>),
+    /// When a peer was last asked out of turn, to fill a gap.
+    filled: Option<Time>,
     expired: Time,
     has_joined: bool,
 }
@@ -65,6 +67,7 @@ impl Chronicle {
             moves: (0, 0, 0),
             unasked: BTreeSet::new(),
             asked: (None, None),
+            filled: None,
             expired: now,
             has_joined: false,
         }
@@ -219,10 +222,16 @@ impl Control {
         let news =
             merged.fresh.iter().filter(|record| now_ms.saturating_sub(record.at_ms) < NEWS_MS);
         news.for_each(|record| self.board.tell_happened(record));
-        // The sender of a gap has just shown that it lives, and a node that drains may not for long.
-        if merged.gap || (more && merged.advanced) {
+        // The sender of a gap may be draining, and soon gone; but each of its next messages has the same gap.
+        let now = self.clock.boot();
+        let is_urgent =
+            merged.gap && self.chronicle.filled.is_none_or(|at| now.since(at) >= GATHER_MOVES);
+        if is_urgent {
+            self.chronicle.filled = Some(now);
+        }
+        if is_urgent || (more && merged.advanced) {
             self.send(&from, &Wire::Missed(self.chronicle.log.seen()));
-        } else if more {
+        } else if more || merged.gap {
             self.chronicle.unasked.insert(from);
         }
     }

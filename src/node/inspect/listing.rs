@@ -118,7 +118,7 @@ impl Node {
         for (owner, answer) in owners.into_iter().zip(self.inquire_all(questions).await?) {
             match answer {
                 Ok(Reply::Tasks(theirs)) => {
-                    said.extend(theirs.into_iter().map(|task| (task.name.clone(), task)))
+                    said.extend(theirs.into_iter().map(|task| (task.name.clone(), task)));
                 }
                 other => drop(silent.insert(owner, other.err().unwrap_or(Unanswered::TimedOut))),
             }

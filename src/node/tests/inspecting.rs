@@ -54,6 +54,7 @@ async fn a_node_without_any_kind_steers_the_tasks_of_others() {
     let other = if info.node.as_str() == "a" { "b" } else { "a" };
     task.move_to(other).await.unwrap();
     assert_eq!(until_reason(&bare, "t", "running").await.node.as_str(), other);
+    assert!(matches!(task.retry().await, Err(HandleError::Refused(_))));
     task.pause().await.unwrap();
     until_reason(&bare, "t", "paused").await;
     task.resume().await.unwrap();
@@ -147,4 +148,19 @@ async fn the_history_outlives_every_process_that_saw_it() {
     });
     assert_eq!(way.collect::<Vec<_>>(), ["a>b Crash", "b>c Drain", "c>d Drain", "d>e Drain"]);
     last.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_pause_is_not_counted_as_the_gap_of_a_move() {
+    let a = start("a", None).await;
+    counted(&a.run::<Count>("t", ENDLESS).await.unwrap(), 2).await;
+    a.task("t").pause().await.unwrap();
+    until_reason(&a, "t", "paused").await;
+    let b = start("b", Some(&a)).await;
+    a.wait_for(2).await.unwrap();
+    a.drain().await;
+    let totals = a.history(&HistoryQuery::default()).await.unwrap().totals;
+    assert_eq!((totals.moves, totals.longest_gap_ms), (1, 0));
+    a.close().await;
+    b.close().await;
 }
