@@ -17,6 +17,16 @@ const FILES: &[(&str, &str, &str)] = &[
     ("/index.html", "text/html; charset=utf-8", include_str!("../page/index.html")),
     ("/app.css", "text/css; charset=utf-8", include_str!("../page/app.css")),
     ("/app.js", SCRIPT, include_str!("../page/app.js")),
+    ("/api.js", SCRIPT, include_str!("../page/api.js")),
+    ("/dom.js", SCRIPT, include_str!("../page/dom.js")),
+    ("/history.js", SCRIPT, include_str!("../page/history.js")),
+    ("/live.js", SCRIPT, include_str!("../page/live.js")),
+    ("/node.js", SCRIPT, include_str!("../page/node.js")),
+    ("/orders.js", SCRIPT, include_str!("../page/orders.js")),
+    ("/overview.js", SCRIPT, include_str!("../page/overview.js")),
+    ("/parts.js", SCRIPT, include_str!("../page/parts.js")),
+    ("/task.js", SCRIPT, include_str!("../page/task.js")),
+    ("/tasks.js", SCRIPT, include_str!("../page/tasks.js")),
 ];
 
 /// Nothing comes from elsewhere, no text becomes a script, and no other page can put its buttons under a click.

@@ -1,0 +1,71 @@
+// Buttons that change the cluster, and the dialog that asks first.
+
+import { h, patch, say } from './dom.js';
+
+const READ_ONLY = 'This token may only read. Enter the change token to give orders.';
+const OUTCOME_MS = 20000;
+
+/**
+ * A row of buttons, each `{label, run, unless, danger}`. `run` resolves to the outcome in words, or to nothing if
+ * the person has backed out; `unless` is a reason why the order makes no sense now.
+ */
+export function orders(page, buttons) {
+  const { memory } = page;
+  const forbidden = !page.rights?.change && READ_ONLY;
+  const tell = (text, failed) => {
+    memory.outcome = text && { text, failed, at: Date.now() };
+    if (text) say(text);
+    page.refresh();
+  };
+  const press = async ({ label, run, unless }) => {
+    if (memory.ordering) return;
+    if (forbidden || unless) return tell(forbidden || unless);
+    memory.ordering = true;
+    try {
+      tell(await run(tell));
+    } catch (error) {
+      const unsure = error.word === 'no_answer' ? ' The order may have arrived nevertheless.' : '';
+      tell(`${label.replace('…', '')}: ${error.message}${unsure}`, true);
+    } finally {
+      memory.ordering = false;
+    }
+  };
+  // With `disabled`, a button would lose the focus at the moment when its order takes effect.
+  const button = (order) => h('button', {
+    key: order.label,
+    type: 'button',
+    class: order.danger && 'danger',
+    title: forbidden || order.unless,
+    'aria-disabled': (forbidden || order.unless) && 'true',
+    onclick: () => press(order),
+  }, order.label);
+  // A refusal stays until the next order. Other outcomes would come to contradict the task's state.
+  const lasts = memory.ordering || memory.outcome?.failed || Date.now() - memory.outcome?.at < OUTCOME_MS;
+  const outcome = forbidden ? { text: forbidden } : lasts && memory.outcome;
+  return h('div.orders', { role: 'group', 'aria-label': 'Orders' }, buttons.map(button),
+    outcome && h('p.outcome', { key: 'outcome', class: outcome.failed && 'failed' }, outcome.text));
+}
+
+/** Asks in a modal dialog. Resolves to the values of its fields, or to null for "no". */
+export function ask({ question, text, fields, yes, no, danger }) {
+  const dialog = document.getElementById('dialog');
+  return new Promise((resolve) => {
+    let answer = null;
+    const onsubmit = (event) => {
+      event.preventDefault();
+      answer = Object.fromEntries(new FormData(event.currentTarget));
+      dialog.close();
+    };
+    dialog.replaceChildren();
+    // "No" comes first and gets the focus, so that Enter pressed twice destroys nothing.
+    patch(dialog, [h('form', { onsubmit },
+      h('h2', { id: 'dialog-title' }, question),
+      h('div', { id: 'dialog-text' }, text),
+      fields,
+      h('div.answers',
+        h('button', { type: 'button', autofocus: !fields && 'autofocus', onclick: () => dialog.close() }, no),
+        h('button.primary', { type: 'submit', class: danger && 'danger' }, yes)))]);
+    dialog.onclose = () => resolve(answer);
+    dialog.showModal();
+  });
+}

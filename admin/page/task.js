@@ -1,0 +1,154 @@
+// One task: why it is as it is, the orders that it takes, and where it has run.
+
+import { get, post } from './api.js';
+import { h } from './dom.js';
+import { entries } from './history.js';
+import { ask, orders } from './orders.js';
+import { advice, capital, clock, count, duration, facts, href, nodeLink, number, progress, quiet, section, state, taskLink, title, unanswered } from './parts.js';
+import { taskTable } from './tasks.js';
+
+const ENDED = ['finished', 'failed', 'cancelled', 'superseded'];
+const HALTED = ['paused', 'parked', 'quarantined'];
+const CHILDREN = 25;
+const CAUSES = {
+  start: 'started afresh',
+  drain: 'handed over in a drain',
+  moved: 'handed over',
+  rollback: 'handed over in a rollback',
+  crash: 'taken over after a crash',
+  released: 'taken after its release',
+  boot: 'resumed from disk',
+  unparked: 'taken out of parking',
+};
+
+async function cancel({ name }) {
+  const sure = await ask({
+    question: ['Cancel ', h('bdi', name), '?'],
+    text: h('p', 'Its run ends and cannot be resumed; its children are cancelled too, unless they are detached. To stop it for a while, pause it instead.'),
+    no: 'Keep it',
+    yes: 'Cancel the task',
+    danger: true,
+  });
+  return sure && order('cancel', name);
+}
+
+async function move({ name, node: from }, tell) {
+  const { nodes } = await get('overview');
+  const others = nodes.filter(({ node, state, gone }) => node !== from && state === 'up' && !gone);
+  if (!others.length) return 'No other node is up and takes tasks.';
+  const answer = await ask({
+    question: ['Move ', h('bdi', name)],
+    text: h('p', 'It ends its step on ', h('bdi', from), ' and goes on with its state on the other node.'),
+    fields: h('label', 'To', h('select', { name: 'to' },
+      others.map(({ node, tasks }) => h('option', { value: node }, `${node} (${count(tasks, 'task')})`)))),
+    no: 'Leave it',
+    yes: 'Move the task',
+  });
+  if (!answer) return null;
+  tell(`Moving it to ${answer.to}…`);
+  const moved = await post('task/move', { name, to: answer.to });
+  return `It has moved to ${moved.node}.`;
+}
+
+async function order(verb, name) {
+  await post(`task/${verb}`, { name });
+  return `The order to ${verb} is given.`;
+}
+
+function buttons(task) {
+  const { name } = task;
+  const ended = ENDED.includes(task.state) && 'Its run has ended.';
+  const halted = HALTED.includes(task.state) || task.why.reason === 'pausing';
+  return [
+    { label: 'Pause', run: () => order('pause', name), unless: ended || (task.state === 'paused' && 'It is paused.') },
+    { label: 'Resume', run: () => order('resume', name), unless: ended || (!halted && 'It is not paused, parked or quarantined.') },
+    { label: 'Retry', run: () => order('retry', name), unless: task.state !== 'failed' && 'Only a run that has failed can be retried.' },
+    { label: 'Move…', run: (tell) => move(task, tell), unless: ended },
+    { label: 'Cancel…', run: () => cancel(task), unless: ended, danger: true },
+  ];
+}
+
+function factsOf(task) {
+  const known = task.activity ?? {};
+  const timed = (ms, before = '', after = '') => ms != null && before + duration(ms) + after;
+  return facts([
+    ['Kind', task.kind && h('a.name', { href: href('tasks', { kind: task.kind }) }, task.kind)],
+    ['Parent', task.parent && taskLink(task.parent)],
+    ['Started', task.started_unix_ms && [clock(task.started_unix_ms), ' UTC']],
+    ['Progress', known.progress && progress(known.progress)],
+    ['Progress changed', known.progress && timed(known.progress_age_ms, '', ' ago')],
+    ['Step', known.step && [number(known.step), timed(known.step_ms, ', running for ')]],
+    ['Usual step', timed(known.usual_step_ms)],
+    ['Waits for', known.waits_for],
+    ['Failed attempts', known.attempts > 0 &&
+      [number(known.attempts), known.max_attempts && ` of ${number(known.max_attempts)}`, timed(known.failing_ms, ', for ')]],
+    [known.attempts ? 'Next attempt' : 'Next step', timed(known.next_try_ms, 'in ')],
+    ['Last error', known.last_error && h('samp', known.last_error)],
+    ['Run', [String(task.run.number), ' ', quiet(task.run.uuid)]],
+  ]);
+}
+
+function present(page, task) {
+  const since = task.activity?.since_ms;
+  return [
+    h('p.standing', state(task.state), h('span', 'on ', nodeLink(task.node), since != null && ` for ${duration(since)}`)),
+    h('div.card', { key: 'why', id: 'why', class: task.why.needs_you && 'trouble' },
+      h('p.why', task.why.needs_you && h('strong.failed', 'Needs you: '), task.why.text),
+      advice(task.why), unanswered(task)),
+    orders(page, buttons(task)),
+  ];
+}
+
+/** The nodes that the task has run on, in order, from the moves that the history still has. */
+function route({ entries }) {
+  const moves = entries.map(({ what }) => what.moved).filter(Boolean).reverse();
+  const stop = ({ to, cause, gap_ms, redone_ms, step }) => h('li', nodeLink(to), h('span.note', [
+    CAUSES[cause] ?? cause,
+    step != null && `from step ${number(step)}`,
+    gap_ms != null && `gap ${duration(gap_ms)}`,
+    redone_ms > 0 ? `${duration(redone_ms)} redone` : 'nothing redone',
+  ].filter(Boolean).join(', ')));
+  return moves.length > 0 && section('route', 'Where it ran', h('ol.route', h('li', nodeLink(moves[0].from)), moves.map(stop)));
+}
+
+function childrenOf(page, name, listings) {
+  const children = listings.flatMap(({ tasks }) => tasks).filter(({ parent }) => parent === name);
+  return children.length > 0 && section('children', 'Children', taskTable(page, 'Children', children),
+    listings.map(({ prefix, tasks, total }) => tasks.length < total &&
+      h('p.more', h('a', { href: href('tasks', { prefix }) }, `All ${number(total)} tasks that begin with `, h('bdi', prefix)))));
+}
+
+async function beginningWith(prefix) {
+  // A name of the greatest length is no prefix.
+  const none = (error) => (error.status === 400 ? { tasks: [] } : Promise.reject(error));
+  return { prefix, ...await get('tasks', { prefix, limit: CHILDREN }).catch(none) };
+}
+
+export const task = {
+  name: ({ name }) => name ?? 'Task',
+  async load({ query: { name } }) {
+    // The history outlasts the task.
+    const forgotten = (error) => (error.word === 'unknown_task' ? { unknown: error.message } : Promise.reject(error));
+    const [task, history, ...children] = await Promise.all([
+      get('task', { name }).catch(forgotten),
+      get('history', { task: name, limit: 100 }),
+      // A child is named PARENT~RUN/KEY, or PARENT+RUN/KEY if it is detached.
+      beginningWith(`${name}~`),
+      beginningWith(`${name}+`),
+    ]);
+    return { task, history, children };
+  },
+  render(page) {
+    const { query: { name }, data } = page;
+    return [
+      h('p.above', 'Task'),
+      title(h('bdi', name ?? 'Task')),
+      !data ? page.instead : [
+        data.task.unknown ? h('p.card.empty', capital(data.task.unknown)) : present(page, data.task),
+        h('div.beside', !data.task.unknown && section('facts', 'Facts', factsOf(data.task)), route(data.history)),
+        childrenOf(page, name, data.children),
+        section('history', 'History', entries(data.history, 'No move, failure or order is recorded for it.', true)),
+      ],
+    ];
+  },
+};
