@@ -9,11 +9,11 @@ use crate::rules::ids::NodeId;
 use crate::rules::io::Gone;
 use crate::rules::record::{NodeRecord, NodeState};
 
-/// "as shop-2 sees it; it hears all 4 others"
-pub(crate) fn view(me: &NodeId, nodes: &[NodeInfo]) -> String {
-    let heard = nodes.iter().filter(|node| node.gone.is_none()).count().saturating_sub(1);
-    let unheard: Vec<&NodeId> =
-        nodes.iter().filter(|node| node.gone.is_some()).map(|node| &node.node).collect();
+/// "as shop-2 sees it; it hears all 4 others". `missed` are nodes that do not answer, and do not count as gone yet.
+pub(crate) fn view(me: &NodeId, nodes: &[NodeInfo], missed: &[NodeId]) -> String {
+    let unheard = nodes.iter().filter(|node| node.gone.is_some() || missed.contains(&node.node));
+    let unheard: Vec<&NodeId> = unheard.map(|node| &node.node).collect();
+    let heard = nodes.len().saturating_sub(unheard.len() + 1);
     let hears = match (heard, unheard.as_slice()) {
         (0, []) => "it knows no other node".to_owned(),
         (1, []) => "it hears the other node".to_owned(),
@@ -26,15 +26,20 @@ pub(crate) fn view(me: &NodeId, nodes: &[NodeInfo]) -> String {
     format!("as {me} sees it; {hears}")
 }
 
-/// "212 tasks: 210 run, 2 move; 1 NEEDS YOU"
-pub(crate) fn summary(tasks: &BTreeMap<TaskState, usize>, needs_you: usize) -> String {
+/// "212 tasks: 210 run, 2 move; 1 NEEDS YOU". `ownerless` counts the tasks that no live node holds, `tasks` all others.
+pub(crate) fn summary(
+    tasks: &BTreeMap<TaskState, usize>,
+    ownerless: usize,
+    needs_you: usize,
+) -> String {
     use TaskState::*;
     let of = |states: &[TaskState]| -> usize {
         states.iter().filter_map(|state| tasks.get(state)).sum()
     };
     let groups = [
         (of(&[Running]), "runs", "run"),
-        (of(&[Stored, Starting, Moving, Recovering, Released]), "moves", "move"),
+        (of(&[Stored, Starting, Moving, Recovering]), "moves", "move"),
+        (ownerless, "waits for a node", "wait for a node"),
         (of(&[Paused]), "paused", "paused"),
         (of(&[Parked, Quarantined]), "parked", "parked"),
         (of(&[Failed]), "failed", "failed"),
@@ -42,7 +47,7 @@ pub(crate) fn summary(tasks: &BTreeMap<TaskState, usize>, needs_you: usize) -> S
     ];
     let parts = groups.into_iter().filter(|(tasks, ..)| *tasks > 0);
     let parts: Vec<String> = parts.map(|(tasks, one, many)| count(tasks, one, many)).collect();
-    let all = match tasks.values().sum::<usize>() {
+    let all = match tasks.values().sum::<usize>() + ownerless {
         0 => "no tasks".to_owned(),
         all => format!("{}: {}", count(all, "task", "tasks"), parts.join(", ")),
     };
@@ -63,8 +68,9 @@ pub(crate) fn deploy(records: &[&NodeRecord]) -> Option<String> {
     (have < all).then(|| format!("deploy {} > {newest}: {have} of {all} nodes", list(&older)))
 }
 
-/// The troubles that no single node reports. `full` tells whether every node that is up is full.
-pub(crate) fn of_cluster(nodes: &[NodeInfo], full: bool) -> Vec<Trouble> {
+/// The troubles that no single node reports. `full` tells whether every node that is up is full, `twice`
+/// whether tasks go on where their node is cut off.
+pub(crate) fn of_cluster(nodes: &[NodeInfo], full: bool, twice: bool) -> Vec<Trouble> {
     let trouble =
         |node: Option<&NodeId>, why| Trouble { task: None, node: node.cloned(), why, alike: 0 };
     let mut troubles = Vec::new();
@@ -84,8 +90,11 @@ pub(crate) fn of_cluster(nodes: &[NodeInfo], full: bool) -> Vec<Trouble> {
         troubles.push(trouble(None, why.with_command("uncordon", node.node.as_str())));
     }
     for node in nodes.iter().filter(|node| node.gone == Some(Gone::Silent)) {
-        let text = "is silent: the network is cut, its host is lost, or its process stands still; if it lives, its tasks can run twice";
-        let advice = "mend its network, or make sure that its process has ended";
+        let twice = if twice { "; if it lives, its tasks can run twice" } else { "" };
+        let text = format!(
+            "is silent: the network is cut, its host is lost, or its process stands still{twice}"
+        );
+        let advice = "mend its network, or make sure that its process has ended and start it again";
         troubles.push(trouble(Some(&node.node), Why::urgent("silent", text, advice)));
     }
     troubles

@@ -5,9 +5,11 @@ use std::time::Duration;
 use super::words::{count, list, ms, span};
 use super::{Activity, Unanswered, Why};
 use crate::registry::{Entry, TaskState};
+use crate::rules::ids::{Name, NodeId};
 use crate::rules::io::Gone;
 use crate::rules::machine::{Bar, Holdup, Lack, Stopping};
 use crate::rules::message::Refusal;
+use crate::rules::mode::Mode;
 use crate::rules::time::Time;
 use crate::task::timeouts::{RUN, STEP};
 use crate::task::{Account, Held, Retry};
@@ -30,8 +32,16 @@ pub(crate) struct Facts<'a> {
     pub(crate) cut: u32,
     /// For how long its code has run without an `await`, if that is long.
     pub(crate) blocks: Option<Duration>,
-    /// Nothing runs on this node's runtime.
-    pub(crate) runtime_blocked: bool,
+    /// The tasks whose code blocks this node's runtime, if nothing runs on it.
+    pub(crate) blockers: Option<Vec<&'a Name>>,
+    /// This node.
+    pub(crate) me: &'a NodeId,
+    /// Nobody hears this node, nor does the task's owner.
+    pub(crate) cut_off: bool,
+    /// The nodes that could run it if they were not cordoned.
+    pub(crate) cordoned: Vec<NodeId>,
+    /// The child that its last error is about, as it is now.
+    pub(crate) child: Option<Entry>,
     pub(crate) drain_budget: Duration,
 }
 
@@ -40,6 +50,12 @@ fn hangs(account: &Account, now: Time, drain_budget: Duration) -> bool {
     let limit = account.usual.map_or(drain_budget, |usual| usual.saturating_mul(HANGS));
     let still = |busy: Duration| busy.min(now.since(account.progressed));
     account.busy_for(now).is_some_and(|busy| still(busy) > limit.max(PATIENCE))
+}
+
+/// The child that an error of [`Cx::wait`](crate::Cx::wait) is about. Errors travel as text.
+pub(crate) fn child_in(error: &str) -> Option<Name> {
+    let (before, _) = error.split_once(" has no output: ")?;
+    Name::new(before.split_once("the child ")?.1).ok()
 }
 
 /// A quick test that spares most tasks their sentence: false if one that runs is surely well.
@@ -77,15 +93,21 @@ impl Facts<'_> {
         match state {
             TaskState::Running => match (&self.account, unanswered) {
                 (Some((account, _)), _) => self.running(account),
+                (None, Some(_)) if self.cut_off => self.alone(&format!("runs on {node} as last heard")),
                 (None, Some(why)) => Why::calm(
                     "unanswered",
                     format!("runs on {node} as last heard; that node {}", why.text()),
-                ),
+                )
+                .advise("ask that node itself, or see what `handover status` says of it"),
                 (None, None) => Why::calm("stopped", "has stopped, and is about to move or end"),
             },
             TaskState::Paused => Why::calm("paused", "is paused, and keeps its state")
                 .advise("resume it to go on")
                 .with_command("resume", name),
+            // Only its owner knows whether `resume` would give up a state.
+            TaskState::Parked if unanswered.is_some() => {
+                Why::urgent("parked", format!("is parked: {note}"), format!("ask {node} itself what it needs"))
+            }
             TaskState::Parked => Why::urgent(
                 "parked",
                 format!("is parked: {note}"),
@@ -95,9 +117,9 @@ impl Facts<'_> {
             TaskState::Quarantined => Why::urgent(
                 "quarantined",
                 format!("is quarantined: {note}"),
-                "deploy a build in which the step is safe, which tries it again; or resume or cancel it",
+                "deploy a build in which the step is safe, or cancel the task; resumed as it is, it may end another process",
             )
-            .with_command("resume", name),
+            .with_command("show", name),
             TaskState::Failed => self.failed(),
             TaskState::Finished => Why::calm("finished", "has finished"),
             TaskState::Cancelled => Why::calm("cancelled", "was cancelled"),
@@ -127,12 +149,12 @@ impl Facts<'_> {
                 "do such work in `Cx::blocking`; until then only the end of the process frees the task",
             );
         }
-        if self.runtime_blocked {
-            return Why::calm(
-                "runtime_blocked",
-                "stands still: other code blocks all threads of its node",
-            )
-            .advise("the first screen names that code");
+        if let Some(blockers) = &self.blockers {
+            let text =
+                format!("stands still: {} blocks all threads of its node", code_of(blockers));
+            // The node's own trouble calls a person already.
+            return Why::calm("runtime_blocked", text)
+                .advise("restart that node's process: the task goes on from its last checkpoint");
         }
         if hangs(account, self.now, self.drain_budget) {
             let usual = match activity.usual_step_ms {
@@ -151,7 +173,7 @@ impl Facts<'_> {
             .with_command("pause", name);
         }
         if account.attempts > 0 {
-            return failing(name, &activity);
+            return self.after_child(failing(name, &activity), "this task then goes on by itself");
         }
         if let Some(thing) = &activity.waits_for {
             return self.waiting(account, thing);
@@ -195,7 +217,65 @@ impl Facts<'_> {
         let why = Why::calm(reason, format!("has failed: {note}"));
         match expired {
             true => why.advise("its last state is kept no longer: start it anew"),
-            false => why.advise(advice).with_command("retry", name.as_str()).urgent_if(true),
+            false => {
+                let why = why.advise(advice).with_command("retry", name.as_str()).urgent_if(true);
+                self.after_child(why, "then retry this task")
+            }
+        }
+    }
+
+    /// Mends the next step of a task that fails because a child has ended: each attempt finds the same end.
+    fn after_child(&self, why: Why, then: &str) -> Why {
+        let Some(child) = &self.child else { return why };
+        let of_child = Why { reason: "child_failed".to_owned(), ..why.clone() };
+        match child.state {
+            TaskState::Failed if !child.expired => of_child
+                .advise(format!("mend the cause and retry the child: {then}"))
+                .with_command("retry", child.name.as_str()),
+            TaskState::Failed | TaskState::Cancelled => {
+                let advice = "the child does not go on: cancel this task, and start it anew";
+                match self.entry.state {
+                    TaskState::Failed => Why { command: None, ..of_child }
+                        .advise("the child does not go on: start this task anew"),
+                    _ => of_child.advise(advice).with_command("cancel", self.entry.name.as_str()),
+                }
+            }
+            _ => why,
+        }
+    }
+
+    fn alone(&self, lead: &str) -> Why {
+        let me = self.me;
+        Why::urgent(
+            "alone",
+            format!(
+                "{lead}; nobody hears {me}, which may be the one that is cut off, and so takes nothing over for now"
+            ),
+            "mend the network, or ask another node",
+        )
+    }
+
+    fn no_node(&self, lead: &str, lack: &Lack) -> Why {
+        let (reason, text, advice) = lacking(lack, "");
+        let then = "the task then goes on by itself";
+        match self.cordoned.first().filter(|_| lack.refusal == Refusal::NotUp) {
+            Some(first) => {
+                let (nodes, more) = (list(&self.cordoned), self.cordoned.len() > 1);
+                let are = if more { "are" } else { "is" };
+                let text =
+                    format!("{lead} needs a node, and {nodes}, which could run it, {are} cordoned");
+                Why::urgent(
+                    reason,
+                    text,
+                    format!("uncordon {first}, or start another node: {then}"),
+                )
+                .with_command("uncordon", first.as_str())
+            }
+            None => Why::urgent(
+                reason,
+                format!("{lead} needs a node, and {text}"),
+                format!("{advice}: {then}"),
+            ),
         }
     }
 
@@ -208,11 +288,17 @@ impl Facts<'_> {
             None => "its step".to_owned(),
         };
         match holdup {
-            Holdup::NoNode(lack) => no_node("is parked: it", lack),
+            Holdup::NoNode(lack) => self.no_node("is parked: it", lack),
             Holdup::Unread(why) => Why::urgent(
                 "unreadable",
-                format!("is parked: this release cannot go on with it: {why}"),
+                format!("is parked: it cannot be read by {why}"),
                 "roll back, or deploy a build that reads its state: it then goes on by itself",
+            ),
+            // No command is proposed: `resume` gives work up for good.
+            Holdup::StateLost => Why::urgent(
+                "state_lost",
+                "is parked: no node that answers holds its newest checkpoint",
+                "bring back a node that holds it; or resume the task, which then goes on from an older checkpoint, or begins anew",
             ),
             Holdup::Trial => Why::calm(
                 "on_trial",
@@ -251,7 +337,7 @@ impl Facts<'_> {
     }
 
     fn vacant(&self, gone: Option<Gone>, lasts: Duration, bar: Option<&Bar>) -> Why {
-        let node = &self.entry.node;
+        let (node, me) = (&self.entry.node, self.me);
         let lead = match gone {
             Some(Gone::Dead | Gone::Superseded) => format!("runs nowhere: {node} has died"),
             Some(Gone::Silent) => format!("may still run on {node}, which is silent"),
@@ -259,19 +345,25 @@ impl Facts<'_> {
             None => format!("runs nowhere: {node} has stopped it"),
         };
         match bar {
-            Some(Bar::NoNode(lack)) => no_node(&format!("{lead}; it"), lack),
-            Some(Bar::Fenced) => Why::urgent(
+            Some(Bar::NoNode(lack)) if gone == Some(Gone::Silent) => {
+                let (reason, text, advice) = lacking(lack, "other ");
+                let advice = format!(
+                    "bring {node} back, or make sure that its process has ended and {advice}"
+                );
+                Why::urgent(reason, format!("{lead}; {text}"), advice)
+            }
+            Some(Bar::NoNode(lack)) => self.no_node(&format!("{lead}; it"), lack),
+            Some(Bar::Fenced(Mode::Quorum)) => Why::urgent(
                 "fenced",
-                format!("{lead}, and too few nodes hear this one for it to take the task"),
-                "mend the network, or bring the missing nodes back",
+                format!("{lead}; {me} lacks a majority of the voters, and may not run it"),
+                "bring voters back, or mend the network, and give all nodes the same `voters`: the task then goes on by itself",
             ),
-            Some(Bar::Alone) => Why::urgent(
-                "alone",
-                format!(
-                    "{lead}; nobody hears this node, so it may be the one that is cut off, and waits for `alone_after`"
-                ),
-                "mend the network, or start another node",
+            Some(Bar::Fenced(_)) => Why::urgent(
+                "fenced",
+                format!("{lead}; nobody hears {me}, which may not run it alone"),
+                "mend the network, or bring other nodes back: the task then goes on by itself",
             ),
+            Some(Bar::Alone) => self.alone(&lead),
             Some(Bar::Brake(until)) => Why::calm(
                 "brake",
                 format!(
@@ -280,9 +372,21 @@ impl Facts<'_> {
                 ),
             )
             .advise("look at the network"),
-            None => Why::calm("takeover", format!("{lead}; another node is about to take it over"))
-                .urgent_if(lasts > PATIENCE * 3),
+            None if lasts > PATIENCE * 3 => Why::urgent(
+                "takeover",
+                format!("{lead}; no node has taken it over in {}", span(ms(lasts))),
+                "see whether `handover status` shows a trouble of the nodes that could run it",
+            ),
+            None => Why::calm("takeover", format!("{lead}; another node is about to take it over")),
         }
+    }
+}
+
+/// "code of a, b"
+pub(crate) fn code_of(blockers: &[&Name]) -> String {
+    match blockers {
+        [] => "code outside of the tasks".to_owned(),
+        tasks => format!("code of {}", list(tasks)),
     }
 }
 
@@ -317,9 +421,12 @@ fn failing(name: &str, activity: &Activity) -> Why {
     let (reason, advice) = match error.starts_with(STEP) {
         true => (
             "step_timed_out",
-            "look at what the step waits for, or raise `Task::timeout`; a pause saves its attempts",
+            "look at what the step waits for, or raise `Task::timeout`; a pause keeps it from using up its attempts",
         ),
-        false => ("failing", "mend the cause: it goes on by itself; a pause saves its attempts"),
+        false => (
+            "failing",
+            "mend the cause: it goes on by itself; a pause keeps it from using up its attempts",
+        ),
     };
     let text = format!("fails for {}: {error}; {attempts}{of} attempts made, {next}", span(lasts));
     Why::urgent(reason, text, advice)
@@ -360,13 +467,4 @@ pub(crate) fn lacking(lack: &Lack, other: &str) -> (&'static str, String, String
             "uncordon one, or start another node".to_owned(),
         ),
     }
-}
-
-fn no_node(lead: &str, lack: &Lack) -> Why {
-    let (reason, text, advice) = lacking(lack, "");
-    Why::urgent(
-        reason,
-        format!("{lead} needs a node, and {text}"),
-        format!("{advice}: the task then goes on by itself"),
-    )
 }

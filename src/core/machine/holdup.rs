@@ -6,10 +6,13 @@ use super::local::{Doing, Local, Why};
 use super::task::Task;
 use super::{Env, Machine, Needs};
 use crate::rules::claim::{Phase, Spec};
-use crate::rules::ids::{Kind, Name, NodeId, SessionId};
+use crate::rules::ids::{Kind, Name, NodeId, RunId, SessionId};
 use crate::rules::io::Gone;
 use crate::rules::message::Refusal;
+use crate::rules::mode::Mode;
 use crate::rules::nodes::Nodes;
+use crate::rules::placement::Candidate;
+use crate::rules::record::NodeState;
 use crate::rules::time::Time;
 
 /// See the module.
@@ -19,6 +22,8 @@ pub enum Holdup {
     NoNode(Lack),
     /// The builds that run its kind cannot read its state or its args.
     Unread(String),
+    /// Its newest state is nowhere to be found; `resume` goes on without it.
+    StateLost,
     /// It waits for its trial (Rule 28).
     Trial,
     /// These nodes have not said yet whether it may start, or what they hold of it.
@@ -72,7 +77,7 @@ pub enum Stopping {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Bar {
     /// Too few nodes hear this one for the task's mode.
-    Fenced,
+    Fenced(Mode),
     /// Nobody hears this node, so it may be the one that is cut off.
     Alone,
     /// Too many nodes fell silent at once (Rule 7).
@@ -89,6 +94,22 @@ impl Machine {
             Some(local) => task.own_holdup(&self.env, local),
             None => task.vacancy(&self.env),
         }
+    }
+
+    /// The nodes that could run a task if they were not cordoned.
+    pub fn cordoned_for(&self, name: &Name, run: RunId) -> Vec<NodeId> {
+        let Some(task) = self.tasks.get(name) else { return Vec::new() };
+        let Some(spec) = task.spec_of(run) else { return Vec::new() };
+        let (Env { config, members, .. }, version) = (&self.env, task.held_version(run));
+        let peers = members.iter().filter(|(_, peer)| peer.is_present());
+        let peers = peers.filter_map(|(of, peer)| Some((of, peer.record.as_ref()?, peer.state)));
+        let all = peers.chain([(&config.me, &config.record, self.state())]);
+        all.filter(|&(session, record, state)| {
+            let node = Candidate { session, record, load: Default::default() };
+            state == NodeState::Cordoned && node.can_run(spec, version)
+        })
+        .map(|(session, ..)| session.node.clone())
+        .collect()
     }
 
     /// Since when this node has been running a task, keeping it, or holding its end.
@@ -125,6 +146,7 @@ impl Task {
                 Needs::Node(_, version) => Holdup::NoNode(self.lack(env, &local.spec, version)),
                 Needs::Build(_) => Holdup::Unread(self.why_kept(env, local)),
                 Needs::Trial => Holdup::Trial,
+                Needs::State if local.claim.lost => Holdup::StateLost,
                 // The claim's note tells these, on every node.
                 Needs::State | Needs::Quarantine => return None,
             },
@@ -138,7 +160,7 @@ impl Task {
         let lacking =
             |spec: &&Spec| self.candidates(env, spec, version, &BTreeSet::new()).is_empty();
         let bar = match env.members.brake().filter(|until| now < *until) {
-            _ if env.fencing.is_fenced(mode) => Some(Bar::Fenced),
+            _ if env.fencing.is_fenced(mode) => Some(Bar::Fenced(mode)),
             Some(until) => Some(Bar::Brake(until)),
             None if !env.members.may_take_over(now, mode) => Some(Bar::Alone),
             None => (self.spec_of(top.run).filter(lacking))

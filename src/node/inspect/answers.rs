@@ -5,10 +5,11 @@ use std::cmp::Reverse;
 use super::question::{Brief, MAX_TROUBLED, Question, Reply};
 use crate::inspect::summary::grouped;
 use crate::inspect::verdict::Prospect;
-use crate::inspect::why::{Facts, may_be_troubled};
-use crate::inspect::words::ms;
+use crate::inspect::why::{Facts, child_in, may_be_troubled};
+use crate::inspect::words::{list, ms};
 use crate::inspect::{
-    Activity, LongStep, NodeReport, Overview, StopCheck, TaskInfo, Trouble, Unanswered,
+    Activity, LongStep, NodeReport, Obstacle, Overview, StopCheck, TaskInfo, Trouble, Unanswered,
+    Verdict,
 };
 use crate::node::control::Control;
 use crate::registry::TaskState;
@@ -50,14 +51,26 @@ impl Control {
         let account = self.runner.account(name).filter(|_| is_own);
         let step = account.as_ref().map(|(account, _)| account.step);
         let cut = self.machine.own(name).and_then(|own| own.claim().cut);
+        let holdup = self.machine.holdup(name);
+        let error =
+            account.as_ref().and_then(|(account, _)| account.failure.as_ref()?.error.as_ref());
+        let child = child_in(error.unwrap_or(&entry.note)).filter(|child| {
+            family::parent_of(child).is_some_and(|(parent, _)| parent.name == *name)
+        });
         let facts = Facts {
             now,
             entry: &entry,
-            holdup: self.machine.holdup(name),
+            cordoned: holdup
+                .as_ref()
+                .map_or_else(Vec::new, |_| self.machine.cordoned_for(name, entry.run)),
+            holdup,
+            child: child.and_then(|child| self.board.registry.get(&child)),
             account,
             cut: cut.filter(|cut| Some(cut.step) == step).map_or(0, |cut| cut.times),
             blocks: self.runtime.blocks(name),
-            runtime_blocked: self.runtime.is_blocked,
+            blockers: self.runtime.is_blocked.then(|| self.runtime.blockers()),
+            me: &self.me.node,
+            cut_off: self.symptoms.missed().contains(&entry.node),
             drain_budget: self.drain_budget,
         };
         let activity = is_own.then(|| {
@@ -166,7 +179,14 @@ impl Control {
             drain: self.draining.as_ref().map(|draining| draining.progress(now)),
             promised: self.promised_to_other_than(&self.me),
         };
-        prospect.weigh(self.me.node.clone())
+        let mut check = prospect.weigh(self.me.node.clone());
+        // The rehearsal counts on nodes until they are declared silent, which a node that nobody hears does late.
+        let missed = self.symptoms.missed();
+        if !missed.is_empty() && self.draining.is_none() && check.tasks > 0 {
+            let text = format!("it is not heard by {}, and can hand nothing over", list(missed));
+            check.object(Obstacle::new("minority", Verdict::Wait, text, "mend the network first"));
+        }
+        check
     }
 }
 

@@ -11,7 +11,7 @@ use crate::inspect::{HistoryQuery, NodeInfo, Overview, Unanswered, Verdict};
 use crate::node::control::Control;
 use crate::node::{Node, NodeClosed};
 use crate::registry::TaskState;
-use crate::rules::ids::SessionId;
+use crate::rules::ids::{NodeId, SessionId};
 use crate::rules::io::Gone;
 use crate::rules::record::{NodeRecord, NodeState};
 
@@ -21,6 +21,10 @@ struct Roll {
     deploy: Option<String>,
     /// Every node that is up is full.
     full: bool,
+    /// The nodes that do not answer, while nobody hears this one.
+    missed: Vec<NodeId>,
+    /// Tasks go on where their node is cut off.
+    twice: bool,
 }
 
 impl Node {
@@ -30,11 +34,25 @@ impl Node {
     /// # Errors
     /// The node was closed.
     pub async fn overview(&self) -> Result<Overview, NodeClosed> {
-        let Roll { nodes, deploy, full } = self.read(|control| control.roll()).await?;
+        let Roll { nodes, deploy, full, missed, twice } =
+            self.read(|control| control.roll()).await?;
         let questions: Vec<_> = nodes.iter().map(|(to, _)| (to.clone(), Question::Brief)).collect();
         let answers = self.inquire_all(questions).await?;
         let (mut tasks, mut held) = (BTreeMap::<TaskState, usize>::new(), BTreeMap::new());
+        let present = nodes.iter().filter(|(_, info)| info.gone.is_none());
+        let present: BTreeSet<&SessionId> = present.map(|(session, _)| session).collect();
+        let (mut owned, mut ownerless) = (BTreeMap::<TaskState, usize>::new(), 0);
         self.registry().scan(|entry| {
+            // A claim says `running` until another node has taken the task over.
+            let is_ownerless = match entry.state {
+                TaskState::Released => true,
+                TaskState::Running
+                | TaskState::Starting
+                | TaskState::Moving
+                | TaskState::Recovering => !present.contains(&entry.session),
+                _ => false,
+            };
+            *if is_ownerless { &mut ownerless } else { owned.entry(entry.state).or_default() } += 1;
             *tasks.entry(entry.state).or_default() += 1;
             *held.entry(entry.session.nonce).or_default() += usize::from(!entry.state.is_ended());
         });
@@ -60,7 +78,7 @@ impl Node {
             infos.push(info);
         }
         let of_cluster =
-            summary::of_cluster(&infos, full).into_iter().map(|t| (t.why.reason.clone(), t));
+            summary::of_cluster(&infos, full, twice).into_iter().map(|t| (t.why.reason.clone(), t));
         let unspoken = self.troubled_without(&answered).await?.into_iter().map(keyed);
         let reported = troubles.len();
         troubles.extend(of_cluster.chain(unspoken));
@@ -74,13 +92,17 @@ impl Node {
             conflicts: true,
             ..HistoryQuery::default()
         };
+        let mut last_hour = self.history(&last_hour).await?.totals;
+        if last_hour.twice > 0 {
+            last_hour.text += "; `handover twice` names the tasks: check their effects";
+        }
         let me = self.session().node.clone();
         Ok(Overview {
             cluster: self.0.cluster.clone(),
             now_unix_ms: self.0.clock.wall_ms(),
-            view: summary::view(&me, &infos),
+            view: summary::view(&me, &infos, &missed),
             seen_by: me,
-            summary: summary::summary(&tasks, needs_you),
+            summary: summary::summary(&owned, ownerless, needs_you),
             deploy,
             tasks: tasks
                 .into_iter()
@@ -89,7 +111,7 @@ impl Node {
             needs_you,
             troubles: troubles.map(|(_, trouble)| trouble).collect(),
             nodes: infos,
-            last_hour: self.history(&last_hour).await?.totals,
+            last_hour,
         })
     }
 }
@@ -135,6 +157,7 @@ impl Control {
         nodes.sort_by(|(a, _), (b, _)| (&a.node, a).cmp(&(&b.node, b)));
         // A node that has died again and again is shown once.
         nodes.dedup_by(|later, earlier| later.1.gone.is_some() && later.0.node == earlier.0.node);
-        Roll { nodes, deploy: summary::deploy(&records), full }
+        let (missed, twice) = (self.symptoms.missed().to_vec(), self.machine.goes_on_alone());
+        Roll { nodes, deploy: summary::deploy(&records), full, missed, twice }
     }
 }

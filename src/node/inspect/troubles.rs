@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::inspect::Why;
+use crate::inspect::why::code_of;
 use crate::inspect::words::{count, list, ms, span};
 use crate::node::control::Control;
 use crate::node::event::NodeEvent;
@@ -49,6 +50,11 @@ impl Symptoms {
         }
     }
 
+    /// The nodes that do not answer, while nobody hears this one; else none.
+    pub(super) fn missed(&self) -> &[NodeId] {
+        self.cut_off.as_deref().unwrap_or_default()
+    }
+
     /// This node's store did not take something.
     pub(in crate::node) fn unstored(&mut self, now: Time, text: &str) {
         self.unstored = Some((now, text.to_owned()));
@@ -58,18 +64,16 @@ impl Symptoms {
 impl Control {
     /// The worst first.
     pub(super) fn own_troubles(&self) -> Vec<Why> {
-        let troubles = [self.of_process(), self.of_network(), self.of_settings(), self.of_disk()];
+        // Wrong settings can be the cause of what looks like a fault of the network.
+        let troubles = [self.of_process(), self.of_settings(), self.of_network(), self.of_disk()];
         troubles.into_iter().flatten().flatten().collect()
     }
 
     fn of_process(&self) -> Vec<Option<Why>> {
         let restart = "restart the process: its tasks go on elsewhere";
         let blocked = self.runtime.is_blocked.then(|| {
-            let by = match self.runtime.blockers().as_slice() {
-                [] => "something other than a task".to_owned(),
-                tasks => list(tasks),
-            };
-            let text = format!("runs nothing: code of {by} blocks all threads of its runtime");
+            let code = code_of(&self.runtime.blockers());
+            let text = format!("runs nothing: {code} blocks all threads of its runtime");
             Why::urgent(
                 "runtime_blocked",
                 text,
@@ -95,12 +99,15 @@ impl Control {
             Mode::Quorum => {
                 let voters = &self.machine.config().voters;
                 let all: Vec<&NodeId> = voters.iter().collect();
+                let (lack, advice) = match self.of_other_voters().is_empty() {
+                    true => ("hear it", "bring voters back, or mend the network"),
+                    false => ("hear it and have the same list", "give all nodes the same `voters`"),
+                };
+                let (needed, all) = (voters.quorum(), list(&all));
                 let text = format!(
-                    "has stopped its tasks: fewer than {} of the voters {} hear it",
-                    voters.quorum(),
-                    list(&all)
+                    "has stopped its tasks: fewer than {needed} of the voters {all} {lack}"
                 );
-                Why::urgent("fenced", text, "bring voters back, or mend the network")
+                Why::urgent("fenced", text, advice)
             }
             _ => Why::urgent(
                 "fenced",
@@ -109,17 +116,22 @@ impl Control {
             ),
         });
         let cut_off = symptoms.cut_off.as_ref().filter(|_| fenced.is_none()).map(|missed| {
-            let text = format!("is heard by nobody: it is cut off, or {} are down; if they live, its tasks run there too", list(missed));
-            Why::urgent("cut_off", text, "look at its network")
+            let (are, they) =
+                if missed.len() == 1 { ("is", "that node lives") } else { ("are", "they live") };
+            let twice = match self.machine.goes_on_alone() {
+                true => format!("; if {they}, tasks can run twice"),
+                false => String::new(),
+            };
+            let text =
+                format!("is heard by nobody: it is cut off, or {} {are} down{twice}", list(missed));
+            Why::urgent("cut_off", text, "look at its network, and ask another node what it sees")
         });
         let stranger = symptoms.stranger.as_ref().filter(|(at, ..)| now.since(*at) < RECURS);
         let stranger = stranger.map(|(_, from, why)| {
             let (cause, advice) = why.split_once(": ").unwrap_or((why, "look at that node"));
-            Why::urgent(
-                "stranger",
-                format!("gets datagrams from {from} that it cannot open: {cause}"),
-                advice,
-            )
+            let cause = cause.strip_prefix("it ").unwrap_or(cause);
+            let text = format!("cannot open the datagrams from {from}: their sender {cause}");
+            Why::urgent("stranger", text, advice)
         });
         let seeds = symptoms.seeds.as_ref().map(|tried| {
             let text = format!("is alone: no seed answers ({tried})");
@@ -133,15 +145,21 @@ impl Control {
         vec![fenced, cut_off, stranger, seeds, unlinked]
     }
 
-    fn of_settings(&self) -> Vec<Option<Why>> {
+    /// The voters that are there, and have another list of voters than this node.
+    fn of_other_voters(&self) -> Vec<&NodeId> {
         let config = self.machine.config();
-        let present = || self.machine.members().iter().filter(|(_, peer)| peer.is_present());
         let differs = |peer: &Peer| {
             peer.record.as_ref().is_some_and(|record| record.voters != config.record.voters)
         };
-        let others = present()
-            .filter(|(session, peer)| config.voters.contains(&session.node) && differs(peer));
-        let others: Vec<&NodeId> = others.map(|(session, _)| &session.node).collect();
+        let others = self.machine.members().iter().filter(|(session, peer)| {
+            peer.is_present() && config.voters.contains(&session.node) && differs(peer)
+        });
+        others.map(|(session, _)| &session.node).collect()
+    }
+
+    fn of_settings(&self) -> Vec<Option<Why>> {
+        let (config, others) = (self.machine.config(), self.of_other_voters());
+        let present = || self.machine.members().iter().filter(|(_, peer)| peer.is_present());
         let voters = (!others.is_empty()).then(|| {
             let text = format!(
                 "has another list of voters than {}, whose votes it does not count",
@@ -190,8 +208,9 @@ impl Control {
         let (now, symptoms) = (self.clock.boot(), &self.symptoms);
         let lasts =
             |(at, _): &&(Time, String)| now.since(*at) < RECURS || !self.unrecorded.is_empty();
-        let unstored = symptoms.unstored.as_ref().filter(lasts).map(|(_, text)| {
-            Why::urgent("disk", format!("cannot write to its store: {text}"), "make room in its data directory, or replace the disk; until then only replicas have new checkpoints")
+        let unstored = symptoms.unstored.as_ref().filter(lasts).map(|(at, text)| {
+            let ago = span(ms(now.since(*at)));
+            Why::urgent("disk", format!("could not write to its store {ago} ago: {text}"), "make room in its data directory, or replace the disk; until then only replicas have new checkpoints")
         });
         let damage =
             symptoms.damage.as_ref().filter(|(at, _)| now.since(*at) < ONCE).map(|(_, what)| {
