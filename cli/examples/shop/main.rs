@@ -11,6 +11,7 @@
 //! `/start` takes `name`, `label`, `only` (a node), and the fields of [`work::Order`]. `--help` lists the settings. The first
 //! line of the output is JSON with the two addresses.
 
+mod firewall;
 mod work;
 
 use std::net::SocketAddr;
@@ -49,6 +50,9 @@ struct Settings {
     key: Option<String>,
     #[arg(long)]
     data_dir: Option<PathBuf>,
+    /// Drops the node's traffic while this file names its protocol: `tcp`, `udp` or both. HTTP always passes.
+    #[arg(long)]
+    firewall: Option<PathBuf>,
     /// Runs in the mode `quorum`.
     #[arg(long, value_delimiter = ',')]
     voters: Vec<String>,
@@ -133,6 +137,9 @@ impl Settings {
         }
         if let Some(path) = &self.data_dir {
             node = node.data_dir(path);
+        }
+        if let Some(file) = &self.firewall {
+            node = node.network(firewall::network(file.clone()));
         }
         Ok(match self.release {
             Release::First => node.task(self.import::<1>()),

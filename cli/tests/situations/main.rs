@@ -1,0 +1,18 @@
+//! Situations of the person on call. Each test brings one about with real processes, and holds `handover why` or
+//! `handover status` to the true cause and the next step. Most then take that step.
+//!
+//! `-- --nocapture` shows what the program has said.
+
+#![cfg(unix)]
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
+
+mod desk;
+#[path = "../support/mod.rs"]
+mod support;
+
+mod capacity;
+mod network;
+mod processes;
+mod releases;
+mod settings;
+mod steps;
