@@ -108,7 +108,7 @@ pub(crate) fn grouped<K: Ord + Clone>(
     for (key, trouble) in troubles {
         match places.get(&key).and_then(|place: &usize| groups.get_mut(*place)) {
             Some((_, first)) => {
-                first.alike = first.alike.saturating_add(trouble.alike).saturating_add(1)
+                first.alike = first.alike.saturating_add(trouble.alike).saturating_add(1);
             }
             None => {
                 places.insert(key.clone(), groups.len());

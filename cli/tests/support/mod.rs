@@ -22,7 +22,7 @@ pub(crate) fn until<T>(what: &str, mut find: impl FnMut() -> Result<T, String>) 
         match find() {
             Ok(found) => return found,
             Err(last) => {
-                assert!(begun.elapsed() < PATIENCE, "did not come to pass: {what}\n{last}")
+                assert!(begun.elapsed() < PATIENCE, "did not come to pass: {what}\n{last}");
             }
         }
         std::thread::sleep(Duration::from_millis(100));
