@@ -1,0 +1,253 @@
+//! Headless Chromium, driven through chromedriver with the few commands of WebDriver that the page needs.
+
+use std::io::{BufRead, BufReader};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+use std::{env, fs, io, thread};
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use rustix::process::{Pid, Signal, geteuid, kill_process_group};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+pub(crate) const TAB: &str = "\u{e004}";
+pub(crate) const ENTER: &str = "\u{e007}";
+pub(crate) const ESCAPE: &str = "\u{e00c}";
+
+const PATIENCE: Duration = Duration::from_secs(60);
+const ELEMENT: &str = "element-6066-11e4-a52e-4f735466cecf";
+const DESKTOP: u32 = 1100;
+const PHONE: u32 = 375;
+
+pub(crate) struct Browser {
+    driver: Child,
+    agent: ureq::Agent,
+    url: String,
+    _home: TempDir,
+}
+
+fn on_path(program: &str) -> Option<PathBuf> {
+    env::split_paths(&env::var_os("PATH")?).map(|dir| dir.join(program)).find(|path| path.is_file())
+}
+
+impl Browser {
+    /// Returns none, and says so, where chromedriver is missing.
+    pub(crate) fn start() -> Option<Self> {
+        let Some(driver) = on_path("chromedriver") else {
+            let required = env::var("BROWSER").is_ok_and(|value| value == "required");
+            assert!(!required, "BROWSER=required, but chromedriver is not on PATH");
+            // The test harness would swallow `eprintln!`.
+            let line = b"skipped: the test of the page needs chromedriver on PATH\n";
+            io::Write::write_all(&mut io::stderr(), line).unwrap();
+            return None;
+        };
+        let home = tempfile::tempdir().unwrap();
+        let driver = Command::new(driver)
+            .arg("--port=0")
+            .envs(["TMPDIR", "XDG_CONFIG_HOME", "XDG_CACHE_HOME"].map(|name| (name, home.path())))
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null())
+            .process_group(0)
+            .spawn()
+            .unwrap();
+        let config = ureq::Agent::config_builder().proxy(None).http_status_as_error(false);
+        let agent = config.timeout_global(Some(2 * PATIENCE)).build().into();
+        let mut browser = Self { driver, agent, url: String::new(), _home: home };
+        browser.url = format!("http://127.0.0.1:{}/session", browser.port());
+        let session = browser.command("", capabilities());
+        browser.url = format!("{}/{}", browser.url, session["sessionId"].as_str().unwrap());
+        browser.emulate(DESKTOP, "light");
+        Some(browser)
+    }
+
+    fn port(&mut self) -> u16 {
+        let mut lines = BufReader::new(self.driver.stdout.take().unwrap()).lines();
+        let port = lines.by_ref().map_while(Result::ok).find_map(|line| {
+            line.split_once("successfully on port ")?.1.trim_end_matches('.').parse().ok()
+        });
+        thread::spawn(move || lines.map_while(Result::ok).count());
+        port.expect("chromedriver has ended without naming its port")
+    }
+
+    fn try_command(&self, path: &str, body: &Value) -> Result<Value, Value> {
+        let request = self.agent.post(format!("{}{path}", self.url));
+        let mut response = request.content_type("application/json").send(body.to_string()).unwrap();
+        let mut answer: Value = serde_json::from_reader(response.body_mut().as_reader()).unwrap();
+        let value = answer["value"].take();
+        if response.status().is_success() { Ok(value) } else { Err(value["message"].clone()) }
+    }
+
+    #[track_caller]
+    fn command(&self, path: &str, body: Value) -> Value {
+        match self.try_command(path, &body) {
+            Ok(value) => value,
+            Err(error) => panic!("{path} {body}: {error}"),
+        }
+    }
+
+    pub(crate) fn devtools(&self, command: &str, parameters: Value) -> Value {
+        self.command("/goog/cdp/execute", json!({ "cmd": command, "params": parameters }))
+    }
+
+    pub(crate) fn open(&self, url: &str) {
+        self.command("/url", json!({ "url": url }));
+    }
+
+    pub(crate) fn reload(&self) {
+        self.command("/refresh", json!({}));
+    }
+
+    /// Evaluates a JavaScript expression, and waits for it if it is a promise.
+    #[track_caller]
+    pub(crate) fn eval(&self, expression: &str) -> Value {
+        self.command(
+            "/execute/sync",
+            json!({ "script": format!("return {expression}"), "args": [] }),
+        )
+    }
+
+    #[track_caller]
+    fn patiently<T>(&self, what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
+        let began = Instant::now();
+        while began.elapsed() < PATIENCE {
+            if let Some(value) = attempt() {
+                return value;
+            }
+            thread::sleep(Duration::from_millis(50));
+        }
+        let text = self.eval("location.href + '\\n' + document.body.innerText");
+        panic!("waited in vain for {what}; the page shows {}", text.as_str().unwrap());
+    }
+
+    /// Waits until the expression is true.
+    #[track_caller]
+    pub(crate) fn until(&self, expression: &str) {
+        self.patiently(expression, || {
+            (self.eval(&format!("!!({expression})")) == true).then_some(())
+        });
+    }
+
+    /// Waits until one visible element that matches `css` contains all the texts.
+    #[track_caller]
+    pub(crate) fn sees(&self, css: &str, texts: &[&str]) {
+        self.until(&find(css, texts));
+    }
+
+    /// Clicks with the mouse, once such an element is there.
+    #[track_caller]
+    pub(crate) fn click(&self, css: &str, text: &str) {
+        self.patiently(&format!("a click on {css} {text:?}"), || {
+            let element = self.eval(&find(css, &[text]));
+            let path = format!("/element/{}/click", element[ELEMENT].as_str()?);
+            self.try_command(&path, &json!({})).ok()
+        });
+    }
+
+    /// Presses each key, wherever the focus is.
+    pub(crate) fn press(&self, keys: &str) {
+        let strokes = keys
+            .chars()
+            .flat_map(|key| ["keyDown", "keyUp"].map(|way| json!({ "type": way, "value": key })));
+        let keyboard = json!({ "type": "key", "id": "keys", "actions": Vec::from_iter(strokes) });
+        self.command("/actions", json!({ "actions": [keyboard] }));
+    }
+
+    /// The text of the element that has the focus.
+    pub(crate) fn focused(&self) -> String {
+        self.eval("document.activeElement.textContent").as_str().unwrap().to_owned()
+    }
+
+    #[track_caller]
+    pub(crate) fn tab_to(&self, text: &str) {
+        let reached = (0..60).any(|_| {
+            self.press(TAB);
+            self.focused() == text
+        });
+        assert!(reached, "the tab key does not reach {text:?}");
+    }
+
+    /// The errors in the console since the last call, apart from requests that failed.
+    pub(crate) fn errors(&self) -> Vec<Value> {
+        let log = self.command("/se/log", json!({ "type": "browser" }));
+        log.as_array().unwrap().iter().filter(|line| line["source"] != "network").cloned().collect()
+    }
+
+    fn emulate(&self, width: u32, scheme: &str) {
+        let screen =
+            json!({ "width": width, "height": 700, "deviceScaleFactor": 1, "mobile": false });
+        self.devtools("Emulation.setDeviceMetricsOverride", screen);
+        let features = json!([{ "name": "prefers-color-scheme", "value": scheme }]);
+        self.devtools("Emulation.setEmulatedMedia", json!({ "features": features }));
+    }
+
+    /// Checks that nothing scrolls sideways at either width, and saves pictures in the folder `SCREENSHOTS`, if that is set.
+    #[track_caller]
+    pub(crate) fn look(&self, name: &str) {
+        let folder = env::var_os("SCREENSHOTS");
+        for width in [PHONE, DESKTOP] {
+            self.emulate(width, "light");
+            let excess =
+                "document.documentElement.scrollWidth > document.documentElement.clientWidth";
+            assert_eq!(self.eval(excess), false, "{name} scrolls sideways at {width} px");
+            let Some(folder) = folder.as_deref().map(Path::new) else { continue };
+            fs::create_dir_all(folder).unwrap();
+            for scheme in ["dark", "light"] {
+                self.emulate(width, scheme);
+                let height = self.eval("Math.max(document.body.scrollHeight, innerHeight)");
+                let clip = json!({ "x": 0, "y": 0, "width": width, "height": height, "scale": 1 });
+                let whole = json!({ "clip": clip, "captureBeyondViewport": true });
+                let picture = self.devtools("Page.captureScreenshot", whole);
+                let png = BASE64_STANDARD.decode(picture["data"].as_str().unwrap()).unwrap();
+                fs::write(folder.join(format!("{name}-{width}-{scheme}.png")), png).unwrap();
+            }
+        }
+    }
+}
+
+impl Drop for Browser {
+    fn drop(&mut self) {
+        let _ = self.agent.delete(&self.url).call();
+        // Chromium is in the driver's group, and would outlive a driver that is killed alone.
+        let _ = kill_process_group(Pid::from_child(&self.driver), Signal::KILL);
+        let _ = self.driver.wait();
+    }
+}
+
+/// An expression for the first visible element that matches `css` and contains all the texts.
+pub(crate) fn find(css: &str, texts: &[&str]) -> String {
+    let (css, texts) = (json!(css), json!(texts));
+    format!(
+        "[...document.querySelectorAll({css})].find((element) => element.checkVisibility() && \
+         {texts}.every((text) => element.textContent.includes(text)))"
+    )
+}
+
+fn capabilities() -> Value {
+    let mut flags = vec![
+        "--headless",
+        "--hide-scrollbars",
+        "--disable-gpu",
+        "--disable-dev-shm-usage",
+        "--disable-background-networking",
+        "--disable-component-update",
+        "--disable-sync",
+        "--disable-quic",
+        "--no-first-run",
+        "--no-proxy-server",
+        "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
+    ];
+    // Chromium refuses to start as root with its sandbox.
+    if geteuid().is_root() {
+        flags.push("--no-sandbox");
+    }
+    let mut options = json!({ "args": flags });
+    if let Some(chromium) = on_path("chromium") {
+        options["binary"] = json!(chromium);
+    }
+    json!({ "capabilities": { "alwaysMatch": {
+        "goog:chromeOptions": options,
+        "goog:loggingPrefs": { "browser": "SEVERE" },
+    } } })
+}
