@@ -48,7 +48,7 @@ export function state(word, text = word) {
 
 const UNANSWERED = {
   old_release: 'runs a release of handover that cannot answer',
-  gone: 'is gone',
+  gone: 'is gone or silent',
   no_link: 'cannot be reached over TCP',
   timed_out: 'did not answer in time',
   moved: 'has just passed the task on',

@@ -11,7 +11,7 @@ mod support;
 use std::thread::sleep;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use browser::{Browser, ENTER, ESCAPE, TAB, find};
+use browser::{Browser, ENTER, ESCAPE, TAB, find, painted};
 use serde_json::{Value, json};
 use support::{Shop, cluster_name, until};
 
@@ -356,17 +356,6 @@ impl Scene {
         page.look("drained");
         until("the process ends", || self.shops[1].exited().ok_or_else(String::new));
     }
-}
-
-/// A promise of the time of day at which the browser has drawn a frame after `condition` became true.
-fn painted(condition: &str) -> String {
-    format!(
-        "new Promise((resolve) => new MutationObserver((_, observer) => {{
-            if (!({condition})) return;
-            observer.disconnect();
-            requestAnimationFrame(() => setTimeout(() => resolve(Date.now())));
-        }}).observe(document, {{ subtree: true, childList: true, characterData: true }}))"
-    )
 }
 
 /// Prints the times, and returns their median.

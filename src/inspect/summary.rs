@@ -17,6 +17,7 @@ pub(crate) fn view(me: &NodeId, nodes: &[NodeInfo], missed: &[NodeId]) -> String
     let hears = match (heard, unheard.as_slice()) {
         (0, []) => "it knows no other node".to_owned(),
         (1, []) => "it hears the other node".to_owned(),
+        (2, []) => "it hears both others".to_owned(),
         (heard, []) => format!("it hears all {heard} others"),
         (0, unheard) => format!("it does not hear {}", list(unheard)),
         (heard, unheard) => {

@@ -103,7 +103,7 @@ impl Unanswered {
     pub const fn text(self) -> &'static str {
         match self {
             Self::OldRelease => "runs a release of handover that cannot answer",
-            Self::Gone => "is gone",
+            Self::Gone => "is gone or silent",
             Self::NoLink => "cannot be reached over TCP",
             Self::TimedOut => "did not answer in time",
             Self::Moved => "has just passed the task on",

@@ -51,7 +51,7 @@ fn sentence(by: &NodeId, what: &Happened) -> String {
         }
         Happened::Moved { from, to, cause, gap_ms, redone_ms, step } => {
             let how = match cause {
-                Cause::Crash => "was taken over",
+                Cause::Crash => "went after a crash",
                 Cause::Drain | Cause::Rollback => "was handed over in a drain",
                 Cause::Released => "was released and taken",
                 _ => "moved",

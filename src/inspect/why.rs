@@ -202,7 +202,13 @@ impl Facts<'_> {
             (None, Some(child)) => Why::calm("waits_for_child", text)
                 .advise("ask why the child takes its time")
                 .with_command("why", child.name.as_str()),
-            (None, None) => Why::calm("waits_for_message", text),
+            (None, None) => {
+                // The step may do other work beside, which nothing here can see.
+                let lasts = span(account.began.map_or(0, |began| ms(self.now.since(began))));
+                let text =
+                    format!("is in step {} for {lasts}, and listens for {thing}", account.step);
+                Why::calm("waits_for_message", text)
+            }
         }
     }
 
@@ -415,7 +421,7 @@ fn failing(name: &str, activity: &Activity) -> Why {
     let of = activity.max_attempts.filter(|max| *max < u32::MAX);
     let of = of.map_or_else(String::new, |max| format!(" of {max}"));
     let next = match activity.next_try_ms {
-        Some(next) => format!("next in {}", span(next)),
+        Some(next) => format!("next in {}", span(next.max(1))),
         None => "the next one runs".to_owned(),
     };
     let (reason, advice) = match error.starts_with(STEP) {

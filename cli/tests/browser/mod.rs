@@ -251,3 +251,14 @@ fn capabilities() -> Value {
         "goog:loggingPrefs": { "browser": "SEVERE" },
     } } })
 }
+
+/// A promise of the time of day at which the browser has drawn a frame after `condition` became true.
+pub(crate) fn painted(condition: &str) -> String {
+    format!(
+        "new Promise((resolve) => new MutationObserver((_, observer) => {{
+            if (!({condition})) return;
+            observer.disconnect();
+            requestAnimationFrame(() => setTimeout(() => resolve(Date.now())));
+        }}).observe(document, {{ subtree: true, childList: true, characterData: true }}))"
+    )
+}

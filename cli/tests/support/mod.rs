@@ -71,6 +71,11 @@ impl Shop {
         if let Some(seed) = seed {
             command.args(["--seed", &seed.gossip.to_string()]);
         }
+        Self::launch(command, id)
+    }
+
+    /// The same for a command that has all its arguments.
+    pub(crate) fn launch(mut command: Command, id: &str) -> Self {
         let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap();
         let mut line = String::new();
         BufReader::new(child.stdout.take().unwrap()).read_line(&mut line).unwrap();

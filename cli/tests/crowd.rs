@@ -1,0 +1,164 @@
+//! The figures of "Seeing and steering" in docs/performance.md, with real processes and default timings:
+//!
+//! ```text
+//! cargo build --release -p handover-cli --example shop
+//! ulimit -n 8192; SHOP=$PWD/target/release/examples/shop cargo test -p handover-cli --test crowd -- --ignored --nocapture --test-threads 1
+//! ```
+
+#![allow(clippy::unwrap_used, clippy::expect_used)]
+
+#[allow(dead_code, reason = "the page's own test uses the rest of it")]
+mod browser;
+mod support;
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::process::Command;
+use std::thread::{scope, sleep};
+use std::time::{Duration, Instant};
+
+use browser::{Browser, find};
+use serde_json::{Value, json};
+use support::{Shop, cluster_name, shop_program, until};
+
+fn cluster(nodes: usize) -> Vec<Shop> {
+    let (name, mut shops) = (cluster_name(), Vec::<Shop>::new());
+    for number in 0..nodes {
+        let mut command =
+            Command::new(std::env::var_os("SHOP").map_or_else(shop_program, Into::into));
+        let id = format!("shop-{number}");
+        command.args([&id, "--cluster", &name]);
+        command
+            .args(shops.first().iter().flat_map(|seed| ["--seed".into(), seed.gossip.to_string()]));
+        shops.push(Shop::launch(command, &id));
+    }
+    shops.iter().for_each(|shop| drop(until("it is ready", || shop.get("/ready"))));
+    shops
+}
+
+fn json_of(shop: &Shop, path: &str) -> Value {
+    serde_json::from_str(&shop.get(path).unwrap()).unwrap()
+}
+
+/// Starts tasks, and waits until all of them run, and all nodes answer.
+fn fill(shops: &[Shop], tasks: usize, step_ms: &str) {
+    scope(|threads| {
+        for first in 0..16 {
+            threads.spawn(move || {
+                for task in (first..tasks).step_by(16) {
+                    shops[task % shops.len()]
+                        .run(&format!("import/{task}"), &[("step_ms", step_ms)]);
+                }
+            });
+        }
+    });
+    until("all run", || {
+        let overview = json_of(&shops[0], "/api/overview");
+        let answer =
+            overview["nodes"].as_array().unwrap().iter().filter(|node| node["report"].is_object());
+        let is_so = overview["tasks"]["running"] == tasks && answer.count() == shops.len();
+        is_so.then_some(()).ok_or_else(|| format!("{} {}", overview["view"], overview["summary"]))
+    });
+}
+
+fn report(what: &str, mut times_ms: Vec<f64>) {
+    times_ms.sort_by(f64::total_cmp);
+    let (median, max) = (times_ms[times_ms.len() / 2], times_ms[times_ms.len() - 1]);
+    println!("{what}: median {median:.0} ms, longest {max:.0} ms of {}", times_ms.len());
+}
+
+fn timed(act: impl FnOnce()) -> f64 {
+    let begun = Instant::now();
+    act();
+    begun.elapsed().as_secs_f64() * 1000.0
+}
+
+#[test]
+#[ignore = "a benchmark"]
+fn the_first_screen_of_fifty_nodes_and_twenty_thousand_tasks() {
+    let shops = cluster(50);
+    fill(&shops, 20_000, "20000");
+    for path in
+        ["/api/overview", "/api/tasks", "/api/tasks?failing=true", "/api/task?name=import/7"]
+    {
+        let mut bytes = 0;
+        let ask = |round: usize| {
+            sleep(Duration::from_millis(200));
+            timed(|| bytes = shops[round].get(path).unwrap().len())
+        };
+        report(path, (0..21).map(ask).collect());
+        println!("{path}: {} KB", bytes.div_ceil(1000));
+        assert!(bytes < 200_000);
+    }
+    let Some(page) = Browser::start() else { return };
+    let shown = find("#nodes tbody tr", &["shop-49"]);
+    let source = format!("window.painted = {}", browser::painted(&shown));
+    page.devtools("Page.addScriptToEvaluateOnNewDocument", json!({ "source": source }));
+    let paint = |round: usize| {
+        page.open(&shops[round].url());
+        page.eval("painted.then((at) => at - performance.timeOrigin)").as_f64().unwrap()
+    };
+    report("the page, painted with data", (0..7).map(paint).collect());
+    let sum = "performance.getEntries().reduce((sum, entry) => sum + (entry.transferSize ?? 0), 0)";
+    println!("the page: {:.0} KB", page.eval(sum).as_f64().unwrap() / 1000.0);
+}
+
+fn resident_mib(shop: &Shop) -> f64 {
+    let status =
+        std::fs::read_to_string(format!("/proc/{}/status", shop.pid().as_raw_nonzero())).unwrap();
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
+    line.trim_end_matches("kB").trim().parse::<f64>().unwrap() / 1024.0
+}
+
+/// The steps of all tasks in a second, while orders make events, and `beside` is called again and again.
+fn steps_a_second(shop: &Shop, mut beside: impl FnMut()) -> f64 {
+    let steps = || -> f64 {
+        let page = json_of(shop, "/api/tasks");
+        page["tasks"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .filter_map(|task| task["activity"]["step"].as_f64())
+            .sum()
+    };
+    let (before, begun) = (steps(), Instant::now());
+    while begun.elapsed() < Duration::from_secs(10) {
+        shop.post("/api/task/resume", &[("name", "import/0")]).unwrap();
+        beside();
+        sleep(Duration::from_millis(10));
+    }
+    (steps() - before) / begun.elapsed().as_secs_f64()
+}
+
+#[test]
+#[ignore = "a benchmark"]
+fn a_thousand_streams_of_which_half_stop_reading() {
+    let shops = cluster(1);
+    let shop = &shops[0];
+    fill(&shops, 100, "10");
+    let alone = steps_a_second(shop, || {});
+    println!("nobody listens: {alone:.0} steps a second, {:.0} MiB", resident_mib(shop));
+    let open = |_| {
+        let mut stream = TcpStream::connect(shop.http).unwrap();
+        stream.write_all(b"GET /api/events HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
+        stream.set_nonblocking(true).unwrap();
+        stream
+    };
+    let (mut streams, mut buffer, mut read) =
+        ((0..1000).map(open).collect::<Vec<_>>(), vec![0; 1 << 16], 0);
+    for round in 1..=3 {
+        let watched = steps_a_second(shop, || {
+            read += streams[..500]
+                .iter_mut()
+                .filter_map(|stream| stream.read(&mut buffer).ok())
+                .sum::<usize>();
+            assert!(shop.get("/api/tasks?limit=many").is_err());
+        });
+        println!(
+            "1,000 streams, {round}0 s: {watched:.0} steps a second, {:.0} MiB, {} MB read",
+            resident_mib(shop),
+            read >> 20
+        );
+    }
+    assert!(read > 0);
+}
