@@ -73,29 +73,38 @@ fn timed(act: impl FnOnce()) -> f64 {
     begun.elapsed().as_secs_f64() * 1000.0
 }
 
+/// `CROWD=50x20000` chooses other numbers of nodes and tasks.
 #[test]
 #[ignore = "a benchmark"]
-fn the_first_screen_of_fifty_nodes_and_twenty_thousand_tasks() {
-    let shops = cluster(50);
-    fill(&shops, 20_000, "20000");
+fn the_first_screen_of_a_large_cluster() {
+    for crowd in std::env::var("CROWD").unwrap_or_else(|_| "50x1000,5x20000".into()).split(',') {
+        let (nodes, tasks) = crowd.split_once('x').unwrap();
+        println!("{nodes} nodes, {tasks} tasks");
+        first_screen(nodes.parse().unwrap(), tasks.parse().unwrap());
+    }
+}
+
+fn first_screen(nodes: usize, tasks: usize) {
+    let shops = cluster(nodes);
+    fill(&shops, tasks, "20000");
     for path in
         ["/api/overview", "/api/tasks", "/api/tasks?failing=true", "/api/task?name=import/7"]
     {
         let mut bytes = 0;
         let ask = |round: usize| {
             sleep(Duration::from_millis(200));
-            timed(|| bytes = shops[round].get(path).unwrap().len())
+            timed(|| bytes = shops[round % nodes].get(path).unwrap().len())
         };
         report(path, (0..21).map(ask).collect());
         println!("{path}: {} KB", bytes.div_ceil(1000));
         assert!(bytes < 200_000);
     }
     let Some(page) = Browser::start() else { return };
-    let shown = find("#nodes tbody tr", &["shop-49"]);
+    let shown = find("#nodes tbody tr", &[&shops[nodes - 1].id]);
     let source = format!("window.painted = {}", browser::painted(&shown));
     page.devtools("Page.addScriptToEvaluateOnNewDocument", json!({ "source": source }));
     let paint = |round: usize| {
-        page.open(&shops[round].url());
+        page.open(&shops[round % nodes].url());
         page.eval("painted.then((at) => at - performance.timeOrigin)").as_f64().unwrap()
     };
     report("the page, painted with data", (0..7).map(paint).collect());

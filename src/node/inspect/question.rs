@@ -57,7 +57,7 @@ grows!(Question, "Later");
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub(crate) enum Reply {
-    /// Those of the tasks that the node knows.
+    /// The tasks that the node knows, of those asked for.
     Tasks(
         #[serde(deserialize_with = "limits::list::<_, _, { TaskQuery::MAX_LIMIT }>")] Vec<TaskInfo>,
     ),

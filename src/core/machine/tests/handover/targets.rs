@@ -85,6 +85,8 @@ fn a_receiver_that_cannot_run_it_after_all_refuses_before_the_task_stops() {
         durable: None,
         voters: None,
         labels: Vec::new(),
+        retention: Default::default(),
+        inspects: false,
     };
     for other in &others {
         let record = record(vec![versions("count", 9), versions("special", 9)]);
