@@ -1,6 +1,6 @@
 //! Tasks, as people and tools see them.
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::registry::TaskState;
 use crate::rules::branch::Progress;
@@ -31,7 +31,12 @@ pub struct TaskInfo {
     /// The facts that only its owner knows; none if the owner has not answered.
     pub activity: Option<Activity>,
     /// Why the owner has not answered. The other fields are then what gossip said last.
+    #[serde(default, deserialize_with = "unanswered")]
     pub unanswered: Option<Unanswered>,
+}
+
+fn unanswered<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Unanswered>, D::Error> {
+    Ok(Option::<later::Known<Unanswered>>::deserialize(from)?.map(|known| known.0))
 }
 
 /// The facts about a task that only its owner knows.
@@ -96,6 +101,10 @@ pub enum Unanswered {
     TimedOut,
     /// The task has left that node meanwhile.
     Moved,
+}
+
+impl later::Public for Unanswered {
+    const UNKNOWN: &'static str = "timed_out";
 }
 
 impl Unanswered {

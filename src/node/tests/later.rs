@@ -265,7 +265,8 @@ fn no_frame_is_of_a_kind_that_the_first_release_does_not_know() {
                     StateData Ended EndedReply Desire Desired Vote Votes Found";
     for (today, first) in [
         (words(Message::deserialize), messages),
-        (words(Wire::deserialize), "c n v q a x h"),
+        // The last two go only to peers whose record says that they inspect; tests/releases holds that.
+        (words(Wire::deserialize), "c n v q a x h e m"),
         (words(names::Message::deserialize), "h d q r w y p k"),
         (words(crate::post::Letter::deserialize), "p a t r v"),
     ] {
@@ -380,6 +381,8 @@ fn no_limit_is_above_that_of_a_release_that_may_be_in_the_cluster() {
 fn every_enum_that_nodes_send_each_other_says_how_unknown_variants_are_read() {
     // Frames themselves: an unknown one is dropped whole, and is sent to nobody who does not know it.
     let frames = ["Message", "Wire", "Letter"];
+    // These are in a query of a user, or in what is read from a stopped node's directory: no node sends them to another.
+    let unsent = ["Sort", "AtStart"];
     let mut found = 0;
     for source in sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src")) {
         let source = source.split("mod tests {").next().unwrap();
@@ -390,7 +393,7 @@ fn every_enum_that_nodes_send_each_other_says_how_unknown_variants_are_read() {
             }
             let name = source[at + 5..].split([' ', '<', '{']).next().unwrap();
             let before = source[..at].rsplit("\n\n").next().unwrap();
-            if !before.contains("Deserialize") || frames.contains(&name) {
+            if !before.contains("Deserialize") || frames.contains(&name) || unsent.contains(&name) {
                 continue;
             }
             found += 1;
