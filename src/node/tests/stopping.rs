@@ -81,8 +81,11 @@ async fn a_dry_run_counts_the_room_of_the_takers_and_a_no_reserves_nothing() {
     assert_eq!(targets, [false, true]);
 
     b.close().await;
-    let check = until_reasons(&a, "a", &["last_node"]).await;
-    assert!(check.text.contains("would be lost") && check.only_here.len() >= 2, "{check:?}");
+    // A task has no state to lose before its first checkpoint.
+    let is_alone =
+        |check: &StopCheck| reasons(check) == ["last_node"] && check.only_here.len() >= 2;
+    let check = eventually(async || a.can_stop("a").await.unwrap(), is_alone).await;
+    assert!(check.text.contains("would be lost"), "{check:?}");
     let unknown = a.can_stop("z").await.unwrap_err().to_string();
     assert_eq!(unknown, "no live node is called \"z\": the nodes are a");
     a.close().await;

@@ -20,7 +20,7 @@ pub struct Rehearsal {
     pub moves: Vec<(Name, Option<NodeId>)>,
     /// The first task that runs and would find no node, and how many there are.
     pub stranded: Option<(Name, Lack, usize)>,
-    /// Tasks of which no other live node is known to hold the state or the output.
+    /// Tasks of which no other node that stays is known to hold the state or the output.
     pub only_here: Vec<Name>,
     /// Whether another node stays that can keep copies.
     pub has_keeper: bool,
@@ -95,7 +95,7 @@ impl Machine {
             rehearsal.moves.push((task.name.clone(), to));
         }
         if depth == Depth::Full || keepers.is_empty() {
-            let alone = self.tasks.iter().filter(|task| task.is_only_here(env, &present));
+            let alone = self.tasks.iter().filter(|task| task.is_only_here(env, &keepers));
             rehearsal.only_here = alone.map(|task| task.name.clone()).collect();
         }
         rehearsal
@@ -170,12 +170,12 @@ impl<'a> Takers<'a> {
 }
 
 impl Task {
-    /// Whether this node has its state or output, and none of the nodes that are present is known to.
-    fn is_only_here(&self, env: &Env, present: &[NodeId]) -> bool {
+    /// Whether this node has its state or output, and none of the nodes that stay is known to.
+    fn is_only_here(&self, env: &Env, staying: &[NodeId]) -> bool {
         let owner = self.claims.holder().filter(|owner| owner.phase != Phase::Cancelled);
         let Some(owner) = owner else { return false };
         let has = self.best_held(owner.run).is_some() || self.copied_run(env) == Some(owner.run);
         let mut holders = owner.replicas.iter().chain([&owner.session.node]);
-        has && !holders.any(|node| present.contains(node))
+        has && !holders.any(|node| staying.contains(node))
     }
 }
