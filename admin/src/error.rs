@@ -86,6 +86,7 @@ impl From<HandleError> for ApiError {
         match error {
             HandleError::InvalidName(error) => error.into(),
             HandleError::Closed(closed) => closed.into(),
+            HandleError::Node(error) => error.into(),
             HandleError::Unknown => Self::new(StatusCode::NOT_FOUND, "unknown_task", error),
             HandleError::TimedOut => Self::new(StatusCode::GATEWAY_TIMEOUT, "timed_out", error),
             HandleError::NotReady => Self::new(

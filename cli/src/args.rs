@@ -117,8 +117,8 @@ Examples:
     #[command(after_help = "\
 The node's process normally exits afterwards. The command asks can-stop first,
 and exits with 75 unless the answer is yes. With --watch it exits with 0 after a
-clean drain, 3 if tasks were left behind or the node died, and 5 if the end could
-not be seen: name another node in --url too, for this one stops answering.
+clean drain, 3 if tasks were parked or left behind or the node died, and 5 if the
+end could not be seen: name another node in --url too, for this one stops answering.
 
 Example:
   handover drain shop-3 --watch --url shop-3:7070,shop-4:7070")]

@@ -128,7 +128,9 @@ pub(crate) fn joined<T: ToString>(items: impl IntoIterator<Item = T>) -> String 
 
 /// A sentence about a task with the task's node before it, unless it names that node itself.
 pub(crate) fn on_node(node: &NodeId, text: &str) -> String {
-    match text.split([' ', ',', ';', ':']).any(|word| word == node.as_str()) {
+    // An id such as "a" or "step" may stand in any sentence by chance.
+    let is_word = node.as_str().chars().all(|c| c.is_ascii_alphabetic());
+    match !is_word && text.split([' ', ',', ';', ':']).any(|word| word == node.as_str()) {
         true => text.to_owned(),
         false => format!("on {node} {text}"),
     }

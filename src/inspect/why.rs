@@ -156,14 +156,14 @@ impl Facts<'_> {
             return Why::calm("runtime_blocked", text)
                 .advise("restart that node's process: the task goes on from its last checkpoint");
         }
+        let cut = match self.cut {
+            0 => String::new(),
+            times => format!("; {} cut it off", count(times, "drain has", "drains have")),
+        };
         if hangs(account, self.now, self.drain_budget) {
             let usual = match activity.usual_step_ms {
                 Some(usual) => format!("its steps take {}", span(usual.max(1))),
                 None => format!("a drain waits {}", span(ms(self.drain_budget))),
-            };
-            let cut = match self.cut {
-                0 => String::new(),
-                times => format!("; {} cut it off", count(times, "drain has", "drains have")),
             };
             return Why::urgent(
                 "step_hangs",
@@ -180,7 +180,7 @@ impl Facts<'_> {
         }
         let progress = match activity.next_try_ms {
             Some(next) => format!("sleeps between two steps; step {step} begins in {}", span(next)),
-            None if account.began.is_some() => format!("runs: step {step} for {lasts}"),
+            None if account.began.is_some() => format!("runs: step {step} for {lasts}{cut}"),
             None => format!("runs: step {step} is next"),
         };
         Why::calm(if activity.next_try_ms.is_some() { "sleeping" } else { "running" }, progress)
@@ -326,6 +326,10 @@ impl Facts<'_> {
                 Why::calm("moving", format!("moves to {to} at the end of {step}"))
             }
             Holdup::Stops(Stopping::Pause) => Why::calm("pausing", format!("pauses at the end of {step}")),
+            Holdup::Stops(Stopping::Restart) => Why::calm(
+                "resuming",
+                format!("was paused and resumed, and goes on from its last state after {step}"),
+            ),
             Holdup::Stops(Stopping::Cancel) => {
                 Why::calm("cancelling", format!("is cancelled, and stops at the end of {step}"))
             }

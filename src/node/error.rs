@@ -152,7 +152,7 @@ pub enum RunError {
     UnknownKind(Kind),
     /// Those nodes that can are not among those that may ([`Node::run_on`](crate::Node::run_on)). Nothing was started.
     #[error(
-        "no node that may run the task has the kind {0}: look at the labels and names that were asked for"
+        "the nodes that run {0} lack the labels or ids that the task asks for: start a node that has them, or ask for others"
     )]
     Excluded(Kind),
     /// Those nodes that can, or of which it is not known yet, take no tasks now: they are joining,
@@ -258,6 +258,9 @@ pub enum HandleError {
     /// The node has been closed.
     #[error(transparent)]
     Closed(#[from] NodeClosed),
+    /// [`AnyTask::move_to`](crate::AnyTask::move_to) was given a node that is not there.
+    #[error(transparent)]
+    Node(crate::NodeError),
 }
 
 /// Why there is no output.

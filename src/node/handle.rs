@@ -21,6 +21,8 @@ use crate::rules::branch::{Header, Progress};
 use crate::rules::claim::Want;
 use crate::rules::ids::{InvalidName, Kind, Name, NodeId, RunId};
 use crate::rules::io::CallError;
+use crate::rules::message::Refusal;
+use crate::rules::record::NodeState;
 use crate::task::{Job, unpack_last};
 
 /// How long one node is given to answer a question about a task.
@@ -386,9 +388,12 @@ impl<T> Handle<T> {
         };
         let moving = async {
             loop {
-                let (name, run, node) = (name.clone(), self.run, node.clone());
-                let ask = |reply| Command::Move { name, run, node, reply };
-                self.answered(self.node.call(ask).await?)?;
+                let (name, run, to) = (name.clone(), self.run, node.clone());
+                let ask = |reply| Command::Move { name, run, node: to, reply };
+                match self.node.call(ask).await? {
+                    Some(Err(CallError::NoNode(why))) => return Err(self.not_taken(&node, &why)),
+                    answer => self.answered(answer)?,
+                }
                 // What was said to its holder may be lost, and so may an offer.
                 for _ in 0..ASK_DEADLINE.as_millis() / RETRY.as_millis() {
                     if there().is_some() {
@@ -399,6 +404,29 @@ impl<T> Handle<T> {
             }
         };
         timeout(self.node.0.call_timeout, moving).await.unwrap_or(Err(HandleError::TimedOut))
+    }
+
+    /// Why a move to this node was refused, and the next step.
+    fn not_taken(&self, node: &NodeId, why: &Refusal) -> HandleError {
+        let peers = self.node.peers().into_iter().filter(|peer| peer.gone.is_none());
+        let mut states = peers
+            .map(|peer| (peer.session.node, peer.state))
+            .chain([(self.node.session().node.clone(), self.node.state())]);
+        let state = states.find(|(id, _)| id == node).map(|(_, state)| state);
+        let why = match (why, state) {
+            (_, None) => "is no live node: check the id",
+            (Refusal::NotUp, Some(NodeState::Cordoned)) => "is cordoned: uncordon it first",
+            (Refusal::NotUp, _) => "is starting or stopping: choose another node",
+            (Refusal::Excluded, _) => {
+                "lacks a label that the task asks for, or is not among its nodes: choose another node"
+            }
+            (Refusal::Full, _) => "is full: choose another node, or raise its `max_running`",
+            (Refusal::Incompatible, _) => {
+                "does not run the task's kind, or cannot read its state: choose another node"
+            }
+            (other, _) => return HandleError::Refused(format!("{node} refuses the task: {other}")),
+        };
+        HandleError::Refused(format!("the task stays, since {node} {why}"))
     }
 
     async fn check_kind(&self, name: &Name) -> Result<(), HandleError> {

@@ -2,10 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use handover::NodeId;
 use handover::inspect::{
-    DrainProgress, Happened, Happening, History, NodeInfo, Overview, Unanswered, Verdict,
+    DrainProgress, Happened, Happening, History, NodeInfo, Overview, TaskInfo, TaskQuery,
+    Unanswered, Verdict,
 };
+use handover::{Name, NodeId, TaskState};
 use serde::de::IgnoredAny;
 use serde_json::json;
 
@@ -25,6 +26,10 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// A node that dies in its drain counts as alive until the silence floor has passed.
 const LONGEST_SILENCE: Duration = Duration::from_secs(120);
 const LISTED: usize = 5;
+/// After the drain, tasks in these states get so long to arrive.
+const SETTLE: Duration = Duration::from_secs(3);
+const ON_THE_WAY: [TaskState; 4] =
+    [TaskState::Released, TaskState::Moving, TaskState::Starting, TaskState::Recovering];
 
 pub(super) fn run(remote: &Remote, out: &mut Out, args: &Drain) -> Outcome {
     let node = &args.node;
@@ -46,6 +51,7 @@ pub(super) fn run(remote: &Remote, out: &mut Out, args: &Drain) -> Outcome {
             return Ok(Code::NotNow);
         }
     }
+    let parked_before = parked(remote)?.into_iter().map(|task| task.name).collect();
     let ordered = match has_begun {
         true => Ok(()),
         false => remote.order::<IgnoredAny>("node/drain", &[("node", node.to_string())]).map(drop),
@@ -69,7 +75,11 @@ pub(super) fn run(remote: &Remote, out: &mut Out, args: &Drain) -> Outcome {
     }
     let age_ms = report.filter(|_| has_begun).map_or(0, |report| report.up_ms);
     let from_unix_ms = before.now_unix_ms.saturating_sub(age_ms);
-    Follower { remote, node, asked, age_ms, from_unix_ms }.follow(out)
+    Follower { remote, node, asked, age_ms, from_unix_ms, parked_before }.follow(out)
+}
+
+fn parked(remote: &Remote) -> Result<Vec<TaskInfo>, Failure> {
+    Ok(tasks::list(remote, &[("state", "parked".into())], 0, TaskQuery::MAX_LIMIT)?.value.tasks)
 }
 
 fn find<'a>(overview: &'a Overview, node: &NodeId) -> Option<&'a NodeInfo> {
@@ -86,6 +96,7 @@ struct Follower<'a> {
     age_ms: u64,
     /// That time by a clock of the cluster: older entries are those of earlier processes.
     from_unix_ms: u64,
+    parked_before: Vec<Name>,
 }
 
 impl Follower<'_> {
@@ -183,15 +194,40 @@ impl Follower<'_> {
         });
     }
 
+    /// The tasks that are parked since the drain began. A task counts as moved before its next node has read its state.
+    fn newly_parked(&self) -> Result<Vec<TaskInfo>, Failure> {
+        let begun = Instant::now();
+        while begun.elapsed() < SETTLE {
+            let tasks = self.remote.get::<Overview>("overview", &[])?.value.tasks;
+            if !ON_THE_WAY.iter().any(|state| tasks.contains_key(state.as_str())) {
+                break;
+            }
+            std::thread::sleep(LOOK);
+        }
+        let mut parked = parked(self.remote)?;
+        parked.retain(|task| !self.parked_before.contains(&task.name));
+        Ok(parked)
+    }
+
     fn tell_end(&self, out: &mut Out, end: &Happening) -> Code {
         let is_clean = matches!(end.what, Happened::Drained { left: 0, .. });
-        out.either(&json!({ "node": self.node, "clean": is_clean, "end": end }), |page| {
-            page.text(if is_clean { Tone::Good } else { Tone::Bad }.of(&end.text));
-            if !matches!(end.what, Happened::Drained { left: 0, parked: 0, .. }) {
+        // The node that has answered so far may have exited.
+        let parked = self.newly_parked().unwrap_or_default();
+        let all = json!({ "node": self.node, "clean": is_clean, "end": end, "parked": parked });
+        let is_well = is_clean && parked.is_empty();
+        out.either(&all, |page| {
+            page.text(if is_well { Tone::Good } else { Tone::Bad }.of(&end.text));
+            for task in parked.iter().take(LISTED) {
+                page.indented(plain(format!("{} {}", task.name, task.why.text)));
+            }
+            if parked.len() > LISTED {
+                page.indented(plain(format!("and {} more are parked", parked.len() - LISTED)));
+            }
+            if !is_well || !matches!(end.what, Happened::Drained { parked: 0, .. }) {
                 page.indented(prompt("handover status"));
             }
         });
-        Code::needs_you(!is_clean)
+        Code::needs_you(!is_well)
     }
 
     fn out_of_sight(&self, last: Option<DrainProgress>, nobody_answers: bool) -> Failure {

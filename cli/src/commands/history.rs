@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use handover::inspect::{Happened, Happening, History, HistoryQuery};
 
+use super::{check_node, task};
 use crate::args;
 use crate::failure::{Code, Outcome};
 use crate::out::Out;
@@ -18,6 +19,11 @@ pub(super) fn list(remote: &Remote, out: &mut Out, args: &args::History) -> Outc
     let from = asked_from(args.since);
     let answer = remote.get::<History>("history", &query)?;
     let history = &answer.value;
+    // A name with entries need not exist any more.
+    if history.total == 0 {
+        args.node.iter().try_for_each(|node| check_node(remote, node))?;
+        args.task.iter().try_for_each(|name| task::find(remote, name).map(drop))?;
+    }
     out.either(&answer, |page| {
         entries(page, history, args.task.is_none());
         page.blank();

@@ -13,12 +13,15 @@ mod tasks;
 mod watch;
 
 use clap::CommandFactory;
+use handover::NodeId;
+use handover::inspect::Overview;
 use serde_json::json;
 
 use crate::args::{Args, Command, Common};
 use crate::failure::{Code, Failure, Outcome};
 use crate::out::Out;
 use crate::remote::Remote;
+use crate::text::joined;
 
 pub(crate) fn run(command: Command, common: &Common, out: &mut Out) -> Outcome {
     let remote = || Remote::new(common);
@@ -76,4 +79,15 @@ fn completions(out: &mut Out, shell: clap_complete::Shell) -> Code {
         false => out.write(&script),
     }
     Code::Done
+}
+
+/// Fails for a node that the cluster does not know, so that a typo does not pass for an empty answer.
+fn check_node(remote: &Remote, node: &NodeId) -> Result<(), Failure> {
+    let nodes = remote.get::<Overview>("overview", &[])?.value.nodes;
+    if nodes.iter().any(|info| info.node == *node) {
+        return Ok(());
+    }
+    let known = joined(nodes.iter().map(|info| &info.node));
+    let message = format!("no node is called {:?}: the nodes are {known}", node.as_str());
+    Err(Failure::new(Code::NotFound, "unknown_node", message))
 }

@@ -71,6 +71,9 @@ fn told(order: &str, task: &TaskInfo) -> String {
     match (order, state) {
         ("pause", TaskState::Paused) => format!("{name} is paused on {node}"),
         ("cancel", TaskState::Cancelled) => format!("{name} is cancelled"),
+        ("resume", _) if ["paused", "pausing"].contains(&task.why.reason.as_str()) => {
+            format!("{name} was told to resume, and goes on in a moment")
+        }
         ("move", state) => format!("{name} is on {node}, {}", state.as_str()),
         _ => format!("{name} was told to {order}; now it {}", task.why.text),
     }

@@ -35,7 +35,7 @@ pub(super) fn show(remote: &Remote, out: &mut Out, name: &Name) -> Outcome {
     Ok(Code::Done)
 }
 
-fn find(remote: &Remote, name: &Name) -> Result<Answer<TaskInfo>, Failure> {
+pub(super) fn find(remote: &Remote, name: &Name) -> Result<Answer<TaskInfo>, Failure> {
     let found = remote.get("task", &[("name", name.to_string())]);
     found.map_err(|failure| with_similar(remote, name, failure))
 }

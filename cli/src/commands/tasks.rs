@@ -6,7 +6,7 @@ use handover::TaskState;
 use handover::inspect::{TaskInfo, TaskPage, TaskQuery};
 use serde_json::json;
 
-use super::watch;
+use super::{check_node, watch};
 use crate::args::Tasks;
 use crate::failure::{Code, Failure, Outcome};
 use crate::out::Out;
@@ -36,9 +36,19 @@ pub(super) fn run(remote: &Remote, out: &mut Out, args: &Tasks) -> Outcome {
         });
     }
     let answer = ask()?;
+    if let (0, Some(node)) = (answer.value.total, &args.node) {
+        check_node(remote, node)?;
+    }
     out.either(&answer, |page| draw(page, &answer.value));
     if !out.json && !out.is_closed() {
         remarks(&answer.value).iter().for_each(|remark| out.note(remark));
+        if let (0, Some(kind)) = (answer.value.total, &args.kind)
+            && list(remote, &[("kind", kind.to_string())], 0, 0)?.value.total == 0
+        {
+            out.note(&format!(
+                "No task has the kind {kind}; `handover tasks --sort kind` shows the kinds."
+            ));
+        }
     }
     Ok(Code::Done)
 }

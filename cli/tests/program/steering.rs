@@ -139,3 +139,40 @@ async fn a_drain_that_loses_a_task_or_its_node_is_not_clean() {
     drain.line_with("with 1 task").await;
     assert_eq!(drain.end().await.code, 3);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_forced_drain_names_the_task_that_it_has_parked() {
+    let cluster = Cluster::of(2).await;
+    cluster.pin("pinned", Does::Three, "b").await;
+    cluster.becomes("pinned", TaskState::Running).await;
+    cluster.call(&["drain", "b", "--watch", "--force"]).exits(3).await.says("pinned is parked");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refused_move_and_a_mistyped_filter_name_their_cause() {
+    let cluster = Cluster::of(3).await;
+    cluster.pin("t", Does::Three, "a").await;
+    cluster.becomes("t", TaskState::Running).await;
+    cluster.call(&["move", "t", "--to", "z"]).exits(4).await.warns("the nodes are a, b, c");
+    cluster.call(&["move", "t", "--to", "b"]).exits(1).await.warns("b lacks a label");
+    cluster.call(&["cordon", "c"]).exits(0).await;
+    let node = &cluster.members[0].node;
+    until(async || node.peers().iter().any(|peer| peer.state == NodeState::Cordoned)).await;
+    cluster.call(&["move", "t", "--to", "c"]).exits(1).await.warns("c is cordoned: uncordon");
+
+    for command in ["tasks", "history"] {
+        cluster.call(&[command, "--node", "z"]).exits(4).await.warns("the nodes are a, b, c");
+    }
+    cluster.call(&["tasks", "--node", "b"]).exits(0).await.warns("No task matches");
+    cluster.call(&["tasks", "--kind", "wrok"]).exits(0).await.warns("No task has the kind wrok");
+    cluster.call(&["history", "--task", "T"]).exits(4).await.warns("similar names: t");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pause_that_is_taken_back_is_told_as_such() {
+    let cluster = Cluster::of(1).await;
+    cluster.start("slow", Does::Hang).await;
+    cluster.call(&["pause", "slow"]).exits(0).await;
+    cluster.call(&["resume", "slow"]).exits(0).await.hides("pauses");
+    cluster.call(&["why", "slow"]).run().await.hides("pauses");
+}

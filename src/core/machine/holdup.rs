@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::local::{Doing, Local, Why};
 use super::task::Task;
 use super::{Env, Machine, Needs};
-use crate::rules::claim::{Phase, Spec};
+use crate::rules::claim::{Phase, Spec, Want};
 use crate::rules::ids::{Kind, Name, NodeId, RunId, SessionId};
 use crate::rules::io::Gone;
 use crate::rules::message::Refusal;
@@ -67,6 +67,8 @@ pub enum Stopping {
     Move(Option<NodeId>),
     /// A pause.
     Pause,
+    /// A pause that was taken back before it began.
+    Restart,
     /// A cancellation.
     Cancel,
     /// Another copy or run has won, or branches are to be reconciled.
@@ -137,6 +139,9 @@ impl Task {
             Doing::Stopping(why) => Holdup::Stops(match why {
                 Why::Transfer | Why::Release => {
                     Stopping::Move(local.target().map(|to| to.node.clone()))
+                }
+                Why::Pause if self.desired.as_deref().is_some_and(|it| it.want == Want::Run) => {
+                    Stopping::Restart
                 }
                 Why::Pause => Stopping::Pause,
                 Why::Cancel => Stopping::Cancel,

@@ -96,8 +96,9 @@ impl AnyTask {
     /// As [`Handle::move_to`].
     ///
     /// # Errors
-    /// As there.
+    /// As there; and [`HandleError::Node`] if no live node has this id.
     pub async fn move_to(&self, node: impl AsRef<str>) -> Result<(), HandleError> {
+        self.node.session_of(node.as_ref()).await.map_err(HandleError::Node)?;
         self.handle().move_to(node.as_ref()).await?;
         self.note("move to", NodeId::new(node).ok()).await
     }

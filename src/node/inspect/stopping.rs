@@ -135,7 +135,10 @@ impl Node {
     }
 
     /// The oldest live session of a node, and all live sessions.
-    async fn session_of(&self, node: &str) -> Result<(SessionId, Vec<SessionId>), NodeError> {
+    pub(super) async fn session_of(
+        &self,
+        node: &str,
+    ) -> Result<(SessionId, Vec<SessionId>), NodeError> {
         let all = self.present().await?;
         match all.iter().find(|session| session.node.as_str() == node) {
             Some(session) => Ok((session.clone(), all)),
