@@ -78,8 +78,14 @@ pub(super) fn run(remote: &Remote, out: &mut Out, args: &Drain) -> Outcome {
     Follower { remote, node, asked, age_ms, from_unix_ms, parked_before }.follow(out)
 }
 
+/// A released task that no node can run is parked only some seconds later.
 fn parked(remote: &Remote) -> Result<Vec<TaskInfo>, Failure> {
-    Ok(tasks::list(remote, &[("state", "parked".into())], 0, TaskQuery::MAX_LIMIT)?.value.tasks)
+    let mut parked = Vec::new();
+    for state in [TaskState::Parked, TaskState::Released] {
+        let list = tasks::list(remote, &[("state", state.as_str().into())], 0, TaskQuery::MAX_LIMIT)?;
+        parked.extend(list.value.tasks.into_iter().filter(|task| task.why.needs_you));
+    }
+    Ok(parked)
 }
 
 fn find<'a>(overview: &'a Overview, node: &NodeId) -> Option<&'a NodeInfo> {

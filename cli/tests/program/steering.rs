@@ -145,7 +145,7 @@ async fn a_forced_drain_names_the_task_that_it_has_parked() {
     let cluster = Cluster::of(2).await;
     cluster.pin("pinned", Does::Three, "b").await;
     cluster.becomes("pinned", TaskState::Running).await;
-    cluster.call(&["drain", "b", "--watch", "--force"]).exits(3).await.says("pinned is parked");
+    cluster.call(&["drain", "b", "--watch", "--force"]).exits(3).await.says("1 parked pinned");
 }
 
 #[tokio::test(flavor = "multi_thread")]
