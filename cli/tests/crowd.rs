@@ -14,7 +14,7 @@ mod support;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::process::Command;
-use std::thread::{scope, sleep};
+use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use browser::{Browser, find};
@@ -42,16 +42,11 @@ fn json_of(shop: &Shop, path: &str) -> Value {
 
 /// Starts tasks, and waits until all of them run, and all nodes answer.
 fn fill(shops: &[Shop], tasks: usize, step_ms: &str) {
-    scope(|threads| {
-        for first in 0..16 {
-            threads.spawn(move || {
-                for task in (first..tasks).step_by(16) {
-                    shops[task % shops.len()]
-                        .run(&format!("import/{task}"), &[("step_ms", step_ms)]);
-                }
-            });
-        }
-    });
+    // In bulk: each single start costs a round of gossip, which fifty nodes on one machine cannot afford.
+    for (batch, shop) in (0..tasks / 500).zip(shops.iter().cycle()) {
+        shop.run(&format!("import/{batch}/"), &[("step_ms", step_ms), ("count", "500")]);
+    }
+    shops[0].run("import/", &[("step_ms", step_ms), ("count", &(tasks % 500).to_string())]);
     until("all run", || {
         let overview = json_of(&shops[0], "/api/overview");
         let answer =
@@ -73,7 +68,7 @@ fn timed(act: impl FnOnce()) -> f64 {
     begun.elapsed().as_secs_f64() * 1000.0
 }
 
-/// `CROWD=50x20000` chooses other numbers of nodes and tasks.
+/// `CROWD=20x5000` chooses other numbers of nodes and tasks.
 #[test]
 #[ignore = "a benchmark"]
 fn the_first_screen_of_a_large_cluster() {
@@ -86,9 +81,10 @@ fn the_first_screen_of_a_large_cluster() {
 
 fn first_screen(nodes: usize, tasks: usize) {
     let shops = cluster(nodes);
-    fill(&shops, tasks, "20000");
+    let filled = timed(|| fill(&shops, tasks, "600000"));
+    println!("started in {:.0} s", filled / 1000.0);
     for path in
-        ["/api/overview", "/api/tasks", "/api/tasks?failing=true", "/api/task?name=import/7"]
+        ["/api/overview", "/api/tasks", "/api/tasks?failing=true", "/api/task?name=import/0/7"]
     {
         let mut bytes = 0;
         let ask = |round: usize| {

@@ -8,7 +8,7 @@
 //! cargo run -p handover-cli -- status
 //! ```
 //!
-//! `/start` takes `name`, `label`, `only` (a node), and the fields of [`work::Order`]. `--help` lists the settings. The first
+//! `/start` takes `name`, `label`, `only` (a node), `count` (so many tasks, with a number after the name), and the fields of [`work::Order`]. `--help` lists the settings. The first
 //! line of the output is JSON with the two addresses.
 
 mod firewall;
@@ -155,6 +155,7 @@ struct Place {
     name: String,
     label: Option<String>,
     only: Option<String>,
+    count: Option<u32>,
 }
 
 async fn start(
@@ -164,10 +165,17 @@ async fn start(
 ) -> (StatusCode, String) {
     let started = async {
         let nodes = Nodes::all().labelled(at.label)?.only(at.only)?;
-        Result::<_>::Ok(node.run_on::<Import<1>>(at.name, order, nodes).await?)
+        let numbered = |count| (0..count).map(|number| format!("{}{number}", at.name)).collect();
+        let mut starts = tokio::task::JoinSet::new();
+        for name in at.count.map_or_else(|| vec![at.name.clone()], numbered) {
+            let (node, order, nodes) = (node.clone(), order.clone(), nodes.clone());
+            starts
+                .spawn(async move { node.run_on::<Import<1>>(name, order, nodes).await.map(drop) });
+        }
+        Result::<()>::Ok(starts.join_all().await.into_iter().collect::<Result<_, _>>()?)
     };
     match started.await {
-        Ok(_) => (StatusCode::ACCEPTED, String::new()),
+        Ok(()) => (StatusCode::ACCEPTED, String::new()),
         Err(error) => (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")),
     }
 }
