@@ -11,9 +11,8 @@ use crate::rules::lease::{Epoch, Fence};
 /// A store that decides who has a task, for [`Mode::External`](crate::Mode::External): it mints the epochs, each for one
 /// session, so that two nodes can never hold a task under the same one, whatever the network does.
 ///
-/// **Nothing in this release calls it**: [`NodeBuilder::mode`](crate::NodeBuilder::mode) refuses `External`. It is here so
-/// that stores can be written, and tested against [`MemoryLeases`], which does what is asked in the fewest lines. What
-/// works today in every mode is the other half: give [`Cx::fence`](crate::Cx::fence) to the store with every write, and have
+/// **No node calls it**: a node takes a [`Store`](crate::store::Store), which keeps states too. This trait stays for programs
+/// that use it themselves; [`MemoryLeases`] does what it asks in the fewest lines. In every mode you can give [`Cx::fence`](crate::Cx::fence) to the store with every write, and have
 /// it refuse what [`Fence::accepted_over`] refuses.
 ///
 /// Everything is one atomic operation on one record for each name, which is never deleted while the name may be used

@@ -120,6 +120,7 @@ mod released;
 #[path = "core/mod.rs"]
 pub(crate) mod rules;
 pub mod signal;
+pub mod store;
 mod task;
 #[cfg(test)]
 mod test_log;
@@ -153,6 +154,7 @@ pub use self::rules::reason::StartReason;
 pub use self::rules::record::NodeState;
 pub use self::rules::time::Time;
 pub use self::rules::timing::{InvalidTiming, Pace, Timing};
+pub use self::store::Enqueue;
 pub use self::task::{
     Branch, Cx, DecodeError, EncodeError, Job, Reconciled, RegisterError, Retry, Run, RunCx,
     Running, Step, Task, Tracked, Value, assert_resumable, decode, encode,

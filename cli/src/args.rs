@@ -404,11 +404,14 @@ pub(crate) struct Settings {
 }
 
 fn modes() -> impl TypedValueParser<Value = Mode> {
-    PossibleValuesParser::new(["available", "lonely", "quorum"]).map(|mode| match &*mode {
-        "lonely" => Mode::Lonely,
-        "quorum" => Mode::Quorum,
-        _ => Mode::Available,
-    })
+    PossibleValuesParser::new(["available", "lonely", "quorum", "external"]).map(
+        |mode| match &*mode {
+            "lonely" => Mode::Lonely,
+            "quorum" => Mode::Quorum,
+            "external" => Mode::External,
+            _ => Mode::Available,
+        },
+    )
 }
 
 fn choices() -> impl TypedValueParser<Value = OnLostState> {

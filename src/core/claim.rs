@@ -415,6 +415,13 @@ pub struct Spec {
     pub nodes: Option<Box<Nodes>>,
 }
 
+impl Spec {
+    /// Whether the task counts against `max_running`. The library's own kinds, which start other tasks, must run on full nodes.
+    pub fn takes_place(&self) -> bool {
+        !self.kind.as_str().starts_with("handover.")
+    }
+}
+
 /// What the user wants of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(remote = "Self")]

@@ -3,6 +3,7 @@
 // A library of its own inside the crate: its items are `pub`, and the root chooses what users see.
 #![allow(unreachable_pub)]
 
+pub mod absence;
 pub mod branch;
 pub mod claim;
 pub mod claims;
@@ -25,6 +26,7 @@ pub mod names;
 pub mod nodes;
 pub mod placement;
 pub mod published;
+pub mod queue;
 pub mod reason;
 pub mod reconcile;
 pub mod record;

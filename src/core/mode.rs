@@ -33,7 +33,8 @@ pub enum Mode {
     /// without their votes. No task runs twice, under the assumptions in `docs/protocol.md`, 2.3; where no
     /// majority is left, none runs.
     Quorum,
-    /// A store outside of the cluster decides who has a task.
+    /// A [store](crate::NodeBuilder::store) outside of the cluster decides who has a task, and keeps its state. Tasks
+    /// outlive all nodes, and the store refuses each write of a copy that has lost its task. See `docs/postgres.md`.
     External,
     /// One that this build does not know: what is held in it is seen, and not taken over (Rule 11).
     Unknown,

@@ -135,6 +135,7 @@ impl Prospect {
         };
         let last = (!rehearsal.has_keeper && held > 0).then(|| {
             let fate = match rehearsal.durable {
+                _ if rehearsal.stored => "would wait in the store until another node starts",
                 true => "would wait on its disk until it starts again",
                 false => "would be lost",
             };

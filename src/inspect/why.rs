@@ -128,6 +128,7 @@ impl Facts<'_> {
                 "stored",
                 format!("lies on the disk of {node}, which has just started and first asks the others for newer checkpoints"),
             ),
+            TaskState::Waiting => Why::calm("waits_for_room", "waits for a node"),
             TaskState::Released => Why::calm("released", format!("was let go of by {node}")),
             TaskState::Moving => Why::calm("moving", "is on its way to another node"),
             TaskState::Starting | TaskState::Recovering => {
@@ -190,13 +191,18 @@ impl Facts<'_> {
         let text = format!("waits for {thing}");
         let is_long =
             self.now.since(account.busy_since) > PATIENCE + account.usual.unwrap_or_default();
-        match (account.held, account.children.first()) {
+        match (&account.held, account.children.first()) {
             (Some(Held::Replica), _) => Why::calm("unreplicated", text)
                 .advise("look at the links to the other nodes, and at their disks")
                 .urgent_if(is_long),
             (Some(Held::Permit), _) => {
                 Why::calm("unheard", text).advise("look at the node's network")
             }
+            (Some(Held::Store), _) => Why::calm("waits_for_store", text).advise(
+                "see whether `handover status` shows the store as away, or a transaction has locked the task's record",
+            ),
+            (Some(Held::Owner(_)), _) => Why::calm("stands_by", text)
+                .advise("mend the network between the two nodes: until then the task runs there"),
             (None, Some(child)) if child.for_room => Why::calm("waits_for_room", text)
                 .advise("raise `max_running`, or start another node, if tasks do not end soon"),
             (None, Some(child)) => Why::calm("waits_for_child", text)
@@ -405,9 +411,13 @@ fn waits_for(account: &Account) -> Option<String> {
         0 | 1 => String::new(),
         all => format!(" and {} more", all - 1),
     };
-    Some(match (account.held, account.children.first()) {
+    Some(match (&account.held, account.children.first()) {
         (Some(Held::Replica), _) => "another node to acknowledge its forced checkpoint".to_owned(),
         (Some(Held::Permit), _) => "its node to be heard again".to_owned(),
+        (Some(Held::Store), _) => "its store to answer".to_owned(),
+        (Some(Held::Owner(owner)), _) => {
+            format!("{owner} to let go of it, which holds it in the store")
+        }
         (None, Some(child)) if child.for_room => {
             format!("room for its child {}{more}: every node is full", child.name)
         }

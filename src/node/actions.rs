@@ -67,6 +67,7 @@ impl Control {
                 self.tally.begun(self.clock.boot(), &spec.name, spec.run, &from);
                 let retried = self.machine.own(&spec.name).is_some_and(Own::is_retried);
                 self.runner.expect(&spec.name, Past { as_is, failed, closely, proof, retried });
+                self.runner.expect_arrival(self.arrival(&spec, &from));
                 self.runner.start(spec, lease, from, lineage, seq);
             }
             Action::Reepoch { name, lease } => self.runner.reepoch(&name, lease),
@@ -145,7 +146,10 @@ impl Control {
                     let _ = caller.send(result);
                 }
             }
-            Action::Drained => self.finish_drain(None),
+            Action::Drained => match (self.awaits_store(), &mut self.stored) {
+                (true, Some(stored)) => stored.ends_drain = true,
+                _ => self.finish_drain(None),
+            },
             Action::Stays { running } => {
                 let replies = std::mem::take(&mut self.goodbye);
                 tokio::spawn(async move {
@@ -216,6 +220,7 @@ impl Control {
                 self.machine.revision_of(&claim.session).map(str::to_owned)
             }
         });
+        claim.inspect(|claim| self.store_order(claim));
         if claim.is_none() {
             self.progress.remove(name);
             self.unrecorded.remove(name);

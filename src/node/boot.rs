@@ -27,6 +27,7 @@ use super::peers::Peers;
 use super::queries::Queries;
 use super::registrations::Registrations;
 use super::seeds::{Named, Seeds};
+use super::stored::Stored;
 use super::tally::Tally;
 use super::{Inner, Node, fresh_uuid, metrics, revision};
 use crate::clock;
@@ -38,6 +39,7 @@ use crate::rules::ids::SessionId;
 use crate::rules::limits;
 use crate::rules::machine::{Machine, MachineConfig};
 use crate::rules::record::NodeRecord;
+use crate::store::client::Client;
 use crate::task::{Host, Kinds, Runner, RunnerConfig, Throttle};
 
 /// Requests of handles that wait for the control loop; a handle waits beyond that.
@@ -51,6 +53,7 @@ const PORT_ATTEMPTS: usize = 16;
 struct Up {
     session: SessionId,
     address: SocketAddr,
+    store: Option<Arc<Client>>,
 }
 
 /// Starts a node.
@@ -68,7 +71,8 @@ pub(super) async fn start(mut config: Config) -> Result<Node, StartError> {
     let booting = settings.data_dir.as_ref().map_or(Duration::ZERO, |_| comparing);
     let convergence = config.timing.convergence();
     let dead_after = dead_after(&config.timing);
-    let (call_timeout, executor) = (settings.call_timeout, settings.executor);
+    let (call_timeout, executor, mode) =
+        (settings.call_timeout, settings.executor, settings.mode());
 
     let (ready, started) = oneshot::channel();
     let host = Host::default();
@@ -77,7 +81,7 @@ pub(super) async fn start(mut config: Config) -> Result<Node, StartError> {
         tasks,
         kinds: kinds.clone(),
         board: board.clone(),
-        commands: queue,
+        commands: (commands.downgrade(), queue),
         host: host.clone(),
     };
     let running = Running::spawn(executor, launch(parts, ready)).map_err(StartError::Thread)?;
@@ -110,6 +114,8 @@ pub(super) async fn start(mut config: Config) -> Result<Node, StartError> {
         convergence,
         dead_after,
         kinds,
+        mode,
+        store: up.store,
         running,
     });
     let weak = Arc::downgrade(&inner);
@@ -134,7 +140,7 @@ struct Parts {
     tasks: Handle,
     kinds: Arc<Kinds>,
     board: Arc<Board>,
-    commands: mpsc::Receiver<Command>,
+    commands: (mpsc::WeakSender<Command>, mpsc::Receiver<Command>),
     host: Host,
 }
 
@@ -142,7 +148,8 @@ struct Parts {
 async fn launch(parts: Parts, ready: oneshot::Sender<Result<Up, StartError>>) {
     match assemble(parts).await {
         Ok((control, inputs)) => {
-            let up = Up { session: control.me.clone(), address: control.address };
+            let store = control.stored.as_ref().map(|stored| stored.client.clone());
+            let up = Up { session: control.me.clone(), address: control.address, store };
             // Whoever wanted the node may have stopped waiting: then it ends before it began.
             if ready.send(Ok(up)).is_ok() {
                 Box::pin(control.run(inputs)).await;
@@ -153,7 +160,7 @@ async fn launch(parts: Parts, ready: oneshot::Sender<Result<Up, StartError>>) {
 }
 
 async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
-    let Parts { config, tasks, kinds, board, commands, host } = parts;
+    let Parts { config, tasks, kinds, board, commands: (to_self, commands), host } = parts;
     let settings = &config.settings;
     let (clock, network) = (settings.clock.clone(), settings.network.clone());
     let wall_ms = clock.wall_ms();
@@ -215,7 +222,7 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
             me: me.clone(),
             record,
             timing: config.timing.clone(),
-            mode: settings.mode,
+            mode: settings.mode(),
             kind_modes: kinds.modes(),
             voters: config.voters.clone(),
             replicas: settings.replicas,
@@ -241,7 +248,7 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
             clock: clock.clone(),
             revision: revision.clone(),
             kinds,
-            mode: settings.mode,
+            mode: settings.mode(),
             throttle: Throttle {
                 interval: settings.checkpoint_interval,
                 bytes: settings.checkpoint_bytes,
@@ -264,7 +271,12 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
         settings.max_registrations,
         common,
     );
+    let stored = settings.store.clone().map(|store| {
+        let client = Client::new(store, &me, clock.clone(), settings.store_grace);
+        Stored::start(client, to_self, (board.clone(), clock.clone()))
+    });
     let control = Control {
+        stored,
         cluster: settings.cluster.clone(),
         chronicle: Chronicle::new(&me, now, wall_ms),
         promises: Promises::default(),
@@ -498,7 +510,7 @@ mod tests {
             tasks: Handle::current(),
             kinds: Arc::default(),
             board: Arc::new(Board::new(4096)),
-            commands: queue,
+            commands: (commands.downgrade(), queue),
             host: Host::default(),
         };
         let (control, inputs) = assemble(parts).await.unwrap();

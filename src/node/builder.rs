@@ -22,6 +22,7 @@ use crate::rules::mode::{Mode, Voters};
 use crate::rules::placement::Rebalancing;
 use crate::rules::placement::Strategy;
 use crate::rules::timing::Timing;
+use crate::store::Store;
 use crate::task::{Job, Kinds, RegisterError};
 
 /// Ends the process.
@@ -42,7 +43,10 @@ pub(super) struct Settings {
     pub(super) rollout: Option<u64>,
     /// None for the mode's preset.
     pub(super) timing: Option<Timing>,
-    pub(super) mode: Mode,
+    /// None for `external` with a store, and `available` without.
+    pub(super) chosen_mode: Option<Mode>,
+    pub(super) store: Option<Arc<dyn Store>>,
+    pub(super) store_grace: Duration,
     pub(super) voters: Vec<String>,
     pub(super) last_resort: LastResort,
     pub(super) end_if_blocked: bool,
@@ -97,7 +101,9 @@ impl NodeBuilder {
             revision: None,
             rollout: None,
             timing: None,
-            mode: Mode::default(),
+            chosen_mode: None,
+            store: None,
+            store_grace: Duration::from_secs(60),
             voters: Vec::new(),
             last_resort: Arc::new(|| std::process::abort()),
             end_if_blocked: false,
@@ -249,9 +255,34 @@ impl NodeBuilder {
     }
 
     /// What the node does when it cannot tell a dead peer from a cut; all nodes should do the same. A kind of tasks
-    /// can have a mode of its own ([`Task::mode`](crate::Task::mode)). Default: [`Mode::Available`].
+    /// can have a mode of its own ([`Task::mode`](crate::Task::mode)). Default: [`Mode::Available`], and with a
+    /// [store](NodeBuilder::store) [`Mode::External`].
     pub fn mode(mut self, mode: Mode) -> Self {
-        self.0.mode = mode;
+        self.0.chosen_mode = Some(mode);
+        self
+    }
+
+    /// The store that decides about tasks in [`Mode::External`] and keeps them, the same on all nodes: a database, as with
+    /// the crate `handover-postgres`. That mode becomes the node's, unless [`NodeBuilder::mode`] names another.
+    pub fn store(mut self, store: impl Store) -> Self {
+        self.0.store = Some(Arc::new(store));
+        self
+    }
+
+    /// Lets tasks [wait](Node::enqueue) in a cluster without a store; all nodes should do the same. The queue is the state of a
+    /// task, `handover.queue`, which takes no place of `max_running`: it moves in a deploy, has replicas, and outlives a stop of
+    /// all nodes only with data directories. It holds 50,000 tasks or 16 MiB of args. Each change copies all of it, so enqueue
+    /// many tasks at once rather than one after the other. During a cut each side has a copy and keeps limits for itself; the
+    /// copies are merged afterwards.
+    pub fn queue(self) -> Self {
+        self.task(super::stored::Keeper)
+    }
+
+    /// How long tasks in [`Mode::External`] begin further steps while their store does not answer. Then they pause until it
+    /// does. If only this node is cut off, from the store and from its peers, its tasks can run twice for that long; the
+    /// store accepts the writes of one copy. Default: 60 s; less than 3 s counts as 3 s.
+    pub fn store_grace(mut self, grace: Duration) -> Self {
+        self.0.store_grace = grace.max(Duration::from_secs(3));
         self
     }
 
@@ -414,6 +445,11 @@ pub(super) struct Config {
 }
 
 impl Settings {
+    pub(super) fn mode(&self) -> Mode {
+        let default = if self.store.is_some() { Mode::External } else { Mode::default() };
+        self.chosen_mode.unwrap_or(default)
+    }
+
     /// Everything that can be told without touching the outside.
     pub(super) fn check(mut self) -> Result<Config, StartError> {
         if let Some(error) = self.bad_task.take() {
@@ -428,16 +464,16 @@ impl Settings {
         if labels.len() > limits::OF_ONE {
             return Err(StartError::TooManyLabels { limit: limits::OF_ONE });
         }
-        let modes: Vec<Mode> = self.kinds.modes().into_values().chain([self.mode]).collect();
+        let modes: Vec<Mode> = self.kinds.modes().into_values().chain([self.mode()]).collect();
         // What `quorum` needs is right for the others too, and voters keep time with those that they vote for.
         let is_quorum = modes.contains(&Mode::Quorum) || !self.voters.is_empty();
-        let preset = if is_quorum { Mode::Quorum } else { self.mode };
+        let preset = if is_quorum { Mode::Quorum } else { self.mode() };
         let timing = self.timing.take().unwrap_or_else(|| Timing::of_mode(preset));
         timing.check()?;
         let voters = self.voters.iter().map(NodeId::new).collect::<Result<Voters, _>>()?;
         for mode in modes {
             timing.check_mode(mode)?;
-            check_mode(mode, &voters)?;
+            check_mode(mode, &voters, self.store.is_some())?;
         }
         self.network_limits.check()?;
         let advertised_within = self
@@ -474,7 +510,7 @@ impl Settings {
 }
 
 /// Whether this build does what a mode promises.
-fn check_mode(mode: Mode, voters: &Voters) -> Result<(), StartError> {
+fn check_mode(mode: Mode, voters: &Voters, has_store: bool) -> Result<(), StartError> {
     match mode {
         Mode::Available | Mode::Lonely => Ok(()),
         Mode::Quorum if !voters.is_empty() => Ok(()),
@@ -482,10 +518,10 @@ fn check_mode(mode: Mode, voters: &Voters) -> Result<(), StartError> {
             mode,
             why: "nobody votes: name the nodes that do, the same on every node (`voters`)",
         }),
-        Mode::External => Err(StartError::Mode {
-            mode,
-            why: "no lease store can be given to a node in this release",
-        }),
+        Mode::External if has_store => Ok(()),
+        Mode::External => {
+            Err(StartError::Mode { mode, why: "nobody decides: give the node its `store`" })
+        }
         _ => Err(StartError::Mode { mode, why: "this build does not keep what it promises" }),
     }
 }

@@ -29,6 +29,7 @@ use super::pending::Pending;
 use super::queries::Queries;
 use super::registrations::Registrations;
 use super::seeds::Named;
+use super::stored::Stored;
 use super::tally::Tally;
 use crate::checkpoint::{Answer, QueueFull, StoreWorker};
 use crate::clock::{self, SharedClock};
@@ -105,6 +106,8 @@ pub(super) struct Control {
     /// What the store was too busy to be asked for.
     pub(super) backlog: Backlog<QueueFull<Pending>>,
     pub(super) disk: Keep,
+    /// The external store, if the node has one.
+    pub(super) stored: Option<Stored>,
     pub(super) peers: Peers,
     /// The newest committed progress of what is run or kept here, and the last of what ended here.
     pub(super) progress: BTreeMap<Name, (RunId, Progress)>,
@@ -269,7 +272,9 @@ impl Control {
             tracing::warn!(target: "handover::drain", "the drain budget is spent: steps are dropped, what is left is released");
             self.feed(Event::DrainNow);
         }
-        if self.draining.as_ref().is_some_and(|draining| draining.is_hopeless(now)) {
+        let is_stored =
+            self.stored.as_ref().is_some_and(|it| it.ends_drain) && !self.awaits_store();
+        if is_stored || self.draining.as_ref().is_some_and(|draining| draining.is_hopeless(now)) {
             self.finish_drain(None);
         }
         if let Some(peers) = self.peers.changed(now, self.machine.members()) {
@@ -393,6 +398,9 @@ impl Control {
             .map(Own::claim)
             .any(|claim| claim.phase == Phase::Running && claim.terms.mode == Mode::Quorum);
         let closures = self.runner.cancel_all();
+        if let Some(stored) = self.stored.take().filter(|_| left) {
+            stored.leave().await;
+        }
         let deserted = self.ending == Some(Ending::Deserted);
         if deserted {
             self.board.close();

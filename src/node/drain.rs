@@ -40,7 +40,7 @@ impl Trigger for Signals {
 pub struct DrainReport {
     /// Tasks that run on another node now, with their state.
     pub moved: usize,
-    /// Tasks that are kept until some node can run them: by another node, or on this node's disk.
+    /// Tasks that are kept until some node can run them: by another node, by the store, or on this node's disk.
     pub parked: usize,
     /// Of those parked, the ones whose last commit is on this node's disk alone, as when no peer is
     /// left: they go on from there once a node is started on its data directory, and not before.

@@ -34,6 +34,8 @@ enum Fate {
 pub(super) struct Keepers {
     /// The names whose last commit its own disk has.
     pub(super) stored: BTreeSet<Name>,
+    /// The names that need no node to keep them, as those whose last commit an external store has.
+    pub(super) in_store: BTreeSet<Name>,
     /// The nodes that there is a link to, and that stay.
     pub(super) linked: BTreeSet<NodeId>,
     /// The names that other nodes have, and whether they only keep them.
@@ -181,7 +183,7 @@ impl Draining {
         &mut self,
         now: Time,
         own: &BTreeMap<Name, Claim>,
-        Keepers { stored, linked, elsewhere, unrunnable }: &Keepers,
+        Keepers { stored, in_store, linked, elsewhere, unrunnable }: &Keepers,
         abort: Option<Signal>,
     ) -> &DrainReport {
         let mut report = DrainReport {
@@ -212,6 +214,7 @@ impl Draining {
                 {
                     report.released += 1;
                 }
+                Fate::Released { .. } if in_store.contains(name) => report.parked += 1,
                 Fate::Released { .. } if stored.contains(name) => {
                     report.parked += 1;
                     report.only_on_disk += 1;
@@ -231,6 +234,7 @@ impl Draining {
             // Not handed over, yet somebody or something else keeps its state.
             let replicated = claim.replicas.iter().any(|node| linked.contains(node));
             match claim.phase {
+                _ if in_store.contains(name) => report.parked += 1,
                 Phase::Parked { .. } | Phase::Quarantined | Phase::Paused
                     // What was never committed is its spec alone, which peers have.
                     if stored.contains(name)
@@ -262,7 +266,13 @@ mod tests {
     fn kept(on_disk: bool, linked: &[&str]) -> Keepers {
         let stored = on_disk.then(|| name("t")).into_iter().collect();
         let (elsewhere, unrunnable) = (BTreeMap::new(), BTreeSet::new());
-        Keepers { stored, linked: nodes(linked).collect(), elsewhere, unrunnable }
+        Keepers {
+            stored,
+            in_store: BTreeSet::new(),
+            linked: nodes(linked).collect(),
+            elsewhere,
+            unrunnable,
+        }
     }
 
     fn own(phase: Phase, replicas: &[&str]) -> BTreeMap<Name, Claim> {

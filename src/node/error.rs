@@ -203,6 +203,19 @@ pub enum RunError {
     /// The node has been closed. If that was during the call, the task may have been started.
     #[error(transparent)]
     Closed(#[from] NodeClosed),
+    /// The store does not answer. Another call with the same name joins whatever was started.
+    #[error("{0}; call again, the same name joins what may have been started")]
+    Store(#[from] crate::store::StoreError),
+    /// [`Node::enqueue`](crate::Node::enqueue) was called on a node where the kind has no queue. Nothing was started.
+    #[error(
+        "tasks of kind {0} have no queue to wait in: build the nodes with `queue()`, or with a `store` and the kind in `Mode::External`"
+    )]
+    NoQueue(Kind),
+    /// The [queue](crate::NodeBuilder::queue) that the nodes keep is full. Nothing was started.
+    #[error(
+        "the queue has 50,000 tasks, or 16 MiB of args: try again later, or give the nodes a `store`, where millions can wait"
+    )]
+    QueueFull,
 }
 
 /// Why `pause`, `resume` or `cancel` had no effect.

@@ -16,6 +16,9 @@ use crate::rules::timing::{Pace, Timing};
 const GOODBYE: Duration = Duration::from_secs(1);
 const BUSY_DISK: Duration = Duration::from_secs(10);
 
+const STORED: &str = "The store keeps each checkpoint: tasks outlive a stop of all nodes at once. It keeps an ended run for seven \
+                      days, unless the kind has a retention of its own.";
+
 impl NodeBuilder {
     /// Tells people what this configuration promises: how soon tasks are taken over, for how long one can run twice, how
     /// much work a crash costs, and which grace period the process needs. Each text is about one subject; the wording may
@@ -46,6 +49,7 @@ impl Node {
 pub(super) struct Promises {
     timing: Timing,
     mode: Mode,
+    store_grace: Duration,
     kind_modes: BTreeMap<Kind, Mode>,
     retentions: BTreeMap<Kind, Duration>,
     voters: Voters,
@@ -64,7 +68,8 @@ impl Promises {
         let settings = &config.settings;
         Self {
             timing: config.timing.clone(),
-            mode: settings.mode,
+            mode: settings.mode(),
+            store_grace: settings.store_grace,
             kind_modes: settings.kinds.modes(),
             retentions: settings.kinds.retentions(),
             voters: config.voters.clone(),
@@ -89,7 +94,7 @@ impl Promises {
             self.lost_host(mode),
             self.twice(mode),
         ];
-        for other in [Mode::Available, Mode::Lonely, Mode::Quorum] {
+        for other in [Mode::Available, Mode::Lonely, Mode::Quorum, Mode::External] {
             let kinds = self.kind_modes.iter().filter(|(_, of)| **of == other && other != mode);
             let kinds: Vec<&str> = kinds.map(|(kind, _)| kind.as_str()).collect();
             if !kinds.is_empty() {
@@ -101,6 +106,10 @@ impl Promises {
             }
         }
         all.extend(self.votes());
+        if mode == Mode::External && self.kind_modes.values().all(|of| *of == mode) {
+            all.extend([self.repeated(), STORED.to_owned()]);
+            return all;
+        }
         all.extend([self.crash(), self.copies(), self.disk(), self.retention()]);
         all
     }
@@ -184,6 +193,13 @@ impl Promises {
                 time(timing.fenced_within(&longest)),
             );
         }
+        if mode == Mode::External {
+            return format!(
+                "The store accepts the writes of one copy of a task alone. Without the store a node begins steps for {} more, \
+                 and then waits; if it is cut off from its peers as well, its tasks can run twice for that long.",
+                time(self.store_grace),
+            );
+        }
         let cut = timing.silence_floor.saturating_mul(6).max(Duration::from_secs(60));
         let halves = format!(
             "for {} in a cut of {}, with steps of {}. The second copy stops within {} after the cut has ended, or {} with \
@@ -252,6 +268,10 @@ impl Promises {
         if self.replicas == 0 && self.data_dir.is_none() {
             return "A crash loses the whole state of the node's tasks.".into();
         }
+        self.repeated()
+    }
+
+    fn repeated(&self) -> String {
         if self.checkpoint_interval.is_zero() {
             return "A crash repeats the step under way, and those whose checkpoints were still on their way.".into();
         }
@@ -317,6 +337,7 @@ const fn meaning(mode: Mode) -> &'static str {
             "a node that nobody hears stops its tasks, so the cluster needs three nodes"
         }
         Mode::Quorum => "a node runs a task only while a majority of the voters hears it",
+        Mode::External => "a store decides which node runs a task, and keeps its state",
         _ => "a node goes on with its tasks, also when the network is cut",
     }
 }

@@ -11,6 +11,7 @@ use futures_core::Stream;
 use futures_util::stream;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::{sleep, timeout};
+use uuid::Uuid;
 
 use super::Node;
 use super::command::Command;
@@ -23,6 +24,7 @@ use crate::rules::ids::{InvalidName, Kind, Name, NodeId, RunId};
 use crate::rules::io::CallError;
 use crate::rules::message::Refusal;
 use crate::rules::record::NodeState;
+use crate::store::{End, Record, Stage};
 use crate::task::{Job, unpack_last};
 
 /// How long one node is given to answer a question about a task.
@@ -47,6 +49,8 @@ pub struct Handle<T> {
     node: Node,
     name: Result<Name, InvalidName>,
     run: Option<RunId>,
+    /// In the place of `run`, for a run that only the store knew when the handle was made.
+    stored: Option<Uuid>,
     /// The kind that the task must have; none for any.
     kind: Option<&'static str>,
     task: PhantomData<fn() -> T>,
@@ -69,7 +73,7 @@ impl<T> fmt::Debug for Handle<T> {
 
 impl Handle<()> {
     pub(super) const fn of_any_kind(node: Node, name: Result<Name, InvalidName>) -> Self {
-        Self { node, name, run: None, kind: None, task: PhantomData }
+        Self { node, name, run: None, stored: None, kind: None, task: PhantomData }
     }
 }
 
@@ -78,7 +82,14 @@ impl<T> Handle<T> {
     where
         T: Job,
     {
-        Self { node, name, run, kind: Some(T::kind()), task: PhantomData }
+        Self { node, name, run, stored: None, kind: Some(T::kind()), task: PhantomData }
+    }
+
+    pub(super) fn stored(node: Node, name: Name, run: Uuid) -> Self
+    where
+        T: Job,
+    {
+        Self { stored: Some(run), ..Self::new(node, Ok(name), None) }
     }
 
     /// The task's name.
@@ -101,6 +112,7 @@ impl<T> Handle<T> {
         match self.run {
             // Gossip of our own run has not come round yet.
             Some(run) if entry.run < run => None,
+            _ if self.stored.is_some_and(|run| run != entry.run.uuid) => None,
             _ => Some(entry),
         }
     }
@@ -212,7 +224,15 @@ impl<T> Handle<T> {
         T: Job,
     {
         let name = self.name.clone()?;
+        if self.run.is_none()
+            && let Some(record) = self.node.until_known(&name, self.stored).await?
+        {
+            return self.stored_output(name, record);
+        }
         let (state, run, note) = self.ended(&name).await?;
+        if self.stored.is_some_and(|stored| stored != run.uuid) {
+            return Err(OutputError::Superseded);
+        }
         match state {
             TaskState::Finished => {}
             TaskState::Failed => return Err(OutputError::Failed(note)),
@@ -241,7 +261,31 @@ impl<T> Handle<T> {
                 _ => sleep(RETRY).await,
             }
         }
-        Err(OutputError::Gone)
+        // The store keeps an output for longer than the nodes do.
+        let record = match &self.node.0.store {
+            Some(client) => client.read(&name).await.ok().flatten(),
+            None => None,
+        };
+        self.stored_output(name, record.filter(|it| it.run == run.uuid).ok_or(OutputError::Gone)?)
+    }
+
+    fn stored_output(&self, name: Name, record: Record) -> Result<T::Output, OutputError>
+    where
+        T: Job,
+    {
+        let unreadable = |error: &dyn fmt::Display| OutputError::Unreadable(error.to_string());
+        let (running, asked) =
+            (record.work.kind, self.asked().map_err(|error| unreadable(&error))?);
+        match record.stage {
+            _ if self.stored.is_some_and(|run| run != record.run) => Err(OutputError::Superseded),
+            _ if running != asked => Err(OutputError::OtherKind { name, running, asked }),
+            Stage::Ended(End::Finished(output)) => {
+                self.node.kinds().decode_output(&output).map_err(|error| unreadable(&error))
+            }
+            Stage::Ended(End::Failed(error)) => Err(OutputError::Failed(error)),
+            Stage::Ended(End::Cancelled) => Err(OutputError::Cancelled),
+            _ => Err(OutputError::Gone),
+        }
     }
 
     /// Waits until the run has ended.
@@ -440,9 +484,36 @@ impl<T> Handle<T> {
     async fn want(&self, want: Want) -> Result<(), HandleError> {
         let name = self.name.clone()?;
         self.check_kind(&name).await?;
-        let run = self.run;
+        if self.run.is_none()
+            && let Some(record) = self.node.unknown_record(&name).await?
+        {
+            return self.want_stored(name, record, want).await;
+        }
+        let run = match (self.stored, self.node.registry().get(&name)) {
+            (Some(run), Some(entry)) if run != entry.run.uuid => {
+                return Err(HandleError::Superseded);
+            }
+            _ => self.run,
+        };
         let answer = self.node.call(|reply| Command::Want { name, run, want, reply }).await?;
         self.answered(answer)
+    }
+
+    /// Gives an order to a run that only the store has.
+    async fn want_stored(&self, name: Name, record: Record, want: Want) -> Result<(), HandleError> {
+        let running = record.work.kind.clone();
+        match (want, &record.stage) {
+            _ if self.stored.is_some_and(|run| run != record.run) => Err(HandleError::Superseded),
+            _ if self.kind.is_some_and(|kind| kind != running.as_str()) => {
+                Err(HandleError::OtherKind { name, running, asked: self.asked()? })
+            }
+            (Want::Cancel, _) => self.node.cancel_stored(name, record).await,
+            (_, Stage::Ended(End::Cancelled)) => Err(HandleError::Cancelled),
+            (_, Stage::Ended(_)) => Err(HandleError::Ended),
+            _ => Err(HandleError::Refused(
+                "the task waits, and can only be cancelled until a node has it".to_owned(),
+            )),
+        }
     }
 
     fn answered(&self, answer: Option<Result<RunId, CallError>>) -> Result<(), HandleError> {

@@ -259,6 +259,7 @@ impl Control {
     }
 
     pub(super) fn on_runner(&mut self, event: Event) {
+        self.runner.tell_store(&event);
         match &event {
             Event::Committed { header, .. } => {
                 self.note_progress(header);

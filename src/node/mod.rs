@@ -37,6 +37,7 @@ mod revision;
 mod salvage;
 mod seeds;
 mod status;
+mod stored;
 mod tally;
 pub(crate) mod wire;
 
@@ -71,10 +72,12 @@ use crate::rules::claim::Spec;
 use crate::rules::ids::{Kind, Name, RunId, SessionId};
 use crate::rules::io::CallError;
 use crate::rules::message::Refusal;
+use crate::rules::mode::Mode;
 use crate::rules::nodes::Nodes;
 use crate::rules::placement::Rebalancing;
 use crate::rules::record::NodeState;
 use crate::signal::Signal;
+use crate::store::client::Client;
 use crate::task::{Job, Kinds};
 use board::Board;
 use command::Command;
@@ -124,6 +127,9 @@ struct Inner {
     /// After which a link that says nothing is cut.
     dead_after: Duration,
     kinds: Arc<Kinds>,
+    /// Of kinds that have none of their own.
+    mode: Mode,
+    store: Option<Arc<Client>>,
     running: Running,
 }
 
@@ -154,7 +160,7 @@ impl Node {
     /// made at the same time on several nodes can all be answered with the one run that is started.
     ///
     /// # Errors
-    /// See [`RunError`]. Except for `TimedOut`, `Superseded` and `Closed`, nothing was started. If the future is
+    /// See [`RunError`]. Except for `TimedOut`, `Store`, `Superseded` and `Closed`, nothing was started. If the future is
     /// dropped the task may start all the same; calling again joins it.
     pub async fn run<T: Job>(
         &self,
@@ -221,10 +227,20 @@ impl Node {
             args,
             nodes: (nodes != Nodes::all()).then(|| Box::new(nodes)),
         };
+        if let Some(client) = self.store_of(&kind) {
+            return Box::pin(self.start_stored(client, spec, again)).await;
+        }
+        let run = self.place(spec, again).await?;
+        Ok(Handle::new(self.clone(), Ok(name), Some(run)))
+    }
+
+    /// Has the cluster start a run, or join the one that it knows.
+    async fn place(&self, spec: Spec, again: bool) -> Result<RunId, RunError> {
+        let (name, kind) = (spec.name.clone(), spec.kind.clone());
         let answer = self.call(|reply| Command::Run { spec, again, reply }).await?;
         match answer {
             None => Err(RunError::TimedOut),
-            Some(Ok(run)) => Ok(Handle::new(self.clone(), Ok(name), Some(run))),
+            Some(Ok(run)) => Ok(run),
             Some(Err(CallError::NoNode(Refusal::Incompatible))) => Err(RunError::UnknownKind(kind)),
             Some(Err(CallError::NoNode(Refusal::Excluded))) => Err(RunError::Excluded(kind)),
             Some(Err(CallError::NoNode(Refusal::Full))) => Err(RunError::Full),

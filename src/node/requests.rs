@@ -251,7 +251,9 @@ impl Control {
         let unrunnable = self.machine.all_own().filter(|own| !own.is_runnable_elsewhere());
         let unrunnable = unrunnable.map(name).collect();
         let own = self.machine.all_own().map(|own| (name(own), own.claim().clone())).collect();
-        let keepers = Keepers { stored, linked, elsewhere, unrunnable };
+        let in_store = self.machine.all_own().filter(|own| self.needs_no_keeper(own.claim()));
+        let in_store = in_store.map(name).collect();
+        let keepers = Keepers { stored, in_store, linked, elsewhere, unrunnable };
         let Some(draining) = self.draining.as_mut() else {
             return;
         };

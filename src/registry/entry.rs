@@ -126,6 +126,9 @@ pub enum TaskState {
     Failed,
     /// Ended by request.
     Cancelled,
+    /// Only a store or the queue has it, as after [`Node::enqueue`](crate::Node::enqueue). Gossip knows no
+    /// such task: only [`AnyTask::info`](crate::AnyTask::info) tells of it.
+    Waiting,
 }
 
 impl later::Public for TaskState {
@@ -171,6 +174,7 @@ impl TaskState {
             Self::Finished => "finished",
             Self::Failed => "failed",
             Self::Cancelled => "cancelled",
+            Self::Waiting => "waiting",
         }
     }
 }

@@ -45,12 +45,16 @@ pub(crate) struct Failure {
 }
 
 /// A reason for the loop to begin no step.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Held {
     /// No replica has acknowledged a forced checkpoint.
     Replica,
     /// The node has no permit (Rule 17).
     Permit,
+    /// The external store has not answered.
+    Store,
+    /// The external store says that this session holds the task.
+    Owner(Box<str>),
 }
 
 /// A wait for a child.

@@ -25,7 +25,7 @@ use crate::post::{Inbox, Message, Request};
 use crate::rules::branch::Progress;
 use crate::rules::claim::Spec;
 use crate::rules::ids::{Name, RunId};
-use crate::rules::lease::{Fence, Lease};
+use crate::rules::lease::{Epoch, Fence, Lease};
 use crate::rules::limits;
 use crate::rules::time::Time;
 
@@ -68,6 +68,8 @@ pub(crate) type Host = Arc<OnceLock<Weak<dyn Any + Send + Sync>>>;
 #[derive(Clone, Debug)]
 pub(crate) struct Turn {
     pub(crate) lease: Lease,
+    /// The epoch of an external store, which stands for the lease's.
+    pub(crate) token: Option<Epoch>,
     /// Number of the last successful step of the line.
     pub(crate) seq: u64,
     /// Failures in a row before this attempt, plus one.
@@ -142,8 +144,10 @@ impl Cx {
 
     /// The fencing token of the lease this step runs under, for stores and sinks that refuse what
     /// is older. Read it in every step: a task can go on under a higher epoch without stopping.
+    /// In [`Mode::External`](crate::Mode::External) its epoch is the one that the store has given.
     pub fn fence(&self) -> Fence {
-        Fence::from(&self.turn.lease)
+        let Turn { lease, token, .. } = &self.turn;
+        Fence::of(token.unwrap_or(lease.epoch), &lease.session)
     }
 
     /// A key for an effect that must not happen twice: the same on every attempt of this step, on
@@ -180,7 +184,7 @@ impl Cx {
 
     /// Marks this step: if it returns `Ok`, its state is committed whatever the throttle says, and
     /// the next step does not begin before a replica has acknowledged it (or there is no peer that
-    /// could). Put the effect that cannot be undone into that next step.
+    /// could), or in [`Mode::External`](crate::Mode::External) the store. Put the effect that cannot be undone into that next step.
     ///
     /// It does not wait here, and does nothing if the step fails.
     pub fn checkpoint_now(&mut self) {
@@ -242,7 +246,7 @@ impl Cx {
         shared.tracker.close();
         Self {
             scope: shared.life.child_token(),
-            turn: Turn { lease, seq, attempt: 1 },
+            turn: Turn { lease, token: None, seq, attempt: 1 },
             force: false,
             shared,
         }

@@ -169,6 +169,18 @@ impl Line {
         self.seq = self.kept_seq;
     }
 
+    /// Goes on from the state that an external store has chosen, as a state of this lease that is not committed yet. Its
+    /// lineage stays that of the state from gossip, so that replicas drop that one.
+    pub(crate) fn adopt(&mut self, mut chosen: Option<(Header, Bytes)>) {
+        self.seq = chosen.as_ref().map_or(0, |(header, _)| header.position.seq);
+        if let Some((header, _)) = &mut chosen {
+            (header.position.epoch, header.run) = (self.lease.epoch, self.spec.run);
+            header.writer = self.lease.session.clone();
+            header.lineage.clone_from(&self.lineage);
+        }
+        (self.kept, self.kept_seq) = (chosen, self.seq);
+    }
+
     /// It begins now. A task that goes on from a checkpoint commits again when that is an interval old: after a crash all nodes
     /// have more urgent things to do.
     pub(crate) fn begin(&mut self, now: Time) {

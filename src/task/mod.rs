@@ -14,6 +14,7 @@ mod codec;
 mod cx;
 mod dropped;
 mod erased;
+mod hold;
 mod kinds;
 mod last;
 mod line;
@@ -37,11 +38,12 @@ pub use self::codec::{DecodeError, EncodeError, Value};
 pub(crate) use self::cx::Host;
 pub use self::cx::{Cx, Tracked};
 pub use self::erased::Job;
+pub(crate) use self::hold::Arrival;
 pub(crate) use self::kinds::Kinds;
 pub use self::kinds::RegisterError;
 pub(crate) use self::last::unpack as unpack_last;
 pub(crate) use self::line::Throttle;
-pub(crate) use self::orders::Permit;
+pub(crate) use self::orders::{Permit, changed};
 pub use self::reconcile::{Branch, Reconciled};
 pub use self::resumable::assert_resumable;
 pub use self::retry::Retry;
@@ -153,8 +155,8 @@ pub trait Task: Send + Sync + 'static {
     }
 
     /// How long the output of a run of this kind, or the last state of a failed one, is kept; none, the default, for
-    /// [`Timing::retention`](crate::Timing::retention). Until then `run` joins the ended run. Ten years at most. Nodes of the
-    /// first release go by their `Timing`.
+    /// [`Timing::retention`](crate::Timing::retention), and for seven days in a [store](crate::NodeBuilder::store). Until then
+    /// `run` joins the ended run. Ten years at most. Nodes of the first release go by their `Timing`.
     fn retention(&self) -> Option<Duration> {
         None
     }

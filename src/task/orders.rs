@@ -9,11 +9,12 @@ use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 
+use super::hold::Hold;
 use crate::clock::SharedClock;
 use crate::rules::branch::Position;
 use crate::rules::ids::Name;
 use crate::rules::io::{Event, Fences};
-use crate::rules::lease::Lease;
+use crate::rules::lease::{Epoch, Lease};
 use crate::rules::mode::Mode;
 use crate::rules::time::Time;
 
@@ -28,6 +29,8 @@ pub(crate) struct Orders {
     pub(crate) commits: u64,
     /// The newest commit that as many replicas hold as can be asked for.
     pub(crate) acknowledged: Option<Position>,
+    /// The epoch that an external store has given, for as long as it accepts this copy.
+    pub(crate) token: Option<Epoch>,
 }
 
 impl Orders {
@@ -119,6 +122,8 @@ pub(crate) struct Wires {
     pub(crate) permit: watch::Receiver<Permit>,
     /// None where the task's mode does not fence.
     pub(crate) gate: Option<Gate>,
+    /// None unless the task's mode is `external`.
+    pub(crate) hold: Option<Arc<Hold>>,
     pub(crate) events: mpsc::Sender<Event>,
     pub(crate) slots: Slots,
     pub(crate) clock: SharedClock,

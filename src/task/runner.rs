@@ -19,6 +19,7 @@ use tracing::Instrument;
 
 use super::activity::{Account, SharedAccount};
 use super::cx::{Host, Shared};
+use super::hold::{Arrival, Hold};
 use super::kinds::Kinds;
 use super::line::{Line, Throttle};
 use super::orders::{Gate, Halt, Orders, Permit, Slots, Wires};
@@ -38,6 +39,7 @@ use crate::rules::io::{Event, Fences, Origin, Outcome, Stop, Stuck};
 use crate::rules::lease::Epoch;
 use crate::rules::lease::Lease;
 use crate::rules::mode::Mode;
+use crate::rules::reconcile::Choice;
 use crate::rules::time::Time;
 
 /// What all tasks of a node have in common.
@@ -77,6 +79,8 @@ pub(crate) struct Runner {
     slots: Slots,
     /// The past of the task that starts next.
     expected: Option<(Name, Past)>,
+    /// How that task has come here, if an external store decides about it.
+    arrival: Option<Arrival>,
     /// Of the user's runtime.
     pulse: Pulse,
     /// At so many looks in a row nothing had run there.
@@ -99,6 +103,7 @@ pub(crate) struct Blocking {
 struct Entry {
     shared: Arc<Shared>,
     orders: watch::Sender<Orders>,
+    hold: Option<Arc<Hold>>,
     /// Set just before the last event is sent: nothing of the task runs any more.
     over: Arc<AtomicBool>,
     /// Set once it has been sent.
@@ -143,6 +148,7 @@ impl Runner {
             tasks: BTreeMap::new(),
             swept: 0,
             expected: None,
+            arrival: None,
             permit: watch::Sender::new(Permit {
                 until: Time::ZERO,
                 fences: Fences { lonely: Time::ZERO, quorum: Time::ZERO },
@@ -161,7 +167,7 @@ impl Runner {
         lineage: Vec<Ancestor>,
         seq: u64,
     ) {
-        let name = spec.name.clone();
+        let (name, arrival) = (spec.name.clone(), self.arrival.take());
         if let Some(entry) = self.tasks.get(&name)
             && !entry.is_over()
         {
@@ -179,6 +185,7 @@ impl Runner {
             halt: None,
             commits: 0,
             acknowledged: None,
+            token: None,
         });
         let reported = match &from {
             Origin::Initial => None,
@@ -223,7 +230,11 @@ impl Runner {
             account: SharedAccount::new(account),
             host: Arc::clone(&self.config.host),
         });
+        let hold = arrival.map(|arrival| {
+            Hold::new(arrival, spec.clone(), orders.clone(), shared.stopping.clone())
+        });
         let wires = Wires {
+            hold: hold.clone(),
             orders: ordered,
             permit: self.permit.subscribe(),
             gate,
@@ -261,8 +272,10 @@ impl Runner {
         );
         let whole = shared.polls.watch(whole.instrument(span));
         let handle = AbortOnDropHandle::new(self.config.handle.spawn(whole));
-        self.tasks
-            .insert(name, Entry { shared, orders, over, told, waits: false, handle: Some(handle) });
+        self.tasks.insert(
+            name,
+            Entry { shared, orders, hold, over, told, waits: false, handle: Some(handle) },
+        );
     }
 
     /// Notes the past of the task that starts next.
@@ -270,12 +283,43 @@ impl Runner {
         self.expected = Some((name.clone(), past));
     }
 
+    /// Notes how the task that starts next has come here.
+    pub(crate) fn expect_arrival(&mut self, arrival: Option<Arrival>) {
+        self.arrival = arrival;
+    }
+
+    /// Passes a loop's commit, or its stop, on to the external store that decides about its task.
+    pub(crate) fn tell_store(&self, event: &Event) {
+        let hold = |name| self.tasks.get(name).and_then(|entry| entry.hold.as_ref());
+        match event {
+            Event::Committed { header, state, .. } => {
+                hold(&header.name).inspect(|hold| hold.keep(Some((header, state))))
+            }
+            Event::Stopped { name, sealed, .. } | Event::Stuck { name, sealed, .. } => {
+                hold(name).inspect(|hold| hold.release(sealed.as_ref()))
+            }
+            // Only after a panic of the loop itself does the store lack the end.
+            Event::Ended { name, .. } => hold(name).inspect(|hold| hold.release(None)),
+            _ => None,
+        };
+    }
+
+    /// Asks the external store whether it still accepts each task.
+    pub(crate) fn check_holds(&self) {
+        self.tasks.values().filter_map(|entry| entry.hold.as_ref()).for_each(Hold::recheck);
+    }
+
     /// Has a task's code choose what state goes on; it may take its time, and block.
     pub(crate) fn reconcile(&self, spec: Spec, epoch: Epoch, branches: Vec<(Header, Bytes)>) {
         let (kind, limits) = (self.config.kinds.get(&spec.kind), self.config.kinds.limits());
         let events = self.events.clone();
+        let mode = kind.as_ref().and_then(|kind| kind.mode).unwrap_or(self.config.mode);
         let choose = move || {
-            let chosen = reconcile::choose(kind.as_ref(), &spec, branches, limits);
+            let chosen = match mode {
+                // The store has accepted one line alone, and says at the next claim whether it is this one.
+                Mode::External => crate::rules::reconcile::reconcile(branches, |_, _| Choice::Mine),
+                _ => reconcile::choose(kind.as_ref(), &spec, branches, limits),
+            };
             Event::Reconciled { name: spec.name, epoch, chosen }
         };
         // Nobody listens any more when the node has closed.
@@ -329,7 +373,7 @@ impl Runner {
     }
 
     /// A commit of this task is held by `replicas` of the `wanted` replicas. One is enough for a
-    /// forced checkpoint, none if there is no peer.
+    /// forced checkpoint, none if there is no peer; in the mode `external` only the store is.
     pub(crate) fn replicated(
         &mut self,
         name: &Name,
@@ -339,6 +383,7 @@ impl Runner {
     ) {
         if let Some(entry) = self.tasks.get(name)
             && replicas >= wanted.min(1)
+            && entry.hold.is_none()
         {
             entry.orders.send_if_modified(|orders| {
                 let newer = orders.acknowledged < Some(position);

@@ -1,6 +1,7 @@
 //! The loop of one task: boundary, step, boundary, until it ends or is told to stop.
 
 mod ending;
+mod holding;
 mod users;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -14,6 +15,7 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tracing::Span;
 
+use self::holding::Unclaimed;
 use self::users::{discard, guarded};
 use super::activity::Held;
 use super::codec::Limits;
@@ -168,6 +170,14 @@ impl TaskLoop {
 
     /// Runs the task. The event returned is the last: when it is there, nothing of the task runs.
     pub(crate) async fn run(mut self: Box<Self>) -> Event {
+        if let Some(hold) = self.wires.hold.clone() {
+            match Box::pin(self.claim(hold)).await {
+                Ok(()) => {}
+                Err(Unclaimed::Stop) => return Box::pin(self.stopped(None)).await,
+                Err(Unclaimed::Ended(outcome)) => return self.last_event(outcome),
+                Err(Unclaimed::Stuck(why)) => return Box::pin(self.stuck(why)).await,
+            }
+        }
         let mut resume_at = None;
         loop {
             // A step that never waits must not keep its worker from the other tasks.
@@ -195,13 +205,18 @@ impl TaskLoop {
                     self.settle().await
                 }
                 // The step gave up a wait because the task leaves: that is no failure.
-                Attempt::Failed(error) if error.is_moved() && self.obey().0.is_some() => {
-                    discard(self.instance.take());
-                    self.fall_back();
-                    resume_at = Some(self.wires.now());
-                    continue;
+                Attempt::Failed(error) => {
+                    // Nor is a write that its fencing token was too old for.
+                    let is_excused = (error.is_moved() && self.obey().0.is_some())
+                        || (self.wires.hold.is_some() && Box::pin(self.was_outdated()).await);
+                    if is_excused {
+                        discard(self.instance.take());
+                        self.fall_back();
+                        resume_at = Some(self.wires.now());
+                        continue;
+                    }
+                    Err(error)
                 }
-                Attempt::Failed(error) => Err(error),
             };
             if let Err(error) = settled {
                 if error.is_stuck() && self.repeats_closely() {
@@ -246,7 +261,8 @@ impl TaskLoop {
                 self.commits = ordered;
                 continue;
             }
-            let held = self.awaited.is_some() || !self.wires.is_permitted();
+            let held_by = self.held_by();
+            let held = held_by.is_some();
             // Once it has to leave, a task that waits does not run again just because it could.
             let steps_on = !leaving || (resume_at.is_none() && self.last_step < SHORT_STEP);
             let rests = self.failures.in_a_row > 0
@@ -277,8 +293,7 @@ impl TaskLoop {
             let wait = timer.map(|at| self.wires.until(at));
             {
                 let mut account = self.cx.shared().account.lock();
-                let by = if self.awaited.is_some() { Held::Replica } else { Held::Permit };
-                (account.next, account.held) = (resume_at.filter(|_| paused), held.then_some(by));
+                (account.next, account.held) = (resume_at.filter(|_| paused), held_by);
             }
             tokio::select! {
                 biased;
@@ -287,6 +302,15 @@ impl TaskLoop {
                 () = self.wires.slots.take(&self.spec.name), if leaving => return Ok(Next::Stop),
                 () = sleep(wait.unwrap_or_default()), if wait.is_some() => {}
             }
+        }
+    }
+
+    /// The reason for which no step may begin.
+    fn held_by(&self) -> Option<Held> {
+        match &self.wires.hold {
+            Some(hold) if self.awaited.is_some() || hold.client().is_overdue() => Some(Held::Store),
+            _ if self.awaited.is_some() => Some(Held::Replica),
+            _ => (!self.wires.is_permitted()).then_some(Held::Permit),
         }
     }
 
@@ -335,8 +359,14 @@ impl TaskLoop {
                 }
             }
         };
+        let token = self.wires.orders.borrow().token;
+        if token.is_none() && self.wires.hold.is_some() {
+            // The store has refused this copy since the boundary. No step may see the epoch of gossip as its token.
+            return Attempt::Cut;
+        }
         self.cx.begin(Turn {
             lease: self.line.lease().clone(),
+            token,
             seq: self.line.seq(),
             attempt: self.failures.in_a_row + 1,
         });

@@ -82,7 +82,8 @@ pub(super) fn run(remote: &Remote, out: &mut Out, args: &Drain) -> Outcome {
 fn parked(remote: &Remote) -> Result<Vec<TaskInfo>, Failure> {
     let mut parked = Vec::new();
     for state in [TaskState::Parked, TaskState::Released] {
-        let list = tasks::list(remote, &[("state", state.as_str().into())], 0, TaskQuery::MAX_LIMIT)?;
+        let list =
+            tasks::list(remote, &[("state", state.as_str().into())], 0, TaskQuery::MAX_LIMIT)?;
         parked.extend(list.value.tasks.into_iter().filter(|task| task.why.needs_you));
     }
     Ok(parked)

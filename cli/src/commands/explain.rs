@@ -1,5 +1,6 @@
 //! The promises of a configuration: of the one on the command line, or of a running node's.
 
+use handover::store::MemoryStore;
 use handover::{Mode, Node, NodeBuilder, Timing};
 use serde::{Deserialize, Serialize};
 
@@ -59,6 +60,8 @@ fn builder(settings: Settings) -> NodeBuilder {
     }
     let voters = settings.voters.iter().map(|voter| voter.trim());
     let node = Node::builder("explain").node_id("explain").mode(mode).voters(voters).timing(timing);
+    // It is never asked: any store gives the same promises.
+    let node = with(node, (mode == Mode::External).then(MemoryStore::default), NodeBuilder::store);
     let node = with(node, settings.replicas.map(usize::from), NodeBuilder::replicas);
     let node = with(node, settings.data_dir, NodeBuilder::data_dir);
     let node = with(node, settings.known_dead, NodeBuilder::known_dead);

@@ -78,7 +78,13 @@ fn distance(name: &str, other: &str) -> Option<usize> {
 
 fn sentence(page: &mut Page, task: &TaskInfo) {
     let tone = if task.why.needs_you { Tone::Bad } else { Tone::Plain };
-    page.text(tone.of(format!("{} {}", task.name, on_node(&task.node, &task.why.text))));
+    // Only the store has a run without a number: no node does.
+    let text = if task.run.number == 0 {
+        task.why.text.clone()
+    } else {
+        on_node(&task.node, &task.why.text)
+    };
+    page.text(tone.of(format!("{} {text}", task.name)));
     if let Some(silence) = task.unanswered.filter(|it| !task.why.text.contains(it.text())) {
         page.indented(Tone::Warning.of(format!(
             "This is the last that was heard: {} {}.",
@@ -118,7 +124,7 @@ fn facts(task: &TaskInfo) -> [(&'static str, Option<String>); 12] {
     [
         ("kind", task.kind.as_ref().map(ToString::to_string)),
         ("state", Some(task.state.as_str().to_owned() + &timed(" for ", of.since_ms))),
-        ("node", Some(task.node.to_string())),
+        ("node", (task.run.number > 0).then(|| task.node.to_string())),
         ("run", Some(task.run.to_string())),
         ("started", task.started_unix_ms.map(moment)),
         ("parent", task.parent.as_ref().map(ToString::to_string)),

@@ -354,6 +354,9 @@ impl Env {
 
     /// Whether this node runs as many tasks as it may, of all kinds or of this one.
     fn is_full_for(&self, spec: &Spec) -> bool {
+        if !spec.takes_place() {
+            return self.pulse.blocked_by.is_some();
+        }
         let of_kind = self.config.kind_limits.get(&spec.kind);
         self.load_now().full
             || of_kind.is_some_and(|limit| self.numbers.holding.of(&spec.kind) >= *limit)

@@ -66,7 +66,8 @@ impl Task {
         let (claim, ran) = (local.claim.clone(), env.numbers.holding.running());
         let votes = if claim.phase.is_held() { Votes::default() } else { take(&mut local.votes) };
         if claim.phase.is_held() {
-            let takes_room = !(claim.phase.is_kept() || local.steps.waits && local.runs());
+            let rests = claim.phase.is_kept() || local.steps.waits && local.runs();
+            let takes_room = local.spec.takes_place() && !rests;
             env.numbers.holding.insert(claim.number, &local.spec.kind, takes_room);
         } else if matches!(claim.phase, Phase::Transferred { .. }) {
             env.numbers.holding.decide(claim.number);

@@ -6,7 +6,9 @@ use super::task::Task;
 use super::{Env, Machine, MachineConfig, Needs};
 use crate::rules::claim::Claim;
 use crate::rules::ids::{Kind, Name, RunId, SessionId};
+use crate::rules::io::{Cause, Gone};
 use crate::rules::members::{Members, Peer};
+use crate::rules::mode::Mode;
 use crate::rules::record::{NodeRecord, NodeState};
 
 /// A task of which this node publishes a claim.
@@ -47,6 +49,25 @@ impl<'a> Own<'a> {
     /// Whether its run has failed before, and somebody retried it.
     pub fn is_retried(self) -> bool {
         self.task.claims.retried(self.claim.run).is_some()
+    }
+
+    /// Why it has come here.
+    pub fn cause(self) -> Option<Cause> {
+        Some(self.task.local.as_deref()?.arrival.cause)
+    }
+
+    /// The session that had it before, unless that one is only silent, and may run it still.
+    pub fn stopped_predecessor(self) -> Option<&'a SessionId> {
+        let arrival = &self.task.local.as_deref()?.arrival;
+        arrival.from.as_ref().filter(|from| {
+            let gone = self.env.members.get(from).and_then(|peer| peer.gone);
+            arrival.cause != Cause::Crash || gone.is_some_and(|(why, _)| why != Gone::Silent)
+        })
+    }
+
+    /// The mode in which a session has claimed it.
+    pub fn mode_of(self, session: &SessionId) -> Option<Mode> {
+        Some(self.task.claims.get(session)?.terms.mode)
     }
 
     /// Whether its newest state outlasts this node on its disk.
@@ -132,6 +153,20 @@ impl Machine {
     /// Whether this node runs as many tasks as it may.
     pub fn is_full(&self) -> bool {
         self.env.load_now().running >= self.env.config.record.max_running
+    }
+
+    /// How many more tasks this node takes now: of all kinds together, and of each kind that it runs in this mode.
+    pub fn room_in(&self, mode: Mode) -> (usize, Vec<(Kind, usize)>) {
+        let (Env { config, numbers, .. }, load) = (&self.env, self.env.load_now());
+        let takes = self.state() == NodeState::Up && self.env.drain.is_none() && !load.full;
+        let all =
+            if takes { config.record.max_running.saturating_sub(load.running) as usize } else { 0 };
+        let kinds = config.record.kinds.keys().filter(|kind| config.mode_of(kind) == mode);
+        let of_kind = |kind: &Kind| match config.kind_limits.get(kind) {
+            Some(limit) => all.min(limit.saturating_sub(numbers.holding.of(kind))),
+            None => all,
+        };
+        (all, kinds.map(|kind| (kind.clone(), of_kind(kind))).collect())
     }
 
     /// All sessions known.

@@ -32,6 +32,9 @@ impl AnyTask {
     /// The name is unknown here, or this node was closed.
     pub async fn info(&self) -> Result<TaskInfo, HandleError> {
         let name = self.name.clone()?;
+        if let Some(record) = self.node.unknown_record(&name).await? {
+            return Ok(self.node.describe_record(name, record));
+        }
         let mut owner = self.node.registry().get(&name).ok_or(HandleError::Unknown)?.session;
         let mut hops = 1;
         loop {

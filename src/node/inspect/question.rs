@@ -104,6 +104,18 @@ pub(super) type Asked = Result<Reply, Unanswered>;
 pub(crate) struct Read(Box<dyn FnOnce(&mut Control) + Send>);
 
 impl Read {
+    pub(in crate::node) fn new<R: Send + 'static>(
+        read: impl FnOnce(&mut Control) -> R + Send + 'static,
+        reply: oneshot::Sender<R>,
+    ) -> Self {
+        Self(Box::new(move |control| {
+            // The caller may have stopped waiting.
+            if !reply.is_closed() {
+                let _ = reply.send(read(control));
+            }
+        }))
+    }
+
     pub(in crate::node) fn run(self, control: &mut Control) {
         self.0(control);
     }
@@ -117,19 +129,11 @@ impl fmt::Debug for Read {
 
 impl Node {
     /// Runs a closure on the control loop. Keep it short: everything else waits meanwhile.
-    pub(super) async fn read<R: Send + 'static>(
+    pub(in crate::node) async fn read<R: Send + 'static>(
         &self,
         read: impl FnOnce(&mut Control) -> R + Send + 'static,
     ) -> Result<R, NodeClosed> {
-        self.request(|reply: oneshot::Sender<R>| {
-            Command::Read(Read(Box::new(move |control| {
-                // The caller may have stopped waiting.
-                if !reply.is_closed() {
-                    let _ = reply.send(read(control));
-                }
-            })))
-        })
-        .await
+        self.request(|reply| Command::Read(Read::new(read, reply))).await
     }
 
     /// Asks one session, which may be this node's own.

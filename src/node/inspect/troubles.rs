@@ -65,7 +65,13 @@ impl Control {
     /// The worst first.
     pub(super) fn own_troubles(&self) -> Vec<Why> {
         // Wrong settings can be the cause of what looks like a fault of the network.
-        let troubles = [self.of_process(), self.of_settings(), self.of_network(), self.of_disk()];
+        let troubles = [
+            self.of_process(),
+            self.of_settings(),
+            self.of_network(),
+            self.of_disk(),
+            vec![self.of_store()],
+        ];
         troubles.into_iter().flatten().flatten().collect()
     }
 

@@ -32,6 +32,7 @@ mod manifests;
 mod many;
 mod names;
 mod placing;
+mod queue;
 mod reborn;
 mod released;
 mod releases;

@@ -7,7 +7,9 @@ use super::*;
 use crate::inspect::{StopCheck, Verdict};
 use crate::rules::mode::Mode;
 
-async fn cluster<const N: usize>(change: impl Fn(NodeBuilder) -> NodeBuilder) -> [Node; N] {
+pub(super) async fn cluster<const N: usize>(
+    change: impl Fn(NodeBuilder) -> NodeBuilder,
+) -> [Node; N] {
     log();
     let mut nodes: Vec<Node> = Vec::new();
     for id in &["a", "b", "c", "d"][..N] {

@@ -21,6 +21,13 @@ impl TaskLoop {
     pub(super) async fn ended(mut self: Box<Self>, outcome: Outcome) -> Event {
         self.joined().await;
         self.permitted().await;
+        if !self.store_end(&outcome).await {
+            return self.stopped(None).await;
+        }
+        self.last_event(outcome)
+    }
+
+    pub(super) fn last_event(mut self: Box<Self>, outcome: Outcome) -> Event {
         self.obey();
         let (name, epoch) = (self.spec.name, self.line.lease().epoch);
         let Outcome::Failed(text) = outcome else {
@@ -77,8 +84,16 @@ impl TaskLoop {
                 }
             }
         }
+        self.stopped(lost).await
+    }
+
+    /// Seals the kept state, once nothing of the task runs any more.
+    pub(super) async fn stopped(mut self: Box<Self>, lost: Option<Duration>) -> Event {
         self.joined().await;
         self.obey();
+        // No drain has cut off the step of a copy that the store has refused.
+        let is_refused = self.wires.hold.is_some() && self.wires.orders.borrow().token.is_none();
+        let lost = lost.filter(|_| !is_refused);
         Event::Stopped {
             name: self.spec.name,
             epoch: self.line.lease().epoch,

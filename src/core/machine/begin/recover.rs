@@ -15,6 +15,7 @@ use crate::rules::deaths::Standing;
 use crate::rules::ids::{RunId, SessionId};
 use crate::rules::io::{self, Action, Notice};
 use crate::rules::message::Message;
+use crate::rules::mode::Mode;
 use crate::rules::timing::Timing;
 
 /// Between two questions to peers that had no answer.
@@ -148,6 +149,10 @@ impl Task {
                 }
                 _ => self.fetch(env, best),
             };
+        }
+        // The store has the state (Rule 30).
+        if local.claim.terms.mode == Mode::External {
+            return self.start(env, io::Origin::Initial);
         }
         if !finding.everyone {
             return self.ask_everyone(env);

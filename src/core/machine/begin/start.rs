@@ -305,7 +305,8 @@ impl Task {
         let mut candidates: Vec<Candidate<'_>> = env
             .members
             .iter()
-            .filter(|(session, peer)| peer.is_up() && !peer.load.full && !tried.contains(*session))
+            .filter(|(session, peer)| peer.is_up() && !tried.contains(*session))
+            .filter(|(_, peer)| !peer.load.full || !spec.takes_place())
             .filter_map(|(session, peer)| {
                 let running = peer.load.running.saturating_add(peer.placed.of_late(now, late));
                 let load = Load { running, ..peer.load };

@@ -116,7 +116,9 @@ impl Task {
         };
         match owner.terms.mode {
             Mode::Available | Mode::Lonely => true,
-            Mode::Quorum => own().is_some_and(|mode| mode == Mode::Quorum || !runs()),
+            Mode::Quorum | Mode::External => {
+                own().is_some_and(|mode| mode == owner.terms.mode || !runs())
+            }
             _ => false,
         }
     }

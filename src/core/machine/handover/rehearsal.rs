@@ -10,6 +10,7 @@ use crate::rules::ids::{Kind, Name, NodeId, SessionId};
 use crate::rules::io::Gone;
 use crate::rules::members::Peer;
 use crate::rules::message::Refusal;
+use crate::rules::mode::Mode;
 use crate::rules::placement::Candidate;
 use crate::rules::record::NodeState;
 
@@ -24,6 +25,8 @@ pub struct Rehearsal {
     pub only_here: Vec<Name>,
     /// Whether another node stays that can keep copies.
     pub has_keeper: bool,
+    /// Whether an external store keeps all of its tasks.
+    pub stored: bool,
     /// Whether this node has a data directory.
     pub durable: bool,
     /// Other nodes that are draining, and still run tasks.
@@ -70,6 +73,7 @@ impl Machine {
         let drains = |peer: &Peer| peer.is_live() && peer.state == NodeState::Draining;
         let mut rehearsal = Rehearsal {
             has_keeper: !keepers.is_empty(),
+            stored: env.config.modes().iter().all(|mode| *mode == Mode::External),
             durable: env.config.durable,
             draining: nodes(&|peer| drains(peer) && peer.load.running > 0),
             joining: nodes(&Peer::joins),
@@ -130,8 +134,8 @@ impl<'a> Takers<'a> {
         let limit = env.config.kind_limits.get(&spec.kind);
         let mut able = self.nodes.iter().filter(|node| {
             let of_kind = || self.of_kind.get(&(node.session, &spec.kind)).copied().unwrap_or(0);
-            !node.load.full
-                && node.running() < node.max_running()
+            let has_room = !node.load.full && node.running() < node.max_running();
+            (has_room || !spec.takes_place())
                 && limit.is_none_or(|limit| of_kind() < *limit)
                 && task.can_run_on(node, spec, version)
         });
@@ -139,7 +143,8 @@ impl<'a> Takers<'a> {
             Depth::Verdict => able.next()?.session,
             Depth::Full => env.config.strategy.choose(spec, &able.copied().collect::<Vec<_>>())?,
         };
-        self.nodes.iter_mut().find(|node| node.session == to)?.load.running += 1;
+        self.nodes.iter_mut().find(|node| node.session == to)?.load.running +=
+            u32::from(spec.takes_place());
         if limit.is_some() {
             *self.of_kind.entry((to, &spec.kind)).or_default() += 1;
         }

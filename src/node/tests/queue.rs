@@ -1,0 +1,101 @@
+//! Tasks that wait in a cluster without a store.
+
+use futures_util::{StreamExt, stream};
+
+use super::inspecting::{ENDLESS, until_reason};
+use super::stopping::cluster;
+use super::*;
+use crate::store::Enqueue;
+
+const ONCE: CountTo = CountTo { end: 1, pause_ms: 0 };
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tasks_wait_on_full_nodes_through_a_drain_and_a_crash() {
+    let [a, b, c] = cluster(|node| node.queue().max_running(1)).await;
+    for node in [&a, &b, &c] {
+        let name = node.session().node.to_string();
+        node.run_on::<Count>(&name, ENDLESS, Nodes::all().only([&name]).unwrap()).await.unwrap();
+    }
+    let how = Enqueue::default;
+    let hour = how().priority(9).after(Duration::from_secs(3600));
+    for (name, how) in [
+        ("low", how()),
+        ("high", how().priority(1)),
+        ("dropped", how().priority(2)),
+        ("later", hour),
+    ] {
+        a.enqueue::<Count>(name, ENDLESS, how).await.unwrap();
+    }
+    let other = b.enqueue::<Asked>("low", (), how()).await;
+    assert!(matches!(other, Err(RunError::OtherKind { .. })), "{other:?}");
+    until_reason(&b, "dropped", "waits_for_room").await;
+    b.task("dropped").cancel().await.unwrap();
+
+    let mut nodes = vec![a, b, c];
+    for is_drained in [true, false] {
+        let mut keeps = None;
+        until("the queue runs", || {
+            let runs = |node: &Node| {
+                node.whereis("handover.queue").is_some_and(|it| {
+                    it.session == *node.session() && it.state == TaskState::Running
+                })
+            };
+            keeps = nodes.iter().position(runs);
+            keeps.is_some()
+        })
+        .await;
+        let keeper = nodes.remove(keeps.unwrap());
+        match is_drained {
+            true => keeper.leave().await.unwrap(),
+            false => keeper.close().await,
+        }
+    }
+    let last = &nodes[0];
+    until_reason(last, "later", "waits_for_time").await;
+    let dropped = timeout(SOON, last.get::<Count>("dropped").output()).await.unwrap();
+    assert_eq!(dropped.unwrap_err(), OutputError::Cancelled);
+    last.task(last.session().node.as_str()).cancel().await.unwrap();
+    until("the higher priority starts", || last.whereis("high").is_some()).await;
+    until_reason(last, "low", "waits_for_room").await;
+    last.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_limit_holds_in_the_whole_cluster() {
+    let [a, b] = cluster(NodeBuilder::queue).await;
+    for (name, node) in [("t/1", &a), ("t/2", &b), ("t/3", &a)] {
+        node.enqueue::<Count>(name, ENDLESS, Enqueue::default().limit_kind::<Count>(2).unwrap())
+            .await
+            .unwrap();
+    }
+    let waits = until_reason(&b, "t/3", "waits_for_limit").await;
+    assert_eq!(waits.why.text, "waits for one of the 2 places of kind:count");
+    until("b knows it", || b.whereis("t/1").is_some()).await;
+    b.task("t/1").cancel().await.unwrap();
+    until("its place is taken", || a.whereis("t/3").is_some()).await;
+    tokio::join!(a.close(), b.close());
+}
+
+/// `WAITING=10000` is the figure in docs/performance.md.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_of_many_runs_once_and_an_empty_queue_is_no_loss() {
+    let many: u32 = std::env::var("WAITING").map_or(300, |many| many.parse().unwrap());
+    let may_end = Arc::new(AtomicBool::new(true));
+    let node = builder("a", Seeds::None, may_end).queue().max_running(50).start().await.unwrap();
+    let begun = Instant::now();
+    node.wait_ready().await.unwrap();
+    let enqueue = |number: u32| node.enqueue::<Count>(number.to_string(), ONCE, Enqueue::default());
+    let tasks: Vec<_> = stream::iter(0..many).map(enqueue).buffered(200).collect().await;
+    println!("{many} enqueued in {:.1?}", begun.elapsed());
+    for task in tasks {
+        assert_eq!(timeout(SOON, task.unwrap().output()).await.unwrap().unwrap().at, 1);
+    }
+    println!("all have run after {:.1?}", begun.elapsed());
+    let first = node.whereis("7").unwrap().run;
+    timeout(SOON, enqueue(7).await.unwrap().output()).await.unwrap().unwrap();
+    assert_eq!(node.whereis("7").unwrap().run, first, "it joins the run that has ended");
+    let again = node.enqueue::<Count>("7", CountTo { end: 2, ..ONCE }, Enqueue::default().again());
+    assert_eq!(timeout(SOON, again.await.unwrap().output()).await.unwrap().unwrap().at, 2);
+    let report = node.drain().await;
+    assert!(report.is_clean(), "{report:?}");
+}

@@ -1,0 +1,191 @@
+//! A task's right to run in an external store, for as long as one loop runs it (Rule 30).
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use super::orders::{Halt, Orders};
+use crate::checkpoint::envelope;
+use crate::error::one_line;
+use crate::rules::branch::Header;
+use crate::rules::claim::Spec;
+use crate::rules::ids::SessionId;
+use crate::rules::lease::Epoch;
+use crate::rules::time::Time;
+use crate::store::client::{Client, session_text};
+use crate::store::{Answer, Change, Checkpoint, Claim, End, Held, Offer, Work, Write};
+
+/// How a task of a kind in [`Mode::External`](crate::Mode::External) has come to this node.
+#[derive(Clone, Debug)]
+pub(crate) struct Arrival {
+    pub(crate) client: Arc<Client>,
+    /// A session that has handed it over, or has died.
+    pub(crate) over: Option<SessionId>,
+    /// The cluster did not know the run.
+    pub(crate) fresh: bool,
+    /// A node in another mode wrote its checkpoint.
+    pub(crate) foreign: bool,
+    /// Of its record, after its end.
+    pub(crate) retention: Duration,
+    /// Gossip settles two copies that hear each other within this time.
+    pub(crate) settles_in: Duration,
+}
+
+/// See the module. The store's word reaches the loop through its orders.
+#[derive(Debug)]
+pub(crate) struct Hold {
+    pub(super) arrival: Arrival,
+    spec: Spec,
+    /// The epoch under which the loop began, by gossip.
+    lease: Epoch,
+    orders: watch::Sender<Orders>,
+    stopping: CancellationToken,
+    /// A claim is unanswered, and may have succeeded.
+    is_claiming: AtomicBool,
+}
+
+impl Hold {
+    pub(super) fn new(
+        arrival: Arrival,
+        spec: Spec,
+        orders: watch::Sender<Orders>,
+        stopping: CancellationToken,
+    ) -> Arc<Self> {
+        let lease = orders.borrow().lease.epoch;
+        Arc::new(Self {
+            arrival,
+            spec,
+            lease,
+            orders,
+            stopping,
+            is_claiming: AtomicBool::new(false),
+        })
+    }
+
+    pub(super) fn client(&self) -> &Client {
+        &self.arrival.client
+    }
+
+    /// Asks for the right to run, with the checkpoint that gossip has brought.
+    pub(super) async fn claim(
+        &self,
+        has: Option<&Header>,
+        over: Option<String>,
+        revives: bool,
+    ) -> Answer {
+        let offer = has.map(|header| Offer {
+            writer: (!self.arrival.foreign).then(|| session_text(&header.writer)),
+            lease: header.position.epoch.0,
+            seq: header.position.seq,
+        });
+        let (work, lease, fresh) = (Work::of(&self.spec), self.lease.0, self.arrival.fresh);
+        let claim = Claim { work, lease, over, offer, fresh, revives };
+        self.is_claiming.store(true, Ordering::Release);
+        let answer = self.client().ask(self.write(Change::Claim(claim))).await;
+        self.is_claiming.store(false, Ordering::Release);
+        if let Answer::Holds(epoch) | Answer::HoldsFrom(epoch, _) = answer {
+            self.orders.send_modify(|orders| orders.token = Some(epoch));
+        }
+        answer
+    }
+
+    /// Stores a checkpoint; without one, only asks whether the right stands. Does not wait.
+    pub(crate) fn keep(self: &Arc<Self>, state: Option<(&Header, &Bytes)>) {
+        if self.orders.borrow().token.is_none() {
+            return;
+        }
+        let checkpoint = state.and_then(pack);
+        let position = state.filter(|_| checkpoint.is_some()).map(|(header, _)| header.position);
+        let keep = Change::Keep { held: self.held(), checkpoint, release: false };
+        let hold = Arc::clone(self);
+        self.client().send(self.write(keep), move |answer| {
+            if hold.heed(&answer) && position.is_some() {
+                hold.orders.send_modify(|orders| orders.acknowledged = position);
+            }
+        });
+    }
+
+    /// Asks whether the right stands, unless a write is about to tell. Does not wait.
+    pub(super) fn recheck(self: &Arc<Self>) {
+        if !self.client().has_pending(&self.spec.name) {
+            self.keep(None);
+        }
+    }
+
+    /// Asks whether the right stands, and waits for the answer.
+    pub(super) async fn check(&self) {
+        let keep = Change::Keep { held: self.held(), checkpoint: None, release: false };
+        self.heed(&self.client().ask(self.write(keep)).await);
+    }
+
+    /// Gives the right up, with the last state. Does not wait.
+    pub(crate) fn release(&self, sealed: Option<&(Header, Bytes)>) {
+        let holds = self.orders.borrow().token.is_some();
+        if !holds && !self.is_claiming.swap(false, Ordering::AcqRel) {
+            return;
+        }
+        // Until the answer to the claim, the state is what gossip brought, which the store may have refused.
+        let sealed = sealed.filter(|(header, _)| holds && header.position.epoch >= self.lease);
+        let checkpoint = sealed.and_then(|(header, state)| pack((header, state)));
+        let keep = Change::Keep { held: self.held(), checkpoint, release: true };
+        self.client().send(self.write(keep), drop);
+        self.orders.send_modify(|orders| orders.token = None);
+    }
+
+    /// Ends the run. False if the store has refused this copy.
+    pub(super) async fn end(&self, end: End, last: Option<(&Header, &Bytes)>) -> bool {
+        let (held, retention) = (Some(self.held()), self.arrival.retention);
+        let change =
+            Change::End { held, end: end.clone(), checkpoint: last.and_then(pack), retention };
+        match self.client().ask(self.write(change)).await {
+            Answer::Ended(stands, _) if stands == end => {
+                self.orders.send_modify(|orders| orders.token = None);
+                true
+            }
+            refusal => self.heed(&refusal),
+        }
+    }
+
+    /// Passes a new epoch on to the loop, or stops it at once. False if the store has refused this copy.
+    fn heed(&self, answer: &Answer) -> bool {
+        // The loop has ended meanwhile.
+        if self.orders.borrow().token.is_none() {
+            return false;
+        }
+        let then = match answer {
+            Answer::Holds(epoch) => {
+                self.orders.send_if_modified(|orders| orders.token.replace(*epoch) != Some(*epoch));
+                return true;
+            }
+            Answer::HeldBy(owner) => format!("{owner} goes on with the task"),
+            Answer::Ended(..) => "the run has ended".to_owned(),
+            _ => "the store has another run of the name, or none".to_owned(),
+        };
+        let name = &self.spec.name;
+        tracing::warn!(target: "handover::store", %name, "the store has refused this copy, which stops: {}", one_line(then));
+        self.stopping.cancel();
+        self.orders.send_modify(|orders| {
+            orders.token = None;
+            orders.stop(Halt::By(Time::ZERO));
+        });
+        false
+    }
+
+    fn held(&self) -> Held {
+        Held { lease: self.lease.0, epoch: self.orders.borrow().token.unwrap_or_default() }
+    }
+
+    fn write(&self, change: Change) -> Write {
+        Write { name: self.spec.name.clone(), run: self.spec.run.uuid, change }
+    }
+}
+
+/// None for no state that a loop has kept: it checks the same limits.
+fn pack((header, state): (&Header, &Bytes)) -> Option<Checkpoint> {
+    let bytes = envelope::encode(header, state).ok()?;
+    Some(Checkpoint { seq: header.position.seq, bytes: bytes.into() })
+}

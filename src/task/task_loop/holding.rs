@@ -1,0 +1,173 @@
+//! Where a task's loop waits for an external store: before its first step, after a failure, and at its end (Rule 30).
+
+use std::sync::Arc;
+
+use tokio::time::sleep;
+
+use super::TaskLoop;
+use crate::checkpoint::envelope;
+use crate::error::one_line;
+use crate::rules::claim::Want;
+use crate::rules::ids::Name;
+use crate::rules::io::{Event, Outcome, Stuck};
+use crate::store::client::session_text;
+use crate::store::{Answer, Checkpoint, End, MAX_DEATHS};
+use crate::task::activity::Held;
+use crate::task::hold::Hold;
+use crate::task::orders::{Halt, Wires, changed};
+
+/// Why a loop ends before its first step.
+pub(super) enum Unclaimed {
+    Stop,
+    Ended(Outcome),
+    Stuck(Stuck),
+}
+
+impl TaskLoop {
+    /// Waits until the store gives this node the task. Meanwhile no code of the task runs here.
+    pub(super) async fn claim(&mut self, hold: Arc<Hold>) -> Result<(), Unclaimed> {
+        let mut over = hold.arrival.over.as_ref().map(session_text);
+        let (mut revives, mut sights) = (self.manners.past.retried, hold.client().sights());
+        let (mut owner, mut heard_since) = (None, None);
+        self.show(Some(Held::Store));
+        loop {
+            let has = self.line.kept().map(|(header, _)| header);
+            let answer = tokio::select! {
+                biased;
+                () = must_go(&mut self.wires, &self.spec.name) => return Err(Unclaimed::Stop),
+                answer = hold.claim(has, over.take(), revives) => answer,
+            };
+            revives = false;
+            match answer {
+                Answer::Holds(_) => {
+                    let offered =
+                        self.line.kept().map(|(header, state)| (header.clone(), state.clone()));
+                    self.line.adopt(offered);
+                    break;
+                }
+                Answer::HoldsFrom(_, stored) => {
+                    self.adopt(stored)?;
+                    break;
+                }
+                Answer::HeldBy(by) => {
+                    // Gossip would have stopped one of two copies by now: the owner has none.
+                    let is_heard = sights.borrow_and_update().present.contains(&by);
+                    heard_since = is_heard.then(|| heard_since.unwrap_or(self.wires.now()));
+                    let waited = heard_since.map(|since| self.wires.now().since(since));
+                    over = (waited > Some(hold.arrival.settles_in)).then(|| by.clone());
+                    if owner.replace(by.clone()).as_ref() != Some(&by) {
+                        tracing::info!(target: "handover::store", "stands by: {} holds the task", one_line(&by));
+                        self.show(Some(Held::Owner(by.into())));
+                    }
+                }
+                Answer::Paused => {
+                    tracing::warn!(
+                        target: "handover::store",
+                        "the task is paused, by an order or since {MAX_DEATHS} processes in a row died with it: `resume` has it go on"
+                    );
+                    self.want(Want::Pause).await;
+                }
+                Answer::Ended(End::Cancelled, _) => self.want(Want::Cancel).await,
+                Answer::Ended(End::Finished(output), _) => {
+                    return Err(Unclaimed::Ended(Outcome::Done(output)));
+                }
+                Answer::Ended(End::Failed(error), last) => {
+                    self.adopt(last)?;
+                    return Err(Unclaimed::Ended(Outcome::Failed(error)));
+                }
+                Answer::OtherRun | Answer::Run(..) | Answer::Busy => {
+                    let why = "the store has another run of this name: get the task by its name";
+                    return Err(Unclaimed::Ended(Outcome::Failed(why.to_owned())));
+                }
+            }
+            tokio::select! {
+                biased;
+                () = must_go(&mut self.wires, &self.spec.name) => return Err(Unclaimed::Stop),
+                () = changed(&mut sights) => {}
+            }
+        }
+        self.failures.at = self.line.seq();
+        self.fall_back();
+        self.show(None);
+        Ok(())
+    }
+
+    /// Goes on from the store's checkpoint.
+    fn adopt(&mut self, stored: Option<Checkpoint>) -> Result<(), Unclaimed> {
+        let damaged = |error| {
+            let why = format!(
+                "its checkpoint in the store is damaged ({error}): restore the record, or cancel the task"
+            );
+            Unclaimed::Stuck(Stuck::Unkeepable(why))
+        };
+        let stored = stored.map(|stored| envelope::decode(&stored.bytes)).transpose();
+        self.line.adopt(stored.map_err(damaged)?);
+        Ok(())
+    }
+
+    /// Whether an attempt has failed under a token that the store no longer accepts. Such an attempt does not count.
+    pub(super) async fn was_outdated(&mut self) -> bool {
+        let Some(hold) = self.wires.hold.clone() else { return false };
+        let mut sights = hold.client().sights();
+        tokio::select! {
+            biased;
+            _ = sights.wait_for(|sight| sight.trouble().is_some()) => {}
+            () = overdue(&mut self.wires) => {}
+            () = hold.check() => {}
+        }
+        self.wires.orders.borrow().token != self.cx.turn().token
+    }
+
+    /// Has the store accept the end of the run. False if it has refused, or the time to stop is over first.
+    pub(super) async fn store_end(&mut self, outcome: &Outcome) -> bool {
+        let Some(hold) = self.wires.hold.clone() else { return true };
+        let (end, last) = match outcome {
+            Outcome::Done(output) => (End::Finished(output.clone()), None),
+            Outcome::Failed(error) => (End::Failed(one_line(error)), self.line.kept()),
+        };
+        self.show(Some(Held::Store));
+        tokio::select! {
+            biased;
+            is_stored = hold.end(end, last) => is_stored,
+            () = overdue(&mut self.wires) => false,
+        }
+    }
+
+    /// Gives the cluster the order that the store has kept.
+    async fn want(&mut self, want: Want) {
+        let (name, run) = (self.spec.name.clone(), Some(self.spec.run));
+        // No caller has the number 0.
+        self.wires.send(Event::Want { call: 0, name, run, want }).await;
+    }
+
+    fn show(&self, held: Option<Held>) {
+        let mut account = self.cx.shared().account.lock();
+        (account.held, account.busy_since) = (held, self.wires.now());
+    }
+}
+
+/// Completes when a task that is between two steps is to stop. Cancel-safe.
+async fn must_go(wires: &mut Wires, name: &Name) {
+    loop {
+        let halt = wires.orders.borrow_and_update().halt;
+        tokio::select! {
+            biased;
+            () = async {}, if matches!(halt, Some(Halt::By(_))) => return,
+            () = wires.slots.take(name), if halt.is_some() => return,
+            () = changed(&mut wires.orders) => {}
+        }
+    }
+}
+
+/// Completes when the time that a task had to stop is over. Cancel-safe.
+async fn overdue(wires: &mut Wires) {
+    loop {
+        let halt = wires.orders.borrow_and_update().halt;
+        let wait = if let Some(Halt::By(time)) = halt { Some(wires.until(time)) } else { None };
+        tokio::select! {
+            biased;
+            () = changed(&mut wires.orders) => {}
+            () = sleep(wait.unwrap_or_default()), if wait.is_some() => return,
+        }
+    }
+}
