@@ -1,0 +1,145 @@
+//! Each system with its worker, set up to react as fast as its settings allow.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, bail};
+use futures_util::future::BoxFuture;
+use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc::UnboundedSender;
+
+use crate::queues::PRODUCERS;
+
+pub(crate) const NAMES: [&str; 4] = ["handover", "river", "apalis", "underway"];
+const AT_ONCE: usize = 100;
+const POOL: u32 = 40;
+
+/// Gets the time at which a job has begun.
+type Began = UnboundedSender<Instant>;
+
+pub(crate) struct System {
+    /// Returns when the job is committed.
+    pub(crate) insert: Box<dyn Fn(u32) -> BoxFuture<'static, Result<()>>>,
+    /// Counts the jobs whose end is stored.
+    pub(crate) finished: &'static str,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize, riverqueue::JobArgs)]
+#[river(kind = "nothing")]
+struct Nothing {
+    id: u32,
+}
+
+pub(crate) async fn start(name: &str, url: &str, began: Began) -> Result<System> {
+    match name {
+        "handover" => handover(url, began).await,
+        "river" => river(url, began).await,
+        "apalis" => apalis(url, began).await,
+        "underway" => underway(url, began).await,
+        _ => bail!("no system is called {name}"),
+    }
+}
+
+struct Note(Began);
+
+impl handover::Task for Note {
+    const KIND: &'static str = "nothing";
+    type Args = Nothing;
+    type State = ();
+    type Output = ();
+
+    async fn step(
+        &self,
+        _: &mut handover::Cx,
+        _: &Nothing,
+        (): &mut (),
+    ) -> handover::Result<handover::Step<()>> {
+        self.0.send(Instant::now())?;
+        Ok(handover::Step::Done(()))
+    }
+}
+
+/// Through connections of the user's, as the peers insert; `Node::enqueue` would write in batches.
+async fn handover(url: &str, began: Began) -> Result<System> {
+    let store = handover_postgres::Postgres::connect(url).await?;
+    let node = handover::Node::builder("bench").revision("1").max_running(AT_ONCE as u32);
+    let node = node.store(store).task(Note(began)).start().await?;
+    node.wait_ready().await?;
+    let clients =
+        futures_util::future::try_join_all((0..PRODUCERS).map(|_| crate::connect(url))).await?;
+    let clients = Arc::new(clients);
+    let insert = Box::new(move |id: u32| -> BoxFuture<'static, Result<()>> {
+        let (_alive, clients) = (&node, clients.clone());
+        Box::pin(async move {
+            let client = &clients[id as usize % PRODUCERS];
+            Ok(handover_postgres::start::<Note>(client, &id.to_string(), &Nothing { id }).await?)
+        })
+    });
+    Ok(System { insert, finished: "select count(*) from handover.tasks where stage = 'finished'" })
+}
+
+async fn river(url: &str, began: Began) -> Result<System> {
+    use riverqueue::{BoxError, Client, Job, QueueConfig, WorkContext, WorkOutcome, Workers};
+    let pool =
+        riverqueue::sqlx::postgres::PgPoolOptions::new().max_connections(POOL).connect(url).await?;
+    riverqueue::migrate::PostgresMigrator::new(pool.clone()).migrate_up().await?;
+    let mut workers = Workers::new();
+    workers.add_fn(move |_: WorkContext, _: Job<Nothing>| {
+        std::future::ready(
+            began.send(Instant::now()).map(|()| WorkOutcome::Complete).map_err(BoxError::from),
+        )
+    })?;
+    // The default is 100 ms.
+    let client = Client::builder(pool).workers(workers).fetch_cooldown(Duration::from_millis(1));
+    let client = client.queue("default", QueueConfig::new(AT_ONCE)).build()?;
+    client.start()?.detach();
+    let insert = Box::new(move |id| -> BoxFuture<'static, Result<()>> {
+        let client = client.clone();
+        Box::pin(async move { Ok(client.insert(Nothing { id }).await.map(drop)?) })
+    });
+    Ok(System { insert, finished: "select count(*) from river_job where state = 'completed'" })
+}
+
+async fn apalis(url: &str, began: Began) -> Result<System> {
+    use apalis::prelude::*;
+    use apalis_postgres::{Config, PostgresStorage};
+    let pool =
+        riverqueue::sqlx::postgres::PgPoolOptions::new().max_connections(POOL).connect(url).await?;
+    PostgresStorage::setup(&pool).await?;
+    let config = Config::default().queue("nothing").batch_size(AT_ONCE);
+    let storage = PostgresStorage::<Nothing>::new(&pool).with_config(config);
+    let backend = storage
+        .clone()
+        .with_pubsub()
+        .poll_with_strategy(Strategy::new().interval(Duration::from_millis(100)));
+    let work =
+        move |_: Nothing| std::future::ready(began.send(Instant::now()).map_err(BoxDynError::from));
+    tokio::spawn(
+        WorkerBuilder::new("bench").backend(backend).concurrency(AT_ONCE).build(work).run(),
+    );
+    let insert = Box::new(move |id| -> BoxFuture<'static, Result<()>> {
+        let mut storage = storage.clone();
+        Box::pin(async move { Ok(storage.push(Nothing { id }).await?) })
+    });
+    Ok(System { insert, finished: "select count(*) from apalis.jobs where status = 'Done'" })
+}
+
+async fn underway(url: &str, began: Began) -> Result<System> {
+    use underway::{Job, To};
+    let pool = sqlx8::postgres::PgPoolOptions::new().max_connections(POOL).connect(url).await?;
+    underway::run_migrations(&pool).await?;
+    let job = Job::builder().step(move |_, _: Nothing| {
+        let _ = began.send(Instant::now());
+        async { To::done() }
+    });
+    let job = Arc::new(job.name("nothing").pool(pool).build().await?);
+    let mut worker = job.worker();
+    // Each job that runs holds a connection, and needs a second one for moments.
+    worker.set_concurrency_limit(8);
+    tokio::spawn(async move { worker.run().await });
+    let insert = Box::new(move |id| -> BoxFuture<'static, Result<()>> {
+        let job = job.clone();
+        Box::pin(async move { Ok(job.enqueue(&Nothing { id }).await.map(drop)?) })
+    });
+    Ok(System { insert, finished: "select count(*) from underway.task where state = 'succeeded'" })
+}

@@ -1,0 +1,79 @@
+//! Pays a loan back in instalments: each exactly once, through crashes, freezes and cuts.
+//!
+//! `DATABASE_URL=postgres://localhost/shop cargo run -p handover-postgres --example payment`
+//!
+//! Two things guard a payment. The fence refuses a copy that has lost the task. The unique key makes a step harmless that is
+//! repeated after a crash, because its transaction had committed and its checkpoint had not.
+
+use std::env;
+use std::time::Duration;
+
+use handover::{Cx, Error, Node, Result, Step, Task};
+use handover_postgres::{Postgres, tokio_postgres};
+use tokio_postgres::{Client, NoTls};
+
+const TABLES: &str = "
+    create table if not exists loans (id int primary key, owed bigint not null);
+    create table if not exists instalments (key text primary key, loan int not null, cents bigint not null)";
+const CENTS: i64 = 25;
+
+struct PayBack {
+    url: String,
+}
+
+impl Task for PayBack {
+    const KIND: &'static str = "pay-back";
+    /// The loan, and the number of instalments.
+    type Args = (i32, u32);
+    type State = u32;
+    type Output = ();
+
+    async fn step(
+        &self,
+        cx: &mut Cx,
+        &(loan, all): &(i32, u32),
+        paid: &mut u32,
+    ) -> Result<Step<()>> {
+        // A service takes a connection from its pool here.
+        let mut db = connect(&self.url).await?;
+        let tx = db.transaction().await?;
+        handover_postgres::fence(&tx, cx).await?;
+        let record = "insert into instalments values ($1, $2, $3) on conflict (key) do nothing";
+        if tx.execute(record, &[&cx.idempotency_key("instalment"), &loan, &CENTS]).await? == 1 {
+            tx.execute("update loans set owed = owed - $1 where id = $2", &[&CENTS, &loan]).await?;
+        }
+        tx.commit().await?;
+        *paid += 1;
+        println!("instalment {paid} of {all}");
+        Ok(if *paid < all { Step::Wait(Duration::from_millis(100)) } else { Step::Done(()) })
+    }
+}
+
+async fn connect(url: &str) -> Result<Client> {
+    let (client, connection) = tokio_postgres::connect(url, NoTls).await?;
+    tokio::spawn(connection);
+    Ok(client)
+}
+
+#[tokio::main]
+async fn main() -> Result<()> {
+    tracing_subscriber::fmt().with_writer(std::io::stderr).init();
+    let url = env::var("DATABASE_URL").map_err(|_| Error::fatal("set DATABASE_URL"))?;
+    let store = Postgres::connect(&url).await?;
+    let node = Node::builder("bank").revision("1").store(store).task(PayBack { url: url.clone() });
+    let node = node.start().await?;
+
+    let mut db = connect(&url).await?;
+    db.batch_execute(TABLES).await?;
+    // No loan without its task, and no task without its loan.
+    let tx = db.transaction().await?;
+    if tx.execute("insert into loans values (1, 1000) on conflict do nothing", &[]).await? == 1 {
+        handover_postgres::start::<PayBack>(&tx, "loan/1", &(1, 40)).await?;
+    }
+    tx.commit().await?;
+
+    node.get::<PayBack>("loan/1").output().await?;
+    let owed: i64 = db.query_one("select owed from loans where id = 1", &[]).await?.get(0);
+    println!("owed: {owed}");
+    Ok(node.leave().await?)
+}

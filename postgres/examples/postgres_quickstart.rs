@@ -1,0 +1,39 @@
+//! The README's task, kept in Postgres: kill every copy, start one, and the count goes on.
+//!
+//! `DATABASE_URL=postgres://localhost/shop cargo run -p handover-postgres --example postgres_quickstart`
+
+use std::env;
+use std::time::Duration;
+
+use handover::{Cx, Node, Result, Step, Task, signal};
+use handover_postgres::{Postgres, tokio_postgres};
+
+struct Count;
+
+impl Task for Count {
+    const KIND: &'static str = "count";
+    type Args = u64;
+    type State = u64;
+    type Output = u64;
+
+    async fn step(&self, _: &mut Cx, up_to: &u64, n: &mut u64) -> Result<Step<u64>> {
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        *n += 1;
+        println!("{n}");
+        Ok(if *n < *up_to { Step::More } else { Step::Done(*n) })
+    }
+}
+
+#[tokio::main]
+async fn main() -> Result<()> {
+    let url = env::var("DATABASE_URL").map_err(|_| handover::Error::fatal("set DATABASE_URL"))?;
+    let store = Postgres::connect(&url).await?; // makes the schema `handover`
+    let node = Node::builder("demo").store(store).task(Count).start().await?;
+    let (mut db, connection) = tokio_postgres::connect(&url, tokio_postgres::NoTls).await?;
+    tokio::spawn(connection);
+    let tx = db.transaction().await?; // with your own rows: all of it, or nothing
+    handover_postgres::start::<Count>(&tx, "sheep", &1000).await?;
+    tx.commit().await?;
+    node.drain_on(signal::term_or_int()).await; // Ctrl-C or kill -9: the next start goes on
+    Ok(node.leave().await?)
+}

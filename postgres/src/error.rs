@@ -1,0 +1,70 @@
+//! Errors, with the cause that the driver hides behind "db error".
+
+use std::error::Error as _;
+
+use handover::{EncodeError, InvalidName, Kind, Name};
+use tokio_postgres::error::SqlState;
+
+/// Why a call of this crate has failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// The database has refused, or cannot be reached.
+    #[error("{}", explain(.0))]
+    Database(#[from] tokio_postgres::Error),
+    /// The database has not answered in time.
+    #[error(
+        "the database has not answered in {0} s: check its address, and whether its pool has a free connection"
+    )]
+    TimedOut(u64),
+    /// A later release has changed the schema so far that this build cannot use it.
+    #[error(
+        "the schema `handover` needs a build that knows version {needs}, and this one knows {knows}: deploy a newer build"
+    )]
+    NewerSchema {
+        /// The oldest version that the schema still serves.
+        needs: i32,
+        /// This build's version.
+        knows: i32,
+    },
+    /// The task's name or kind cannot be used.
+    #[error(transparent)]
+    InvalidName(#[from] InvalidName),
+    /// The arguments cannot be encoded, or are too large.
+    #[error(transparent)]
+    Args(#[from] EncodeError),
+    /// The name has a run of a task of another kind. Nothing was started.
+    #[error("the name {name} has a run of a task of kind {running}: choose another name")]
+    OtherKind {
+        /// The name.
+        name: Name,
+        /// The kind of its run.
+        running: String,
+        /// The kind that was asked for.
+        asked: Kind,
+    },
+    /// [`fence`](crate::fence) has refused the transaction. Return this error from the step: the attempt does not count.
+    #[error(
+        "this copy has lost its task, or the database has failed over: the transaction is refused"
+    )]
+    Fenced,
+}
+
+/// The cause in one line, with the next step where one is known.
+pub(crate) fn explain(error: &tokio_postgres::Error) -> String {
+    let Some(refusal) = error.as_db_error() else {
+        return match error.source() {
+            Some(cause) => format!("{error}: {cause}"),
+            None => error.to_string(),
+        };
+    };
+    let advice = match *refusal.code() {
+        SqlState::INSUFFICIENT_PRIVILEGE => "; grant the rights that docs/postgres.md lists",
+        SqlState::INVALID_SCHEMA_NAME => "; `Postgres::connect` makes the schema",
+        SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE | SqlState::READ_ONLY_SQL_TRANSACTION => {
+            "; connect to the primary, not to a standby"
+        }
+        _ => "",
+    };
+    format!("{} (SQLSTATE {}){advice}", refusal.message(), refusal.code().code())
+}

@@ -1,0 +1,77 @@
+//! The rows of a poll, and of a look at one record.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use handover::store::{Limit, Polled, Record, Stage, Waits, Work};
+use handover::{Kind, Name};
+use tokio_postgres::Row;
+
+use crate::store::Unreadable;
+use crate::writes::end;
+
+pub(crate) const POLL: &str = "select * from handover.poll_1($1, $2, $3, $4, $5, $6, $7)";
+
+pub(crate) const READ: &str = "
+    select run as run_, kind as kind_, args as args_, args_json::text as json_, nodes as nodes_, stage, output, error as text_,
+        case when not_before > clock_timestamp() then (extract(epoch from not_before) * 1000)::bigint end as not_before_ms,
+        limit_key, limit_max,
+        limit_max <= (select count(*) from handover.tasks o where o.stage = 'started' and o.limit_key = t.limit_key) as is_full
+    from handover.tasks t where name = $1";
+
+pub(crate) fn polled(rows: &[Row]) -> Result<Polled, Unreadable> {
+    let mut polled = Polled::default();
+    for row in rows {
+        let number = || Ok::<u64, Unreadable>(row.try_get::<_, i64>("number_")?.try_into()?);
+        match row.try_get("what")? {
+            "generation" => polled.generation = number()?,
+            "beat" => polled.beats.push((row.try_get("text_")?, number()?)),
+            "next" => polled.next = Some(Duration::from_millis(number()?)),
+            "run" => match Name::new(row.try_get::<_, &str>("text_")?) {
+                Ok(name) => polled.runs.push((name, row.try_get("run_")?, work(row)?)),
+                // One bad row must not keep all others from starting.
+                Err(error) => tracing::error!(
+                    target: "handover::store", "a row of handover.tasks is passed over: {error}; delete it, and use handover.start"
+                ),
+            },
+            // Of a later version of the schema.
+            _ => {}
+        }
+    }
+    Ok(polled)
+}
+
+pub(crate) fn record(row: &Row) -> Result<Record, Unreadable> {
+    let stage = match row.try_get("stage")? {
+        "started" => Stage::Started,
+        "later" | "blocked" | "ready" => Stage::Waiting(waits(row)?),
+        ended => Stage::Ended(end(ended, row)?),
+    };
+    Ok(Record { run: row.try_get("run_")?, work: work(row)?, stage })
+}
+
+fn waits(row: &Row) -> Result<Waits, Unreadable> {
+    if let Some(ms) = row.try_get::<_, Option<i64>>("not_before_ms")? {
+        return Ok(Waits::Time(ms.try_into()?));
+    }
+    if row.try_get::<_, Option<bool>>("is_full")? != Some(true) {
+        return Ok(Waits::Room);
+    }
+    let key = Name::new(row.try_get::<_, &str>("limit_key")?)?;
+    Ok(Waits::Limit(Limit { key, max: row.try_get::<_, i32>("limit_max")?.try_into()? }))
+}
+
+fn work(row: &Row) -> Result<Work, Unreadable> {
+    let args = match row.try_get::<_, Option<&str>>("json_")? {
+        Some(json) => from_json(json),
+        None => row.try_get::<_, Option<Vec<u8>>>("args_")?.unwrap_or_default().into(),
+    };
+    let (kind, nodes): (&str, Vec<u8>) = (row.try_get("kind_")?, row.try_get("nodes_")?);
+    Ok(Work { kind: Kind::new(kind)?, args, nodes: nodes.into() })
+}
+
+/// JSON that Postgres takes and Rust does not, as 1e999, goes on as a text: the task is then parked as unreadable.
+fn from_json(json: &str) -> Bytes {
+    let value = serde_json::from_str(json).unwrap_or_else(|_| serde_json::Value::from(json));
+    rmp_serde::to_vec_named(&value).unwrap_or_default().into()
+}

@@ -1,0 +1,178 @@
+//! Writes as the arrays that `handover.write_1` takes, and its rows as answers.
+
+use handover::store::{Answer, Change, Checkpoint, End, MAX_DEATHS, Work, Write};
+use handover::{Epoch, Kind};
+use serde_json::json;
+use tokio_postgres::Row;
+use tokio_postgres::types::Type;
+use uuid::Uuid;
+
+use crate::connection::Param;
+use crate::store::Unreadable;
+
+pub(crate) const SQL: &str =
+    "select * from handover.write_1($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)";
+
+/// A thousand years, in seconds: a longer interval would overflow.
+const LONGEST_RETENTION: f64 = 3.2e10;
+
+#[derive(Default)]
+pub(crate) struct Batch<'a> {
+    ops: Vec<&'static str>,
+    names: Vec<&'a str>,
+    runs: Vec<Uuid>,
+    leases: Vec<Option<i64>>,
+    epochs: Vec<Option<i64>>,
+    seqs: Vec<Option<i64>>,
+    states: Vec<Option<&'a [u8]>>,
+    /// Args, or an output.
+    data: Vec<Option<&'a [u8]>>,
+    nodes: Vec<Option<&'a [u8]>>,
+    /// The short fields, as JSON.
+    more: Vec<Option<String>>,
+}
+
+/// The columns of one write.
+#[derive(Default)]
+struct Fields<'a> {
+    op: &'static str,
+    lease: Option<u64>,
+    epoch: Option<Epoch>,
+    checkpoint: Option<&'a Checkpoint>,
+    work: Option<&'a Work>,
+    output: Option<&'a [u8]>,
+    more: Option<serde_json::Value>,
+}
+
+impl<'a> Batch<'a> {
+    pub(crate) fn of(writes: &'a [Write]) -> Self {
+        let mut batch = Self::default();
+        for Write { name, run, change } in writes {
+            let Fields { op, lease, epoch, checkpoint, work, output, more } = Fields::of(change);
+            batch.ops.push(op);
+            batch.names.push(name.as_str());
+            batch.runs.push(*run);
+            batch.leases.push(lease.map(signed));
+            batch.epochs.push(epoch.map(|epoch| signed(epoch.0)));
+            batch.seqs.push(checkpoint.map(|checkpoint| signed(checkpoint.seq)));
+            batch.states.push(checkpoint.map(|checkpoint| &*checkpoint.bytes));
+            batch.data.push(work.map(|work| &*work.args).or(output));
+            batch.nodes.push(work.map(|work| &*work.nodes));
+            batch.more.push(more.map(|more| more.to_string()));
+        }
+        batch
+    }
+
+    pub(crate) fn params<'p>(&'p self, session: &'p &str) -> [Param<'p>; 11] {
+        [
+            (session, Type::TEXT),
+            (&self.ops, Type::TEXT_ARRAY),
+            (&self.names, Type::TEXT_ARRAY),
+            (&self.runs, Type::UUID_ARRAY),
+            (&self.leases, Type::INT8_ARRAY),
+            (&self.epochs, Type::INT8_ARRAY),
+            (&self.seqs, Type::INT8_ARRAY),
+            (&self.states, Type::BYTEA_ARRAY),
+            (&self.data, Type::BYTEA_ARRAY),
+            (&self.nodes, Type::BYTEA_ARRAY),
+            (&self.more, Type::TEXT_ARRAY),
+        ]
+    }
+}
+
+impl<'a> Fields<'a> {
+    fn of(change: &'a Change) -> Self {
+        let none = Self::default();
+        match change {
+            Change::Enqueue(work, how) => {
+                let more = json!({
+                    "kind": work.kind,
+                    "priority": how.priority,
+                    "not_before_ms": how.not_before_ms,
+                    "limit_key": how.limit.as_ref().map(|limit| &limit.key),
+                    "limit_max": how.limit.as_ref().map(|limit| limit.max),
+                    "again": how.again,
+                });
+                Self { op: "enqueue", work: Some(work), more: Some(more), ..none }
+            }
+            Change::Start(work) => Self {
+                op: "start",
+                work: Some(work),
+                more: Some(json!({ "kind": work.kind })),
+                ..none
+            },
+            Change::Claim(claim) => {
+                let offer = claim.offer.as_ref();
+                let more = json!({
+                    "kind": claim.work.kind,
+                    "over": claim.over,
+                    "offer_writer": offer.map(|offer| &offer.writer),
+                    "offer_lease": offer.map(|offer| signed(offer.lease)),
+                    "offer_seq": offer.map(|offer| signed(offer.seq)),
+                    "fresh": claim.fresh,
+                    "revives": claim.revives,
+                    "max_deaths": MAX_DEATHS,
+                });
+                let (lease, work) = (Some(claim.lease), Some(&claim.work));
+                Self { op: "claim", lease, work, more: Some(more), ..none }
+            }
+            Change::Keep { held, checkpoint, release } => Self {
+                op: if *release { "release" } else { "keep" },
+                lease: Some(held.lease),
+                epoch: Some(held.epoch),
+                checkpoint: checkpoint.as_ref(),
+                ..none
+            },
+            Change::End { held, end, checkpoint, retention } => {
+                let (op, output, error) = match end {
+                    End::Finished(output) => ("finished", Some(&**output), None),
+                    // Postgres takes no NUL in a text, and would refuse the whole batch for ever.
+                    End::Failed(error) => ("failed", None, Some(error.replace('\0', r"\0"))),
+                    End::Cancelled => ("cancelled", None, None),
+                };
+                let retention_s = retention.as_secs_f64().min(LONGEST_RETENTION);
+                let more = Some(json!({ "error": error, "retention_s": retention_s }));
+                let (lease, epoch) = held.map(|held| (held.lease, held.epoch)).unzip();
+                Self { op, lease, epoch, checkpoint: checkpoint.as_ref(), work: None, output, more }
+            }
+            Change::Pause => Self { op: "pause", ..none },
+        }
+    }
+}
+
+pub(crate) fn answer(row: &Row) -> Result<Answer, Unreadable> {
+    let epoch = || Ok::<_, Unreadable>(Epoch(row.try_get::<_, i64>("epoch")?.try_into()?));
+    let checkpoint = match row.try_get::<_, Option<Vec<u8>>>("state")? {
+        Some(state) => {
+            Some(Checkpoint { seq: row.try_get::<_, i64>("seq")?.try_into()?, bytes: state.into() })
+        }
+        None => None,
+    };
+    Ok(match row.try_get("answer")? {
+        "run" => Answer::Run(row.try_get("run")?, Kind::new(row.try_get::<_, &str>("text_")?)?),
+        "holds" => Answer::Holds(epoch()?),
+        "holds_from" => Answer::HoldsFrom(epoch()?, checkpoint),
+        "held" => Answer::HeldBy(row.try_get("text_")?),
+        "paused" => Answer::Paused,
+        "other" => Answer::OtherRun,
+        "busy" => Answer::Busy,
+        stage => Answer::Ended(end(stage, row)?, checkpoint),
+    })
+}
+
+/// The end of a row with the columns `output` and `text_`.
+pub(crate) fn end(stage: &str, row: &Row) -> Result<End, Unreadable> {
+    Ok(match stage {
+        "finished" => {
+            End::Finished(row.try_get::<_, Option<Vec<u8>>>("output")?.unwrap_or_default().into())
+        }
+        "failed" => End::Failed(row.try_get::<_, Option<String>>("text_")?.unwrap_or_default()),
+        "cancelled" => End::Cancelled,
+        other => return Err(format!("the stage {other:?} is unknown").into()),
+    })
+}
+
+/// The library's counters stay below 2^62.
+pub(crate) fn signed(number: u64) -> i64 {
+    i64::try_from(number).unwrap_or(i64::MAX)
+}

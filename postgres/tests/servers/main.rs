@@ -1,0 +1,12 @@
+//! The store against real servers. They need Debian's `postgresql` and `pgbouncer`, or the same programs on `PATH`.
+
+#![allow(clippy::unwrap_used, clippy::expect_used)]
+
+mod cluster;
+mod examples;
+mod faults;
+mod proxy;
+mod sql;
+#[path = "../support/mod.rs"]
+mod support;
+mod tasks;

@@ -1,0 +1,204 @@
+//! Real servers on loopback, each in a folder of its own, ended with the test.
+
+use std::io::Write;
+use std::net::TcpListener;
+use std::os::unix::fs::chown;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use handover_postgres::Postgres;
+use rustix::process::{Pid, Signal, geteuid, kill_process, kill_process_group};
+use tempfile::TempDir;
+use tokio_postgres::{Client, NoTls};
+
+/// The user `nobody`: the servers refuse to run as root.
+const NOBODY: u32 = 65_534;
+pub(crate) const SOON: Duration = Duration::from_secs(60);
+
+/// A program of Debian's packages, or on `PATH`. Without it the test is skipped, unless `POSTGRES=required`.
+fn find(program: &str) -> Option<PathBuf> {
+    let debian = std::fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let folders =
+        debian.map(|version| version.path().join("bin")).chain(std::env::split_paths(&path));
+    let found =
+        folders.chain(["/usr/sbin".into()]).map(|of| of.join(program)).find(|it| it.is_file());
+    if found.is_none() {
+        assert!(
+            std::env::var_os("POSTGRES").is_none_or(|it| it != "required"),
+            "{program} is missing"
+        );
+        // Not `eprintln!`, which the harness would hide.
+        let _ = writeln!(std::io::stderr(), "skipped: this test needs {program}");
+    }
+    found
+}
+
+fn command(program: &str, folder: &Path) -> Option<Command> {
+    let mut command = Command::new(find(program)?);
+    if geteuid().is_root() {
+        chown(folder, Some(NOBODY), Some(NOBODY)).unwrap();
+        command.uid(NOBODY).gid(NOBODY);
+    }
+    command.current_dir(folder).stdin(Stdio::null());
+    Some(command)
+}
+
+fn succeed(command: &mut Command) {
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+}
+
+/// A port below the range that the kernel hands out, so that no connection takes it while its server is down.
+pub(crate) fn free_port() -> u16 {
+    loop {
+        let port = 10_000 + (uuid::Uuid::now_v7().as_u128() % 20_000) as u16;
+        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
+            return port;
+        }
+    }
+}
+
+pub(crate) fn url_at(port: u16) -> String {
+    format!("postgres://postgres@127.0.0.1:{port}/postgres")
+}
+
+pub(crate) async fn connect(url: &str) -> Result<Client, tokio_postgres::Error> {
+    let (client, connection) = tokio_postgres::connect(url, NoTls).await?;
+    tokio::spawn(connection);
+    Ok(client)
+}
+
+pub(crate) async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
+    let begun = Instant::now();
+    while !is_so().await {
+        assert!(begun.elapsed() < SOON, "never: {what}");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+/// A process that ends at once on SIGQUIT, with all its children.
+pub(crate) struct Process(Child);
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = kill_process(Pid::from_child(&self.0), Signal::QUIT);
+        let _ = self.0.wait();
+    }
+}
+
+/// A process that is killed with all that it has started.
+pub(crate) struct Group(Child);
+
+impl Group {
+    pub(crate) fn start(command: &mut Command) -> Self {
+        Self(command.process_group(0).stdin(Stdio::null()).stdout(Stdio::null()).spawn().unwrap())
+    }
+}
+
+impl Drop for Group {
+    fn drop(&mut self) {
+        let _ = kill_process_group(Pid::from_child(&self.0), Signal::KILL);
+        let _ = self.0.wait();
+    }
+}
+
+pub(crate) struct Server {
+    process: Option<Process>,
+    folder: TempDir,
+    pub(crate) port: u16,
+    settings: Vec<String>,
+}
+
+impl Server {
+    /// A server that does not wait for its disk, which a killed process does not notice.
+    pub(crate) async fn new() -> Option<Self> {
+        Self::with(&["fsync=off"]).await
+    }
+
+    pub(crate) async fn with(settings: &[&str]) -> Option<Self> {
+        let _ = tracing_subscriber::fmt().with_test_writer().try_init();
+        let folder = TempDir::new().unwrap();
+        let init = [
+            "-D",
+            "data",
+            "-U",
+            "postgres",
+            "-A",
+            "trust",
+            "-E",
+            "UTF8",
+            "--no-locale",
+            "--no-sync",
+        ];
+        succeed(command("initdb", folder.path())?.args(init));
+        let settings = settings.iter().map(|&setting| setting.to_owned()).collect();
+        let mut server = Self { process: None, folder, port: free_port(), settings };
+        server.start().await;
+        Some(server)
+    }
+
+    pub(crate) async fn start(&mut self) {
+        let mut postgres = command("postgres", self.folder.path()).unwrap();
+        postgres.args(["-D", "data", "-k", "", "-h", "127.0.0.1", "-p", &self.port.to_string()]);
+        postgres.args(self.settings.iter().flat_map(|setting| ["-c", setting]));
+        self.process = Some(Process(postgres.stderr(Stdio::null()).spawn().unwrap()));
+        until("the server answers", async || connect(&self.url()).await.is_ok()).await;
+    }
+
+    /// Ends the server without a checkpoint, as a crash does.
+    pub(crate) fn kill(&mut self) {
+        self.process = None;
+    }
+
+    /// A standby that has all that was written so far, and gets nothing more.
+    pub(crate) async fn stale_standby(&self) -> Self {
+        let folder = TempDir::new().unwrap();
+        let copy = ["-D", "data", "-c", "fast", "--no-sync", "-d", &self.url()];
+        succeed(command("pg_basebackup", folder.path()).unwrap().args(copy));
+        succeed(command("touch", folder.path()).unwrap().arg("data/standby.signal"));
+        let mut standby =
+            Self { process: None, folder, port: free_port(), settings: self.settings.clone() };
+        standby.start().await;
+        standby
+    }
+
+    /// PgBouncer in transaction mode before this server, with its URL.
+    pub(crate) async fn pooler(&self, connections: u32) -> Option<(Process, String)> {
+        let (folder, port) = (self.folder.path(), free_port());
+        let settings = format!(
+            "[databases]\npostgres = host=127.0.0.1 port={} user=postgres\n[pgbouncer]\nlisten_addr = 127.0.0.1\n\
+             listen_port = {port}\nunix_socket_dir =\nauth_type = any\npool_mode = transaction\ndefault_pool_size = {connections}\n",
+            self.port
+        );
+        std::fs::write(folder.join("pgbouncer.ini"), settings).unwrap();
+        let pooler =
+            command("pgbouncer", folder)?.arg("pgbouncer.ini").stderr(Stdio::null()).spawn();
+        let pooler = Process(pooler.unwrap());
+        until("the pooler answers", async || connect(&url_at(port)).await.is_ok()).await;
+        Some((pooler, url_at(port)))
+    }
+
+    pub(crate) fn url(&self) -> String {
+        url_at(self.port)
+    }
+
+    pub(crate) async fn client(&self) -> Client {
+        connect(&self.url()).await.unwrap()
+    }
+
+    pub(crate) async fn store(&self) -> Postgres {
+        Postgres::connect(&self.url()).await.unwrap()
+    }
+
+    pub(crate) async fn execute(&self, sql: &str) {
+        self.client().await.batch_execute(sql).await.unwrap();
+    }
+
+    /// The value of a query that yields one `bigint`.
+    pub(crate) async fn number(&self, sql: &str) -> i64 {
+        self.client().await.query_one(sql, &[]).await.unwrap().get(0)
+    }
+}

@@ -1,0 +1,116 @@
+//! A schedule of every second, on real nodes.
+
+#![allow(clippy::unwrap_used)]
+
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use handover::store::MemoryStore;
+use handover::{Cx, Node, Result, Step, Task, Timing};
+use handover_schedule::jiff::Timestamp;
+use handover_schedule::{Missed, Schedules, Times};
+use tokio::time::sleep;
+
+/// Notes the second that each run is for.
+#[derive(Clone, Default)]
+struct Tick(Arc<Mutex<Vec<i64>>>);
+
+impl Task for Tick {
+    const KIND: &'static str = "tick";
+    type Args = i64;
+    type State = ();
+    type Output = ();
+
+    async fn step(&self, _: &mut Cx, second: &i64, (): &mut ()) -> Result<Step<()>> {
+        self.0.lock().unwrap().push(*second);
+        Ok(Step::Done(()))
+    }
+}
+
+impl Tick {
+    async fn node(
+        &self,
+        id: &str,
+        times: &Times,
+        store: Option<&MemoryStore>,
+        seed: Option<&Node>,
+    ) -> Node {
+        let schedules = Schedules::default()
+            .add::<Self>("tick", times.clone(), |time| time.timestamp().as_second());
+        let (schedules, mut timing) = (schedules.unwrap(), Timing::default());
+        (timing.gossip_interval, timing.boot_wait) = (Duration::from_millis(100), Duration::ZERO);
+        timing.solo_after = Duration::from_millis(50);
+        let mut node = Node::builder("clock").node_id(id).revision("r1").timing(timing);
+        if let Some(store) = store {
+            node = node.store(store.clone());
+        }
+        if let Some(seed) = seed {
+            node = node.seeds(seed.address());
+        }
+        let node = node.task(self.clone()).task(schedules.clone()).start().await.unwrap();
+        schedules.start(&node).await.unwrap();
+        node
+    }
+
+    /// Waits for the run of a time that is still to come, and returns all so far.
+    async fn next(&self) -> Vec<i64> {
+        let (now, begun) = (Timestamp::now().as_second(), Instant::now());
+        loop {
+            let mut seconds = self.0.lock().unwrap().clone();
+            seconds.sort_unstable();
+            if seconds.last() > Some(&(now + 1)) {
+                return seconds;
+            }
+            assert!(begun.elapsed() < Duration::from_secs(60), "{seconds:?}");
+            sleep(Duration::from_millis(20)).await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_time_gets_one_run_through_a_rolling_deploy() {
+    for store in [None, Some(MemoryStore::default())] {
+        let (tick, times) =
+            (Tick::default(), Times::new("* * * * * *", "UTC", Missed::Skip).unwrap());
+        let mut old = tick.node("a", &times, store.as_ref(), None).await;
+        for id in ["b", "c"] {
+            let new = tick.node(id, &times, store.as_ref(), Some(&old)).await;
+            tick.next().await;
+            std::mem::replace(&mut old, new).leave().await.unwrap();
+        }
+        let seconds = tick.next().await;
+        assert!(seconds.windows(2).all(|two| two[1] == two[0] + 1), "{seconds:?}");
+        old.close().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_that_was_down_runs_a_missed_time_once_or_not_at_all() {
+    let runs = async |missed| {
+        let (tick, store) = (Tick::default(), MemoryStore::default());
+        // One time alone, soon after the first node has left.
+        let time = Timestamp::now().checked_add(Duration::from_secs(6)).unwrap();
+        let times =
+            Times::new(&time.strftime("%-S %-M %-H * * *").to_string(), "UTC", missed).unwrap();
+        let times = times.missed_after(Duration::from_secs(2));
+        let serves = async |id| {
+            let node = tick.node(id, &times, Some(&store), None).await;
+            let schedule = node.get::<Schedules>("schedule/tick");
+            while !schedule.progress().await.is_some_and(|it| it.note.contains("next run")) {
+                sleep(Duration::from_millis(20)).await;
+            }
+            sleep(Duration::from_secs(2)).await;
+            node.leave().await.unwrap();
+        };
+        serves("a").await;
+        let was_down = Timestamp::now() < time;
+        sleep(Duration::from_secs(8)).await;
+        serves("b").await;
+        let runs = tick.0.lock().unwrap().len();
+        (runs, was_down)
+    };
+    let (once, (skipped, was_down)) = tokio::join!(runs(Missed::Once), runs(Missed::Skip));
+    assert_eq!(once.0, 1);
+    // A machine that is busy enough has the first node still there at that time.
+    assert!(skipped == 0 || (skipped == 1 && !was_down));
+}
