@@ -27,6 +27,7 @@ use crate::observer::{Life, Observer};
 use crate::planted::Planted;
 use crate::releases::{Added, Aliased, Fields, Renamed, Reshaped};
 use crate::scenario::{Scenario, Setup};
+use crate::store::{Connection, Database};
 use crate::task::{Count, Errand, Newer};
 use crate::timeline::{Fenced, Missed};
 
@@ -110,6 +111,7 @@ pub(crate) struct Site {
     pub(crate) holders: Arc<Observer>,
     pub(crate) holding: Holding,
     pub(crate) mode: Mode,
+    pub(crate) database: Arc<Database>,
     pub(crate) timing: Timing,
     pub(crate) voters: Vec<String>,
     pub(crate) replicas: usize,
@@ -161,6 +163,7 @@ impl Site {
             holders,
             holding: scenario.names,
             mode: scenario.mode,
+            database: Database::new(scenario.store),
             timing: scenario.timing(),
             voters: scenario.names().into_iter().take(scenario.voters).collect(),
             replicas: scenario.replicas,
@@ -305,6 +308,12 @@ async fn start(site: &Arc<Site>, life: &Life, address: Ipv4Addr) -> Result<Node,
     let node = match &site.disks {
         Some(disks) => node.data_dir(disks.join(&life.host)),
         None => node,
+    };
+    let node = match site.mode {
+        Mode::External => node
+            .store(Connection { database: site.database.clone(), host: life.host.clone() })
+            .store_grace(Duration::from_secs(site.database.wire().grace_s)),
+        _ => node,
     };
     node.node_id(setup.id.as_deref().unwrap_or(&life.host))
         .listen(SocketAddr::new(address.into(), PORT))

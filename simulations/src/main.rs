@@ -22,6 +22,7 @@ mod releases;
 mod report;
 mod runs;
 mod scenario;
+mod store;
 mod task;
 #[cfg(test)]
 mod tests;

@@ -61,6 +61,9 @@ pub(crate) struct Scenario {
     pub(crate) names: Holding,
     #[serde(default)]
     pub(crate) network: Weather,
+    /// The wire to the store, in the mode `external`.
+    #[serde(default)]
+    pub(crate) store: crate::store::Wire,
     #[serde(default)]
     pub(crate) timing: Symbols,
     #[serde(default, rename = "fault")]
@@ -269,13 +272,18 @@ impl Scenario {
         let timing = self.timing();
         timing.check()?;
         timing.check_mode(self.mode)?;
-        ensure!(self.mode != Mode::Unknown, "mode: `available`, `lonely` or `quorum`");
+        ensure!(self.mode != Mode::Unknown, "mode: `available`, `lonely`, `quorum` or `external`");
         ensure!(
             self.network.is_fair(&timing),
             "network: no bound holds where more than a fifth is lost, or a datagram takes longer than half a gossip interval: \
              raise timing.gossip_interval_ms, or let the weather get that bad for a while"
         );
-        ensure!(self.mode != Mode::External, "mode: no node asks a lease store in this release");
+        let of_store =
+            |fault: &Fault| matches!(fault.kind, FaultKind::StoreAway | FaultKind::Failover);
+        ensure!(
+            self.mode == Mode::External || !self.faults.iter().any(of_store),
+            "mode: only in `external` is there a store that can fail"
+        );
         ensure!(self.voters <= self.nodes as usize, "voters: some of the nodes");
         ensure!(
             self.mode != Mode::Quorum || self.voters > 0,

@@ -5,13 +5,16 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use handover::{Cx, Result, Step, Task};
+use handover::{Cx, Error, Mode, Result, Step, Task};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use crate::host::Site;
 use crate::observer::Life;
 use crate::planted::Planted;
+
+/// In the mode `external`, every so many steps write to the store under their token.
+const FENCED_EVERY: u64 = 50;
 
 /// Counts its steps up to a number, under the observer's eyes.
 pub(crate) struct Count {
@@ -72,6 +75,10 @@ impl Task for Count {
         }
         if planted == Some(Planted::LeftOutStep) && counted.steps == 5 {
             counted.steps += 1;
+        }
+        let writes = self.site.mode == Mode::External && counted.steps.is_multiple_of(FENCED_EVERY);
+        if writes && !self.site.database.effect(cx.name(), cx.fence()) {
+            return Err(Error::retry("the store has refused the token"));
         }
         under_way.completed(counted.steps);
         if planted == Some(Planted::RepeatedStep) && counted.steps == 5 {

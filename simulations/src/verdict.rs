@@ -3,6 +3,7 @@
 mod f1;
 mod f2;
 mod f4;
+mod f6;
 mod h1;
 mod h2;
 mod h3;
@@ -81,6 +82,8 @@ pub(crate) struct Circumstances<'a> {
     pub(crate) nobody: Nobody,
     pub(crate) errands: &'a BTreeMap<String, (Nanos, Errand)>,
     pub(crate) told: &'a Told,
+    /// Of each task, the tokens of the writes that the store has accepted.
+    pub(crate) accepted: &'a BTreeMap<String, Vec<handover::Fence>>,
     /// The hosts on which a process ran at the end.
     pub(crate) running: &'a BTreeSet<String>,
     /// How many datagrams and stream segments arrived.
@@ -364,6 +367,7 @@ pub(crate) fn judge(
         v3::judge(&mut verdict, record, spans, circumstances);
     }
     l5::judge(&mut verdict, circumstances);
+    f6::judge(&mut verdict, circumstances);
     if circumstances.mode == Mode::Available {
         s2::judge(&mut verdict, circumstances);
     }

@@ -221,6 +221,7 @@ impl<'a> World<'a> {
             self.step();
         }
         self.mend();
+        self.site.database.mend();
         let until = unsafe_until + self.scenario.finish_phase();
         while self.now < nanos(until) && !self.all_told() {
             self.step();
@@ -403,6 +404,7 @@ impl<'a> World<'a> {
                 nobody: self.fabric.nobody(),
                 errands: &self.errands,
                 told: &told,
+                accepted: &self.site.database.accepted(),
                 running: &running,
                 arrived: traffic.datagrams - traffic.datagrams_lost + traffic.segments,
                 latest_clock: clock::wall_ms(self.now, self.ahead_ms) / 1_000,

@@ -99,6 +99,10 @@ pub(crate) enum FaultKind {
     Replay,
     /// Datagrams and connections of somebody without the key arrive, in anybody's name.
     Forge,
+    /// The store does not answer one node, or any.
+    StoreAway,
+    /// At its end the store forgets all that was written since its beginning.
+    Failover,
 }
 
 impl FaultKind {
@@ -125,6 +129,8 @@ impl FaultKind {
             Self::Damage => "damage",
             Self::Replay => "replay",
             Self::Forge => "forge",
+            Self::StoreAway => "store-away",
+            Self::Failover => "failover",
         }
     }
 
@@ -140,7 +146,8 @@ impl FaultKind {
     const fn needs_node(self) -> Option<bool> {
         match self {
             Self::Cut | Self::CutOneWay | Self::Reject | Self::Heal | Self::Weather => Some(false),
-            Self::Deploy | Self::Replay => None,
+            Self::Failover => Some(false),
+            Self::Deploy | Self::Replay | Self::StoreAway => None,
             _ => Some(true),
         }
     }
@@ -180,7 +187,7 @@ impl Fault {
         let stalls = matches!(self.kind, FaultKind::Pause | FaultKind::Suspend | FaultKind::Freeze);
         let attacks = matches!(self.kind, FaultKind::Replay | FaultKind::Forge);
         ensure!(
-            self.lasts.is_some() || !(stalls || attacks),
+            self.lasts.is_some() || !(stalls || attacks || self.kind == FaultKind::Failover),
             "{kind}: `lasts` says for how many seconds"
         );
         for (given, of, text) in [

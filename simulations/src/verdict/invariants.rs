@@ -36,6 +36,8 @@ pub(crate) enum Invariant {
     F2,
     /// A fenced node begins nothing, and is missed.
     F4,
+    /// The store accepts no older owner after a newer one.
+    F6,
     /// What is handed over has stopped.
     H1,
     /// Who has handed a task over runs it no more.
@@ -83,7 +85,7 @@ pub(crate) enum Invariant {
 }
 
 impl Invariant {
-    pub(crate) const ALL: [Self; 34] = [
+    pub(crate) const ALL: [Self; 35] = [
         Self::L2,
         Self::L3,
         Self::L4,
@@ -96,6 +98,7 @@ impl Invariant {
         Self::F1,
         Self::F2,
         Self::F4,
+        Self::F6,
         Self::H1,
         Self::H2,
         Self::H3,
@@ -134,6 +137,7 @@ impl Invariant {
             Self::F1 => "F1 in quorum nothing runs twice",
             Self::F2 => "F2 who has no majority stops",
             Self::F4 => "F4 a fenced node is still and missed",
+            Self::F6 => "F6 the store accepts no older owner",
             Self::H1 => "H1 what is handed over has stopped",
             Self::H2 => "H2 what is handed over stays away",
             Self::H3 => "H3 a lease starts once",
@@ -191,12 +195,17 @@ impl Invariant {
         // As long as machines are away, at least.
         let replays = |fault: &Fault| fault.ago.is_some() && fault.lasts > Some(60.0);
         match self {
+            Self::F6 => scenario.mode == Mode::External && (losses || moves || cuts),
             Self::S3 => scenario.nobody_missed,
             // In `lonely` who is cut off by itself may stop in time.
             Self::L7 if scenario.mode == Mode::Lonely => {
                 let unheard = scenario.timing().overlap_unheard(&scenario.pace());
                 let overlaps = |fault| halves(fault) || isolates(fault) && !unheard.is_zero();
                 scenario.faults.iter().any(overlaps)
+            }
+            // Only a node that has lost the store as well runs beside another.
+            Self::L7 if scenario.mode == Mode::External => {
+                has(&[FaultKind::StoreAway]) && scenario.faults.iter().any(isolates)
             }
             Self::L7 => cuts && !scenario.nobody_missed && scenario.mode != Mode::Quorum,
             Self::F1 => apart && !scenario.nobody_missed && scenario.mode == Mode::Quorum,

@@ -11,6 +11,12 @@ pub(super) fn judge(verdict: &mut Verdict, record: &Record, around: &Circumstanc
     let leases = record.leases();
     for (task, done) in &record.done {
         let Some(first) = done.first() else { continue };
+        // An end counts once the store has it.
+        let mut near =
+            around.timeline.between(first.0, first.0 + nanos(around.timing.silence_floor));
+        if near.any(|fault| matches!(fault.kind, FaultKind::StoreAway | FaultKind::Failover)) {
+            continue;
+        }
         let again = done.iter().skip(1).find(|(at, life)| {
             let its = leases.iter().filter(|span| span.task == *task && span.life == *life);
             let began = its.map(|span| span.start).filter(|start| start <= at).max();

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use handover::store::MemoryStore;
 use rand::Rng;
 use rand::seq::IteratorRandom;
 
@@ -29,6 +30,10 @@ pub(super) enum Act {
     Admit(Vec<(String, String)>),
     /// A disk works again.
     Work(String),
+    /// The store answers this node again, or all.
+    Answer(Option<String>),
+    /// This copy of the store takes its place.
+    Promote(MemoryStore),
 }
 
 impl World<'_> {
@@ -41,6 +46,8 @@ impl World<'_> {
             Act::Clear => self.weather(self.scenario.network.clone()),
             Act::Admit(pairs) => self.reject(&pairs, false),
             Act::Work(host) => self.disk(&host, Disk::Works),
+            Act::Answer(host) => self.site.database.come_back(host.as_ref()),
+            Act::Promote(standby) => self.site.database.records().fail_over(&standby),
         }
     }
 
@@ -152,6 +159,14 @@ impl World<'_> {
                 let on = host.and_then(|host| self.addresses.get(&host).copied());
                 let until = nanos(Duration::from_secs_f64(fault.lasts.unwrap_or_default()));
                 self.attacks.push(Attack::new(&fault, on, self.now + until));
+            }
+            (FaultKind::StoreAway, host) => {
+                tracing::info!(target: "simulations", host, "the store is away");
+                self.site.database.go_away(host.clone());
+                self.undo(fault.lasts, Act::Answer(host));
+            }
+            (FaultKind::Failover, _) => {
+                self.undo(fault.lasts, Act::Promote(self.site.database.records().standby()));
             }
             // Nobody is left that it could happen to.
             _ => return,

@@ -1,0 +1,190 @@
+//! The store of the mode `external`: the library's model, behind a wire that delays, loses and fails.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use handover::store::{
+    Answer, Change, MemoryStore, Poll, Polled, Record, Store, StoreError, Write,
+};
+use handover::{Fence, Name};
+use rand::Rng;
+use serde::Deserialize;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+/// A request that its node has given up arrives after so long.
+const LATE: Duration = Duration::from_secs(3);
+
+/// The wire between each node and the store, until all is mended.
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub(crate) struct Wire {
+    /// A request takes up to so many milliseconds, and so does its answer.
+    pub(crate) delay_ms: u64,
+    /// So many calls in a hundred fail: a third each before the store, after it, and with a request that arrives late.
+    pub(crate) lost_percent: u32,
+    /// Without the store, tasks run on for so many seconds.
+    pub(crate) grace_s: u64,
+}
+
+impl Default for Wire {
+    fn default() -> Self {
+        Self { delay_ms: 5, lost_percent: 0, grace_s: 60 }
+    }
+}
+
+/// The one store of a world.
+#[derive(Debug)]
+pub(crate) struct Database {
+    records: MemoryStore,
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+struct State {
+    wire: Wire,
+    /// The hosts that do not reach it, each once for every fault; none stands for all.
+    away: Vec<Option<String>>,
+    /// Of each task, the tokens of the writes that were accepted, in order and without repeats.
+    accepted: BTreeMap<String, Vec<Fence>>,
+}
+
+impl Database {
+    pub(crate) fn new(wire: Wire) -> Arc<Self> {
+        let state = State { wire, away: Vec::new(), accepted: BTreeMap::new() };
+        Arc::new(Self { records: MemoryStore::default(), state: Mutex::new(state) })
+    }
+
+    pub(crate) fn wire(&self) -> Wire {
+        self.lock().wire
+    }
+
+    pub(crate) const fn records(&self) -> &MemoryStore {
+        &self.records
+    }
+
+    pub(crate) fn go_away(&self, from: Option<String>) {
+        self.lock().away.push(from);
+    }
+
+    pub(crate) fn come_back(&self, to: Option<&String>) {
+        let away = &mut self.lock().away;
+        if let Some(at) = away.iter().position(|from| from.as_ref() == to) {
+            away.remove(at);
+        }
+    }
+
+    pub(crate) fn mend(&self) {
+        let mut state = self.lock();
+        (state.wire.lost_percent, state.away) = (0, Vec::new());
+    }
+
+    /// A task's own fenced write, over a connection that no fault touches: the worst case for a copy that is cut off.
+    pub(crate) fn effect(&self, task: &str, fence: Fence) -> bool {
+        self.records.fenced(task, &fence.clone(), || self.accept(task, fence)).is_some()
+    }
+
+    pub(crate) fn accepted(&self) -> BTreeMap<String, Vec<Fence>> {
+        self.lock().accepted.clone()
+    }
+
+    fn accept(&self, task: &str, fence: Fence) {
+        let mut state = self.lock();
+        let tokens = state.accepted.entry(task.to_owned()).or_default();
+        if tokens.last() != Some(&fence) {
+            tokens.push(fence);
+        }
+    }
+
+    async fn write(&self, session: &str, writes: &[Write]) -> Result<Vec<Answer>, StoreError> {
+        let answers = self.records.write(session, writes).await?;
+        for (write, answer) in writes.iter().zip(&answers) {
+            if let (
+                Change::Claim(_) | Change::Keep { .. },
+                Answer::Holds(epoch) | Answer::HoldsFrom(epoch, _),
+            ) = (&write.change, answer)
+            {
+                self.accept(
+                    write.name.as_str(),
+                    Fence { epoch: *epoch, session: session.to_owned() },
+                );
+            }
+        }
+        Ok(answers)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// One host's way to the store.
+#[derive(Debug)]
+pub(crate) struct Connection {
+    pub(crate) database: Arc<Database>,
+    pub(crate) host: String,
+}
+
+impl Connection {
+    async fn call<T: Send + 'static>(
+        &self,
+        request: impl Future<Output = Result<T, StoreError>> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        let Wire { delay_ms, lost_percent, .. } = self.database.wire();
+        let delay = || sleep(Duration::from_millis(rand::rng().random_range(0..=delay_ms)));
+        let loss = rand::rng()
+            .random_ratio(lost_percent.min(100), 100)
+            .then(|| rand::rng().random_range(0..3));
+        delay().await;
+        if self
+            .database
+            .lock()
+            .away
+            .iter()
+            .any(|from| from.as_ref().is_none_or(|of| *of == self.host))
+        {
+            return std::future::pending().await;
+        }
+        match loss {
+            None => {
+                let answer = request.await;
+                delay().await;
+                return answer;
+            }
+            Some(0) => {}
+            Some(1) => drop(request.await),
+            Some(_) => drop(tokio::spawn(async move {
+                sleep(LATE).await;
+                request.await
+            })),
+        }
+        Err(StoreError::new("the connection was cut"))
+    }
+}
+
+#[async_trait]
+impl Store for Connection {
+    async fn write(&self, session: &str, writes: &[Write]) -> Result<Vec<Answer>, StoreError> {
+        let (database, session, writes) =
+            (self.database.clone(), session.to_owned(), writes.to_vec());
+        self.call(async move { database.write(&session, &writes).await }).await
+    }
+
+    async fn poll(&self, session: &str, poll: &Poll) -> Result<Polled, StoreError> {
+        let (records, session, poll) =
+            (self.database.records.clone(), session.to_owned(), poll.clone());
+        self.call(async move { records.poll(&session, &poll).await }).await
+    }
+
+    async fn read(&self, name: &Name) -> Result<Option<Record>, StoreError> {
+        let (records, name) = (self.database.records.clone(), name.clone());
+        self.call(async move { records.read(&name).await }).await
+    }
+
+    /// Never changes, as behind a pooler.
+    fn wakes(&self) -> watch::Receiver<()> {
+        watch::channel(()).1
+    }
+}
