@@ -9,8 +9,20 @@ use std::path::{Path, PathBuf};
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
 /// Folders with pages and sources. A path that begins with one of them belongs to this repository.
-const FOLDERS: [&str; 10] =
-    [".cargo", ".ci", "admin", "benches", "cli", "docs", "examples", "simulations", "src", "tests"];
+const FOLDERS: [&str; 12] = [
+    ".cargo",
+    ".ci",
+    "admin",
+    "benches",
+    "cli",
+    "docs",
+    "examples",
+    "postgres",
+    "schedule",
+    "simulations",
+    "src",
+    "tests",
+];
 
 /// A file name with one of these endings belongs to this repository, with or without a folder.
 const EXTENSIONS: [&str; 3] = ["md", "rs", "toml"];

@@ -30,7 +30,11 @@ fn is_in(source: &[&str], block: &str) -> bool {
 #[test]
 fn the_readmes_program_is_the_example_that_is_built() {
     let (_, program) = QUICKSTART.split_once("\n\n").expect("a header, and the program");
-    assert_eq!(blocks(README), [program.trim_end()], "copy examples/quickstart.rs into the README");
+    let [first, second] = blocks(README)[..] else { panic!("two ways to start") };
+    assert_eq!(first, program.trim_end(), "copy examples/quickstart.rs into the README");
+    let example = include_str!("../postgres/examples/postgres_quickstart.rs");
+    assert!(is_in(&example.lines().map(str::trim).collect::<Vec<_>>(), second), "{second}");
+    assert!(second.lines().count() <= 10);
 }
 
 #[test]
