@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
 /// Folders with pages and sources. A path that begins with one of them belongs to this repository.
-const FOLDERS: [&str; 12] = [
+const FOLDERS: [&str; 11] = [
     ".cargo",
     ".ci",
     "admin",
@@ -18,7 +18,6 @@ const FOLDERS: [&str; 12] = [
     "docs",
     "examples",
     "postgres",
-    "schedule",
     "simulations",
     "src",
     "tests",

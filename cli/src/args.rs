@@ -148,7 +148,9 @@ Example:
         check: bool,
     },
     /// List moves, crashes, drains, conflicts and orders
-    #[command(after_help = "Examples:
+    #[command(after_help = "Moves are summed up for each node, unless --task names a task.
+
+Examples:
   handover history --since 2d --node shop-3
   handover history --task import/8812")]
     History(History),

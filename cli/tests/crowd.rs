@@ -81,7 +81,7 @@ fn the_first_screen_of_a_large_cluster() {
 
 fn first_screen(nodes: usize, tasks: usize) {
     let shops = cluster(nodes);
-    let filled = timed(|| fill(&shops, tasks, "600000"));
+    let filled = timed(|| fill(&shops, tasks, "20000"));
     println!("started in {:.0} s", filled / 1000.0);
     for path in
         ["/api/overview", "/api/tasks", "/api/tasks?failing=true", "/api/task?name=import/0/7"]

@@ -52,7 +52,7 @@ alter table handover.tasks alter state set storage external;
 
 -- A checkpoint changes no indexed column.
 create index tasks_later on handover.tasks (not_before) where stage = 'later';
-create index tasks_blocked on handover.tasks (limit_key, priority desc, number) where stage = 'blocked';
+create index tasks_blocked on handover.tasks (limit_key, kind, limit_max, priority desc, number) where stage = 'blocked';
 create index tasks_ready on handover.tasks (kind, priority desc, number) where stage = 'ready';
 create index tasks_kept on handover.tasks (keeper, kind) where stage = 'started';
 create index tasks_limited on handover.tasks (limit_key) where stage = 'started' and limit_key is not null;
@@ -60,17 +60,21 @@ create index tasks_ended on handover.tasks (delete_after) where delete_after is 
 
 create table handover.sessions (session text collate "C" primary key, beat bigint not null) with (fillfactor = 50);
 
--- One row for each task with a limit that has ended: the next poll lets one blocked task of that key try.
+-- One row for each task with a limit that has ended: the next poll lets the first blocked tasks of that key try.
 create table handover.freed (id bigint generated always as identity primary key, limit_key text collate "C" not null);
 
 -- A promoted standby has a new timeline, and may lack the last epochs.
-create function handover.generation() returns bigint language sql stable as $$
-    select ('x' || substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8))::bit(32)::bigint + generation_offset
-    from handover.meta
-$$;
+create function handover.generation() returns bigint language plpgsql stable as $$
+begin
+    return ('x' || substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8))::bit(32)::bigint
+        + (select generation_offset from handover.meta);
+end $$;
 
--- To be called once after a restore from a dump, before nodes connect.
+-- To be called once after a restore from a dump, before nodes connect. The same dump may be restored again, and only the
+-- clock tells the two apart.
 create function handover.restored() returns void language sql as $$
+    select setval('handover.epochs',
+        greatest(nextval('handover.epochs'), (extract(epoch from clock_timestamp() - '2026-01-01Z') * 250)::bigint));
     update handover.meta set generation_offset = generation_offset + 1000
 $$;
 
@@ -221,10 +225,13 @@ begin
     end if;
     if op in ('enqueue', 'start') or (op = 'claim' and t.run is distinct from a_run) then
         begin
+            -- A user's open transaction may be making this name, and hundreds of others in this batch.
+            perform set_config('lock_timeout', '1ms', true);
             select * into the_run, the_text from handover.make_1(
                 a_name, a_run, more->>'kind', a_data, null, a_nodes, case when op <> 'enqueue' then me end,
                 (more->>'priority')::integer, to_timestamp((more->>'not_before_ms')::float8 / 1000),
                 more->>'limit_key', (more->>'limit_max')::integer, (more->>'again')::boolean);
+            perform set_config('lock_timeout', '2s', true);
         exception when lock_not_available then
             answer := 'busy';
             return;
@@ -257,7 +264,7 @@ begin
     end if;
     if (case
         when op = 'claim' and t.owner = me then is_sure and t.lease > a_lease
-        when op = 'claim' then is_sure and t.held and t.owner is distinct from more->>'over'
+        when op = 'claim' then t.held and t.owner is distinct from more->>'over'
         when a_lease is null then is_sure and t.held and op <> 'cancelled'
         else (t.owner, t.lease) is distinct from (me, a_lease) and (is_sure or t.epoch > a_epoch)
     end) then
@@ -291,19 +298,21 @@ begin
     if op in ('finished', 'failed', 'cancelled') then
         perform handover.end_1(a_name, op, a_data, more->>'error', (more->>'retention_s')::float8 * interval '1 second');
         select op, more->>'error', a_data into answer, the_text, the_output;
-    elsif op <> 'claim' or ((more->>'offer_seq')::bigint >= t.seq and (not is_sure or more->>'offer_writer' is null
-        or (more->>'offer_writer' = t.owner and (more->>'offer_lease')::bigint >= t.lease))) then
+    elsif op <> 'claim' or ((more->>'offer_seq')::bigint >= t.seq and (t.owner is null or more->>'offer_writer' is null
+        or (more->>'offer_writer' = t.owner and (more->>'offer_lease')::bigint >= t.lease)
+        or (not is_sure and (more->>'offer_lease')::bigint > t.lease))) then
         answer := 'holds';
     else
         select 'holds_from', t.seq, t.state into answer, the_seq, the_state;
     end if;
 end $$;
 
+-- Here and in poll_1 each statement is planned once. A plan from the time of an empty table must use the indexes too.
 create function handover.write_1(
     me text, ops text[], names text[], runs uuid[], leases bigint[], epochs bigint[], seqs bigint[],
     states bytea[], data bytea[], nodes bytea[], more text[]
 ) returns table (answer text, epoch bigint, text_ text, run uuid, seq bigint, state bytea, output bytea)
-language plpgsql set lock_timeout = '50ms' as $$
+language plpgsql set lock_timeout = '2s' set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
 declare
     generation bigint := handover.generation();
 begin
@@ -324,19 +333,29 @@ language plpgsql as $$
 declare
     next record;
     best text;
+    best_kind text collate "C";
+    best_max integer;
+    is_done boolean;
     looked integer := 0;
     before integer;
 begin
     names := '{}';
     for next in select id, limit_key from handover.freed order by id limit 1000 loop
-        select name into best from handover.tasks where stage = 'blocked' and limit_key = next.limit_key
-        order by priority desc, number limit 1;
-        update handover.tasks set stage = 'ready'
-        where name = (select name from handover.tasks where name = best and stage = 'blocked' for no key update skip locked);
-        -- A transaction that has locked the record may still roll back.
-        if found or best is null then
-            delete from handover.freed where id = next.id;
-        end if;
+        -- The first of each kind and limit: no node may have room for one kind, and a lower limit may still be full.
+        best_kind := '';
+        best_max := 0;
+        is_done := true;
+        loop
+            select name, kind, limit_max into best, best_kind, best_max from handover.tasks
+            where stage = 'blocked' and limit_key = next.limit_key and (kind, limit_max) > (best_kind, best_max)
+            order by kind, limit_max, priority desc, number limit 1;
+            exit when not found;
+            update handover.tasks set stage = 'ready' where name =
+                (select name from handover.tasks where name = best and stage = 'blocked' for no key update skip locked);
+            -- A transaction that has locked the record may still roll back.
+            is_done := is_done and found;
+        end loop;
+        delete from handover.freed where id = next.id and is_done;
     end loop;
     -- Each blocked task is looked at once, so one customer's backlog does not slow the others down for long.
     loop
@@ -378,12 +397,13 @@ end $$;
 -- Rows: ('generation', number), ('beat', session, number), ('run', …), and ('next', milliseconds).
 create function handover.poll_1(me text, beats boolean, evict text[], again boolean, room integer, kinds text[], rooms integer[])
 returns table (what text, text_ text, number_ bigint, run_ uuid, kind_ text, args_ bytea, json_ text, nodes_ bytea)
-language plpgsql set lock_timeout = '2s' as $$
+language plpgsql set lock_timeout = '2s' set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
 declare
     generation bigint := handover.generation();
     names text[] := '{}';
     some_names text[];
     taken record;
+    promoted integer;
 begin
     -- Nothing here has to outlast a crash, and the next claim flushes it anyway.
     perform set_config('synchronous_commit', 'off', true);
@@ -437,8 +457,11 @@ begin
     update handover.tasks set stage = 'ready' where name = any (array(
         select name from handover.tasks where stage = 'later' and not_before <= now() order by not_before limit 2000
         for no key update skip locked));
+    get diagnostics promoted = row_count;
     what := 'next';
-    select greatest(0, ceil(extract(epoch from min(not_before) - clock_timestamp()) * 1000)) into number_
+    -- A task that is overdue and was not promoted is locked by a transaction, which may stay open for long.
+    select case when promoted < 2000 and min(not_before) <= now() then 1000
+        else greatest(0, ceil(extract(epoch from min(not_before) - clock_timestamp()) * 1000)) end into number_
     from handover.tasks where stage = 'later' having min(not_before) is not null;
     if room > 0 and (exists (select from handover.freed) or exists (
         select from unnest(kinds) k, lateral (

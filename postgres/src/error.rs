@@ -27,6 +27,11 @@ pub enum Error {
         /// This build's version.
         knows: i32,
     },
+    /// The database cannot hold every text.
+    #[error(
+        "the database has the encoding {0}, which lacks characters that names and errors may have: use one with UTF8"
+    )]
+    Encoding(String),
     /// The task's name or kind cannot be used.
     #[error(transparent)]
     InvalidName(#[from] InvalidName),

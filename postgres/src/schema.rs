@@ -11,6 +11,13 @@ pub const MIGRATIONS: &[&str] = &[include_str!("../sql/1.sql")];
 
 /// Brings the schema to this build's version. Changes nothing, and needs no right to, where it is there or newer.
 pub(crate) async fn migrate(client: &Client) -> Result<(), Error> {
+    let encoding = client.query_typed("show server_encoding", &[]).await?;
+    let encoding: String =
+        encoding.first().map(|row| row.try_get(0)).transpose()?.unwrap_or_default();
+    // One name or error that the encoding lacks would fail each batch that it is in, for ever.
+    if !["UTF8", "SQL_ASCII"].contains(&encoding.as_str()) {
+        return Err(Error::Encoding(encoding));
+    }
     let knows = MIGRATIONS.len() as i32;
     loop {
         let (version, needs) = versions(client).await?;

@@ -43,6 +43,8 @@ pub(crate) struct Facts<'a> {
     /// The child that its last error is about, as it is now.
     pub(crate) child: Option<Entry>,
     pub(crate) drain_budget: Duration,
+    /// The run has lasted longer than its kind allows.
+    pub(crate) is_overdue: bool,
 }
 
 /// Whether the present step takes far longer than usual, and shows no progress.
@@ -101,6 +103,9 @@ impl Facts<'_> {
                 .advise("ask that node itself, or see what `handover status` says of it"),
                 (None, None) => Why::calm("stopped", "has stopped, and is about to move or end"),
             },
+            TaskState::Paused if self.is_overdue => Why::calm("paused", "is paused, and its run is over its time limit")
+                .advise("resume it, and retry it once it has failed: it then goes on without the limit")
+                .with_command("resume", name),
             TaskState::Paused => Why::calm("paused", "is paused, and keeps its state")
                 .advise("resume it to go on")
                 .with_command("resume", name),
@@ -157,11 +162,21 @@ impl Facts<'_> {
             return Why::calm("runtime_blocked", text)
                 .advise("restart that node's process: the task goes on from its last checkpoint");
         }
+        let is_hung = hangs(account, self.now, self.drain_budget);
+        if let Some(error) = account.unjoined.as_ref().filter(|_| is_hung) {
+            return Why::urgent(
+                "unstoppable",
+                format!(
+                    "cannot repeat step {step}, since a closure of `Cx::blocking` has not returned: {error}"
+                ),
+                "end the node's process, which frees the task; give the closure a time limit of its own",
+            );
+        }
         let cut = match self.cut {
             0 => String::new(),
             times => format!("; {} cut it off", count(times, "drain has", "drains have")),
         };
-        if hangs(account, self.now, self.drain_budget) {
+        if is_hung {
             let usual = match activity.usual_step_ms {
                 Some(usual) => format!("its steps take {}", span(usual.max(1))),
                 None => format!("a drain waits {}", span(ms(self.drain_budget))),
@@ -174,7 +189,11 @@ impl Facts<'_> {
             .with_command("pause", name);
         }
         if account.attempts > 0 {
-            return self.after_child(failing(name, &activity), "this task then goes on by itself");
+            let is_inherited = account.failure.as_ref().is_some_and(|it| it.is_inherited);
+            return self.after_child(
+                failing(name, &activity, is_inherited),
+                "this task then goes on by itself",
+            );
         }
         if let Some(thing) = &activity.waits_for {
             return self.waiting(account, thing);
@@ -319,7 +338,7 @@ impl Facts<'_> {
             .advise("wait: it goes on by itself, or is quarantined"),
             Holdup::Answers(nodes) if nodes.is_empty() => Why::calm("starting", "is about to start"),
             Holdup::Answers(nodes) => {
-                Why::calm("starting", format!("starts once {} have answered", list(nodes)))
+                Why::calm("starting", format!("starts after the answer of {}", list(nodes)))
             }
             Holdup::Checkpoint => Why::calm("starting", "starts once its checkpoint has arrived"),
             Holdup::Votes => Why::urgent(
@@ -427,11 +446,13 @@ fn waits_for(account: &Account) -> Option<String> {
     })
 }
 
-fn failing(name: &str, activity: &Activity) -> Why {
+fn failing(name: &str, activity: &Activity, is_inherited: bool) -> Why {
     let Activity { attempts, .. } = *activity;
     let lasts = activity.failing_ms.unwrap_or(0);
-    let error =
-        activity.last_error.as_deref().unwrap_or("the error is on the node that tried before");
+    let error = activity
+        .last_error
+        .as_deref()
+        .unwrap_or("it has just moved here, and `handover show` has the error from before");
     let of = activity.max_attempts.filter(|max| *max < u32::MAX);
     let of = of.map_or_else(String::new, |max| format!(" of {max}"));
     let next = match activity.next_try_ms {
@@ -448,7 +469,11 @@ fn failing(name: &str, activity: &Activity) -> Why {
             "mend the cause: it goes on by itself; a pause keeps it from using up its attempts",
         ),
     };
-    let text = format!("fails for {}: {error}; {attempts}{of} attempts made, {next}", span(lasts));
+    let at_most = if is_inherited { "up to " } else { "" };
+    let text = format!(
+        "fails for {at_most}{}: {error}; {attempts}{of} attempts made, {next}",
+        span(lasts)
+    );
     Why::urgent(reason, text, advice)
         .with_command("pause", name)
         .urgent_if(lasts >= ms(FAILING.0) || attempts >= FAILING.1)

@@ -22,8 +22,12 @@ const PATIENCE: Duration = Duration::from_secs(5);
 const BACKOFF: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(500)];
 /// The pause before locked records are tried again, if there is nothing else to write.
 const LOCKED: Duration = Duration::from_millis(10);
-/// How long a record is kept after its run has ended, unless its kind says.
-pub(crate) const RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// How long a record is kept after its run has ended, given its kind's own retention. An hour at least: an end whose answer
+/// was lost is written again, and would find no record and run anew.
+pub(crate) fn retention(own: Option<Duration>) -> Duration {
+    own.map_or(Duration::from_secs(7 * 24 * 3600), |own| own.max(Duration::from_secs(3600)))
+}
 
 /// A session as the store, and a fencing token, name it.
 pub(crate) fn session_text(session: &SessionId) -> String {

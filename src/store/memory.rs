@@ -297,14 +297,12 @@ impl Row {
         }
         let last = self.sure_owner(epochs).cloned();
         let repeated = last.as_ref().filter(|(by, held)| by == me && held.lease == claim.lease);
-        match &last {
-            Some((by, held)) if by == me && held.lease > claim.lease => {
-                return Err(Answer::HeldBy(by.clone()));
-            }
-            Some((by, _)) if by != me && self.held && claim.over.as_ref() != Some(by) => {
-                return Err(Answer::HeldBy(by.clone()));
-            }
-            _ => {}
+        let blocks = |(by, held): &&(String, Held)| match by == me {
+            true => last.is_some() && held.lease > claim.lease,
+            false => self.held && claim.over.as_ref() != Some(by),
+        };
+        if let Some((by, _)) = self.owner.as_ref().filter(blocks) {
+            return Err(Answer::HeldBy(by.clone()));
         }
         if claim.fresh && repeated.is_none() {
             self.deaths += u32::from(self.owner.is_some() && !self.paused);
@@ -314,16 +312,17 @@ impl Row {
             }
         }
         let epoch = repeated.map_or_else(|| epochs.mint(), |(_, held)| held.epoch);
-        self.give(me, Held { lease: claim.lease, epoch });
-        (self.end, self.paused) = (None, false);
         let stored = self.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.seq);
         let takes_offer = claim.offer.as_ref().is_some_and(|offer| {
-            let of_owner = match (&offer.writer, &last) {
-                (Some(writer), Some((by, held))) => writer == by && offer.lease >= held.lease,
+            let of_owner = match (&offer.writer, &self.owner) {
+                (Some(writer), Some((by, held))) if writer == by => offer.lease >= held.lease,
+                (Some(_), Some((_, held))) => last.is_none() && offer.lease > held.lease,
                 _ => true,
             };
             of_owner && offer.seq >= stored
         });
+        self.give(me, Held { lease: claim.lease, epoch });
+        (self.end, self.paused) = (None, false);
         Ok(match takes_offer {
             true => Answer::Holds(epoch),
             false => Answer::HoldsFrom(epoch, self.checkpoint.clone()),

@@ -100,7 +100,7 @@ pub enum Change {
 
 /// A request for the right to run a task. Repeated, it yields the same epoch.
 ///
-/// It succeeds unless another session holds the task in the present generation, and is not `over`.
+/// It succeeds unless another session holds the task, and is not `over`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claim {
     /// For a record that is missing.
@@ -118,7 +118,8 @@ pub struct Claim {
 }
 
 /// A checkpoint that a claimant has. The claimant goes on from it if it is not behind the record's, and the record's last
-/// owner wrote it since that owner's claim, or the record has no owner of this generation.
+/// owner wrote it since that owner's claim, or the record has no owner. In a new generation a later lease than the owner's
+/// will do too: the store may have forgotten that claim.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Offer {
     /// The session that wrote it; none for a node in another mode, whose work counts in any case.

@@ -23,6 +23,8 @@ pub(crate) struct Account {
     /// Failed attempts in a row.
     pub(crate) attempts: u32,
     pub(crate) failure: Option<Box<Failure>>,
+    /// The error of a step that has failed, and whose closures have not returned yet.
+    pub(crate) unjoined: Option<Box<str>>,
     /// When the next step or attempt is due, if not at once.
     pub(crate) next: Option<Time>,
     /// Keeps the next step from beginning.
@@ -40,6 +42,8 @@ pub(crate) struct Account {
 pub(crate) struct Failure {
     /// When the first of its row did.
     pub(crate) since: Time,
+    /// The row began on another node, at `since` or later.
+    pub(crate) is_inherited: bool,
     /// None if that was on another node.
     pub(crate) error: Option<String>,
 }
@@ -76,7 +80,8 @@ pub(crate) enum Wait {
 impl Account {
     /// The account of a task that starts here. Its last good step, which wrote its state, ended at `written`.
     pub(super) fn resumed(step: u64, attempts: u32, written: Time) -> Self {
-        let failure = (attempts > 0).then(|| Box::new(Failure { since: written, error: None }));
+        let failure = (attempts > 0)
+            .then(|| Box::new(Failure { since: written, is_inherited: true, error: None }));
         Self { step, attempts, failure, progressed: written, ..Self::default() }
     }
 
@@ -119,7 +124,8 @@ impl Account {
     pub(super) fn failed(&mut self, now: Time, attempts: u32, error: String) {
         let before = self.failure.as_ref().filter(|_| self.attempts > 0);
         let since = before.map_or(now, |failure| failure.since);
-        self.failure = Some(Box::new(Failure { since, error: Some(error) }));
+        let is_inherited = before.is_some_and(|failure| failure.is_inherited);
+        self.failure = Some(Box::new(Failure { since, is_inherited, error: Some(error) }));
         self.attempts = attempts;
     }
 }

@@ -155,7 +155,7 @@ pub trait Task: Send + Sync + 'static {
     }
 
     /// How long the output of a run of this kind, or the last state of a failed one, is kept; none, the default, for
-    /// [`Timing::retention`](crate::Timing::retention), and for seven days in a [store](crate::NodeBuilder::store). Until then
+    /// [`Timing::retention`](crate::Timing::retention), and for seven days in a [store](crate::NodeBuilder::store), which keeps it for an hour at least. Until then
     /// `run` joins the ended run. Ten years at most. Nodes of the first release go by their `Timing`.
     fn retention(&self) -> Option<Duration> {
         None

@@ -34,7 +34,7 @@ use crate::error::Error;
 use crate::post::{Inbox, Office};
 use crate::rules::branch::{Ancestor, Header, Position, Progress};
 use crate::rules::claim::Spec;
-use crate::rules::ids::{Kind, Name};
+use crate::rules::ids::{Kind, Name, RunId};
 use crate::rules::io::{Event, Fences, Origin, Outcome, Stop, Stuck};
 use crate::rules::lease::Epoch;
 use crate::rules::lease::Lease;
@@ -418,6 +418,14 @@ impl Runner {
         let shared = &self.tasks.get(name).filter(|entry| !entry.is_over())?.shared;
         let retry = self.config.kinds.get(&shared.spec.kind).map(|kind| kind.retry);
         Some((shared.account.lock().clone(), retry))
+    }
+
+    /// Whether a run has lasted longer than its kind allows.
+    pub(crate) fn is_overdue(&self, kind: &Kind, run: RunId) -> bool {
+        let age =
+            run.started_unix_ms().map(|then| self.config.clock.wall_ms().saturating_sub(then));
+        let limit = self.config.kinds.get(kind).and_then(|kind| kind.times.run);
+        age.zip(limit).is_some_and(|(age, limit)| Duration::from_millis(age) >= limit)
     }
 
     /// Reads the account of each task that runs here.

@@ -38,7 +38,8 @@ fn draw(page: &mut Page, directory: &Directory) {
         .filter(|run| matches!(run.at_start, AtStart::Resumes | AtStart::Suspect))
         .count();
     let ended = runs.iter().filter(|run| run.at_start == AtStart::Ended).count();
-    let all = counted(runs.len(), "run");
+    let is_whole = directory.damage.is_empty();
+    let all = counted(runs.len(), if is_whole { "run" } else { "readable run" });
     page.text(
         Tone::Strong.of(format!(
             "{node} of {cluster} keeps {all}: {resumed} would be resumed, {ended} ended"
@@ -65,6 +66,7 @@ fn draw(page: &mut Page, directory: &Directory) {
         page.blank();
         page.text(Tone::Bad.of("DAMAGE"));
         directory.damage.iter().for_each(|text| page.labelled(plain("-"), plain(text)));
+        page.text(plain("It may have kept more. Check the disk; a node that starts here gets what it lacks from replicas."));
     }
     if !runs.is_empty() {
         page.blank();

@@ -71,6 +71,12 @@ fn told(order: &str, task: &TaskInfo) -> String {
     match (order, state) {
         ("pause", TaskState::Paused) => format!("{name} is paused on {node}"),
         ("cancel", TaskState::Cancelled) => format!("{name} is cancelled"),
+        ("cancel", _) if task.why.reason == "stopped" => {
+            format!("{name} is cancelled, and has stopped")
+        }
+        ("resume", _) if task.why.needs_you => {
+            format!("{name} was told to resume, but it {}", task.why.text)
+        }
         ("resume", _) if ["paused", "pausing"].contains(&task.why.reason.as_str()) => {
             format!("{name} was told to resume, and goes on in a moment")
         }

@@ -47,6 +47,12 @@ fn a_fatal_error() {
 }
 
 #[test]
+fn a_closure_that_outlasts_the_timeout_of_its_step() {
+    let (_site, a) = faulty(&["--step-timeout-ms", "2000"], &[("fault", "closure")]);
+    a.why(&["`Cx::blocking` has not returned: the step timed out", "end the node's process"]);
+}
+
+#[test]
 fn a_step_that_hangs() {
     let (site, a) = faulty(&[], &[("fault", "hangs")]);
     let said = a.why(&[

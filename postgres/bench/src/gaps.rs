@@ -1,4 +1,4 @@
-//! Three node processes. The first has 1,000 tasks with steps of 100 ms, and gets a signal.
+//! Three node processes. The first has 1,000 tasks with steps of 50 ms, or of `STEP_MS`, and gets a signal.
 
 use std::process::Stdio;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -20,7 +20,7 @@ fn now_us() -> u64 {
 }
 
 /// Prints the end of its last step and the time now, when it goes on in another process.
-struct Endless;
+struct Endless(Duration);
 
 impl Task for Endless {
     const KIND: &'static str = "endless";
@@ -33,18 +33,19 @@ impl Task for Endless {
         if ![0, std::process::id()].contains(&last.0) {
             println!("{} {}", last.1, now_us());
         }
-        sleep(Duration::from_millis(100)).await;
+        sleep(self.0).await;
         *last = (std::process::id(), now_us());
         Ok(Step::More)
     }
 }
 
 pub(crate) async fn node(url: &str, seed: Option<&str>) -> Result<()> {
+    let step = Duration::from_millis(std::env::var("STEP_MS").map_or(Ok(50), |ms| ms.parse())?);
     let mut node = Node::builder("bench").node_id(std::process::id().to_string()).revision("1");
     if let Some(seed) = seed {
         node = node.seeds(seed.parse::<std::net::SocketAddr>()?);
     }
-    let node = node.store(Postgres::connect(url).await?).task(Endless).start().await?;
+    let node = node.store(Postgres::connect(url).await?).task(Endless(step)).start().await?;
     node.wait_ready().await?;
     println!("{}", node.address());
     node.drain_on(signal::term_or_int()).await;

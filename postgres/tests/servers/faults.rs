@@ -37,7 +37,10 @@ async fn without_the_server_tasks_run_on_then_pause_and_then_go_on_by_themselves
     server.kill();
     until("the node says so", async || has_trouble(&a, "store_away").await).await;
     count.goes_on("t", 3).await;
-    assert!(matches!(a.run::<Count>("new", Order::of(1)).await, Err(RunError::Store(_))));
+    // Also where it joins: gossip cannot tell whether the store has that run.
+    for name in ["new", "t"] {
+        assert!(matches!(a.run::<Count>(name, Order::of(1)).await, Err(RunError::Store(_))));
+    }
     until_reason(&a, "t", "waits_for_store").await;
     let steps = count.all().len();
     sleep(Duration::from_millis(300)).await;

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use handover::store::{Answer, Change, Claim, Held, Poll, Store, Work, Write, conformance};
+use handover::store::{Answer, Change, Claim, Held, Offer, Poll, Store, Work, Write, conformance};
 use handover::{Epoch, Kind, Name};
 use handover_postgres::{Error, Postgres};
 use uuid::Uuid;
@@ -122,10 +122,65 @@ async fn a_fenced_transaction_keeps_claims_out_and_a_claim_keeps_it_out() {
 async fn an_open_transaction_of_a_user_delays_only_its_own_name() {
     let Some(server) = Server::new().await else { return };
     let (store, user) = (server.store().await, server.client().await);
-    user.batch_execute("begin; select handover.start('t', 'k')").await.unwrap();
-    let of = |name| Write { name: Name::new(name).unwrap(), run: Uuid::max(), change: claim(None) };
-    let answers = store.write("a", &[of("t"), of("u")]).await.unwrap();
-    assert!(matches!(answers[..], [Answer::Busy, Answer::HoldsFrom(..)]), "{answers:?}");
+    server
+        .execute("select handover.start('soon', 'k', not_before => now() + interval '1 second')")
+        .await;
+    let open = "begin; select handover.cancel('soon'); select handover.start(i::text, 'k') from generate_series(1, 200) i";
+    user.batch_execute(open).await.unwrap();
+    let of = |name: u32| Write {
+        name: Name::new(name.to_string()).unwrap(),
+        run: Uuid::max(),
+        change: claim(None),
+    };
+    let begun = Instant::now();
+    let answers = store.write("a", &(0..=200).map(of).collect::<Vec<_>>()).await.unwrap();
+    assert!(begun.elapsed() < Duration::from_secs(5), "a node waits no longer");
+    assert!(
+        matches!(answers[0], Answer::HoldsFrom(..))
+            && answers[1..].iter().all(|it| *it == Answer::Busy)
+    );
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert_eq!(
+        store.poll("a", &room(1)).await.unwrap().next,
+        Some(Duration::from_secs(1)),
+        "no busy loop"
+    );
+}
+
+#[tokio::test]
+async fn a_free_place_goes_to_a_kind_that_a_node_takes() {
+    let Some(server) = Server::new().await else { return };
+    let store = server.store().await;
+    let start = "select handover.start(name, kind, limit_key => 'c', limit_max => 1)
+        from (values ('1', 'k'), ('2', 'other'), ('3', 'k')) tasks (name, kind)";
+    server.execute(start).await;
+    let both =
+        Poll { kinds: ["k", "other"].map(|kind| (Kind::new(kind).unwrap(), 9)).into(), ..room(9) };
+    assert_eq!(store.poll("a", &both).await.unwrap().runs.len(), 1);
+    server.execute("select handover.cancel('1')").await;
+    assert_eq!(store.poll("a", &room(9)).await.unwrap().runs[0].0.as_str(), "3");
+}
+
+#[tokio::test]
+async fn a_failover_gives_a_refused_copy_neither_the_task_nor_its_state() {
+    let Some(server) = Server::new().await else { return };
+    let store = server.store().await;
+    epoch(write(&store, "b", claim(None)).await);
+    server.execute("select handover.restored()").await;
+    let Change::Claim(asked) = claim(None) else { unreachable!() };
+    let offer = Some(Offer { writer: Some("a".into()), lease: 0, seq: 9 });
+    let stale = Claim { offer, lease: 2, ..asked };
+    assert_eq!(write(&store, "a", Change::Claim(stale.clone())).await, Answer::HeldBy("b".into()));
+    let over = Change::Claim(Claim { over: Some("b".into()), ..stale });
+    assert!(matches!(write(&store, "a", over).await, Answer::HoldsFrom(_, None)));
+}
+
+#[tokio::test]
+async fn a_database_that_cannot_hold_every_text_is_refused() {
+    let Some(server) = Server::new().await else { return };
+    server.execute("create database old encoding 'LATIN1' template template0").await;
+    let refused = Postgres::connect(&format!("{}?dbname=old", server.url())).await.unwrap_err();
+    assert!(matches!(refused, Error::Encoding(_)), "{refused}");
 }
 
 #[tokio::test]
@@ -156,7 +211,12 @@ async fn a_standby_that_lacks_the_last_claim_gives_no_epoch_twice() {
 
     standby.execute("select handover.restored()").await;
     assert!(user.batch_execute(&fence(renewed, "b")).await.is_err());
-    assert!(epoch(write(&store, "b", check(renewed)).await) > renewed);
+    let restored = epoch(write(&store, "b", check(renewed)).await);
+    assert!(restored > renewed);
+    // The same dump once more.
+    let again = "update handover.meta set generation_offset = 0; select setval('handover.epochs', 1), pg_sleep(0.05), handover.restored()";
+    standby.execute(again).await;
+    assert!(epoch(write(&store, "c", claim(Some("b"))).await) > restored);
 }
 
 #[tokio::test]

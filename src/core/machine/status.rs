@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::task::Task;
 use super::{Env, Machine, MachineConfig, Needs};
-use crate::rules::claim::Claim;
+use crate::rules::claim::{Claim, Spec};
 use crate::rules::ids::{Kind, Name, RunId, SessionId};
 use crate::rules::io::{Cause, Gone};
 use crate::rules::members::{Members, Peer};
@@ -191,7 +191,12 @@ impl Machine {
 
     /// The kind of a run, if that is known here.
     pub fn kind_of(&self, name: &Name, run: RunId) -> Option<&Kind> {
-        self.tasks.get(name)?.spec_of(run).map(|spec| &spec.kind)
+        self.spec_of(name, run).map(|spec| &spec.kind)
+    }
+
+    /// The spec of a run, if that is known here.
+    pub fn spec_of(&self, name: &Name, run: RunId) -> Option<&Spec> {
+        self.tasks.get(name)?.spec_of(run)
     }
 
     /// The sessions that are there and have no link to this node, each with its relay if that has confirmed it of late.

@@ -72,6 +72,9 @@ impl Control {
             me: &self.me.node,
             cut_off: self.symptoms.missed().contains(&entry.node),
             drain_budget: self.drain_budget,
+            is_overdue: self.machine.own(name).is_some_and(|own| {
+                !own.is_retried() && self.runner.is_overdue(own.kind(), entry.run)
+            }),
         };
         let activity = is_own.then(|| {
             let progress = self.progress_of(name, entry.run).filter(|p| *p != Default::default());
@@ -190,9 +193,11 @@ impl Control {
     }
 }
 
-/// A task's trouble, with the key under which it is grouped with others: its reason and its kind.
+/// A task's trouble, with the key under which it is grouped with others: its reason, its remedy and its kind.
 pub(super) fn keyed(task: TaskInfo) -> (String, Trouble) {
-    let key =
-        format!("{} {}", task.why.reason, task.kind.as_ref().map_or("", |kind| kind.as_str()));
+    // One reason can have several remedies: the command's verb tells them apart.
+    let verb = task.why.command.as_ref().and_then(|command| command.split(' ').nth(1));
+    let kind = task.kind.as_ref().map_or("", |kind| kind.as_str());
+    let key = format!("{} {} {kind}", task.why.reason, verb.unwrap_or_default());
     (key, Trouble { task: Some(task.name), node: Some(task.node), why: task.why, alike: 0 })
 }

@@ -17,12 +17,12 @@ use crate::node::inspect::Read;
 use crate::node::wire::{Answer, Query};
 use crate::registry::{Entry, TaskState};
 use crate::rules::absence::{Absences, Heard};
-use crate::rules::claim::Spec;
+use crate::rules::claim::{Spec, Want};
 use crate::rules::ids::{Kind, Name};
 use crate::rules::io::Gone;
 use crate::rules::mode::Mode;
 use crate::rules::time::Time;
-use crate::store::client::{Client, RETENTION, session_text};
+use crate::store::client::{self, Client, session_text};
 use crate::store::{End, Poll, Work, Write};
 use crate::task::changed;
 
@@ -50,7 +50,8 @@ pub(super) struct Feeder {
 /// The runs that this session keeps and the cluster does not have yet.
 #[derive(Default)]
 struct Placing {
-    kinds: BTreeMap<Name, Kind>,
+    /// Each with the time since when.
+    kinds: BTreeMap<Name, (Kind, Instant)>,
     tasks: JoinSet<Name>,
 }
 
@@ -125,12 +126,13 @@ impl Feeder {
         let (all, kinds) = self.read(|control| control.machine.room_in(Mode::External)).await?;
         // Runs that no node may take keep only their own kind waiting.
         let left = |(kind, room): (Kind, usize)| {
-            let on_the_way = placing.kinds.values().filter(|of| **of == kind).count();
+            let on_the_way = placing.kinds.values().filter(|(of, _)| *of == kind).count();
             (kind, room.min(AT_ONCE).saturating_sub(on_the_way))
         };
         let kinds: Vec<_> = kinds.into_iter().map(left).collect();
         let of_kinds = kinds.iter().map(|(_, room)| room).sum();
-        Some((all.saturating_sub(placing.kinds.len()).min(AT_ONCE).min(of_kinds), kinds))
+        let coming = placing.kinds.values().filter(|(_, since)| since.elapsed() < BEAT).count();
+        Some((all.saturating_sub(coming).min(AT_ONCE).min(of_kinds), kinds))
     }
 
     /// Draws the conclusions from a beat, and notes in the next poll what the store is to do about them.
@@ -170,7 +172,7 @@ impl Feeder {
         }
         match work.into_spec(name.clone(), run) {
             Ok(spec) => {
-                placing.kinds.insert(name.clone(), spec.kind.clone());
+                placing.kinds.insert(name.clone(), (spec.kind.clone(), Instant::now()));
                 let feeder = self.clone();
                 placing.tasks.spawn(async move {
                     feeder.place(spec).await;
@@ -179,8 +181,10 @@ impl Feeder {
             }
             Err(why) => {
                 tracing::error!(target: "handover::store", %name, "a task of the store cannot start, and has failed: {why}");
-                self.client
-                    .send(Write { name, run, change: ended(End::Failed(why), RETENTION) }, drop);
+                self.client.send(
+                    Write { name, run, change: ended(End::Failed(why), client::retention(None)) },
+                    drop,
+                );
             }
         }
     }
@@ -189,9 +193,10 @@ impl Feeder {
     async fn place(&self, spec: Spec) -> Option<()> {
         let mut pause = AGAIN[0];
         loop {
-            let known =
-                self.board.registry.get(&spec.name).filter(|it| it.run.uuid == spec.run.uuid);
-            match known {
+            match self.board.registry.get(&spec.name) {
+                Some(entry) if entry.run.uuid != spec.run.uuid => {
+                    self.clear_away(entry, &spec).await;
+                }
                 Some(entry) if !entry.state.is_ended() => return Some(()),
                 Some(entry) if self.store_end(&entry, &spec.kind).await? => return Some(()),
                 _ => {}
@@ -204,6 +209,16 @@ impl Feeder {
             }
             sleep(pause).await;
             pause = (pause * 2).min(AGAIN[1]);
+        }
+    }
+
+    /// Cancels an earlier run that stands still in the way. The store has ended it, and it writes nothing to learn of that.
+    async fn clear_away(&self, Entry { name, run, state, .. }: Entry, next: &Spec) {
+        let stands =
+            matches!(state, TaskState::Paused | TaskState::Parked | TaskState::Quarantined);
+        if stands && run.uuid < next.run.uuid {
+            let cancel = |reply| Command::Want { name, run: Some(run), want: Want::Cancel, reply };
+            let _ = timeout(PATIENCE, self.request(cancel)).await;
         }
     }
 

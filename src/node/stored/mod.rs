@@ -24,7 +24,7 @@ use crate::rules::ids::{Kind, Name, RunId};
 use crate::rules::io::{Cause, Origin};
 use crate::rules::machine::MachineConfig;
 use crate::rules::mode::Mode;
-use crate::store::client::{Client, RETENTION};
+use crate::store::client::{self, Client};
 use crate::store::{Change, End, Poll, Work, Write};
 use crate::task::Arrival;
 
@@ -144,7 +144,7 @@ impl Control {
 }
 
 fn retention(config: &MachineConfig, kind: &Kind) -> Duration {
-    config.record.retention.get(kind).copied().unwrap_or(RETENTION)
+    client::retention(config.record.retention.get(kind).copied())
 }
 
 /// An end that gossip knows of, and that no holder of the task has written.

@@ -13,12 +13,12 @@ use crate::inspect::words::span;
 use crate::inspect::{TaskInfo, Why};
 use crate::node::error::{HandleError, NodeClosed, RunError};
 use crate::node::{Handle, Node, fresh_uuid};
-use crate::registry::TaskState;
+use crate::registry::{Entry, TaskState};
 use crate::rules::claim::Spec;
 use crate::rules::ids::{Kind, Name, RunId};
 use crate::rules::mode::Mode;
 use crate::rules::queue::Waiter;
-use crate::store::client::{Client, RETENTION};
+use crate::store::client::{Client, retention};
 use crate::store::{Answer, Change, End, Enqueue, Record, Stage, Waits, Work, Write};
 use crate::task::Job;
 
@@ -93,11 +93,10 @@ impl Node {
         again: bool,
     ) -> Result<Handle<T>, RunError> {
         let name = spec.name.clone();
-        let record = match self.registry().get(&name).filter(|entry| !entry.state.is_ended()) {
-            Some(_) => None,
-            None => client.read(&name).await?,
-        };
-        match record {
+        let known = self.registry().get(&name).filter(|entry| !entry.state.is_ended());
+        let is_known =
+            |record: &Record| known.as_ref().is_none_or(|entry| entry.run.uuid == record.run);
+        match client.read(&name).await?.filter(is_known) {
             Some(Record { run, stage: Stage::Ended(_), .. }) if again => {
                 // The store knows the later run by its id, whatever the clocks say.
                 let after = RunId { number: 0, uuid: run }.started_unix_ms().map_or(0, |ms| ms + 1);
@@ -106,11 +105,20 @@ impl Node {
             Some(record) => return self.join(spec, record).await,
             None => {}
         }
-        let (work, proposed) = (Work::of(&spec), spec.run.uuid);
-        let run = self.place(spec, again).await?;
-        if run.uuid == proposed {
-            let write = Write { name: name.clone(), run: proposed, change: Change::Start(work) };
-            if self.make_record(client, write).await?.0 != proposed {
+        let run = self.place(spec.clone(), again).await?;
+        // Also of a run that is joined: the call that started it may have failed right here.
+        let has_ended = |entry: Entry| entry.run.uuid == run.uuid && entry.state.is_ended();
+        if !self.registry().get(&name).is_some_and(has_ended) {
+            if run.uuid != spec.run.uuid {
+                let of = name.clone();
+                spec = self
+                    .read(move |control| control.machine.spec_of(&of, run).cloned())
+                    .await?
+                    .unwrap_or(spec);
+            }
+            let write =
+                Write { name: name.clone(), run: run.uuid, change: Change::Start(Work::of(&spec)) };
+            if self.make_record(client, write).await?.0 != run.uuid {
                 return Err(RunError::Superseded);
             }
         }
@@ -245,8 +253,8 @@ impl Node {
                 Err(_) => Err(HandleError::TimedOut),
             };
         };
-        let retention = self.0.kinds.get(&record.work.kind).and_then(|kind| kind.times.retention);
-        let change = ended(End::Cancelled, retention.unwrap_or(RETENTION));
+        let own = self.0.kinds.get(&record.work.kind).and_then(|kind| kind.times.retention);
+        let change = ended(End::Cancelled, retention(own));
         match self.ask_store(client, Write { name, run: record.run, change }).await? {
             Some(Answer::Ended(End::Cancelled, _)) => Ok(()),
             Some(Answer::Ended(..)) => Err(HandleError::Ended),

@@ -26,9 +26,11 @@ pub(super) async fn guarded(
         error = Contained(expiry) => Ok(Err(error)),
     };
     let result = step.unwrap_or_else(|panic| Err(Error::panicked("a step", &*panic)));
-    if result.is_err() {
+    if let Err(error) = &result {
         cx.abandon();
+        cx.shared().account.lock().unjoined = Some(one_line(error).into());
         cx.join().await;
+        cx.shared().account.lock().unjoined = None;
     }
     result
 }
