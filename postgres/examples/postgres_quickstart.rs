@@ -26,6 +26,7 @@ impl Task for Count {
 
 #[tokio::main]
 async fn main() -> Result<()> {
+    tracing_subscriber::fmt().with_writer(std::io::stderr).init();
     let url = env::var("DATABASE_URL").map_err(|_| handover::Error::fatal("set DATABASE_URL"))?;
     let store = Postgres::connect(&url).await?; // makes the schema `handover`
     let node = Node::builder("demo").store(store).task(Count).start().await?;

@@ -11,7 +11,7 @@ use tokio_postgres::error::SqlState;
 pub enum Error {
     /// The database has refused, or cannot be reached.
     #[error("{}", explain(.0))]
-    Database(#[from] tokio_postgres::Error),
+    Database(tokio_postgres::Error),
     /// The database has not answered in time.
     #[error(
         "the database has not answered in {0} s: check its address, and whether its pool has a free connection"
@@ -53,6 +53,13 @@ pub enum Error {
         "this copy has lost its task, or the database has failed over: the transaction is refused"
     )]
     Fenced,
+}
+
+// Not as a source: the text has the cause already, and would show it twice.
+impl From<tokio_postgres::Error> for Error {
+    fn from(error: tokio_postgres::Error) -> Self {
+        Self::Database(error)
+    }
 }
 
 /// The cause in one line, with the next step where one is known.
