@@ -79,8 +79,8 @@ pub(crate) async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
     }
 }
 
-/// A process that ends at once on SIGQUIT, with all its children.
-pub(crate) struct Process(Child);
+/// Postgres, which ends at once on SIGQUIT, with all its children.
+struct Process(Child);
 
 impl Drop for Process {
     fn drop(&mut self) {
@@ -166,7 +166,7 @@ impl Server {
     }
 
     /// PgBouncer in transaction mode before this server, with its URL.
-    pub(crate) async fn pooler(&self, connections: u32) -> Option<(Process, String)> {
+    pub(crate) async fn pooler(&self, connections: u32) -> Option<(Group, String)> {
         let (folder, port) = (self.folder.path(), free_port());
         let settings = format!(
             "[databases]\npostgres = host=127.0.0.1 port={} user=postgres\n[pgbouncer]\nlisten_addr = 127.0.0.1\n\
@@ -174,9 +174,9 @@ impl Server {
             self.port
         );
         std::fs::write(folder.join("pgbouncer.ini"), settings).unwrap();
+        // It has no handler for SIGQUIT, which a shell's background jobs ignore.
         let pooler =
-            command("pgbouncer", folder)?.arg("pgbouncer.ini").stderr(Stdio::null()).spawn();
-        let pooler = Process(pooler.unwrap());
+            Group::start(command("pgbouncer", folder)?.arg("pgbouncer.ini").stderr(Stdio::null()));
         until("the pooler answers", async || connect(&url_at(port)).await.is_ok()).await;
         Some((pooler, url_at(port)))
     }
