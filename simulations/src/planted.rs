@@ -25,6 +25,8 @@ pub(crate) enum Planted {
     WrongResult,
     /// Who is called answers in another one's name.
     WrongName,
+    /// The store accepts a task's own writes under any token.
+    UnfencedWrites,
     /// Nobody does what the console says.
     DeafNodes,
     /// A node listens where another one does.

@@ -90,7 +90,8 @@ impl Database {
         self.lock().accepted.clone()
     }
 
-    fn accept(&self, task: &str, fence: Fence) {
+    /// Notes the token of a write that has taken effect.
+    pub(crate) fn accept(&self, task: &str, fence: Fence) {
         let mut state = self.lock();
         let tokens = state.accepted.entry(task.to_owned()).or_default();
         if tokens.last() != Some(&fence) {

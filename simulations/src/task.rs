@@ -77,7 +77,9 @@ impl Task for Count {
             counted.steps += 1;
         }
         let writes = self.site.mode == Mode::External && counted.steps.is_multiple_of(FENCED_EVERY);
-        if writes && !self.site.database.effect(cx.name(), cx.fence()) {
+        if writes && planted == Some(Planted::UnfencedWrites) {
+            self.site.database.accept(cx.name(), cx.fence());
+        } else if writes && !self.site.database.effect(cx.name(), cx.fence()) {
             return Err(Error::retry("the store has refused the token"));
         }
         under_way.completed(counted.steps);

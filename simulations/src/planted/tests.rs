@@ -86,12 +86,14 @@ fn violated(text: &str, planted: Option<Planted>) -> Vec<Invariant> {
 #[test]
 fn every_invariant_notices_the_fault_that_breaks_it() {
     use Invariant::{
-        H3, H4Repeats, H4Skips, L4, L7, N1, R7, S3, S4, V1End, V1Output, V1Start, V2, V5Drain,
+        F6, H3, H4Repeats, H4Skips, L4, L7, N1, R7, S3, S4, V1End, V1Output, V1Start, V2, V5Drain,
         V5Start, X4, X5, X7,
     };
     let with = |faults: &str| format!("{BASE}{faults}");
     // A copy that is still at work when the cut ends.
     let long = with(CUT).replace("[100, 100]", "[300, 300]");
+    let away = "[[fault]]\nkind = 'store-away'\nat = 8\nnode = 'n1'\nlasts = 40";
+    let apart = format!("mode = 'external'\n{long}{away}");
     // Alone, it has nobody to hand over to.
     let nobody = with(DRAIN)
         .replace("nodes = 3", "nodes = 1")
@@ -109,6 +111,7 @@ fn every_invariant_notices_the_fault_that_breaks_it() {
         (with("[names]\ncount = 2"), Some(Planted::WrongName), vec![N1]),
         (with(""), Some(Planted::DeafNodes), vec![V1Start]),
         (with(""), Some(Planted::SharedAddress), vec![V5Start]),
+        (apart, Some(Planted::UnfencedWrites), vec![F6]),
         (nobody, None, vec![V5Drain]),
         (with(NEIGHBOUR), Some(Planted::OneCluster), vec![X4]),
         (with(""), Some(Planted::SilentPanic), vec![X5]),
