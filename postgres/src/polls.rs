@@ -34,7 +34,7 @@ pub(crate) fn polled(rows: &[Row]) -> Result<Polled, Unreadable> {
                     target: "handover::store", "a row of handover.tasks is passed over: {error}; delete it, and use handover.start"
                 ),
             },
-            // Of a later version of the schema.
+            // A later version of the schema may send other rows.
             _ => {}
         }
     }

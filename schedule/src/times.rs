@@ -9,7 +9,7 @@ use jiff::{Timestamp, ZonedDateTime};
 
 use crate::ScheduleError;
 
-/// What becomes of times that have passed while no node served the schedule: the cluster was down, or the task was paused.
+/// The fate of times that have passed while no node served the schedule: the cluster was down, or the task was paused.
 /// A cluster remembers its schedules through a stop of all nodes only with a store or with data directories.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Missed {
@@ -68,7 +68,7 @@ impl Times {
         self
     }
 
-    /// What follows once all times up to `served` are dealt with.
+    /// The next thing to do once all times up to `served` are dealt with.
     pub(crate) fn next(&self, served: Option<Timestamp>, now: Timestamp) -> Next {
         let Some(served) = served else { return Next::PassOver(now) };
         let Some(next) = self.after(served) else { return Next::Never };

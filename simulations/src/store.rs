@@ -47,7 +47,7 @@ struct State {
     wire: Wire,
     /// The hosts that do not reach it, each once for every fault; none stands for all.
     away: Vec<Option<String>>,
-    /// Of each task, the tokens of the writes that were accepted, in order and without repeats.
+    /// For each task, the tokens of the writes that were accepted, in order and without repeats.
     accepted: BTreeMap<String, Vec<Fence>>,
 }
 

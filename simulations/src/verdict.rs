@@ -82,7 +82,7 @@ pub(crate) struct Circumstances<'a> {
     pub(crate) nobody: Nobody,
     pub(crate) errands: &'a BTreeMap<String, (Nanos, Errand)>,
     pub(crate) told: &'a Told,
-    /// Of each task, the tokens of the writes that the store has accepted.
+    /// For each task, the tokens of the writes that the store has accepted.
     pub(crate) accepted: &'a BTreeMap<String, Vec<handover::Fence>>,
     /// The hosts on which a process ran at the end.
     pub(crate) running: &'a BTreeSet<String>,

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-/// What gossip says of a session.
+/// Gossip's word on a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Heard {
     /// It is there.
@@ -24,7 +24,7 @@ const AFTER_DEATH: u32 = 2;
 #[derive(Clone, Debug, Default)]
 pub struct Absences(BTreeMap<String, (u64, u32)>);
 
-/// What follows from one poll.
+/// The conclusions from one poll.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Roll {
     /// Sessions whose tasks are to be taken from them.

@@ -127,7 +127,7 @@ struct Inner {
     /// After which a link that says nothing is cut.
     dead_after: Duration,
     kinds: Arc<Kinds>,
-    /// Of kinds that have none of their own.
+    /// The mode of kinds that have none of their own.
     mode: Mode,
     store: Option<Arc<Client>>,
     running: Running,

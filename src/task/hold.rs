@@ -29,7 +29,7 @@ pub(crate) struct Arrival {
     pub(crate) fresh: bool,
     /// A node in another mode wrote its checkpoint.
     pub(crate) foreign: bool,
-    /// Of its record, after its end.
+    /// The store keeps its record for so long after its end.
     pub(crate) retention: Duration,
     /// Gossip settles two copies that hear each other within this time.
     pub(crate) settles_in: Duration,

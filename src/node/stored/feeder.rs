@@ -55,7 +55,7 @@ struct Placing {
     tasks: JoinSet<Name>,
 }
 
-/// What the feeder remembers from beat to beat.
+/// The feeder's memory from beat to beat.
 #[derive(Default)]
 struct Beats {
     absences: Absences,
@@ -266,7 +266,7 @@ impl Feeder {
 }
 
 impl Control {
-    /// What gossip says of each session that it knows.
+    /// Gossip's word on each session that it knows.
     fn heard(&self) -> BTreeMap<String, Heard> {
         let peers = self.machine.members().iter().map(|(session, peer)| {
             let heard = match peer.gone {

@@ -1,4 +1,4 @@
-//! What nodes rely on, said without the model.
+//! The laws that nodes rely on, said without the model.
 
 use std::fmt::Debug;
 use std::time::Duration;
