@@ -40,10 +40,11 @@ impl Machine {
     }
 }
 
-/// The time of all processors so far, in ticks: what the host gave to others, and all of it.
+/// The time of all processors so far, in ticks: what the host gave to others, what nobody used, and all of it.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ProcessorTime {
     stolen: f64,
+    idle: f64,
     all: f64,
 }
 
@@ -55,13 +56,23 @@ impl ProcessorTime {
         // The last two are parts of the first two.
         let ticks: Vec<f64> =
             line.split_whitespace().skip(1).take(8).map_while(|t| t.parse().ok()).collect();
-        Self { stolen: ticks.get(7).copied().unwrap_or_default(), all: ticks.iter().sum() }
+        let field = |index| ticks.get(index).copied().unwrap_or_default();
+        Self { stolen: field(7), idle: field(3) + field(4), all: ticks.iter().sum() }
     }
 
     /// How much of the time since then a virtual machine's host has taken away: above a few percent, a
     /// figure says more about the host than about the program.
     pub fn stolen_percent_since(self, before: Self) -> f64 {
-        let share = (self.stolen - before.stolen) / (self.all - before.all).max(1.0);
+        self.percent_since(before, |time| time.stolen)
+    }
+
+    /// How much of all cores was in use since then: near 100, a figure measures the processor and not a wait.
+    pub fn busy_percent_since(self, before: Self) -> f64 {
+        self.percent_since(before, |time| time.all - time.idle - time.stolen)
+    }
+
+    fn percent_since(self, before: Self, part: fn(Self) -> f64) -> f64 {
+        let share = (part(self) - part(before)) / (self.all - before.all).max(1.0);
         (share * 1000.0).round() / 10.0
     }
 }

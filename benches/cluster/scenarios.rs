@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, NODES, id};
-use crate::machine;
+use crate::machine::{self, ProcessorTime};
 use crate::meter::{Cause, Measured, Percentiles, millis};
 use crate::tasks::Rhythm;
 
@@ -15,6 +15,13 @@ const CHECKPOINTED: Duration = Duration::from_secs(3);
 
 /// Long enough for what is measured to be over.
 const SETTLED: Duration = Duration::from_secs(2);
+
+/// Waits until every task has a checkpoint. Returns the percentage of all cores that the running tasks take.
+async fn await_checkpoints() -> f64 {
+    let before = ProcessorTime::now();
+    tokio::time::sleep(CHECKPOINTED).await;
+    ProcessorTime::now().busy_percent_since(before)
+}
 
 /// SIGKILL of one of `nodes` that run `tasks` in all.
 ///
@@ -31,7 +38,7 @@ pub async fn sigkill(
     let rhythm = Rhythm { wait_ms, ..Rhythm::default() };
     cluster.submit(1, "beat", tasks, rhythm).await?;
     let running = cluster.all_run(tasks).await?;
-    tokio::time::sleep(CHECKPOINTED).await;
+    let busy = await_checkpoints().await;
     let resident = machine::resident_mib(cluster.pid(1)?)?;
     let killed = cluster.kill(1).await?;
     // Asking the nodes how they do takes processor time that they need for what is measured.
@@ -40,6 +47,7 @@ pub async fn sigkill(
     let measured = cluster.finish().await?;
 
     let moves: Vec<_> = measured.caused_by(Cause::Sigkill).collect();
+    let gaps = || moves.iter().map(|moved| moved.start.saturating_sub(killed));
     let from_start = measured
         .tenures
         .values()
@@ -51,7 +59,9 @@ pub async fn sigkill(
         "tasks": tasks,
         "tasks_on_the_killed": running.get(&id(1)),
         "resident_mib": resident,
-        "gap_ms": Percentiles::millis(moves.iter().map(|moved| moved.start.saturating_sub(killed))),
+        "busy_percent_before": busy,
+        "first_ms": gaps().min().map(millis),
+        "gap_ms": Percentiles::millis(gaps()),
         "moved": moves.len(),
         "lost": tasks as usize - measured.tenures.len(),
         "started_from_nothing": from_start,
@@ -71,7 +81,7 @@ pub async fn sigterm(tasks: u64, step_ms: u64, pad: usize) -> anyhow::Result<Val
         cluster.ready(number).await?;
     }
     let running = cluster.all_run(tasks).await?;
-    tokio::time::sleep(CHECKPOINTED).await;
+    let busy = await_checkpoints().await;
     let (process_took, report) = cluster.stop(1).await?;
     tokio::time::sleep(SETTLED).await;
     cluster.all_run(tasks).await?;
@@ -83,6 +93,8 @@ pub async fn sigterm(tasks: u64, step_ms: u64, pad: usize) -> anyhow::Result<Val
         "tasks_on_the_stopped": running.get(&id(1)),
         "step_ms": step_ms,
         "state_bytes": pad,
+        "busy_percent_before": busy,
+        "least_gap_ms": moves.iter().map(|moved| moved.gap).min().map(millis),
         "gap_ms": Percentiles::millis(moves.iter().map(|moved| moved.gap)),
         "drain_ms": report.get("elapsed").map(seconds).map(|s| s * 1e3),
         "signal_to_exit_ms": millis(process_took),
@@ -151,10 +163,12 @@ pub async fn idle(tasks: u64) -> anyhow::Result<Value> {
 pub async fn start(tasks: u64) -> anyhow::Result<Value> {
     let mut cluster = Cluster::of(3, &[]).await?;
     let rhythm = Rhythm { wait_ms: 3_600_000, ..Rhythm::default() };
+    let before = ProcessorTime::now();
     let took = cluster.submit(1, "idle", tasks, rhythm).await?;
+    let busy = ProcessorTime::now().busy_percent_since(before);
     cluster.all_run(tasks).await?;
     cluster.finish().await?;
-    Ok(json!({ "tasks": tasks, "ms": took.as_millis() }))
+    Ok(json!({ "tasks": tasks, "ms": took.as_millis(), "busy_percent": busy }))
 }
 
 /// How many tasks ever ran twice at once.

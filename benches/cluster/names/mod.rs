@@ -8,6 +8,7 @@ use anyhow::bail;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
+use self::node::APART;
 pub use self::node::{Answer, Clerk, Order};
 use crate::cluster::{Cluster, NODES};
 use crate::machine;
@@ -40,6 +41,8 @@ pub async fn size(count: u64) -> anyhow::Result<Value> {
     let used = used(&cluster)?;
     sleep(IDLE).await;
     let idle = core_percent(&cluster, &used, IDLE)?;
+    // Not before the memory is measured: the map stays resident.
+    let plain = rate(cluster.ask(2, Order::LookUpPlain {}).await?)?;
 
     cluster.launch(NODES + 1, &[]).await?;
     let (joined, caught_up) = took(cluster.ask(NODES + 1, reach()).await?)?;
@@ -55,7 +58,11 @@ pub async fn size(count: u64) -> anyhow::Result<Value> {
         "names": count,
         "registered_ms": millis(held - begun),
         "visible_everywhere_ms": millis(converged - begun),
-        "lookups_per_second": { "one_thread": one.round(), "two_threads": two.round() },
+        "lookups_per_second": {
+            "one_thread": one.round(),
+            "two_threads": two.round(),
+            "plain_map": plain.round(),
+        },
         "bytes_per_name": bytes.round(),
         "idle_core_percent": idle,
         "joined_and_caught_up_ms": millis(caught_up - joined),
@@ -113,7 +120,7 @@ pub async fn asked() -> anyhow::Result<Value> {
     Ok(json!({ "one_ms": Percentiles::millis(one), "at_once_per_second": many.round() }))
 }
 
-/// From the call that registers a name until another node's watcher is told.
+/// From the call that registers a name until another node's watcher is told, beside a bare exchange at the same pace.
 pub async fn seen() -> anyhow::Result<Value> {
     let (mut cluster, count) = (Cluster::of_four(&[]).await?, 2000);
     cluster.order(2, Order::Observe { count }).await?;
@@ -121,7 +128,8 @@ pub async fn seen() -> anyhow::Result<Value> {
     let registered = times(cluster.ask(1, Order::Announce { count: count as u64 }).await?)?;
     let seen = times(cluster.answer(2).await?)?;
     let took = registered.iter().zip(&seen).map(|(registered, seen)| seen - registered);
-    Ok(json!({ "ms": Percentiles::millis(took) }))
+    let bare = bare_exchanges(&mut cluster, count as u64, APART).await?;
+    Ok(json!({ "ms": Percentiles::millis(took), "bare_tcp_ms": Percentiles::millis(bare) }))
 }
 
 /// 1,000 changes a second of 100,000 names: what every node spends on that.
@@ -141,10 +149,7 @@ pub async fn mail() -> anyhow::Result<Value> {
     let mut cluster = Cluster::of_four(&[]).await?;
     cluster.ask(1, Order::Serve {}).await?;
     cluster.ask(2, Order::Reach { count: 1 }).await?;
-    let Answer::Listening { address } = cluster.ask(1, Order::Echo {}).await? else {
-        bail!("no address to send to");
-    };
-    let bare = times(cluster.ask(2, Order::Ping { address, count: 20_000 }).await?)?;
+    let bare = bare_exchanges(&mut cluster, 20_000, Duration::ZERO).await?;
     let calls = times(cluster.ask(2, Order::Call { count: 20_000 }).await?)?;
     let sent = 500_000;
     let Answer::Arrived { count, nanos } = cluster.ask(2, Order::Cast { count: sent }).await?
@@ -157,6 +162,18 @@ pub async fn mail() -> anyhow::Result<Value> {
         "casts_per_second": (count as f64 * 1e9 / nanos as f64).round(),
         "lost": sent - count,
     }))
+}
+
+/// How long 100 bytes take from one node's process to another and back without the library, in nanoseconds.
+async fn bare_exchanges(
+    cluster: &mut Cluster,
+    count: u64,
+    pause: Duration,
+) -> anyhow::Result<Vec<u64>> {
+    let Answer::Listening { address } = cluster.ask(1, Order::Echo {}).await? else {
+        bail!("no address to send to");
+    };
+    times(cluster.ask(2, Order::Ping { address, count, pause }).await?)
 }
 
 /// Seconds of processor time, by node.

@@ -1,9 +1,11 @@
 //! What a node process does with names when it is told to.
 
+use std::collections::HashMap;
 use std::hint::black_box;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use foldhash::quality::RandomState;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use handover::{Consent, NameEvent, Names, Process, Registration};
 use serde::{Deserialize, Serialize};
@@ -17,6 +19,8 @@ use crate::meter::now;
 const COUNTED: Duration = Duration::from_secs(1);
 /// Between two looks at how many names are known.
 const LOOK: Duration = Duration::from_micros(200);
+/// Between two registrations that are announced.
+pub const APART: Duration = Duration::from_millis(1);
 const SERVER: &str = "server";
 
 /// To a node.
@@ -29,6 +33,8 @@ pub enum Order {
     Reach { count: usize },
     /// Look up names that are known, in no order.
     LookUp { threads: usize },
+    /// The same in a plain map that one thread owns: what the machine takes for a lookup.
+    LookUpPlain {},
     /// Register names for which the others are asked, so many at once.
     Ask { count: u64, at_once: usize },
     /// Register names one after the other, a millisecond apart, without asking anybody.
@@ -45,8 +51,8 @@ pub enum Order {
     Cast { count: u64 },
     /// Send back what one connection brings.
     Echo {},
-    /// Exchange 100 bytes with that, so often: what the machine takes for a call.
-    Ping { address: SocketAddr, count: u64 },
+    /// Exchange 100 bytes with that, so often: what the machine takes for a call. After a pause, threads have to be woken.
+    Ping { address: SocketAddr, count: u64, pause: Duration },
 }
 
 /// From a node. Moments are nanoseconds of the meter's clock.
@@ -102,7 +108,16 @@ impl Clerk {
                     sleep(LOOK).await;
                 }
             }
-            Order::LookUp { threads } => return Ok(self.look_up(threads)),
+            Order::LookUp { threads } => {
+                let find = |name: &str| black_box(self.names.lookup(name)).is_some();
+                return Ok(look_up(self.names.count(), threads, find));
+            }
+            Order::LookUpPlain {} => {
+                let known = self.names.count();
+                let entry = |i| (String::from_utf8_lossy(&text(i)).into_owned(), i);
+                let map: HashMap<_, _, RandomState> = (0..known).map(entry).collect();
+                return Ok(look_up(known, 1, |name| black_box(map.get(name)).is_some()));
+            }
             Order::Ask { count, at_once } => return self.ask(count, at_once).await,
             Order::Announce { count } => return self.announce(count).await,
             Order::Observe { count } => {
@@ -166,7 +181,7 @@ impl Clerk {
                 });
                 return Ok(Answer::Listening { address });
             }
-            Order::Ping { address, count } => {
+            Order::Ping { address, count, pause } => {
                 let mut stream = TcpStream::connect(address).await?;
                 stream.set_nodelay(true)?;
                 let (mut message, mut nanos) = ([0; 100], Vec::with_capacity(count as usize));
@@ -175,35 +190,14 @@ impl Clerk {
                     stream.write_all(&message).await?;
                     stream.read_exact(&mut message).await?;
                     nanos.push(begun.elapsed().as_nanos() as u64);
+                    if !pause.is_zero() {
+                        sleep(pause).await;
+                    }
                 }
                 return Ok(Answer::Times { nanos });
             }
         }
         Ok(Answer::Took { from, to: now() })
-    }
-
-    fn look_up(&self, threads: usize) -> Answer {
-        let known = self.names.count();
-        // Coprime to the number of names or not: neighbours in it are far apart in memory.
-        let stride = known * 5 / 8 + 1;
-        // In the order in which they are wanted: each is at hand, as in a message that has just come.
-        let wanted: Vec<[u8; 16]> = (0..known).map(|i| text(i * stride % known)).collect();
-        let count = |first: usize| {
-            let (mut found, begun) = (0_u64, Instant::now());
-            let mut names = wanted.iter().cycle().skip(first * known / threads);
-            while begun.elapsed() < COUNTED {
-                for name in names.by_ref().take(1000) {
-                    let name = std::str::from_utf8(name).unwrap_or_default();
-                    found += u64::from(black_box(self.names.lookup(name)).is_some());
-                }
-            }
-            found as f64 / begun.elapsed().as_secs_f64()
-        };
-        let per_second = std::thread::scope(|scope| {
-            let threads: Vec<_> = (0..threads).map(|i| scope.spawn(move || count(i))).collect();
-            threads.into_iter().filter_map(|thread| thread.join().ok()).sum()
-        });
-        Answer::Rate { per_second }
     }
 
     async fn ask(&mut self, count: u64, at_once: usize) -> anyhow::Result<Answer> {
@@ -228,8 +222,32 @@ impl Clerk {
         for i in 0..count {
             nanos.push(now());
             held.push(self.names.register_as(format!("new/{i}"), &(), Consent::Local).await?);
-            sleep(Duration::from_millis(1)).await;
+            sleep(APART).await;
         }
         Ok(Answer::Times { nanos })
     }
+}
+
+/// Counts the lookups that threads make in a second, among `known` names.
+fn look_up(known: usize, threads: usize, find: impl Fn(&str) -> bool + Sync) -> Answer {
+    // Coprime to the number of names or not: neighbours in it are far apart in memory.
+    let stride = known * 5 / 8 + 1;
+    // In the order in which they are wanted: each is at hand, as in a message that has just come.
+    let wanted: Vec<[u8; 16]> = (0..known).map(|i| text(i * stride % known)).collect();
+    let count = |first: usize| {
+        let (mut found, begun) = (0_u64, Instant::now());
+        let mut names = wanted.iter().cycle().skip(first * known / threads);
+        while begun.elapsed() < COUNTED {
+            for name in names.by_ref().take(1000) {
+                let name = std::str::from_utf8(name).unwrap_or_default();
+                found += u64::from(find(name));
+            }
+        }
+        found as f64 / begun.elapsed().as_secs_f64()
+    };
+    let per_second = std::thread::scope(|scope| {
+        let threads: Vec<_> = (0..threads).map(|i| scope.spawn(move || count(i))).collect();
+        threads.into_iter().filter_map(|thread| thread.join().ok()).sum()
+    });
+    Answer::Rate { per_second }
 }
