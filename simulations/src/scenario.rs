@@ -374,7 +374,7 @@ impl Scenario {
         let Self { found_as, options, .. } = self;
         let quote = if found_as.contains(char::is_whitespace) { "'" } else { "" };
         format!(
-            "cargo run --release -p simulations -- replay {quote}{found_as}{quote} --seed {seed}{options} --trace"
+            "cargo run --profile checked -p simulations -- replay {quote}{found_as}{quote} --seed {seed}{options} --trace"
         )
     }
 

@@ -163,7 +163,7 @@ fn a_run_that_finds_something_exits_with_1_and_says_how_to_replay_it() {
 
     let (said, code) = program(&["run", path, "--seeds", "3..4", "--jobs", "2"]);
     assert_eq!(code, ExitCode::FAILURE, "{said}");
-    let again = "cargo run --release -p simulations -- ";
+    let again = "cargo run --profile checked -p simulations -- ";
     for seed in ["3", "4"] {
         let replay = format!("{again}replay {path} --seed {seed} --trace");
         assert!(said.lines().any(|line| line.trim() == replay), "{replay} is not in\n{said}");

@@ -200,7 +200,7 @@ mod tests {
 
     use super::*;
 
-    /// If not: `cargo run --release -p simulations -- windows`.
+    /// If not: `cargo run --profile checked -p simulations -- windows`.
     #[test]
     fn the_page_says_what_the_formulas_and_the_measurements_say() {
         let page = fs::read_to_string(page()).unwrap();
