@@ -38,7 +38,7 @@ pub enum Phase {
     Paused,
     /// Keeps it for a node that can run it (Rule 24).
     Parked {
-        /// No node runs it before somebody says `resume`: its state is lost or not readable.
+        /// It waits for `resume`: its state is lost or not readable. A lost state that is found ends the wait too.
         until_resumed: bool,
     },
     /// Its process died while it was on trial (Rule 28); waits for `resume`, or another revision.
@@ -91,7 +91,8 @@ impl Phase {
         matches!(self, Self::Paused | Self::Parked { .. } | Self::Quarantined)
     }
 
-    /// Only an order of the user ends it, whoever holds the name (Rules 20 and 26).
+    /// A change of owner does not end the wait. An order of the user does, as does a lost state that is found, and for a task
+    /// that is held back a newer revision or a new trial (Rules 20, 26 and 28).
     pub const fn waits_for_resume(&self) -> bool {
         matches!(self, Self::Quarantined | Self::Parked { until_resumed: true })
     }

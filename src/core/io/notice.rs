@@ -176,7 +176,7 @@ pub struct CutStep {
 pub enum Cause {
     /// Started afresh.
     Start,
-    /// Handed over by a node that drains.
+    /// Handed over by a node that drains, or taken into custody by such a node.
     #[default]
     Drain,
     /// Handed over by a node that goes on: somebody wanted it, or it had more to do than others.

@@ -17,7 +17,7 @@ use crate::rules::time::Time;
 /// Names of [`Agenda::vacant`] or [`Agenda::later`] that are looked at in one `handle`.
 const PORTION: usize = 64;
 
-/// Names only: what is to be done follows from the task itself.
+/// Names and times only: the work to be done follows from the task itself.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Agenda {
     /// Before `handle` returns.

@@ -57,7 +57,7 @@ pub struct MachineConfig {
     pub finish_here: BTreeSet<Kind>,
     /// Bound on names known.
     pub max_names: usize,
-    /// See there.
+    /// The fate of a task whose state cannot be found.
     pub on_lost_state: OnLostState,
     /// Where tasks go.
     pub strategy: Strategy,

@@ -21,8 +21,9 @@ use crate::rules::votes::Votes;
 /// My claim of a name, and what this node is doing about it.
 #[derive(Clone, Debug)]
 pub(super) struct Local {
-    /// As last published.
+    /// As last published, except for the note of a task that ends.
     pub claim: Claim,
+    /// The claimed run's spec. [`Task::spec`](super::task::Task::spec) may be that of a newer run.
     pub spec: Spec,
     pub doing: Doing,
     pub arrival: Arrival,

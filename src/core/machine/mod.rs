@@ -20,7 +20,8 @@ mod tasks;
 // The rules, in the order in which things happen to a task. All are methods of the same three types, so the folders are for
 // readers alone: to the compiler each file is a module of this one.
 
-// A run begins or goes on here: `start`, `settle` and `answer`, `recover`, `voting`; `boot` and `found` after a restart.
+// A run begins or goes on here: `start` finds its node, `settle` and `answer` agree on that, `recover` finds its state and starts
+// its loop, after `voting` in `quorum`; `boot` and `found` after a restart.
 #[path = "begin/answer.rs"]
 mod answer;
 #[path = "begin/boot.rs"]
@@ -36,7 +37,8 @@ mod start;
 #[path = "begin/voting.rs"]
 mod voting;
 
-// It runs, or is kept until it can: `replicate`, `deliver` and `keep`, `desire`, `children`; `parked` and the rest where something is wrong.
+// It runs: `replicate`, `keep` and `deliver` for each commit; `desire`, `children`. Every start asks `parked` whether the task is to be
+// kept instead. The rest is for a task that cannot go on here.
 #[path = "run/children.rs"]
 mod children;
 #[path = "run/deliver.rs"]

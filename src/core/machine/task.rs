@@ -1,4 +1,6 @@
 //! Everything this node knows of one task, in one place. What a task's code decides on stands here and in [`Env`].
+//!
+//! The votes that this node has given are the exception: `Voter` keeps them, also for names that have no record here.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -202,7 +202,7 @@ impl Task {
     /// No state at or above the floor is to be had.
     fn state_lost(&mut self, env: &mut Env, older: Option<Header>) {
         // It is looked for once more, and its loss told of, when it is to run.
-        if self.keep_back(env) {
+        if self.keep_instead(env) {
             let parked = Phase::Parked { until_resumed: true };
             if let Some(local) =
                 self.local.as_deref_mut().filter(|local| local.claim.phase == parked)
@@ -349,7 +349,7 @@ impl Task {
                 }
                 let why = self.why_no_node(env, &spec, Some(header.state_version));
                 self.edit(|local| local.latest = Some(header));
-                if !self.keep_back(env) {
+                if !self.keep_instead(env) {
                     self.park(env, false, &why);
                 }
             }
@@ -411,7 +411,7 @@ impl Task {
             let have = have.map(|(session, _)| session).filter(|s| !env.members.is_gone(s));
             have.for_each(|session| local.replicas.copies.acknowledge(session, header.position));
         }
-        if self.keep_back(env) {
+        if self.keep_instead(env) {
             return;
         }
         let untried = self.local.as_deref().is_some_and(|local| self.is_untried(local));

@@ -433,7 +433,7 @@ impl Task {
         {
             local.arrival.keep.get_or_insert(Phase::Parked { until_resumed: false });
         }
-        if !self.hold_back(env) {
+        if !self.cancel_or_keep(env) {
             self.recover(env);
         }
     }

@@ -210,7 +210,7 @@ impl Task {
             }
             local.latest.clone_from(&sealed);
         }
-        if self.hold_back(env) {
+        if self.cancel_or_keep(env) {
             return;
         }
         match sealed {

@@ -44,7 +44,7 @@ impl Task {
         self.relief.as_deref_mut().into_iter().chain(owed)
     }
 
-    /// Sends a checkpoint to all that are to get it, as soon as its bytes are here. Every [`Action::Load`] ends in
+    /// Sends a checkpoint to all that are to get it, as soon as its bytes are here. A successful [`Action::Load`] ends in
     /// [`Task::on_loaded`], which calls [`Task::deliver_loaded`].
     pub(super) fn deliver(&mut self, env: &mut Env, header: Header) {
         let local = self.local.as_deref().filter(|local| local.latest.as_ref() == Some(&header));

@@ -14,7 +14,7 @@ use crate::rules::message::Message;
 impl Task {
     /// Ends a name that is mine now, or keeps it instead of running it, where that is what is wanted of it. False if
     /// its state is to be looked for: it is to run, or may be left with one copy, which is not here.
-    pub(super) fn hold_back(&mut self, env: &mut Env) -> bool {
+    pub(super) fn cancel_or_keep(&mut self, env: &mut Env) -> bool {
         if self.wanted() == Want::Cancel {
             self.end(env, Phase::Cancelled, None, String::new());
             return true;
@@ -22,11 +22,11 @@ impl Task {
         let Some(local) = &self.local else { return true };
         let held = self.held.get(&local.claim.run);
         let is_here = held.is_some_and(|held| held.best_from(local.prior.floor.as_ref()).is_some());
-        (is_here || !local.prior.checkpointed) && self.keep_back(env)
+        (is_here || !local.prior.checkpointed) && self.keep_instead(env)
     }
 
     /// Keeps a name that is mine, whose state is here or nowhere to be found, if it is not to run.
-    pub(super) fn keep_back(&mut self, env: &mut Env) -> bool {
+    pub(super) fn keep_instead(&mut self, env: &mut Env) -> bool {
         let Some(local) = &self.local else { return true };
         let (phase, note) = match (self.wanted(), &local.arrival.keep) {
             (_, Some(keep)) if keep.waits_for_resume() => {

@@ -1,5 +1,5 @@
 //! Which version of its state each kind writes, and what is kept for those who read older ones: a
-//! deploy must be able to go back.
+//! deploy must be able to go back (Rule 31).
 //!
 //! While nodes of an older build are there, or were lately, states are written as they read them.
 //! Where that cannot be done the last checkpoint that they read stays pinned. Once none of them has
