@@ -108,9 +108,9 @@ impl Phase {
     }
 }
 
-/// One session's record of one name.
+/// One session's record of one name. `Claim<()>` is a draft, which has no phase yet.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Claim {
+pub struct Claim<P = Phase> {
     /// The name.
     #[serde(rename = "n")]
     pub name: Name,
@@ -131,7 +131,7 @@ pub struct Claim {
     pub epoch: Epoch,
     /// Doing what.
     #[serde(rename = "p")]
-    pub phase: Phase,
+    pub phase: P,
     /// Obeyed by whoever takes over.
     #[serde(rename = "t")]
     pub terms: Terms,
@@ -256,9 +256,35 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-impl Claim {
-    /// Bound on [`Claim::note`] in bytes.
-    pub const MAX_NOTE: usize = 512;
+impl<P> Claim<P> {
+    /// The same claim with another phase, or with none.
+    pub fn with_phase<Q>(self, phase: Q) -> Claim<Q> {
+        Claim {
+            phase,
+            name: self.name,
+            session: self.session,
+            number: self.number,
+            version: self.version,
+            run: self.run,
+            epoch: self.epoch,
+            terms: self.terms,
+            replicas: self.replicas,
+            floor: self.floor,
+            checkpointed: self.checkpointed,
+            strikes: self.strikes,
+            deaths: self.deaths,
+            note: self.note,
+            heeded: self.heeded,
+            expired: self.expired,
+            resting: self.resting,
+            lost: self.lost,
+            unkept: self.unkept,
+            cut: self.cut,
+            unread: self.unread,
+            failed: self.failed,
+            retried: self.retried,
+        }
+    }
 
     /// The lease claimed.
     pub fn lease(&self) -> Lease {
@@ -281,6 +307,11 @@ impl Claim {
             self.deaths.pass(self.epoch, revision);
         }
     }
+}
+
+impl Claim {
+    /// Bound on [`Claim::note`] in bytes.
+    pub const MAX_NOTE: usize = 512;
 
     /// The order of claims of one name (Rule 9). The highest owns it, on every node alike.
     pub fn order(&self, other: &Self) -> Ordering {

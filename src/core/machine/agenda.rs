@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::local::Doing;
+use super::doing::Doing;
 use super::task::Task;
 use super::{Env, Machine, TICK};
 use crate::rules::claim::{Claim, Phase};
@@ -102,7 +102,7 @@ impl Task {
         let Some(local) = &self.local else { return };
         match &local.doing {
             Doing::Running
-            | Doing::Kept
+            | Doing::Kept(_)
             | Doing::Settling(_)
             | Doing::Finding(_)
             | Doing::Fetching { .. }
@@ -119,14 +119,14 @@ impl Task {
             Doing::Incoming { .. } => self.look_incoming(env),
             Doing::Ending { .. } => self.look_ending(env),
             Doing::Parting { .. } => self.look_parting(env),
-            Doing::Running | Doing::Kept if env.drain.is_some() && local.hand.is_none() => {
+            Doing::Running | Doing::Kept(_) if env.drain.is_some() && local.hand.is_none() => {
                 if env.finishes_here(local) {
                     self.look_replicas(env);
                     self.look_callers(env);
                 }
                 self.drain_one(env);
             }
-            Doing::Running | Doing::Kept => {
+            Doing::Running | Doing::Kept(_) => {
                 self.look_trial(env);
                 self.look_held_back(env);
                 self.look_parked(env);

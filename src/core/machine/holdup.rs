@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::local::{Doing, Local, Why};
+use super::doing::{Doing, Why};
+use super::local::Local;
 use super::task::Task;
 use super::{Env, Machine, Needs};
 use crate::rules::claim::{Phase, Spec, Want};
@@ -118,7 +119,7 @@ impl Machine {
     pub fn since(&self, name: &Name) -> Option<Time> {
         let task = self.tasks.get(name)?;
         let local = task.local.as_deref()?;
-        match local.claim.phase {
+        match *local.phase() {
             Phase::Running => Some(local.steps.since),
             ref phase if phase.is_kept() => local.parking.as_ref()?.since,
             ref phase if phase.is_terminal() => Some(task.end.as_ref()?.at),
@@ -151,7 +152,7 @@ impl Task {
                 Needs::Node(_, version) => Holdup::NoNode(self.lack(env, &local.spec, version)),
                 Needs::Build(_) => Holdup::Unread(self.why_kept(env, local)),
                 Needs::Trial => Holdup::Trial,
-                Needs::State if local.claim.lost => Holdup::StateLost,
+                Needs::State if local.draft.lost => Holdup::StateLost,
                 // The claim's note tells these, on every node.
                 Needs::State | Needs::Quarantine => return None,
             },

@@ -139,7 +139,7 @@ impl Task {
     /// hand, or whose claim stands, or that its disk offers.
     pub(super) fn standing_run(&self) -> Option<RunId> {
         let mine = self.mine();
-        mine.map(|local| local.claim.run)
+        mine.map(|local| local.draft.run)
             .or_else(|| self.claims.standing().map(|claim| claim.run))
             .or_else(|| self.claims.owner().map(|claim| claim.run))
             .or_else(|| self.found_run())

@@ -5,24 +5,23 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use litemap::LiteMap;
 
-use super::copies::Copies;
-use super::reconcile::Reconciling;
+use super::doing::{Doing, Why};
+use super::phases::Rest;
 use super::replicate::Replicas;
-use super::voting::Voting;
 use crate::rules::branch::{Ancestor, Branches, Header, Position};
 use crate::rules::claim::{Claim, Phase, Spec};
 use crate::rules::ids::{NodeId, SessionId};
 use crate::rules::io::Cause;
 use crate::rules::lease::Epoch;
-use crate::rules::message::{Past, Question};
+use crate::rules::message::Question;
 use crate::rules::time::Time;
 use crate::rules::votes::Votes;
 
 /// My claim of a name, and what this node is doing about it.
 #[derive(Clone, Debug)]
 pub(super) struct Local {
-    /// As last published, except for the note of a task that ends.
-    pub claim: Claim,
+    /// The next claim that this node publishes, except for its phase, which follows from `doing`.
+    pub draft: Claim<()>,
     /// The claimed run's spec. [`Task::spec`](super::task::Task::spec) may be that of a newer run.
     pub spec: Spec,
     pub doing: Doing,
@@ -59,7 +58,7 @@ pub(super) struct Arrival {
     /// Since when it had been known to be free, if it was released.
     pub freed: Option<Time>,
     /// The phase in which this node is to keep it, instead of running it.
-    pub keep: Option<Phase>,
+    pub keep: Option<Rest>,
     /// Somebody has resumed it.
     pub resumed: Option<Resumed>,
 }
@@ -101,101 +100,6 @@ pub(super) struct Steps {
     pub stop_by: Option<Time>,
 }
 
-/// What happens to a name here.
-#[derive(Clone, Debug)]
-pub(super) enum Doing {
-    /// Asking every live peer (Rule 13).
-    Settling(Settling),
-    /// Settled; looking for its state (Rule 20).
-    Finding(Finding),
-    /// Settled; the state is on its way from a peer or the store.
-    Fetching {
-        header: Box<Header>,
-        from: Option<SessionId>,
-        until: Time,
-        /// Peers that did not deliver what they hold: others are asked first.
-        failed: BTreeSet<SessionId>,
-    },
-    /// Settled, and its state is here; asking the voters (Rule 25), or waiting for the disk to know (Rule 28).
-    Voting(Box<Voting>),
-    /// Its loop runs.
-    Running,
-    /// Its loop was told to stop.
-    Stopping(Why),
-    /// Accepted from a source that still has it (Rule 18).
-    Incoming {
-        /// The source has decided.
-        transferred: bool,
-        /// The source itself ran the task when it made the offer: nobody else is asked (Rule 13).
-        from_runner: bool,
-        /// When the source was last told that it is accepted.
-        said: Time,
-    },
-    /// It has stopped to take in what others have done of it (Rule 22).
-    Reconciling(Reconciling),
-    /// Held; nothing runs.
-    Kept,
-    /// Stopped for handing over: the target is getting the sealed state.
-    Sealing { since: Time },
-    /// Stopped for good: its last commit goes to a replica before it is released.
-    Parting { until: Time },
-    /// `Transferred` is written: this epoch never runs again.
-    Moving { sent: Time },
-    /// Ended; the record is being replicated before anybody is told (Rule 12).
-    Ending {
-        output: Option<Bytes>,
-        copies: Copies,
-        /// Others than the replicas have been asked to keep it.
-        widened: bool,
-    },
-    /// Only my record is left.
-    Over { dominated: Option<Time> },
-}
-
-impl Doing {
-    /// Its loop has ended, and it is on its way to somebody else, or over.
-    pub(super) const fn has_stopped(&self) -> bool {
-        matches!(
-            self,
-            Self::Sealing { .. }
-                | Self::Parting { .. }
-                | Self::Moving { .. }
-                | Self::Ending { .. }
-                | Self::Over { .. }
-        )
-    }
-}
-
-/// Why a loop was told to stop.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Why {
-    /// To hand it over.
-    Transfer,
-    /// To let anybody take it.
-    Release,
-    /// Another claim of the run won.
-    Yield { to: SessionId },
-    /// Another run won, or this run has ended elsewhere.
-    Lost,
-    /// To make one state of its branches.
-    Reconcile,
-    /// As desired.
-    Pause,
-    /// As desired.
-    Cancel,
-}
-
-#[derive(Clone, Debug)]
-pub(super) struct Settling {
-    pub asked: BTreeSet<SessionId>,
-    pub waiting: BTreeSet<SessionId>,
-    /// One of them has answered, and so knows the spec.
-    pub answered: bool,
-    /// What those who have answered can tell of the past (Rule 14).
-    pub past: Past,
-    pub until: Time,
-}
-
 /// What a settled claim is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
@@ -207,20 +111,6 @@ pub(super) enum Purpose {
     Older,
     /// To run it on trial (Rule 28).
     Trial,
-}
-
-#[derive(Clone, Debug)]
-pub(super) struct Finding {
-    pub waiting: BTreeSet<SessionId>,
-    pub found: Vec<(SessionId, Header)>,
-    /// When to stop waiting for those that have not answered.
-    pub until: Time,
-    /// When to give up looking.
-    pub give_up: Time,
-    /// Every live peer has been asked, not only the replicas.
-    pub everyone: bool,
-    /// As in [`Doing::Fetching`].
-    pub failed: BTreeSet<SessionId>,
 }
 
 /// What the claim before mine said of the state.
@@ -286,9 +176,9 @@ pub(super) enum Caller {
 
 impl Local {
     /// A claim with nothing behind it yet.
-    pub fn new(claim: Claim, spec: Spec, doing: Doing, arrival: Arrival) -> Self {
+    pub fn new(draft: Claim<()>, spec: Spec, doing: Doing, arrival: Arrival) -> Self {
         Self {
-            claim,
+            draft,
             spec,
             doing,
             arrival,
@@ -306,11 +196,20 @@ impl Local {
         }
     }
 
+    pub fn phase(&self) -> &Phase {
+        self.doing.phase()
+    }
+
+    /// The claim that this node would publish now.
+    pub fn claim(&self) -> Claim {
+        self.draft.clone().with_phase(self.phase().clone())
+    }
+
     /// Whether it may be started, for those who are to be asked.
     pub fn question(&self) -> Question {
         let taken = self.arrival.cause == Cause::Crash;
         Question {
-            claim: self.claim.clone(),
+            claim: self.claim(),
             spec: self.spec.clone(),
             from: self.prior.session.clone().filter(|_| taken),
             unseen: self.prior.unseen,
@@ -342,59 +241,39 @@ impl Local {
 
     /// Whether its claim says that it waits for a node that can run it, or for its trial.
     pub fn is_parked(&self) -> bool {
-        self.claim.phase == Phase::Parked { until_resumed: false }
+        *self.phase() == Phase::Parked { until_resumed: false }
     }
 
     /// Says in its claim whether it is on trial (Rule 28).
     pub fn set_on_trial(&mut self, on_trial: bool) {
-        self.claim.deaths = std::mem::take(&mut self.claim.deaths).tried(on_trial);
+        self.draft.deaths = std::mem::take(&mut self.draft.deaths).tried(on_trial);
     }
 
     /// Whether its epoch has ended here for good, in favour of a target.
     pub fn is_decided(&self) -> bool {
-        matches!(self.claim.phase, Phase::Transferred { .. })
+        matches!(self.phase(), Phase::Transferred { .. })
     }
 
     /// Whether an event under this epoch is of the loop that runs, or ran, it now: a re-mint can
     /// overtake it.
     pub fn is_of_loop(&self, epoch: Epoch) -> bool {
-        self.runs() && self.steps.began <= Some(epoch) && epoch <= self.claim.epoch
+        self.runs() && self.steps.began <= Some(epoch) && epoch <= self.draft.epoch
     }
 
-    /// Checks the invariants between two events: the claim says of each state what others may rely on.
+    /// Checks the invariants between two events that the types do not keep.
     pub fn check(&self) -> Result<(), &'static str> {
-        let phase = &self.claim.phase;
-        let agrees = match &self.doing {
-            Doing::Settling(_) => *phase == Phase::Claimed,
-            Doing::Finding(_) => matches!(phase, Phase::Claimed | Phase::Recovering),
-            Doing::Fetching { .. } => phase.is_held() && !phase.is_kept(),
-            Doing::Voting(_) => phase.is_held() && !phase.is_kept() && *phase != Phase::Running,
-            Doing::Incoming { .. } => matches!(phase, Phase::Incoming { .. }),
-            Doing::Running | Doing::Stopping(_) => *phase == Phase::Running,
-            Doing::Reconciling(_) => matches!(phase, Phase::Running | Phase::Paused),
-            Doing::Kept => phase.is_kept() || *phase == Phase::Running,
-            Doing::Sealing { .. } => {
-                phase.is_kept() || *phase == Phase::Running || self.is_decided()
-            }
-            Doing::Moving { .. } => self.is_decided(),
-            Doing::Parting { .. } => phase.is_held() || self.is_decided(),
-            Doing::Ending { .. } => phase.is_held(),
-            // The last node leaves to the next one what waits for a person.
-            Doing::Over { .. } => !phase.is_held() || phase.waits_for_resume(),
-        };
         let may_be_offered = matches!(
             self.doing,
-            Doing::Kept
+            Doing::Kept(_)
                 | Doing::Running
                 | Doing::Stopping(_)
                 | Doing::Sealing { .. }
                 | Doing::Moving { .. }
         );
         match () {
-            () if !agrees => Err("the claim says something else than what is done"),
             () if self.hand.is_some() && !may_be_offered => Err("an offer is open for nothing"),
             () if self.runs() && self.steps.began.is_none() => Err("it runs and has never begun"),
-            () if self.claim.run != self.spec.run => Err("claim and spec are of different runs"),
+            () if self.draft.run != self.spec.run => Err("claim and spec are of different runs"),
             () => Ok(()),
         }
     }
@@ -419,12 +298,12 @@ impl Local {
 
     /// Whether it is kept here, and offered to nobody.
     pub const fn lies_here(&self) -> bool {
-        matches!(self.doing, Doing::Kept) && self.hand.is_none()
+        matches!(self.doing, Doing::Kept(_)) && self.hand.is_none()
     }
 
     /// Whether it is only kept here, until somebody resumes it.
-    pub const fn waits_for_resume(&self) -> bool {
-        matches!(self.doing, Doing::Kept) && self.claim.phase.waits_for_resume()
+    pub fn waits_for_resume(&self) -> bool {
+        matches!(self.doing, Doing::Kept(_)) && self.phase().waits_for_resume()
     }
 
     /// Whether it is offered to this session.

@@ -2,7 +2,8 @@
 
 use std::mem::{Discriminant, discriminant, take};
 
-use super::local::Doing;
+use super::doing::Doing;
+use super::phases::Last;
 use super::task::Task;
 use super::{Env, Machine};
 use crate::rules::claim::{Claim, Phase};
@@ -62,8 +63,8 @@ impl Task {
     /// Publishes my claim of a name as the task has it now.
     pub(super) fn publish(&mut self, env: &mut Env) {
         let Some(local) = &mut self.local else { return };
-        local.claim.version = local.claim.version.saturating_add(1);
-        let (claim, ran) = (local.claim.clone(), env.numbers.holding.running());
+        local.draft.version = local.draft.version.saturating_add(1);
+        let (claim, ran) = (local.claim(), env.numbers.holding.running());
         let votes = if claim.phase.is_held() { Votes::default() } else { take(&mut local.votes) };
         if claim.phase.is_held() {
             let rests = claim.phase.is_kept() || local.steps.waits && local.runs();
@@ -87,10 +88,8 @@ impl Task {
     }
 
     /// Ends this node's part in the task: only its record is left, and others act on that alone.
-    pub(super) fn close(&mut self, env: &mut Env, phase: Phase) {
-        self.edit(|local| {
-            (local.claim.phase, local.doing) = (phase, Doing::Over { dominated: None });
-        });
+    pub(super) fn close(&mut self, env: &mut Env, phase: Last) {
+        self.edit(|local| local.doing = Doing::over(phase));
         self.publish(env);
     }
 
@@ -137,7 +136,7 @@ impl Machine {
         let (state, version) = (self.env.said.state, self.env.said.version);
         let unstoppable =
             self.tasks.locals().filter(|local| local.steps.unstoppable && local.runs());
-        let unstoppable = unstoppable.map(|local| (local.claim.name.clone(), local.claim.epoch));
+        let unstoppable = unstoppable.map(|local| (local.draft.name.clone(), local.draft.epoch));
         let unstoppable = unstoppable.take(limits::LISTED).collect();
         let blocking = self.env.pulse.blocked_by.iter().flatten().take(limits::LISTED);
         let blocking = blocking.cloned().collect();

@@ -157,6 +157,9 @@ impl Task {
     pub(super) fn check(&self, env: &Env) -> Result<(), &'static str> {
         let (local, published) = (self.local.as_deref(), self.claims.get(&env.config.me));
         let said = |claim: &Claim| (claim.number, claim.version, claim.epoch, claim.phase.clone());
+        let to_say = |local: &Local| {
+            (local.draft.number, local.draft.version, local.draft.epoch, local.phase().clone())
+        };
         let is_seen = |epoch| self.claims.epoch() >= Some(epoch);
         let is_sound = |run: &RunId, header: &Header| {
             header.name == self.name && header.run == *run && is_seen(header.position.epoch)
@@ -172,8 +175,7 @@ impl Task {
             ),
             (
                 // The planted bug is for the simulations' judge to find.
-                local.map(|local| said(&local.claim)) == published.map(said)
-                    || planted(Bug::TransferredIgnored),
+                local.map(to_say) == published.map(said) || planted(Bug::TransferredIgnored),
                 "this node's claim is not the one that it has published",
             ),
             (self.end.iter().all(|end| end.claim.phase.is_terminal()), "its end is none"),

@@ -94,7 +94,7 @@ impl Tasks {
 
     /// The names of those that pass a test.
     pub(super) fn local_names(&self, test: impl Fn(&Local) -> bool) -> Vec<Name> {
-        self.locals().filter(|local| test(local)).map(|local| local.claim.name.clone()).collect()
+        self.locals().filter(|local| test(local)).map(|local| local.draft.name.clone()).collect()
     }
 
     /// The names that anybody claims.

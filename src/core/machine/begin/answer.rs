@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::local::Doing;
+use super::doing::Doing;
 use super::task::Task;
 use super::{Env, Machine};
 use crate::planted::{Bug, planted};
@@ -79,7 +79,7 @@ impl Task {
             return (Verdict::Found(Box::new(found.clone()), best), None);
         }
         let Some(local) = &self.local else { return (Verdict::Ok, None) };
-        let mine = &local.claim;
+        let mine = &local.claim();
         let held = || (Verdict::Held(Box::new(mine.clone())), None);
         match &local.doing {
             Doing::Settling(_) if claim.yields_to(mine) => held(),
@@ -107,7 +107,7 @@ impl Task {
             | Doing::Stopping(_)
             | Doing::Incoming { .. }
             | Doing::Reconciling(_)
-            | Doing::Kept
+            | Doing::Kept(_)
             | Doing::Sealing { .. }
             | Doing::Parting { .. } => held(),
         }

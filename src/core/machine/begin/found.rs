@@ -209,7 +209,7 @@ impl Task {
     fn has_gone_on(&self, found: &Spec) -> bool {
         let goes_on = |c: &Claim| c.run == found.run || (c.run > found.run && c.has_won());
         self.claims.iter().any(goes_on)
-            || self.local.as_deref().is_some_and(|local| goes_on(&local.claim))
+            || self.local.as_deref().is_some_and(|local| goes_on(&local.claim()))
             || self.end.as_deref().is_some_and(|end| end.claim.run >= found.run)
     }
 

@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::doing::{Doing, Finding};
 use super::keep::writing;
-use super::local::{Doing, Finding, HeldThere, Local, Prior, Purpose, Resumed};
+use super::local::{HeldThere, Local, Prior, Purpose, Resumed};
+use super::phases::{Held, Rest};
 use super::task::Task;
 use super::{Env, OnLostState};
 use crate::rules::branch::{Branches, Header, Position};
@@ -31,7 +33,7 @@ impl Task {
     /// The name is mine: from where does it go on?
     pub(super) fn recover(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
-        let own = self.held.get(&local.claim.run);
+        let own = self.held.get(&local.draft.run);
         // A run that somebody held before may have been acknowledged after its claim was last seen:
         // only of a new one is it known that nothing ever was.
         let new = local.prior.session.is_none() && !local.prior.checkpointed;
@@ -59,9 +61,11 @@ impl Task {
         let everyone = !held_here && replicas.is_empty();
         let waiting: BTreeSet<SessionId> =
             if everyone { env.members.live().cloned().collect() } else { replicas };
-        let run = local.claim.run;
+        let run = local.draft.run;
         let now = env.now.at;
+        let Some(phase) = local.doing.same_phase() else { return };
         let finding = Finding {
+            phase,
             waiting: waiting.clone(),
             found: Vec::new(),
             until: now + ASK_AGAIN,
@@ -90,7 +94,7 @@ impl Task {
         headers: Vec<Header>,
     ) {
         let Some(local) = &mut self.local else { return };
-        if local.claim.run != run {
+        if local.draft.run != run {
             return;
         }
         let sane = headers.into_iter().filter(|h| h.name == self.name && h.run == run);
@@ -117,7 +121,7 @@ impl Task {
         if !finding.waiting.is_empty() && env.is_unheard(local) {
             return self.wait_to_be_heard(env);
         }
-        let (floor, run) = (local.prior.floor.clone(), local.claim.run);
+        let (floor, run) = (local.prior.floor.clone(), local.draft.run);
         let mut branches = self.held.get(&run).cloned().unwrap_or_default();
         for (_, header) in &finding.found {
             branches.admit(header.clone());
@@ -151,7 +155,7 @@ impl Task {
             };
         }
         // The store has the state (Rule 30).
-        if local.claim.terms.mode == Mode::External {
+        if local.draft.terms.mode == Mode::External {
             return self.start(env, io::Origin::Initial);
         }
         if !finding.everyone {
@@ -178,8 +182,8 @@ impl Task {
         let Some(local) = &mut self.local else { return };
         let Doing::Finding(finding) = &mut local.doing else { return };
         (finding.everyone, finding.waiting) = (true, live);
-        if local.claim.phase != Phase::Recovering {
-            local.claim.phase = Phase::Recovering;
+        if *finding.phase != Phase::Recovering {
+            finding.phase = Held::RECOVERING;
             self.publish(env);
         }
         self.ask_silent(env);
@@ -194,7 +198,7 @@ impl Task {
         finding.until = until;
         env.send_all(
             &finding.waiting,
-            &Message::FindState { name: self.name.clone(), run: local.claim.run },
+            &Message::FindState { name: self.name.clone(), run: local.draft.run },
         );
         env.alarm(&self.name, until);
     }
@@ -204,8 +208,7 @@ impl Task {
         // It is looked for once more, and its loss told of, when it is to run.
         if self.keep_instead(env) {
             let parked = Phase::Parked { until_resumed: true };
-            if let Some(local) =
-                self.local.as_deref_mut().filter(|local| local.claim.phase == parked)
+            if let Some(local) = self.local.as_deref_mut().filter(|local| *local.phase() == parked)
             {
                 // The next order to resume it means without.
                 local.parking.get_or_insert_default().lost = true;
@@ -232,7 +235,7 @@ impl Task {
             _ => {
                 tell("parked until it is found, or somebody resumes the task");
                 self.edit(|local| {
-                    (local.claim.lost, local.parking.get_or_insert_default().lost) = (true, true);
+                    (local.draft.lost, local.parking.get_or_insert_default().lost) = (true, true);
                 });
                 return self.park(env, true, "no checkpoint at or above the floor could be found: bring back a node that holds \
                     one; resumed without one it goes on from an older one, or begins anew");
@@ -245,6 +248,7 @@ impl Task {
     pub(super) fn fetch(&mut self, env: &mut Env, header: Header) {
         let here = self.holds(&header);
         let Some(local) = &mut self.local else { return };
+        let Some(phase) = local.doing.same_phase() else { return };
         let (from, failed) = match &local.doing {
             Doing::Finding(Finding { found, failed, .. }) => {
                 let holders = found.iter().filter(|(_, found)| *found == header);
@@ -257,8 +261,13 @@ impl Task {
         // The store answers in any case, however long its disk takes.
         let patience = from.as_ref().map_or(Timing::LONGEST, |_| transfer_time(header.len));
         let until = env.now.at + patience;
-        local.doing =
-            Doing::Fetching { header: Box::new(header.clone()), from: from.clone(), until, failed };
+        local.doing = Doing::Fetching {
+            phase,
+            header: Box::new(header.clone()),
+            from: from.clone(),
+            until,
+            failed,
+        };
         if from.is_some() {
             env.alarm(&self.name, until);
         }
@@ -400,7 +409,7 @@ impl Task {
         let Some(local) = &self.local else { return };
         // Others may know of later owners than I did when I claimed it: what is written from now on must
         // be above what they have (L3).
-        if header.as_ref().is_some_and(|header| header.position.epoch >= local.claim.epoch) {
+        if header.as_ref().is_some_and(|header| header.position.epoch >= local.draft.epoch) {
             self.remint(env);
         }
         let Some(local) = &mut self.local else { return };
@@ -420,7 +429,7 @@ impl Task {
         match self.standing(env) {
             Standing::HeldBack => {
                 self.heed();
-                return self.keep_as(env, Phase::Quarantined, String::new());
+                return self.keep_as(env, Rest::QUARANTINED, String::new());
             }
             // One that only stood still here, to be reconciled, had been in a step until then, and this process lives.
             Standing::Suspect if !has_run && self.waits_for_trial(env) => return,
@@ -434,22 +443,21 @@ impl Task {
         }
         let as_is = self.accepts_loss();
         let Some(local) = &mut self.local else { return };
-        local.claim.phase = Phase::Running;
-        (local.claim.resting, local.claim.lost) = (false, false);
-        local.claim.note.clear();
+        (local.draft.resting, local.draft.lost) = (false, false);
+        local.draft.note.clear();
         (local.doing, local.steps.waits) = (Doing::Running, false);
         (local.steps.since, local.steps.went_on, local.steps.past) = (env.now.at, env.now.at, None);
-        let ran_here = local.steps.began.replace(local.claim.epoch).is_some();
+        let ran_here = local.steps.began.replace(local.draft.epoch).is_some();
         (local.steps.unstoppable, local.steps.stop_by, local.replicas.fresh) =
             (false, None, header.is_some());
         let noted = local.steps.noted;
-        let failed = local.claim.failed.as_ref().map_or(0, |failed| failed.times);
-        let deaths = &local.claim.deaths;
+        let failed = local.draft.failed.as_ref().map_or(0, |failed| failed.times);
+        let deaths = &local.draft.deaths;
         let closely = if deaths.is_on_trial() { deaths.trial() } else { Duration::ZERO };
         let len = header.as_ref().map_or(0, |header| header.len);
-        let proof = if local.claim.strikes > 0 { env.proof(local, len) } else { Duration::ZERO };
+        let proof = if local.draft.strikes > 0 { env.proof(local, len) } else { Duration::ZERO };
         local.hand = None;
-        let lease = local.claim.lease();
+        let lease = local.draft.lease();
         let (spec, cause, source) =
             (local.spec.clone(), local.arrival.cause, local.arrival.from.clone());
         let freed = local.arrival.freed.take();

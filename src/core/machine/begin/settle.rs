@@ -3,7 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use super::local::{Arrival, Doing, HeldThere, Local, Prior, Purpose, Settling};
+use super::doing::{Doing, Settling};
+use super::local::{Arrival, HeldThere, Local, Prior, Purpose};
+use super::phases::{Last, Rest};
 use super::start::same_kind;
 use super::task::Task;
 use super::{Env, MAX_BURIED, Machine, TICK};
@@ -22,30 +24,30 @@ impl Task {
         let top = self.claims.top_of(spec.run);
         let mut prior = self.prior(spec.run, top);
         let (arrival, strikes, deaths);
-        match self.local.as_deref().filter(|old| old.claim.run == spec.run) {
+        match self.local.as_deref().filter(|old| old.draft.run == spec.run) {
             // A claim that steps over another one is the same attempt as before.
             Some(old) if old.is_settling() => {
                 (prior.epoch, prior.unseen) = (old.prior.epoch, old.prior.unseen);
                 arrival = Arrival { cause, purpose, ..old.arrival.clone() };
-                (strikes, deaths) = (old.claim.strikes, old.claim.deaths.clone());
+                (strikes, deaths) = (old.draft.strikes, old.draft.deaths.clone());
             }
             old => {
                 // A node that only kept it, as one whose state was out of reach, has not run it.
-                let kept = old.filter(|old| matches!(old.doing, Doing::Kept));
+                let kept = old.filter(|old| matches!(old.doing, Doing::Kept(_)));
                 prior.epoch = kept.and_then(|old| old.prior.epoch).or(prior.epoch);
                 prior.unseen = is_takeover(cause) && !self.has_witnessed(env);
                 arrival = self.arrival(env, spec.run, cause, purpose);
                 (strikes, deaths) = self.deaths_so_far(env, spec.run, cause);
             }
         }
-        let claim = Claim {
+        let draft = Claim {
             name: self.name.clone(),
             session: env.config.me.clone(),
             number: env.take_number(),
             version: 0,
             run: spec.run,
             epoch: self.next_epoch(env),
-            phase: Phase::Claimed,
+            phase: (),
             terms: env.config.terms_of(&spec.kind),
             replicas: prior.replicas.clone(),
             floor: prior.floor.clone(),
@@ -69,7 +71,7 @@ impl Task {
         let (asked, waiting, past) = (BTreeSet::new(), BTreeSet::new(), Past::Unknown);
         let doing = Doing::Settling(Settling { asked, waiting, answered: false, past, until });
         self.set_spec(spec.clone());
-        self.replace_local(env, Local { prior, ..Local::new(claim, spec, doing, arrival) });
+        self.replace_local(env, Local { prior, ..Local::new(draft, spec, doing, arrival) });
         let mut ask: BTreeSet<SessionId> = env.members.asked().cloned().collect();
         ask.extend(self.askers.iter().cloned());
         if planted(Bug::Unsettled) || planted(Bug::TwoVotes) {
@@ -89,7 +91,7 @@ impl Task {
     /// Puts a new claim in the place of this node's last one, and publishes it. Callers go on waiting.
     pub(super) fn replace_local(&mut self, env: &mut Env, mut local: Local) {
         if let Some(old) = self.local.take() {
-            env.numbers.holding.remove(old.claim.number);
+            env.numbers.holding.remove(old.draft.number);
             local.callers.extend(old.callers);
         }
         env.push(Action::PublishSpec(local.spec.clone()));
@@ -100,14 +102,14 @@ impl Task {
 
     /// From where a run comes that is claimed now, and whether it is to stay parked.
     fn arrival(&self, env: &Env, run: RunId, cause: Cause, purpose: Purpose) -> Arrival {
-        let top = self.claims.top_of(run).map(|top| &top.phase);
-        let keep = top.filter(|phase| cause != Cause::Unparked && phase.waits_for_resume());
+        let top = self.claims.top_of(run).filter(|_| cause != Cause::Unparked);
+        let keep = top.and_then(|top| Rest::until_resumed(&top.phase));
         // An offer that was accepted before it is settled still says both.
         let accepted =
             self.local.as_deref().filter(|old| matches!(old.doing, Doing::Incoming { .. }));
         let offer = accepted.map(|old| &old.arrival);
         Arrival {
-            keep: keep.or_else(|| offer?.keep.as_ref()).cloned(),
+            keep: keep.or_else(|| offer?.keep.clone()),
             from: offer
                 .and_then(|offer| offer.from.clone())
                 .or_else(|| self.had_before(env, run, cause)),
@@ -132,7 +134,7 @@ impl Task {
     /// The other session that has had a run last. What this one had accepted, and not begun, is no
     /// having had it.
     fn had_before(&self, env: &Env, run: RunId, cause: Cause) -> Option<SessionId> {
-        let mine = self.local.as_deref().filter(|local| local.claim.run == run);
+        let mine = self.local.as_deref().filter(|local| local.draft.run == run);
         let ran_here = mine.is_some_and(|local| local.steps.began.is_some());
         let counts =
             |claim: &&Claim| claim.run == run && (ran_here || claim.session != env.config.me);
@@ -205,7 +207,7 @@ impl Task {
             return;
         }
         if env.members.live().next().is_none() {
-            return self.answer_callers(env, Ok(local.claim.run));
+            return self.answer_callers(env, Ok(local.draft.run));
         }
         env.members.live().for_each(|to| env.out.ask(to.clone(), local));
         env.alarm_in(&self.name, env.config.timing.convergence());
@@ -219,10 +221,10 @@ impl Task {
             }
         }
         let Some(local) = &mut self.local else { return };
-        if local.claim.epoch != answer.epoch {
+        if local.draft.epoch != answer.epoch {
             return;
         }
-        let run = local.claim.run;
+        let run = local.draft.run;
         if let Some(position) = answer.held {
             let held = HeldThere { position, only: answer.only };
             local.prior.holders.insert(from.clone(), held);
@@ -232,11 +234,11 @@ impl Task {
             if let Some(seen) = answer.testimony
                 && std::mem::take(&mut local.prior.unseen)
             {
-                (local.claim.strikes, local.claim.deaths) =
+                (local.draft.strikes, local.draft.deaths) =
                     (seen.strikes, seen.deaths.tried(false));
             }
-            local.claim.deaths.join(&answer.deaths);
-            local.claim.strikes = local.claim.strikes.max(local.claim.deaths.count());
+            local.draft.deaths.join(&answer.deaths);
+            local.draft.strikes = local.draft.strikes.max(local.draft.deaths.count());
         }
         let Doing::Settling(settling) = &mut local.doing else {
             // It started unanswered; now a peer knows the spec.
@@ -256,7 +258,7 @@ impl Task {
             }
             // Steps back, and asks again before long.
             Verdict::Later => {
-                let mine = local.claim.clone();
+                let mine = local.claim();
                 return self.withdraw(env, mine);
             }
             Verdict::Ok | Verdict::Yields | Verdict::Buried => {
@@ -279,11 +281,11 @@ impl Task {
         found: Spec,
         position: Option<Position>,
     ) {
-        self.close(env, Phase::Released);
+        self.close(env, Last::RELEASED);
         if let Some(same) =
             self.local.as_ref().map(|local| same_kind(&local.spec.kind, &found.kind))
         {
-            self.close(env, Phase::Superseded);
+            self.close(env, Last::SUPERSEDED);
             self.answer_callers(env, same.map(|()| found.run));
         }
         self.on_found_elsewhere(env, from, found, position);
@@ -307,7 +309,7 @@ impl Task {
             return false;
         }
         // Not released: nobody is to take it up.
-        self.close(env, Phase::Superseded);
+        self.close(env, Last::SUPERSEDED);
         self.answer_callers(env, Err(CallError::Superseded));
         true
     }
@@ -318,13 +320,13 @@ impl Task {
         if holder.session != env.config.me {
             self.learn_claim(env, holder);
         }
-        self.close(env, Phase::Released);
+        self.close(env, Last::RELEASED);
         // What it steps back for may be gone, or not be heard of here, as soon as that: it does not ask without pause.
         let until = env.now.at + env.config.timing.gossip_interval;
         self.left_to_others = Some(until);
         // Another job has the name: this one has ended (Rule 8), and nobody takes it up again.
-        if self.local.as_ref().is_some_and(|local| local.claim.run != run) {
-            self.close(env, Phase::Superseded);
+        if self.local.as_ref().is_some_and(|local| local.draft.run != run) {
+            self.close(env, Last::SUPERSEDED);
         }
         if won {
             return self.answer_callers(env, Ok(run));
@@ -340,14 +342,16 @@ impl Task {
     pub(super) fn look_settling(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         let Doing::Settling(settling) = &local.doing else { return };
-        if let Some(better) = self.better_than(env, &local.claim) {
+        let mine = local.claim();
+        if let Some(better) = self.better_than(env, &mine) {
             return self.withdraw(env, better);
         }
         // A claim that need only be stepped over: claim again above it.
-        let above = self.claims.epoch().is_some_and(|seen| seen > local.claim.epoch);
-        let over = self.claims.iter().any(|other| {
-            other.beats(&local.claim) && (other.phase.is_free() || env.is_void(other))
-        });
+        let above = self.claims.epoch().is_some_and(|seen| seen > mine.epoch);
+        let over = self
+            .claims
+            .iter()
+            .any(|other| other.beats(&mine) && (other.phase.is_free() || env.is_void(other)));
         if above && over {
             return self.claim_again(env, local.arrival.cause, local.arrival.purpose);
         }
@@ -371,7 +375,7 @@ impl Task {
     /// After a restart of all nodes a name that nobody knows can be on the disk of one that is not back yet (Rule 14).
     fn may_be_on_a_disk(&self, env: &Env, local: &Local, told: Past) -> bool {
         let past = env.boot.past(env.now.at, env.config.timing.boot_wait).max(told);
-        let begun = |claim: &Claim| claim.run == local.claim.run && claim.phase.has_begun();
+        let begun = |claim: &Claim| claim.run == local.draft.run && claim.phase.has_begun();
         past == Past::Awaited
             && !planted(Bug::FilesOfOthersIgnored)
             && local.arrival.cause != Cause::Boot
@@ -409,7 +413,7 @@ impl Task {
     /// an end: what has not started is in nobody's way.
     pub(super) fn yields_before_it_starts(&mut self, env: &mut Env) -> bool {
         let local = self.local.as_deref();
-        let better = local.and_then(|local| self.better_than(env, &local.claim));
+        let better = local.and_then(|local| self.better_than(env, &local.claim()));
         let better = better.filter(|other| other.phase.is_terminal() || other.phase.has_begun());
         better.map(|better| self.withdraw(env, better)).is_some()
     }
@@ -420,7 +424,7 @@ impl Task {
         let Doing::Settling(settling) = &local.doing else { return };
         let purpose = local.arrival.purpose;
         let acknowledged = settling.answered || settling.asked.is_empty();
-        let run = local.claim.run;
+        let run = local.draft.run;
         if acknowledged {
             self.answer_callers(env, Ok(run));
         }
@@ -431,7 +435,7 @@ impl Task {
         if purpose == Purpose::Custody
             && let Some(local) = &mut self.local
         {
-            local.arrival.keep.get_or_insert(Phase::Parked { until_resumed: false });
+            local.arrival.keep.get_or_insert(Rest::parked(false));
         }
         if !self.cancel_or_keep(env) {
             self.recover(env);
@@ -477,7 +481,7 @@ impl Env {
     /// may be cut off from who has the name by now (S2).
     pub(super) fn is_unheard(&self, local: &Local) -> bool {
         is_takeover(local.arrival.cause)
-            && !self.members.may_settle_unanswered(self.now.at, local.claim.terms.mode)
+            && !self.members.may_settle_unanswered(self.now.at, local.draft.terms.mode)
     }
 
     /// A claim of a session that is gone or buried holds nothing.

@@ -342,10 +342,10 @@ impl Task {
                 return;
             }
             // An older run that others saw end still goes on here: it ends by theirs.
-            let older = local.claim.run.number < spec.run.number;
+            let older = local.draft.run.number < spec.run.number;
             let result = match older {
-                true => Err(CallError::NoNode(Refusal::Held(local.claim.epoch))),
-                false => same.map(|()| local.claim.run),
+                true => Err(CallError::NoNode(Refusal::Held(local.draft.epoch))),
+                false => same.map(|()| local.draft.run),
             };
             return env.reply_to_all(callers, result);
         }

@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::doing::Doing;
 use super::fence::is_defended;
-use super::local::{Doing, Local};
+use super::local::Local;
+use super::phases::{Held, Last};
 use super::task::Task;
 use super::{Env, Machine};
 use crate::rules::claim::{Claim, Phase};
@@ -24,6 +26,7 @@ use crate::rules::votes::{Ballot, Denial, Echoes, Seen, Voter};
 /// A task that is ready to run, but for votes, or for the disk.
 #[derive(Clone, Debug)]
 pub(super) struct Voting {
+    pub phase: Held,
     from: io::Origin,
     /// When to let others try.
     until: Time,
@@ -70,8 +73,10 @@ impl Task {
         let until = env.now.at + PATIENCE;
         // `run` has returned, votes can take long, and no checkpoint has brought the run to a disk.
         let is_new = from.header().is_none();
-        self.edit(|local| local.doing = Doing::Voting(Box::new(Voting { from, until })));
-        if is_new || self.local.as_deref().is_some_and(|local| !env.is_noted(local)) {
+        let Some(local) = &mut self.local else { return };
+        let Some(phase) = local.doing.same_phase() else { return };
+        local.doing = Doing::Voting(Box::new(Voting { phase, from, until }));
+        if is_new || !env.is_noted(local) {
             self.keep_run(env);
         }
         self.look_voting(env);
@@ -104,7 +109,7 @@ impl Task {
     /// free again, and it waits for longer or shorter than others do. (Else split votes never heal.)
     fn lose(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
-        let (run, epoch) = (local.claim.run, local.claim.epoch);
+        let (run, epoch) = (local.draft.run, local.draft.epoch);
         // The core has no randomness; the nonce of a session is nothing else.
         let seed = env.config.me.nonce.as_u128() as u64 ^ self.name.digest();
         let part = xxh3_64_with_seed(&epoch.0.to_le_bytes(), seed) % 1024;
@@ -112,7 +117,7 @@ impl Task {
         let until = env.now.at + delay + delay * 2 * part as u32 / 1024;
         self.left_to_others = Some(until);
         self.answer_callers(env, Ok(run));
-        self.close(env, Phase::Released);
+        self.close(env, Last::RELEASED);
     }
 
     /// Asks those for a name whose echoes do not count for it, each once in a while.
@@ -129,14 +134,14 @@ impl Task {
         }
         let mut stopped = self.known_to_have_stopped(env);
         // Its source has decided, and says so here first.
-        if let Phase::Incoming { from } = &local.claim.phase {
+        if let Phase::Incoming { from } = local.phase() {
             let theirs = self.claims.get(from).map(Claim::lease);
             stopped.extend(theirs.map(|lease| (lease.session, lease.epoch)));
         }
         let ballot = Ballot {
             name: self.name.clone(),
-            epoch: local.claim.epoch,
-            silence_floor: local.claim.terms.silence_floor,
+            epoch: local.draft.epoch,
+            silence_floor: local.draft.terms.silence_floor,
             stopped,
             sent: now,
         };
@@ -192,7 +197,7 @@ impl Task {
 
     pub(super) fn on_vote(&mut self, env: &mut Env, from: &SessionId, vote: Vote) {
         let Vote { name, epoch, sent, result } = vote;
-        let has_it = |local: &&mut Local| local.claim.phase.is_held();
+        let has_it = |local: &&mut Local| local.phase().is_held();
         let Some(local) = self.local.as_deref_mut().filter(has_it) else {
             // It was let go of before this answer came.
             if result.is_ok() && *from != env.config.me {
@@ -200,7 +205,7 @@ impl Task {
             }
             return;
         };
-        let current = local.claim.epoch;
+        let current = local.draft.epoch;
         match result {
             Ok(()) => local.votes.yes(from, epoch, sent),
             Err(Denial::Later(after)) => {
@@ -271,7 +276,7 @@ impl Env {
     /// Whether a task may run here as far as the voters are concerned.
     pub(super) fn has_votes(&self, local: &Local) -> bool {
         let heard = || self.heard_by_voters(local);
-        local.claim.terms.mode != Mode::Quorum
+        local.draft.terms.mode != Mode::Quorum
             || heard().is_some_and(|at| self.now.at.since(at) < self.config.timing.fence_after)
     }
 

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::deliver::Gift;
-use super::local::{Doing, Why};
+use super::doing::{Doing, Why};
+use super::local::Local;
+use super::phases::Last;
 use super::recover::transfer_time;
 use super::task::Task;
 use super::{Env, Machine};
@@ -58,11 +60,12 @@ impl Task {
     /// Compares the claim under which a task runs here with all others of the name.
     pub(super) fn look_conflict(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
-        if !matches!(local.doing, Doing::Running | Doing::Stopping(Why::Transfer) | Doing::Kept) {
+        if !matches!(local.doing, Doing::Running | Doing::Stopping(Why::Transfer) | Doing::Kept(_))
+        {
             return;
         }
-        let mine = local.claim.clone();
-        let kept = matches!(local.doing, Doing::Kept);
+        let mine = local.claim();
+        let kept = matches!(local.doing, Doing::Kept(_));
         let mut over = false;
         let (mut step_over, mut failed, mut outlived) = (false, false, false);
         let mut rivals: Vec<SessionId> = Vec::new();
@@ -132,15 +135,15 @@ impl Task {
     /// nothing: there the order of sessions stands, or two would step over each other for ever.
     pub(super) fn remint(&mut self, env: &mut Env) {
         let epoch = self.next_epoch(env);
-        if self.local.as_deref().is_none_or(|local| local.claim.epoch >= epoch) {
+        if self.local.as_deref().is_none_or(|local| local.draft.epoch >= epoch) {
             return;
         }
         let Some(local) = &mut self.local else { return };
         let runs = local.goes_on();
         // Under the same number: with another one the next header would say that this claim has stopped, before
         // anybody has heard of the new one.
-        local.claim.epoch = epoch;
-        let lease = local.claim.lease();
+        local.draft.epoch = epoch;
+        let lease = local.draft.lease();
         self.withdraw_offer(env);
         self.publish(env);
         if runs {
@@ -164,8 +167,8 @@ impl Task {
         if planted(Bug::LoserNotStopped) || local.doing.has_stopped() {
             return;
         }
-        let kept_only = matches!(local.doing, Doing::Kept);
-        let replaced = self.claims.get(rival).is_some_and(|claim| claim.run > local.claim.run);
+        let kept_only = matches!(local.doing, Doing::Kept(_));
+        let replaced = self.claims.get(rival).is_some_and(|claim| claim.run > local.draft.run);
         let me = env.config.me.clone();
         let grace = env.config.timing.stop_grace;
         self.withdraw_offer(env);
@@ -187,8 +190,8 @@ impl Task {
     pub(super) fn yielded(&mut self, env: &mut Env, to: &SessionId) {
         let Some(local) = &mut self.local else { return };
         let (branch, state) = (local.latest.clone(), local.bytes.take());
-        self.close(env, Phase::Released);
-        let Some(claim) = self.local.as_deref().map(|local| local.claim.clone()) else { return };
+        self.close(env, Last::RELEASED);
+        let Some(claim) = self.local.as_deref().map(Local::claim) else { return };
         let Some(header) = branch else { return };
         let gift = Gift::new(header.clone(), [to.clone()], env.now.at);
         self.owed = Some(Box::new(Owed { gift, claim, again: 0 }));

@@ -6,8 +6,10 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::Env;
+use super::doing::{Doing, Why};
 use super::keep::writing;
-use super::local::{Doing, Local, Why};
+use super::local::Local;
+use super::phases::Rest;
 use super::recover::transfer_time;
 use super::task::Task;
 use crate::rules::branch::{Header, Position};
@@ -21,6 +23,7 @@ use crate::rules::time::Time;
 /// See the module.
 #[derive(Clone, Debug)]
 pub(super) struct Reconciling {
+    pub phase: Rest,
     /// The winner's own, if it has committed anything, then the others.
     wanted: Vec<Header>,
     loaded: Vec<(Header, Bytes)>,
@@ -50,7 +53,7 @@ impl Task {
             return;
         };
         let busy = local.hand.is_some() || !local.rivals.is_empty() || env.drain.is_some();
-        let paused = matches!(local.doing, Doing::Kept) && local.outlives.is_some();
+        let paused = matches!(local.doing, Doing::Kept(_)) && local.outlives.is_some();
         if !(matches!(local.doing, Doing::Running) || paused) || busy {
             return;
         }
@@ -65,7 +68,7 @@ impl Task {
         let unread = unread.max();
         // It takes an epoch to write what comes of it, and one to go on.
         let next = self.next_epoch(env);
-        let has_epochs = next > local.claim.epoch && next.next() > next;
+        let has_epochs = next > local.draft.epoch && next.next() > next;
         if let Some(version) = unread.filter(|_| has_epochs) {
             let later = env.now.at + env.config.timing.silence_floor;
             self.forked = Some(later);
@@ -113,7 +116,7 @@ impl Task {
 
     /// What is held here of a task that its own line does not contain.
     fn besides<'a>(&'a self, local: &'a Local) -> impl Iterator<Item = &'a Header> {
-        let held = self.held.get(&local.claim.run);
+        let held = self.held.get(&local.draft.run);
         let is_mine = |h: &&Header| {
             local.latest.as_ref().is_some_and(|mine| {
                 // What a line may have forgotten is a branch if it has come further.
@@ -145,6 +148,7 @@ impl Task {
         let mut strays = self.strays();
         strays.retain(|stray| env.reads(&stray.kind, stray.state_version));
         let Some(local) = &mut self.local else { return };
+        let Some(phase) = local.doing.same_phase() else { return };
         let wanted: Vec<Header> = local.latest.iter().cloned().chain(strays).collect();
         let longest = wanted.iter().map(|header| header.len).max().unwrap_or_default();
         let until = env.now.at + transfer_time(longest);
@@ -153,7 +157,8 @@ impl Task {
             local.latest.clone().zip(local.bytes.take()).into_iter().collect();
         let missing = wanted.iter().filter(|header| loaded.iter().all(|(of, _)| of != *header));
         let missing: Vec<Header> = missing.cloned().collect();
-        local.doing = Doing::Reconciling(Reconciling { wanted, loaded, until, asked: false });
+        local.doing =
+            Doing::Reconciling(Reconciling { phase, wanted, loaded, until, asked: false });
         env.alarm(&self.name, until);
         for header in missing {
             env.push(Action::Load { header });
@@ -185,7 +190,7 @@ impl Task {
             return;
         }
         (reconciling.asked, reconciling.until) = (true, until);
-        let (spec, epoch) = (local.spec.clone(), local.claim.epoch);
+        let (spec, epoch) = (local.spec.clone(), local.draft.epoch);
         env.alarm(&self.name, until);
         env.push(Action::Reconcile { spec, epoch, branches });
     }
@@ -203,7 +208,7 @@ impl Task {
 
     /// The code has chosen.
     pub(super) fn on_reconciled(&mut self, env: &mut Env, epoch: Epoch, chosen: Option<Side>) {
-        let Some(local) = self.local.as_deref().filter(|local| local.claim.epoch == epoch) else {
+        let Some(local) = self.local.as_deref().filter(|local| local.draft.epoch == epoch) else {
             return;
         };
         let Doing::Reconciling(reconciling) = &local.doing else { return };
@@ -246,7 +251,7 @@ impl Task {
         let Some(local) = &mut self.local else { return };
         let (spec, state) = (local.spec.clone(), chosen.state);
         let header = Header {
-            position: Position { epoch: local.claim.epoch, seq: chosen.seq },
+            position: Position { epoch: local.draft.epoch, seq: chosen.seq },
             writer: env.config.me.clone(),
             lineage: lineage_of(&branches),
             state_version: chosen.version,
@@ -285,7 +290,7 @@ impl Task {
     /// or has ended, as a run above that one, wherever that is heard of (Rule 8). What has ended need not know that the
     /// other node has died: it has heard no proof of its life.
     pub(super) fn outlive(&mut self, env: &mut Env, ended: bool) {
-        let Some(mine) = self.local.as_deref().map(|local| local.claim.clone()) else { return };
+        let Some(mine) = self.local.as_deref().map(Local::claim) else { return };
         let higher = |c: &&Claim| c.run > mine.run && c.has_won() && c.session != mine.session;
         let dead: Vec<bool> = (self.claims.iter().filter(higher))
             .map(|other| {
@@ -298,7 +303,7 @@ impl Task {
         }
         let run = RunId { number: mine.run.number.saturating_add(1), ..mine.run };
         let Some(local) = &mut self.local else { return };
-        (local.spec.run, local.claim.run, local.outlives) = (run, run, None);
+        (local.spec.run, local.draft.run, local.outlives) = (run, run, None);
         let spec = local.spec.clone();
         self.set_spec(spec.clone());
         env.push(Action::PublishSpec(spec));

@@ -5,8 +5,10 @@ use std::time::Duration;
 use super::Env;
 use super::blame::Blame;
 use super::copies::Copies;
-use super::local::{Arrival, Doing, Local, Purpose};
+use super::doing::Doing;
+use super::local::{Arrival, Local, Purpose};
 use super::outputs::End;
+use super::phases::{Last, Subset};
 use super::task::Task;
 use crate::rules::branch::{Branches, Header};
 use crate::rules::claim::{Claim, Phase, Spec};
@@ -40,9 +42,9 @@ impl Task {
         self.revoke_failure(env);
         // What this node has stepped back from keeps no end from being published.
         let speaks = |local: &Local| {
-            let phase = &local.claim.phase;
+            let phase = local.phase();
             // What was let go of in the middle is taken up by this record.
-            let open = *phase == Phase::Released && self.kept_end(env, &local.claim).is_none();
+            let open = *phase == Phase::Released && self.kept_end(env, &local.claim()).is_none();
             let over = local.is_over();
             !over || phase.is_held() || phase.is_terminal() || open
         };
@@ -104,13 +106,14 @@ impl Task {
 
     /// Publishes an end that this node holds as a record of its own.
     fn adopt_end(&mut self, env: &mut Env, end: Claim, spec: Spec) {
+        let Some(phase) = Last::of(&end.phase) else { return };
         let number = env.take_number();
         // Who held copies for its last publisher may be there no more: those who do say so.
         let replicas = Vec::new();
         let claim = Claim { session: env.config.me.clone(), number, version: 0, replicas, ..end };
-        let doing = Doing::Over { dominated: None };
+        let doing = Doing::over(phase);
         let arrival = Arrival::new(Cause::Start, Purpose::Custody);
-        self.local = Some(Box::new(Local::new(claim, spec.clone(), doing, arrival)));
+        self.local = Some(Box::new(Local::new(claim.with_phase(()), spec.clone(), doing, arrival)));
         self.answer_for_end(env, Copies::default());
         env.push(Action::PublishSpec(spec));
         self.publish(env);
@@ -235,22 +238,22 @@ impl Task {
         let now = env.now.at;
         let patience = env.config.timing.convergence();
         let Some(local) = &mut self.local else { return };
-        let Doing::Over { dominated } = &local.doing else { return };
+        let Doing::Over { dominated, .. } = &local.doing else { return };
         let above = self
             .claims
             .iter()
             .filter(|other| other.session != env.config.me && !env.is_void(other))
-            .find(|other| other.replaces(&local.claim));
+            .find(|other| other.replaces(&local.claim()));
         let twice = above
             .filter(|above| {
-                local.claim.phase == Phase::Finished
+                *local.phase() == Phase::Finished
                     && above.phase == Phase::Finished
-                    && above.run == local.claim.run
-                    && above.epoch != local.claim.epoch
+                    && above.run == local.draft.run
+                    && above.epoch != local.draft.epoch
             })
             .map(|above| above.session.clone());
         // What stepped back has been heard by then too, unless somebody still asks.
-        let heard = local.claim.phase == Phase::Superseded
+        let heard = *local.phase() == Phase::Superseded
             && self.claims.iter().all(|other| {
                 other.session == env.config.me
                     || env.is_buried(&other.session)
@@ -258,7 +261,7 @@ impl Task {
                     || other.has_won()
             });
         let (above, dominated) = (above.is_some() || heard, *dominated);
-        let Doing::Over { dominated: since } = &mut local.doing else { return };
+        let Doing::Over { dominated: since, .. } = &mut local.doing else { return };
         match (above, dominated) {
             (false, _) => *since = None,
             (true, None) => {
@@ -274,7 +277,7 @@ impl Task {
             (true, Some(_)) if self.unaware(env).is_some() => env.alarm_in(&self.name, patience),
             (true, Some(_)) => {
                 if let Some(local) = self.local.take() {
-                    env.numbers.holding.remove(local.claim.number);
+                    env.numbers.holding.remove(local.draft.number);
                 }
                 if let Some(end) = self.end.as_deref_mut() {
                     (end.copies, end.told) = (None, None);
@@ -331,10 +334,10 @@ impl Task {
             return;
         }
         let published = self.local.as_deref_mut().filter(|local| {
-            local.claim.run == run && local.claim.phase.is_terminal() && local.is_over()
+            local.draft.run == run && local.phase().is_terminal() && local.is_over()
         });
         if let Some(local) = published {
-            local.claim.expired = true;
+            local.draft.expired = true;
             self.publish(env);
         }
     }
@@ -344,7 +347,7 @@ impl Task {
         if self.held.is_empty() {
             return;
         }
-        let mine = self.mine().map(|local| local.claim.run);
+        let mine = self.mine().map(|local| local.draft.run);
         let ended = self
             .claims
             .ended()
@@ -404,7 +407,7 @@ impl Task {
     /// Forgets everything about a name.
     pub(super) fn forget(&mut self, env: &mut Env) {
         if let Some(local) = self.local.take() {
-            env.numbers.holding.remove(local.claim.number);
+            env.numbers.holding.remove(local.draft.number);
             env.push(Action::Retract(self.name.clone()));
         }
         self.other_specs.clear();

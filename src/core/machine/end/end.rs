@@ -7,8 +7,10 @@ use bytes::Bytes;
 
 use super::Env;
 use super::copies::{Copies, END};
-use super::local::{Doing, Local, Why};
+use super::doing::{Doing, Why};
+use super::local::Local;
 use super::outputs::End;
+use super::phases::{Last, Rest, Subset};
 use super::task::Task;
 use crate::planted::{Bug, planted};
 use crate::rules::branch::Header;
@@ -45,7 +47,7 @@ impl Task {
             | Doing::Fetching { .. }
             | Doing::Voting(_)
             | Doing::Reconciling(_)
-            | Doing::Kept => {
+            | Doing::Kept(_) => {
                 self.stopped(env, why);
             }
             Doing::Incoming { transferred: false, .. } => self.stopped(env, why),
@@ -94,8 +96,7 @@ impl Task {
             Why::Reconcile => self.gather_branches(env),
             Why::Pause => {
                 let Some(local) = &mut self.local else { return };
-                local.claim.phase = Phase::Paused;
-                local.doing = Doing::Kept;
+                local.doing = Doing::Kept(Rest::PAUSED);
                 self.publish(env);
                 self.publish_desired(env);
                 self.replicate_sealed(env);
@@ -126,8 +127,8 @@ impl Task {
     /// blame (Rule 26).
     pub(super) fn on_resting(&mut self, env: &mut Env, epoch: Epoch, resting: bool) {
         let Some(local) = &mut self.local else { return };
-        if local.is_of_loop(epoch) && local.claim.resting != resting {
-            local.claim.resting = resting;
+        if local.is_of_loop(epoch) && local.draft.resting != resting {
+            local.draft.resting = resting;
             self.publish(env);
         }
     }
@@ -190,7 +191,7 @@ impl Task {
     /// No commit follows that would bring its replicas what was done since the last one.
     fn replicate_sealed(&mut self, env: &mut Env) {
         let targets = self.replica_targets(env);
-        let local = self.local.as_deref().filter(|local| matches!(local.doing, Doing::Kept));
+        let local = self.local.as_deref().filter(|local| matches!(local.doing, Doing::Kept(_)));
         let sealed = local.and_then(|local| local.latest.clone().zip(local.bytes.clone()));
         if let Some((header, state)) = sealed {
             self.replicate_now(env, targets, &header, &state);
@@ -223,12 +224,12 @@ impl Task {
         if waiting.is_empty() {
             waiting.extend(targets);
         }
-        let mut claim = local.claim.clone();
-        claim.phase = phase;
+        let mut claim = local.draft.clone().with_phase(phase);
+        let Some(phase) = local.doing.same_phase() else { return };
         claim.note = limits::clipped(note, Claim::MAX_NOTE);
         let copies = Copies::new(waiting.iter().cloned(), END, env.now.at);
-        local.doing = Doing::Ending { output, copies, widened: false };
-        local.claim.note.clone_from(&claim.note);
+        local.doing = Doing::Ending { phase, output, copies, widened: false };
+        local.draft.note.clone_from(&claim.note);
         let run = claim.run;
         self.set_end(env, End::new(claim, env.now.at, false));
         self.forget_runs(env, run);
@@ -262,11 +263,11 @@ impl Task {
         }
         let Some(local) = &mut self.local else { return };
         let Some(End { claim: end, .. }) = self.end.as_deref() else { return };
-        local.claim.phase = end.phase.clone();
-        local.claim.note.clone_from(&end.note);
-        local.claim.replicas = copies.holders(END).map(|session| session.node.clone()).collect();
-        local.doing = Doing::Over { dominated: None };
-        let (phase, run) = (local.claim.phase.clone(), local.claim.run);
+        let Some(last) = Last::of(&end.phase) else { return };
+        local.draft.note.clone_from(&end.note);
+        local.draft.replicas = copies.holders(END).map(|session| session.node.clone()).collect();
+        local.doing = Doing::over(last);
+        let (phase, run) = (end.phase.clone(), local.draft.run);
         self.publish(env);
         self.answer_for_end(env, copies);
         self.answer_callers(env, Ok(run));
@@ -361,7 +362,7 @@ impl Task {
 
     pub(super) fn on_ended_reply(&mut self, env: &mut Env, from: &SessionId, run: RunId) {
         let ending = |local: &&mut Local| {
-            matches!(local.doing, Doing::Ending { .. }) && local.claim.run == run
+            matches!(local.doing, Doing::Ending { .. }) && local.draft.run == run
         };
         let Some(local) = self.local.as_deref_mut().filter(ending) else {
             return self.copied(env, from, run);
@@ -445,8 +446,8 @@ impl Task {
     /// Another run of the name has won, or this run has ended elsewhere: nothing of it goes on.
     pub(super) fn lost(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
-        let (run, reborn) = (local.claim.run, local.arrival.cause == Cause::Boot);
-        self.close(env, Phase::Superseded);
+        let (run, reborn) = (local.draft.run, local.arrival.cause == Cause::Boot);
+        self.close(env, Last::SUPERSEDED);
         self.answer_callers(env, Err(CallError::Superseded));
         let ended = self.claims.iter().any(|c| c.run == run && c.phase.is_terminal());
         if ended && reborn {
@@ -458,7 +459,7 @@ impl Task {
 
     /// What the user wants of the newest run of a name.
     pub(super) fn wanted(&self) -> Want {
-        let run = self.local.as_deref().map(|local| local.claim.run);
+        let run = self.local.as_deref().map(|local| local.draft.run);
         self.desired
             .as_deref()
             .filter(|desired| run.is_none_or(|run| run == desired.run))

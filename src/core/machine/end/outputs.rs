@@ -135,9 +135,9 @@ impl Task {
         let nodes = copies.holders(END).map(|session| session.node.clone());
         let nodes: Vec<NodeId> = nodes.take(limits::OF_ONE).collect();
         if let Some(local) = &mut self.local
-            && local.claim.replicas != nodes
+            && local.draft.replicas != nodes
         {
-            local.claim.replicas = nodes;
+            local.draft.replicas = nodes;
             self.publish(env);
         }
     }

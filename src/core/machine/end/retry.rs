@@ -61,7 +61,7 @@ impl Task {
         let failed = self.claims.ended().map(|failed| failed.epoch);
         self.claim(env, spec.clone(), Cause::Unparked, purpose);
         if let Some(local) = &mut self.local {
-            (local.claim.strikes, local.claim.retried) = (0, failed);
+            (local.draft.strikes, local.draft.retried) = (0, failed);
             local.callers.push(caller);
         }
         self.publish(env);

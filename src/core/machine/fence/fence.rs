@@ -3,7 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use super::local::{Doing, Local, Why};
+use super::doing::{Doing, Why};
+use super::local::Local;
 use super::task::Task;
 use super::{Env, Machine};
 use crate::planted::{Bug, planted};
@@ -196,7 +197,7 @@ impl Machine {
             self.set_state(NodeState::Fencing);
         }
         self.each(|task, env| {
-            if task.local.as_deref().is_some_and(|local| local.claim.terms.mode == mode) {
+            if task.local.as_deref().is_some_and(|local| local.draft.terms.mode == mode) {
                 task.fence_task(env, heard);
             }
         });
@@ -275,7 +276,7 @@ impl Env {
 
     /// s* of one claim. In `quorum` that can be older than its node's: only those count that have voted for it.
     fn claim_evidence(&self, local: &Local) -> Time {
-        match local.claim.terms.mode {
+        match local.draft.terms.mode {
             Mode::Quorum => self.heard_by_voters(local).unwrap_or_default(),
             mode => self.heard_at(mode),
         }
@@ -283,7 +284,7 @@ impl Env {
 
     /// Whether a task is to stop, or not to begin, because this node is not heard.
     pub(super) fn is_fenced_off(&self, local: &Local) -> bool {
-        self.fencing.is_fenced(local.claim.terms.mode)
+        self.fencing.is_fenced(local.draft.terms.mode)
     }
 
     /// Gossip's own contacts are too few to tell whether this node is heard (Rule 3): in `quorum` all voters are
@@ -340,7 +341,7 @@ impl Env {
 }
 
 fn runs_in_quorum(local: &Local) -> bool {
-    local.runs() && local.claim.terms.mode == Mode::Quorum
+    local.runs() && local.draft.terms.mode == Mode::Quorum
 }
 
 /// Whether a task runs here in `quorum` and has not been told to stop.

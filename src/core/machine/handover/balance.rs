@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::local::{Caller, Doing, Local};
+use super::doing::Doing;
+use super::local::{Caller, Local};
 use super::task::Task;
 use super::{Env, Machine};
 use crate::rules::claim::Spec;
@@ -81,7 +82,7 @@ impl Task {
 
     /// A peer's user wants it. Nobody is told how it went: whoever asked sees where the task runs.
     pub(super) fn on_move_asked(&mut self, env: &mut Env, run: RunId, to: SessionId) {
-        if self.local.as_deref().is_some_and(|local| local.claim.run == run) {
+        if self.local.as_deref().is_some_and(|local| local.draft.run == run) {
             let _ = self.give(env, to);
         }
     }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::local::Local;
 use super::task::Task;
 use super::{Env, Machine};
 use crate::rules::claim::{Claim, Cut};
@@ -17,9 +18,9 @@ impl Task {
         let Some(local) = self.local.as_deref_mut().filter(|_| env.drain.is_some()) else { return };
         let kept = local.latest.as_ref().map_or(0, |latest| latest.position.seq);
         let step = kept.saturating_add(1);
-        let before = local.claim.cut.filter(|cut| cut.step == step).map_or(0, |cut| cut.times);
+        let before = local.draft.cut.filter(|cut| cut.step == step).map_or(0, |cut| cut.times);
         let times = before.saturating_add(1);
-        local.claim.cut = Some(Cut { step, times });
+        local.draft.cut = Some(Cut { step, times });
         env.tell(Notice::StepCut(CutStep { name: self.name.clone(), step, lost, times }));
         // All nodes may restart at once, or there is only this one.
         self.keep_run(env);
@@ -34,15 +35,14 @@ impl Task {
 
     /// That a claim has stopped can be heard before what it said last: whoever has taken the task by then catches up.
     pub(super) fn look_cut(&mut self, env: &mut Env) {
-        let Some(local) = self.local.as_deref().filter(|local| local.claim.phase.has_begun())
-        else {
+        let Some(local) = self.local.as_deref().filter(|local| local.phase().has_begun()) else {
             return;
         };
-        let known = self.last_cut(local.claim.run);
-        if known <= local.claim.cut {
+        let known = self.last_cut(local.draft.run);
+        if known <= local.draft.cut {
             return;
         }
-        self.edit(|local| local.claim.cut = known);
+        self.edit(|local| local.draft.cut = known);
         self.publish(env);
     }
 }
@@ -50,12 +50,14 @@ impl Task {
 impl Machine {
     /// Claims that say which steps this node has cut off, for peers that gossip has not reached yet: it ends with the goodbye.
     pub(super) fn tell_cut_steps(&mut self, to: &SessionId) {
-        let cut = self.tasks.locals().map(|task| &task.claim);
-        let cut = cut.filter(|claim| claim.cut.is_some() && claim.phase.is_free());
+        let cut = self
+            .tasks
+            .locals()
+            .filter(|local| local.draft.cut.is_some() && local.phase().is_free());
         // Nobody has asked: epoch 0 answers no claim.
-        let tell = |claim: &Claim| Answer {
-            known: vec![claim.clone()],
-            ..Answer::ok(claim.name.clone(), Epoch(0))
+        let tell = |local: &Local| Answer {
+            known: vec![local.claim()],
+            ..Answer::ok(local.draft.name.clone(), Epoch(0))
         };
         let told: Vec<Answer> = cut.map(tell).collect();
         for answers in told.chunks(limits::LISTED) {

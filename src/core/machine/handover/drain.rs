@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::local::{Doing, Local, Why};
+use super::doing::{Doing, Why};
+use super::local::Local;
+use super::phases::Last;
 use super::relief::Relief;
 use super::task::Task;
 use super::{Env, Machine};
@@ -80,7 +82,9 @@ impl Task {
         let grace = env.last_grace();
         let Some(local) = &self.local else { return };
         match &local.doing {
-            Doing::Running | Doing::Kept if env.drain.as_ref().is_some_and(Drain::is_hurried) => {
+            Doing::Running | Doing::Kept(_)
+                if env.drain.as_ref().is_some_and(Drain::is_hurried) =>
+            {
                 self.stop_for(env, Why::Release, LAST_GRACE);
             }
             Doing::Running if env.finishes_here(local) => {
@@ -88,7 +92,7 @@ impl Task {
                     env.alarm(&self.name, until);
                 }
             }
-            Doing::Running | Doing::Kept => {
+            Doing::Running | Doing::Kept(_) => {
                 if local.hand.is_none() && !self.offer(env) && !self.expects_taker(env) {
                     self.stop_for(env, Why::Release, grace);
                 }
@@ -102,9 +106,9 @@ impl Task {
     /// What was accepted, and not decided, is for another node after all (Rule 18).
     fn let_go(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
-        let (source, epoch) = (local.arrival.from.clone(), local.claim.epoch);
+        let (source, epoch) = (local.arrival.from.clone(), local.draft.epoch);
         // Its source has it, and tells what becomes of it: no drain here has given it up.
-        self.close(env, Phase::Released);
+        self.close(env, Last::RELEASED);
         if let Some(source) = source {
             self.answer_offer(env, &source, epoch, Err(Refusal::NotUp));
         }
@@ -121,7 +125,10 @@ impl Task {
             _ if local.is_claiming() => self.part(env),
             // Somebody has it.
             Doing::Moving { .. } if env.is_given(local) => {}
-            Doing::Kept | Doing::Reconciling(_) | Doing::Sealing { .. } | Doing::Moving { .. } => {
+            Doing::Kept(_)
+            | Doing::Reconciling(_)
+            | Doing::Sealing { .. }
+            | Doing::Moving { .. } => {
                 self.withdraw_offer(env);
                 self.part(env);
             }

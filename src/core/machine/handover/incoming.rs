@@ -2,7 +2,9 @@
 //! is this node's once its source has decided so, or is gone.
 
 use super::Env;
-use super::local::{Arrival, Doing, Local, Prior, Purpose};
+use super::doing::Doing;
+use super::local::{Arrival, Local, Prior, Purpose};
+use super::phases::{Accepted, Last, Rest};
 use super::task::Task;
 use super::transfer::RESEND;
 use crate::planted::{Bug, planted};
@@ -68,7 +70,7 @@ impl Task {
 
     /// If this node has accepted that offer and waits for the task: whether the source has decided.
     fn accepted(&self, source: &SessionId, epoch: Epoch) -> Option<bool> {
-        let local = self.local.as_ref().filter(|local| local.claim.epoch == epoch)?;
+        let local = self.local.as_ref().filter(|local| local.draft.epoch == epoch)?;
         let Doing::Incoming { transferred, .. } = local.doing else { return None };
         (local.arrival.from.as_ref() == Some(source)).then_some(transferred)
     }
@@ -110,7 +112,7 @@ impl Task {
         }
         let busy = self.mine();
         if let Some(local) = busy {
-            return Some(Refusal::Held(local.claim.epoch));
+            return Some(Refusal::Held(local.draft.epoch));
         }
         self.claims.epoch().filter(|seen| *seen > epoch).map(Refusal::Held)
     }
@@ -126,20 +128,19 @@ impl Task {
         let &OfferTerms { epoch, idle, cause, .. } = terms;
         // A deploy costs no attempt.
         let failed = source.failed.clone().filter(|_| cause == Cause::Moved);
-        let keep = source.phase.waits_for_resume().then(|| source.phase.clone());
-        let claim = Claim {
+        let keep = Rest::until_resumed(&source.phase);
+        let draft = Claim {
             session: env.config.me.clone(),
             number: env.take_number(),
             version: 0,
             epoch,
-            phase: Phase::Incoming { from: from.clone() },
             terms: env.config.terms_of(&spec.kind),
             deaths: source.deaths.clone().tried(false),
             note: String::new(),
             unkept: false,
             resting: false,
             failed,
-            ..source.clone()
+            ..source.clone().with_phase(())
         };
         let prior = Prior {
             replicas: source.replicas.clone(),
@@ -152,14 +153,16 @@ impl Task {
         let cause = if keep.is_some() { Cause::Drain } else { cause };
         let arrival =
             Arrival { keep, from: Some(from.clone()), ..Arrival::new(cause, Purpose::Run) };
-        let doing = Doing::Incoming { transferred: false, from_runner: !idle, said: env.now.at };
-        self.replace_local(env, Local { prior, ..Local::new(claim, spec.clone(), doing, arrival) });
+        let phase = Accepted::from(from.clone());
+        let doing =
+            Doing::Incoming { phase, transferred: false, from_runner: !idle, said: env.now.at };
+        self.replace_local(env, Local { prior, ..Local::new(draft, spec.clone(), doing, arrival) });
         self.learn(env, spec);
     }
 
     pub(super) fn on_withdraw(&mut self, env: &mut Env, from: &SessionId, epoch: Epoch) {
         if self.accepted(from, epoch) == Some(false) {
-            self.close(env, Phase::Released);
+            self.close(env, Last::RELEASED);
         }
     }
 
@@ -172,11 +175,11 @@ impl Task {
         sealed: Option<Header>,
     ) {
         // Under whatever epoch this node had come to claim it, and also if that has been forgotten since.
-        let let_go = |local: &Local| local.claim.run == run && local.claim.phase == Phase::Released;
+        let let_go = |local: &Local| local.draft.run == run && *local.phase() == Phase::Released;
         let Some(local) = self.local.as_deref_mut().filter(|local| !let_go(local)) else {
             return self.answer_offer(env, from, epoch, Err(Refusal::NotUp));
         };
-        let offer = (local.claim.run, local.claim.epoch, local.arrival.from.as_ref());
+        let offer = (local.draft.run, local.draft.epoch, local.arrival.from.as_ref());
         if offer != (run, epoch, Some(from)) {
             return;
         }
@@ -206,7 +209,7 @@ impl Task {
             if sealed.is_some() {
                 // Who is named had the commits before; this one only its source is known to have.
                 let source = local.arrival.from.iter().map(|source| source.node.clone());
-                local.claim.replicas = source.collect();
+                local.draft.replicas = source.collect();
             }
             local.latest.clone_from(&sealed);
         }
@@ -221,7 +224,7 @@ impl Task {
             Some(header) => {
                 if let Some(local) = &mut self.local {
                     local.prior.checkpointed = true;
-                    local.claim.checkpointed = true;
+                    local.draft.checkpointed = true;
                 }
                 self.fetch(env, header);
             }
@@ -236,11 +239,11 @@ impl Task {
             return;
         };
         let Some(source) = local.arrival.from.clone() else { return };
-        let (run, epoch, due) = (local.claim.run, local.claim.epoch, *said + RESEND * 4);
+        let (run, epoch, due) = (local.draft.run, local.draft.epoch, *said + RESEND * 4);
         let theirs = self.claims.get(&source);
         // It was offered to nobody after all, and the word of that was lost.
         if theirs.is_some_and(|claim| claim.phase.is_free() && claim.run == run) {
-            return self.close(env, Phase::Released);
+            return self.close(env, Last::RELEASED);
         }
         if !env.members.is_gone(&source) {
             if env.now.at < due {

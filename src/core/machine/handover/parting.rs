@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 
 use super::Env;
+use super::doing::Doing;
 use super::drain::Drain;
-use super::local::{Doing, Local, Purpose};
+use super::local::{Local, Purpose};
+use super::phases::{Rest, Subset};
 use super::recover::transfer_time;
 use super::task::Task;
 use crate::rules::claim::Phase;
@@ -43,9 +45,10 @@ impl Task {
             if lacking { transfer_time(latest.len) } else { env.config.timing.convergence() };
         let until = env.now.at + env.patience(wait);
         let Some(local) = &mut self.local else { return };
+        let Some(phase) = local.doing.same_phase() else { return };
         local.latest = Some(latest.clone());
         local.replicas.copies.to = targets;
-        local.doing = Doing::Parting { until };
+        local.doing = Doing::Parting { phase, until };
         env.look_at_parting(&self.name, until);
         if !lacking {
             return;
@@ -60,9 +63,8 @@ impl Task {
         }
         let taker = self.has_taker(env);
         let Some(local) = &mut self.local else { return false };
-        let phase = &local.claim.phase;
-        if phase.has_begun() && *phase != Phase::Recovering {
-            local.doing = Doing::Kept;
+        if let Some(phase) = Rest::of(local.phase()) {
+            local.doing = Doing::Kept(phase);
             return true;
         }
         match local.doing {
@@ -94,7 +96,7 @@ impl Task {
 
     pub(super) fn look_parting(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
-        let Doing::Parting { until } = local.doing else { return };
+        let Doing::Parting { until, .. } = local.doing else { return };
         if env.holders(local) > 0 {
             return self.release(env);
         }
@@ -138,7 +140,7 @@ impl Env {
             }
             // It has not run here: it is where its last owner had it.
             None => {
-                let nodes = local.claim.replicas.iter();
+                let nodes = local.draft.replicas.iter();
                 let others = nodes.filter(|node| **node != self.config.me.node);
                 others.filter(|node| self.members.session_of(node).is_some_and(stays)).count()
             }

@@ -87,12 +87,12 @@ impl Machine {
             let Some(task) = self.tasks.get(&own.claim().name) else { continue };
             let Some(local) = task.local.as_deref() else { continue };
             let (spec, version) = (&local.spec, task.state_version(local));
-            let to = match local.claim.phase.is_kept() {
+            let to = match local.phase().is_kept() {
                 // It takes no room, and any node can keep it.
                 true => keepers.first().cloned(),
                 false => takers.take(env, task, (spec, version), depth),
             };
-            if to.is_none() && !local.claim.phase.is_kept() {
+            if to.is_none() && !local.phase().is_kept() {
                 let lack = || (task.name.clone(), takers.lack(env, task, spec, version), 0);
                 rehearsal.stranded.get_or_insert_with(lack).2 += 1;
             }

@@ -218,7 +218,7 @@ impl Machine {
                 return false;
             };
             let held = !owner.phase.is_free() && !self.env.is_void(owner);
-            let was_here = task.local.as_ref().is_some_and(|task| task.claim.run == owner.run);
+            let was_here = task.local.as_ref().is_some_and(|task| task.draft.run == owner.run);
             let superseded = owner.phase == Phase::Superseded;
             // A goodbye can be faster than the claims that it speaks of.
             let gone = self.env.members.get(&owner.session).and_then(|peer| peer.gone);

@@ -7,8 +7,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::Env;
+use super::doing::{Doing, Why};
 use super::drain::Drain;
-use super::local::{Doing, Hand, Local, Purpose, Why};
+use super::local::{Hand, Local, Purpose};
+use super::phases::{Decided, Held, Last, Subset};
 use super::recover::transfer_time;
 use super::task::Task;
 use crate::planted::{Bug, planted};
@@ -48,7 +50,7 @@ impl Task {
         tried: BTreeSet<SessionId>,
     ) -> bool {
         let epoch = self.next_epoch(env);
-        let current = self.local.as_deref().map_or(Epoch(0), |local| local.claim.epoch);
+        let current = self.local.as_deref().map_or(Epoch(0), |local| local.draft.epoch);
         if current >= epoch {
             // There is no higher one that the target could have: the name is released instead.
             return false;
@@ -74,7 +76,7 @@ impl Task {
             true => Cause::Rollback,
             false => Cause::Drain,
         };
-        let (claim, spec, idle) = (local.claim.clone(), local.spec.clone(), !local.runs());
+        let (claim, spec, idle) = (local.claim(), local.spec.clone(), !local.runs());
         let version = local.version();
         let desired = self.desired_of(spec.run).cloned();
         env.send(&to, Message::Offer { claim, epoch, spec, desired, idle, version, cause });
@@ -139,7 +141,7 @@ impl Task {
                             self.seal(env);
                         }
                     }
-                    Doing::Kept => self.seal(env),
+                    Doing::Kept(_) => self.seal(env),
                     // The target of a decided transfer is gone; this is the next one.
                     Doing::Moving { .. } => self.seal(env),
                     _ => {}
@@ -157,11 +159,14 @@ impl Task {
     /// The target will not have it: the next one, or none.
     pub(super) fn offer_failed(&mut self, env: &mut Env) {
         let Some(local) = &mut self.local else { return };
-        match local.doing {
-            Doing::Sealing { .. } if local.is_decided() => {
-                local.doing = Doing::Moving { sent: env.now.at };
+        match &local.doing {
+            Doing::Sealing { phase, .. } => {
+                if let Some(phase) = Decided::of(phase) {
+                    local.doing = Doing::Moving { phase, sent: env.now.at };
+                } else if let Some(phase) = local.doing.same_phase() {
+                    local.doing = Doing::Kept(phase);
+                }
             }
-            Doing::Sealing { .. } => local.doing = Doing::Kept,
             Doing::Moving { .. } => {}
             _ if local.hand.is_none() => return,
             _ => {}
@@ -183,13 +188,13 @@ impl Task {
                 // Decided, and its target is gone: whoever can may have it (Rule 18).
                 self.part(env);
             }
-            Doing::Running | Doing::Kept | Doing::Stopping(Why::Transfer) if expects => {}
+            Doing::Running | Doing::Kept(_) | Doing::Stopping(Why::Transfer) if expects => {}
             _ if draining => {
                 let grace = env.last_grace();
                 self.stop_for(env, Why::Release, grace);
             }
             // It has stopped for a move that came to nothing: it stays where it was. What is still to stop is seen to then.
-            Doing::Kept if !local.claim.phase.is_kept() => {
+            Doing::Kept(_) if !local.phase().is_kept() => {
                 self.claim_again(env, Cause::Unparked, Purpose::Run);
             }
             _ => {}
@@ -225,7 +230,8 @@ impl Task {
         let Some(local) = &mut self.local else { return };
         let Some(hand) = local.hand.as_ref().filter(|hand| hand.accepted) else {
             // The offer fell through while the step ended.
-            local.doing = Doing::Kept;
+            let Some(phase) = local.doing.same_phase() else { return };
+            local.doing = Doing::Kept(phase);
             let open = local.hand.is_some();
             env.push(Action::FreeSlot(self.name.clone()));
             // A move that nobody asked for by leaving ends where it began.
@@ -234,7 +240,8 @@ impl Task {
             }
             return;
         };
-        local.doing = Doing::Sealing { since: now };
+        let Some(phase) = local.doing.same_phase() else { return };
+        local.doing = Doing::Sealing { phase, since: now };
         let lacked =
             local.latest.clone().filter(|it| !local.replicas.copies.has(&hand.to, it.position));
         let Some(latest) = lacked else { return self.decide(env) };
@@ -275,16 +282,16 @@ impl Task {
         let Some(local) = &mut self.local else { return };
         let Some(hand) = &local.hand else { return };
         let to = hand.to.clone();
-        local.claim.phase = Phase::Transferred { to: to.clone(), epoch: hand.epoch };
+        let phase = Decided::new(to.clone(), hand.epoch);
         if local.latest.is_some() {
-            local.claim.checkpointed = true;
-            if !local.claim.replicas.contains(&to.node) {
-                local.claim.replicas.insert(0, to.node.clone());
-                local.claim.replicas.truncate(limits::OF_ONE);
+            local.draft.checkpointed = true;
+            if !local.draft.replicas.contains(&to.node) {
+                local.draft.replicas.insert(0, to.node.clone());
+                local.draft.replicas.truncate(limits::OF_ONE);
             }
         }
         local.bytes = None;
-        local.doing = Doing::Moving { sent: now };
+        local.doing = Doing::Moving { phase, sent: now };
         self.publish(env);
         env.push(Action::FreeSlot(self.name.clone()));
         self.tell_target(env);
@@ -305,7 +312,7 @@ impl Task {
         let Some(hand) = &local.hand else { return };
         let message = Message::Transferred {
             name: self.name.clone(),
-            run: local.claim.run,
+            run: local.draft.run,
             epoch: hand.epoch,
             sealed: local.latest.clone(),
         };
@@ -321,7 +328,11 @@ impl Task {
             if let Some(latest) = local.latest.clone().filter(|_| planted(Bug::TransferredIgnored))
             {
                 // As a machine would that does not know of the decision.
-                (local.claim.phase, local.hand) = (Phase::Recovering, None);
+                let (phase, header, until) =
+                    (Held::RECOVERING, Box::new(latest.clone()), env.now.at);
+                let failed = BTreeSet::new();
+                local.doing = Doing::Fetching { phase, header, from: None, until, failed };
+                local.hand = None;
                 return self.fetch(env, latest);
             }
             self.over(env);
@@ -373,7 +384,7 @@ impl Task {
                     env.alarm_in(&self.name, RESEND);
                 }
             }
-            Doing::Sealing { since } => {
+            Doing::Sealing { since, .. } => {
                 let len = local.latest.as_ref().map_or(0, |latest| latest.len);
                 let until = *since + transfer_time(len);
                 if gone || now >= until {
@@ -382,7 +393,7 @@ impl Task {
                     env.alarm(&self.name, until);
                 }
             }
-            Doing::Running | Doing::Kept | Doing::Stopping(Why::Transfer) => {
+            Doing::Running | Doing::Kept(_) | Doing::Stopping(Why::Transfer) => {
                 let late = !accepted && now.since(since) >= RESEND * 2;
                 if gone || (late && !self.is_worth_waiting(env, local, hand)) {
                     self.drop_target(env);
@@ -404,29 +415,31 @@ impl Task {
         let Some(local) = &self.local else { return };
         // Another node keeps it as this one did: then it has ended no process.
         let revision = env.record_of(to).map_or("", |record| record.revision.as_str());
-        let is_kept = local.arrival.keep.as_ref().is_some_and(Phase::waits_for_resume)
+        let is_kept = local.arrival.keep.as_ref().is_some_and(|keep| keep.waits_for_resume())
             || self.wanted() == Want::Pause
-            || local.claim.standing(revision) != Standing::Free;
+            || local.draft.standing(revision) != Standing::Free;
         if is_kept || !env.has_died(to) {
             return;
         }
         let phase = Phase::Incoming { from: env.config.me.clone() };
         // Others may have taken the task over meanwhile, and count more.
-        let mine = (local.claim.run, local.claim.epoch);
+        let mine = (local.draft.run, local.draft.epoch);
         let later = self.claims.iter().filter(|claim| (claim.run, claim.epoch) >= mine);
-        let strikes = later.map(|claim| claim.strikes).max().unwrap_or(local.claim.strikes);
-        let theirs = Claim { session: to.clone(), epoch, phase, strikes, ..local.claim.clone() };
+        let strikes = later.map(|claim| claim.strikes).max().unwrap_or(local.draft.strikes);
+        let theirs = Claim { session: to.clone(), epoch, phase, strikes, ..local.claim() };
         let (strikes, deaths) = self.deaths_after(env, &theirs, Cause::Crash);
-        self.edit(|local| (local.claim.strikes, local.claim.deaths) = (strikes, deaths));
+        self.edit(|local| (local.draft.strikes, local.draft.deaths) = (strikes, deaths));
         self.publish(env);
     }
 
     /// The name is in other hands, and they know that it is theirs.
     fn over(&mut self, env: &mut Env) {
-        if let Some(local) = &mut self.local {
+        if let Some(local) = &mut self.local
+            && let Some(phase) = local.doing.same_phase()
+        {
             local.hand = None;
-            local.doing = Doing::Over { dominated: None };
-            let (number, run) = (local.claim.number, local.claim.run);
+            local.doing = Doing::over(phase);
+            let (number, run) = (local.draft.number, local.draft.run);
             if env.numbers.holding.remove(number) {
                 env.note_released(number);
             }
@@ -441,34 +454,35 @@ impl Task {
         self.withdraw_offer(env);
         if env.drain.is_some()
             && let Some(local) = &mut self.local
-            && local.claim.phase.waits_for_resume()
+            && local.phase().waits_for_resume()
+            && let Some(phase) = local.doing.same_phase()
         {
             // Whoever takes it up when this node is gone has to know that.
-            local.doing = Doing::Over { dominated: None };
+            local.doing = Doing::over(phase);
             return;
         }
         let replicas = self.local.as_deref().map_or(0, |local| env.holders(local));
         let unkept = env.drain.is_some() && replicas == 0 && env.keepers() == 0;
         // Its spec is all there is of it, and peers have that in memory alone.
         let is_bare = |local: &Local| {
-            !local.claim.checkpointed && !local.prior.checkpointed && local.callers.is_empty()
+            !local.draft.checkpointed && !local.prior.checkpointed && local.callers.is_empty()
         };
         if unkept
             && self
                 .local
                 .as_deref()
-                .is_some_and(|local| is_bare(local) && !self.held.contains_key(&local.claim.run))
+                .is_some_and(|local| is_bare(local) && !self.held.contains_key(&local.draft.run))
         {
             self.keep_run(env);
         }
         let Some(local) = &mut self.local else { return };
-        local.claim.unkept = unkept;
+        local.draft.unkept = unkept;
         let callers = std::mem::take(&mut local.callers);
         let fresh = local.is_settling() && !local.prior.checkpointed;
         let spec = local.spec.clone();
         local.bytes = None;
         local.hand = None;
-        self.close(env, Phase::Released);
+        self.close(env, Last::RELEASED);
         env.tell(Notice::Released { name: self.name.clone(), replicas });
         if fresh && !callers.is_empty() {
             self.place(env, spec, callers);

@@ -117,7 +117,7 @@ impl Task {
 
     /// The owner of a child cancels it once its parent is cancelled.
     pub(super) fn look_parent(&mut self, env: &mut Env) {
-        let Some(run) = self.mine().map(|local| local.claim.run) else { return };
+        let Some(run) = self.mine().map(|local| local.draft.run) else { return };
         let Some((parent, Bond::Attached)) = family::parent_of(&self.name) else { return };
         let follows = env.families.0.get(&parent).is_some_and(|of| of.fate == Fate::Cancelled);
         if follows && self.wanted() != Want::Cancel {
@@ -135,7 +135,7 @@ impl Task {
             return;
         };
         local.steps.waits = waits;
-        env.numbers.holding.insert(local.claim.number, &local.spec.kind, !waits);
+        env.numbers.holding.insert(local.draft.number, &local.spec.kind, !waits);
         if waits {
             env.agenda.dirty.append(&mut env.agenda.passed_over);
         }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::Env;
 use super::copies::Copies;
-use super::local::Doing;
+use super::doing::Doing;
 use super::task::Task;
 use crate::rules::branch::Header;
 use crate::rules::claim::Claim;
@@ -73,14 +73,14 @@ impl Task {
         }
         let Some(local) = &self.local else { return receivers };
         let is_newest = local.latest.as_ref() == Some(header);
-        let mut add = |to: &SessionId| drop(receivers.insert(to.clone(), local.claim.clone()));
+        let mut add = |to: &SessionId| drop(receivers.insert(to.clone(), local.claim()));
         match &local.doing {
             Doing::Over { .. } => {}
             Doing::Sealing { .. } if is_newest => local.hand.iter().for_each(|hand| add(&hand.to)),
             Doing::Settling(_)
             | Doing::Voting(_)
             | Doing::Running
-            | Doing::Kept
+            | Doing::Kept(_)
             | Doing::Stopping(_)
             | Doing::Parting { .. }
                 if is_newest =>

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::local::{Caller, Doing, Resumed, Why};
+use super::doing::{Doing, Why};
+use super::local::{Caller, Resumed};
 use super::task::Task;
 use super::{Env, Machine};
 use crate::rules::claim::{Desired, Phase, Want};
@@ -81,16 +82,16 @@ impl Task {
 
     /// A peer's order; it is told what this node knows to be wanted.
     pub(super) fn on_desire(&mut self, env: &mut Env, from: &SessionId, mut desired: Desired) {
-        if let Some(local) = self.local.as_deref().filter(|t| t.claim.run.uuid == desired.run.uuid)
+        if let Some(local) = self.local.as_deref().filter(|t| t.draft.run.uuid == desired.run.uuid)
         {
-            desired.run = local.claim.run;
+            desired.run = local.draft.run;
         }
         let (run, version, want) = (desired.run, desired.version, desired.want);
         self.learn_desired(env, desired);
         // Whoever gave it had not heard of those before it: this one came later. Only its owner, which
         // answers all orders, can tell: to others it may have been long on its way.
-        let mine = self.local.as_deref().map(|local| &local.claim);
-        let is_owner = mine.is_some_and(|mine| mine.run == run && mine.phase.is_held());
+        let local = self.local.as_deref();
+        let is_owner = local.is_some_and(|local| local.draft.run == run && local.phase().is_held());
         let stands = |known: &&Desired| {
             known.run == run && known.version >= version && known.writer != *from
         };
@@ -191,7 +192,7 @@ impl Task {
         let desired = self.desired.as_deref().cloned();
         let mine = self.mine();
         let run = match (mine, &desired) {
-            (Some(local), _) => local.claim.run,
+            (Some(local), _) => local.draft.run,
             (None, Some(desired)) => desired.run,
             (None, None) => return,
         };
@@ -210,11 +211,11 @@ impl Task {
     pub(super) fn look_desired(&mut self, env: &mut Env) {
         let Some(desired) = self.desired.as_deref() else { return };
         let Some(local) = &self.local else { return };
-        if desired.run != local.claim.run {
+        if desired.run != local.draft.run {
             return;
         }
         let grace = env.config.timing.stop_grace;
-        let kept = matches!(local.doing, Doing::Kept);
+        let kept = matches!(local.doing, Doing::Kept(_));
         let looking =
             matches!(local.doing, Doing::Finding(_) | Doing::Fetching { .. } | Doing::Voting(_));
         match desired.want {
@@ -231,10 +232,10 @@ impl Task {
             }
             Want::Run if kept && self.resumes(env) => {
                 let lost = local.parking.as_ref().is_some_and(|parking| parking.lost);
-                let held_back = local.claim.phase == Phase::Quarantined;
+                let held_back = *local.phase() == Phase::Quarantined;
                 self.unpark(env);
                 if let Some(local) = &mut self.local {
-                    local.claim.forgive(None);
+                    local.draft.forgive(None);
                     // If it ends one more process, it is held back at once.
                     local.set_on_trial(held_back);
                     local.arrival.resumed =
@@ -249,16 +250,16 @@ impl Task {
     fn resumes(&self, env: &Env) -> bool {
         let Some(local) = &self.local else { return false };
         let ordered =
-            || self.desired.as_deref().is_some_and(|desired| desired.version > local.claim.heeded);
-        let waits = match local.claim.phase {
+            || self.desired.as_deref().is_some_and(|desired| desired.version > local.draft.heeded);
+        let waits = match *local.phase() {
             Phase::Paused => true,
             // Only an order given since then ends a quarantine, or makes lost state acceptable.
             Phase::Quarantined | Phase::Parked { until_resumed: true } => ordered(),
             // The build that could not read it is to try again, or to do without what it would drop; or somebody
             // takes the risk of a suspect.
             Phase::Parked { until_resumed: false } => {
-                let unread = local.claim.unread.is_some();
-                (unread && self.is_resumed(&local.spec, local.claim.heeded))
+                let unread = local.draft.unread.is_some();
+                (unread && self.is_resumed(&local.spec, local.draft.heeded))
                     || (self.is_suspect(env) && ordered())
             }
             _ => false,
@@ -270,8 +271,8 @@ impl Task {
     pub(super) fn heed(&mut self) {
         let known = self.desired.as_deref();
         if let Some(local) = &mut self.local {
-            let known = known.filter(|desired| desired.run == local.claim.run);
-            local.claim.heeded = known.map_or(0, |desired| desired.version);
+            let known = known.filter(|desired| desired.run == local.draft.run);
+            local.draft.heeded = known.map_or(0, |desired| desired.version);
         }
     }
 }

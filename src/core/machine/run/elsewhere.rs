@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::Env;
-use super::local::{Doing, Local};
+use super::doing::Doing;
+use super::local::Local;
 use super::task::Task;
 use crate::rules::claim::Failed;
 use crate::rules::ids::{NodeId, SessionId};
@@ -26,7 +27,7 @@ impl Task {
         else {
             return;
         };
-        let mut failed = local.claim.failed.as_deref().cloned().unwrap_or_default();
+        let mut failed = local.draft.failed.as_deref().cloned().unwrap_or_default();
         failed.add(times, env.config.me.node.clone());
         let here = |session: &&SessionId| failed.nodes.contains(&session.node);
         let tried: BTreeSet<SessionId> =
@@ -38,7 +39,7 @@ impl Task {
             "{} has failed {times} times in a row: {} is asked to try it, since it may be {} that is broken",
             self.name, to.node, env.config.me.node
         );
-        self.edit(|local| local.claim.failed = Some(Box::new(failed)));
+        self.edit(|local| local.draft.failed = Some(Box::new(failed)));
         let tried = tried.into_iter().chain([to.clone()]).collect();
         if self.offer_to(env, to, tried) {
             env.tell(Notice::Warning(text));

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Env;
-use super::local::{Doing, Why};
+use super::doing::{Doing, Why};
 use super::task::Task;
 use crate::rules::branch::{Admission, Header, Position};
 use crate::rules::claim::{Claim, Phase, Spec};
@@ -244,7 +244,7 @@ impl Task {
     fn needs_what_it_holds(&self, header: &Header) -> bool {
         self.local.as_deref().is_some_and(|local| {
             let is_live = !local.is_over();
-            is_live && local.claim.run == header.run && local.claim.epoch >= header.position.epoch
+            is_live && local.draft.run == header.run && local.draft.epoch >= header.position.epoch
         })
     }
 }

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use super::Env;
-use super::local::{Doing, Local};
+use super::doing::Doing;
+use super::local::Local;
 use super::task::Task;
 use crate::rules::claim::{Phase, Spec};
 use crate::rules::ids::Kind;
@@ -88,10 +89,10 @@ impl Task {
 
     /// What a task waits for that is kept here; none if it waits for nothing, or only for an order.
     pub(super) fn needs(&self, env: &Env) -> Option<Needs> {
-        let local = self.local.as_deref().filter(|local| matches!(local.doing, Doing::Kept))?;
-        match local.claim.phase {
+        let local = self.local.as_deref().filter(|local| matches!(local.doing, Doing::Kept(_)))?;
+        match *local.phase() {
             _ if self.is_suspect(env) => Some(Needs::Trial),
-            Phase::Parked { until_resumed: false } if local.claim.unread.is_some() => {
+            Phase::Parked { until_resumed: false } if local.draft.unread.is_some() => {
                 Some(Needs::Build(local.spec.kind.clone()))
             }
             Phase::Parked { until_resumed: false } => {
@@ -105,6 +106,6 @@ impl Task {
 
     /// The version of the newest state of a task held here, as far as known.
     pub(super) fn state_version(&self, local: &Local) -> Option<u32> {
-        local.version().or_else(|| self.held_version(local.claim.run))
+        local.version().or_else(|| self.held_version(local.draft.run))
     }
 }

@@ -1,6 +1,8 @@
 //! Names that this node holds without running them (Rule 24). It offers them as soon as somebody can go on with them.
 
-use super::local::{Doing, Purpose};
+use super::doing::Doing;
+use super::local::Purpose;
+use super::phases::Rest;
 use super::recover::ASK_AGAIN;
 use super::task::Task;
 use super::{Env, Machine};
@@ -20,7 +22,7 @@ impl Task {
             return true;
         }
         let Some(local) = &self.local else { return true };
-        let held = self.held.get(&local.claim.run);
+        let held = self.held.get(&local.draft.run);
         let is_here = held.is_some_and(|held| held.best_from(local.prior.floor.as_ref()).is_some());
         (is_here || !local.prior.checkpointed) && self.keep_instead(env)
     }
@@ -32,7 +34,7 @@ impl Task {
             (_, Some(keep)) if keep.waits_for_resume() => {
                 (keep.clone(), "it was parked until somebody resumes it".to_owned())
             }
-            (Want::Pause, _) => (Phase::Paused, String::new()),
+            (Want::Pause, _) => (Rest::PAUSED, String::new()),
             (_, Some(keep)) => (keep.clone(), self.why_kept(env, local)),
             (_, None) => return false,
         };
@@ -41,13 +43,13 @@ impl Task {
     }
 
     /// Holds a name without running it, and tells people.
-    pub(super) fn keep_as(&mut self, env: &mut Env, phase: Phase, note: String) {
+    pub(super) fn keep_as(&mut self, env: &mut Env, phase: Rest, note: String) {
         let note = match self.local.as_deref() {
-            Some(local) if phase == Phase::Quarantined => self.why_held_back(local),
+            Some(local) if *phase == Phase::Quarantined => self.why_held_back(local),
             _ => note,
         };
         self.set_kept(env, phase.clone(), note.clone());
-        match phase {
+        match *phase {
             Phase::Quarantined => {
                 env.trials.held_back.insert(self.name.clone());
                 env.tell(Notice::Quarantined { name: self.name.clone(), why: note });
@@ -58,16 +60,15 @@ impl Task {
     }
 
     /// Holds a name without running it.
-    pub(super) fn set_kept(&mut self, env: &mut Env, phase: Phase, note: String) {
+    pub(super) fn set_kept(&mut self, env: &mut Env, phase: Rest, note: String) {
         let Some(local) = &mut self.local else { return };
-        local.claim.phase = phase;
-        local.claim.note = limits::clipped(note, Claim::MAX_NOTE);
-        local.doing = Doing::Kept;
+        local.draft.note = limits::clipped(note, Claim::MAX_NOTE);
+        local.doing = Doing::Kept(phase);
         local.parking.get_or_insert_default().since = Some(env.now.at);
         // A kept task is replicated like a running one: this may be the last copy.
         if local.latest.is_none() {
-            let branches = self.held.get(&local.claim.run);
-            local.latest = branches.and_then(|b| b.best_from(local.claim.floor.as_ref())).cloned();
+            let branches = self.held.get(&local.draft.run);
+            local.latest = branches.and_then(|b| b.best_from(local.draft.floor.as_ref())).cloned();
         }
         self.keep_run(env);
         self.publish(env);
@@ -76,7 +77,7 @@ impl Task {
     /// Keeps the name without running it.
     pub(super) fn park(&mut self, env: &mut Env, until_resumed: bool, why: &str) {
         self.heed();
-        self.keep_as(env, Phase::Parked { until_resumed }, why.to_owned());
+        self.keep_as(env, Rest::parked(until_resumed), why.to_owned());
     }
 
     /// Runs what is kept here, or has whoever can run it.
@@ -85,17 +86,17 @@ impl Task {
         let (spec, version) = (local.spec.clone(), self.state_version(local));
         if self.may_take(env, &spec, version) {
             // Peers learn of the trial as they are asked: the task can end this process before gossip tells them.
-            let held_back = local.claim.phase == Phase::Quarantined;
+            let held_back = *local.phase() == Phase::Quarantined;
             let purpose = if held_back { Purpose::Trial } else { Purpose::Run };
             // Under a new epoch: one epoch never starts twice.
             return self.claim(env, spec, Cause::Unparked, purpose);
         }
         let why = self.why_kept(env, local);
         // Somebody has resumed it after builds could not read it, and another node has one of those.
-        if local.claim.unread.is_some() && local.hand.is_none() && self.offer(env) {
+        if local.draft.unread.is_some() && local.hand.is_none() && self.offer(env) {
             return self.heed();
         }
-        self.edit(|local| local.claim.lost = false);
+        self.edit(|local| local.draft.lost = false);
         self.park(env, false, &why);
     }
 
@@ -105,9 +106,9 @@ impl Task {
         let is_held = others.any(|claim| claim.phase.is_held() && !env.is_void(claim));
         !is_held
             && self.local.as_deref().is_some_and(|local| {
-                local.claim.phase == (Phase::Parked { until_resumed: true })
-                    && matches!(local.doing, Doing::Kept)
-                    && (local.claim.lost || local.latest.is_none())
+                *local.phase() == (Phase::Parked { until_resumed: true })
+                    && matches!(local.doing, Doing::Kept(_))
+                    && (local.draft.lost || local.latest.is_none())
                     && local.hand.is_none()
             })
     }
@@ -117,7 +118,7 @@ impl Task {
     fn look_lost(&mut self, env: &mut Env) {
         let (now, every) = (env.now.at, env.config.timing.silence_floor);
         let Some(local) = &mut self.local else { return };
-        let (run, floor) = (local.claim.run, local.claim.floor.as_ref());
+        let (run, floor) = (local.draft.run, local.draft.floor.as_ref());
         // Whoever has taken it into custody may have what the one before lacked.
         let held = self.held.get(&run);
         if held.is_some_and(|held| held.best_from(floor).is_some()) {
@@ -138,7 +139,7 @@ impl Task {
         if !self.is_lost(env) {
             return;
         }
-        let floor = self.local.as_deref().and_then(|local| local.claim.floor.clone());
+        let floor = self.local.as_deref().and_then(|local| local.draft.floor.clone());
         let mut found = Branches::default();
         headers.iter().take(Branches::MAX).for_each(|header| drop(found.admit(header.clone())));
         if found.best_from(floor.as_ref()).is_some() {
@@ -152,7 +153,7 @@ impl Task {
             return self.look_lost(env);
         }
         let Some(local) = &self.local else { return };
-        if local.lies_here() && !local.claim.phase.is_kept() {
+        if local.lies_here() && !local.phase().is_kept() {
             // It had stopped for a move, and the offer was taken back.
             return self.unplaced(env);
         }
@@ -191,7 +192,7 @@ impl Task {
         if env.is_read(&local.spec.kind, newest) {
             return env.alarm_in(&self.name, patience);
         }
-        let (spec, floor) = (local.spec.clone(), local.claim.floor.clone());
+        let (spec, floor) = (local.spec.clone(), local.draft.floor.clone());
         let mut known = parking.map(|parking| parking.found.clone()).unwrap_or_default();
         self.checkpoints(spec.run).for_each(|h| drop(known.admit(h.clone())));
         let read = |version: u32| version != newest && env.is_read(&spec.kind, version);
@@ -215,7 +216,7 @@ impl Machine {
     /// Offers every kept name that waits for a node that can run it.
     pub(super) fn touch_kept(&mut self) {
         let kept =
-            self.tasks.local_names(|local| matches!(local.doing, Doing::Kept | Doing::Running));
+            self.tasks.local_names(|local| matches!(local.doing, Doing::Kept(_) | Doing::Running));
         self.env.agenda.later.extend(kept);
     }
 }

@@ -7,8 +7,9 @@ use bytes::Bytes;
 use super::Env;
 use super::copies::Copies;
 use super::deliver::Gift;
+use super::doing::Doing;
 use super::keep::writing;
-use super::local::{Doing, Local};
+use super::local::Local;
 use super::recover::transfer_time;
 use super::task::Task;
 use crate::rules::branch::{Ancestor, Header, Position, higher};
@@ -71,12 +72,12 @@ impl Task {
     ) {
         let targets = self.replica_targets(env);
         let Some(local) = &mut self.local else { return };
-        if !local.runs() || header.run != local.claim.run {
+        if !local.runs() || header.run != local.draft.run {
             return;
         }
         local.latest = Some(header.clone());
         local.steps.went_on = env.now.at;
-        local.claim.failed = None;
+        local.draft.failed = None;
         // An answer to it may come much later.
         let ran = env.now.at.since(local.steps.since);
         if local.steps.past.is_none() && ran >= env.proof(local, header.len) {
@@ -151,7 +152,7 @@ impl Task {
         }
         self.relief_answered(env, from, run, position, &result);
         let Some(local) = &mut self.local else { return };
-        if local.claim.run != run {
+        if local.draft.run != run {
             return;
         }
         match result {
@@ -204,13 +205,13 @@ impl Task {
         let Some(local) = self.local.as_deref().filter(|_| env.config.durable) else {
             return false;
         };
-        let recorded = || !local.claim.checkpointed && self.held.contains_key(&local.claim.run);
+        let recorded = || !local.draft.checkpointed && self.held.contains_key(&local.draft.run);
         self.newest_here(local).map_or_else(recorded, |newest| self.is_stored(newest))
     }
 
     /// Whether that is still being written, and nobody else has it.
     pub(super) fn is_being_stored(&self, env: &Env, local: &Local) -> bool {
-        let mine = local.claim.phase.is_held() || local.claim.phase == Phase::Released;
+        let mine = local.phase().is_held() || *local.phase() == Phase::Released;
         let newest = self.newest_here(local);
         env.config.durable
             && mine
@@ -220,7 +221,7 @@ impl Task {
 
     /// The last commit of a task; or what is held here, where it has made none on this node.
     pub(super) fn newest_here<'a>(&'a self, local: &'a Local) -> Option<&'a Header> {
-        let held = || self.held.get(&local.claim.run)?.best_from(local.prior.floor.as_ref());
+        let held = || self.held.get(&local.draft.run)?.best_from(local.prior.floor.as_ref());
         local.latest.as_ref().or_else(held)
     }
 
@@ -239,24 +240,24 @@ impl Task {
         let outlasts = replicas > 0 || (wanted == 0 && durable);
         let done_here = outlasts && local.steps.began.is_some_and(|began| position.epoch >= began);
         if outlasts {
-            changed |= !std::mem::replace(&mut local.claim.checkpointed, true);
+            changed |= !std::mem::replace(&mut local.draft.checkpointed, true);
         }
-        let tried = local.claim.deaths.is_on_trial();
+        let tried = local.draft.deaths.is_on_trial();
         let revision = deaths::revision(&env.config.record.revision);
-        let blamed = local.claim.strikes > 0 || local.claim.deaths.mark(revision).is_some();
+        let blamed = local.draft.strikes > 0 || local.draft.deaths.mark(revision).is_some();
         let mut forgiven = false;
         if done_here && blamed && local.steps.past.is_some_and(|past| position >= past) {
             // Whoever takes it over next may not find that, nor who takes it after them (Rule 28).
-            local.claim.forgive(Some(revision));
+            local.draft.forgive(Some(revision));
             changed = true;
             forgiven = true;
         }
         // It went on without what the floor names: from here on this is what must not be lost (Rule 20).
         let lost = |floor: &Ancestor| latest.as_ref().is_some_and(|mine| !mine.contains(floor));
-        if done_here && local.claim.floor.as_ref().is_some_and(lost) {
+        if done_here && local.draft.floor.as_ref().is_some_and(lost) {
             let writer = env.config.me.clone();
             let point = Ancestor { epoch: position.epoch, writer, seq: position.seq };
-            local.claim.floor = higher(local.claim.floor.take(), Some(point));
+            local.draft.floor = higher(local.draft.floor.take(), Some(point));
             changed = true;
         }
         let newest = latest.as_ref().is_some_and(|latest| latest.position == position);
@@ -268,8 +269,8 @@ impl Task {
         }
         if replicas == wanted {
             let nodes: Vec<_> = holders.iter().map(|session| session.node.clone()).collect();
-            if wanted > 0 && local.claim.replicas != nodes {
-                for old in std::mem::replace(&mut local.claim.replicas, nodes) {
+            if wanted > 0 && local.draft.replicas != nodes {
+                for old in std::mem::replace(&mut local.draft.replicas, nodes) {
                     obsolete.extend(env.members.session_of(&old).cloned());
                 }
                 changed = true;
@@ -289,11 +290,11 @@ impl Task {
                     writer: env.config.me.clone(),
                     seq: forced.seq,
                 };
-                local.claim.floor = higher(local.claim.floor.take(), Some(point));
+                local.draft.floor = higher(local.draft.floor.take(), Some(point));
                 changed = true;
             }
         }
-        if changed && local.claim.phase.is_held() {
+        if changed && local.phase().is_held() {
             self.publish(env);
         }
         env.push(Action::Replicated { name: self.name.clone(), position, replicas, wanted });
@@ -324,7 +325,7 @@ impl Task {
     /// Membership changed: commits go to other nodes from now on, the newest at once.
     pub(super) fn look_replicas(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
-        if !matches!(local.doing, Doing::Running | Doing::Kept | Doing::Stopping(_)) {
+        if !matches!(local.doing, Doing::Running | Doing::Kept(_) | Doing::Stopping(_)) {
             return;
         }
         // What is about to go has a target; until that has the state, somebody who stays must.
@@ -407,7 +408,7 @@ impl Task {
         let Some(local) = &mut self.local else { return };
         if local.latest.as_ref() == Some(header)
             && local.replicas.copies.to.is_empty()
-            && matches!(local.doing, Doing::Running | Doing::Kept)
+            && matches!(local.doing, Doing::Running | Doing::Kept(_))
             && local.bytes.take().is_some()
         {
             self.replicated(env, header.position);

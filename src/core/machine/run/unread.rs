@@ -46,10 +46,10 @@ impl Task {
         let Some(local) = &mut self.local else { return why };
         let why = limits::clipped(format!("revision {revision}: {why}"), Claim::MAX_NOTE);
         let new = || Box::new(Unread { revisions: Vec::new(), why });
-        let unread = local.claim.unread.get_or_insert_with(new);
+        let unread = local.draft.unread.get_or_insert_with(new);
         unread.add(&revision);
         let why = unread.why.clone();
-        let run = local.claim.run;
+        let run = local.draft.run;
         let heeded = known.filter(|known| known.run == run).map_or(0, |known| known.version);
         if env.known.remembered < env.config.max_names {
             self.unread_here = Some((run, heeded));
@@ -62,9 +62,9 @@ impl Task {
     pub(super) fn accepts_loss(&mut self) -> bool {
         let Some(local) = &self.local else { return false };
         let accepts =
-            local.claim.unread.is_some() && self.is_resumed(&local.spec, local.claim.heeded);
+            local.draft.unread.is_some() && self.is_resumed(&local.spec, local.draft.heeded);
         if accepts && let Some(local) = &mut self.local {
-            local.claim.unread = None;
+            local.draft.unread = None;
             self.unread_here = None;
         }
         accepts
@@ -72,7 +72,7 @@ impl Task {
 
     /// What a task that is kept for another node waits for, for people.
     pub(super) fn why_kept(&self, env: &Env, local: &Local) -> String {
-        match &local.claim.unread {
+        match &local.draft.unread {
             Some(unread) => unread.why.clone(),
             None => self.why_no_node(env, &local.spec, self.state_version(local)),
         }

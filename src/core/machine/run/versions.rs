@@ -88,7 +88,7 @@ impl Task {
     /// Whether a node that is there, or was lately, cannot go on from the newest state of a task
     /// that is held here: a rollback would go back to what is pinned.
     pub(super) fn is_one_way(&self, env: &Env) -> bool {
-        let Some(local) = self.local.as_deref().filter(|local| local.claim.phase.is_held()) else {
+        let Some(local) = self.local.as_deref().filter(|local| local.phase().is_held()) else {
             return false;
         };
         let version = self.state_version(local);
@@ -104,7 +104,7 @@ impl Task {
 
     fn pins_of(&self) -> Vec<Header> {
         let local = self.local.as_deref();
-        let branches = local.and_then(|local| self.held.get(&local.claim.run));
+        let branches = local.and_then(|local| self.held.get(&local.draft.run));
         let pinned = branches.into_iter().flat_map(|branches| branches.pinned());
         // What is not of its line goes along as well: only who goes on with it can take that in (Rule 22).
         pinned.cloned().chain(self.strays()).collect()

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use super::Env;
-use super::local::{Doing, Local};
+use super::doing::Doing;
+use super::local::Local;
 use super::recover::transfer_time;
 use super::task::Task;
 use super::trials::is_in_hand;
@@ -93,8 +94,8 @@ impl Task {
     /// Whether the process that died with a task was of a revision under which the task had not got through a step: a
     /// deploy may have broken it.
     pub(super) fn is_untried(&self, local: &Local) -> bool {
-        let died = local.claim.deaths.last_revision().filter(|_| local.claim.strikes > 0);
-        let held = self.held.get(&local.claim.run).into_iter().flat_map(Branches::iter);
+        let died = local.draft.deaths.last_revision().filter(|_| local.draft.strikes > 0);
+        let held = self.held.get(&local.draft.run).into_iter().flat_map(Branches::iter);
         let mut writers =
             held.chain(&local.latest).map(|header| revision(&header.revision)).peekable();
         writers.peek().is_some() && died.is_some_and(|died| writers.all(|writer| writer != died))
@@ -193,23 +194,23 @@ impl Env {
             let since = self.now.wall_ms.saturating_sub(u64::try_from(age).unwrap_or(u64::MAX));
             Running {
                 nonce: self.config.me.nonce,
-                epoch: local.claim.epoch,
+                epoch: local.draft.epoch,
                 revision: revision(&self.config.record.revision),
                 since: since / 1000,
                 millis: Some((since % 1000) as u16),
             }
         });
-        StoredDeaths { known: local.claim.deaths.clone(), running, cut: local.claim.cut }
+        StoredDeaths { known: local.draft.deaths.clone(), running, cut: local.draft.cut }
     }
 
     /// After how long a commit of so many bytes shows that a task does not end its process.
     pub(super) fn proof(&self, local: &Local, len: u64) -> Duration {
-        local.claim.deaths.proof(transfer_time(len), revision(&self.config.record.revision))
+        local.draft.deaths.proof(transfer_time(len), revision(&self.config.record.revision))
     }
 
     /// Whether a task may start as far as the disk is concerned: if this process dies at once, somebody is to know why.
     pub(super) fn is_noted(&self, local: &Local) -> bool {
-        let known_elsewhere = local.claim.strikes == 0 && self.others_there() > 0;
+        let known_elsewhere = local.draft.strikes == 0 && self.others_there() > 0;
         !self.config.durable || local.steps.noted || known_elsewhere
     }
 

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::conflict::Rivalry;
+use super::doing::Doing;
 use super::hearsay::Inquiry;
 use super::isolation::Isolation;
-use super::local::Doing;
 use super::task::Task;
 use super::{Env, MAX_REVISIONS, Machine};
 use crate::rules::claim::Claim;

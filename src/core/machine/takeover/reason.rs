@@ -16,7 +16,7 @@ impl Task {
         let before = local.arrival.from.as_ref().filter(|_| local.arrival.cause == Cause::Crash)?;
         let peer = env.members.get(before)?;
         let drained = matches!(peer.state, NodeState::Draining | NodeState::Leaving);
-        let name = &local.claim.name;
+        let name = &local.draft.name;
         let lease = self.claims.get(before).map(|claim| (name, claim.epoch));
         let mut unstoppable = peer.unstoppable.iter().map(|(name, epoch)| (name, *epoch));
         match peer.gone {

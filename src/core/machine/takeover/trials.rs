@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::local::{Doing, Local, Purpose};
+use super::doing::Doing;
+use super::local::{Local, Purpose};
+use super::phases::Rest;
 use super::task::Task;
 use super::{Env, Machine};
 use crate::rules::branch::Position;
@@ -98,8 +100,8 @@ impl Task {
     /// Whether the task may run here like any other.
     pub(super) fn standing(&self, env: &Env) -> Standing {
         let Some(local) = &self.local else { return Standing::Free };
-        match local.claim.standing(&env.config.record.revision) {
-            Standing::Free if local.claim.strikes > 0 && env.many_died() => Standing::Suspect,
+        match local.draft.standing(&env.config.record.revision) {
+            Standing::Free if local.draft.strikes > 0 && env.many_died() => Standing::Suspect,
             Standing::Free if local.steps.untried && env.is_last() => Standing::Suspect,
             Standing::Suspect if self.blame.paroled => Standing::Free,
             standing => standing,
@@ -111,20 +113,20 @@ impl Task {
         let Some(local) = &self.local else { return true };
         // Others may have begun at the same moment: all but one node go on trying.
         let before = env.others_trying().filter(|session| **session < env.config.me).count();
-        if local.claim.deaths.is_on_trial() && (before < env.others_there() || env.is_alone()) {
-            let until = env.now.at + local.claim.deaths.trial();
+        if local.draft.deaths.is_on_trial() && (before < env.others_there() || env.is_alone()) {
+            let until = env.now.at + local.draft.deaths.trial();
             env.alarm(&self.name, until);
             return false;
         }
         let note = format!(
             "{} died while it was in a step ({}): it runs again when it can be tried without risk to others, \
              one suspect after the other, while another node is there",
-            processes(local.claim.strikes),
-            local.claim.deaths.told(),
+            processes(local.draft.strikes),
+            local.draft.deaths.told(),
         );
         self.edit(|local| local.set_on_trial(false));
         self.heed();
-        self.set_kept(env, Phase::Parked { until_resumed: false }, note);
+        self.set_kept(env, Rest::parked(false), note);
         env.await_trial(&self.name);
         true
     }
@@ -133,7 +135,7 @@ impl Task {
     pub(super) fn note_deaths(&mut self, env: &mut Env) {
         // The trial here may have lost its reason.
         env.agenda.dirty.extend(env.trials.mine.clone());
-        let all = self.local.as_deref().map_or(0, |local| local.claim.deaths.all());
+        let all = self.local.as_deref().map_or(0, |local| local.draft.deaths.all());
         // The next process that tells of it knows nothing of this one: after twice as many it is time again.
         if all.is_multiple_of(OFTEN) && (all / OFTEN).is_power_of_two() {
             env.trials.often = env.trials.often.max(Some(all));
@@ -145,18 +147,18 @@ impl Task {
     pub(super) fn look_held_back(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         let kept = local.lies_here();
-        if !kept || local.claim.phase != Phase::Quarantined {
+        if !kept || *local.phase() != Phase::Quarantined {
             return;
         }
         let version = self.state_version(local);
         if self.standing(env) != Standing::HeldBack && self.may_take(env, &local.spec, version) {
             let note = "it is tried again: this revision is another than those that it ended";
-            self.set_kept(env, Phase::Parked { until_resumed: false }, note.to_owned());
+            self.set_kept(env, Rest::parked(false), note.to_owned());
             return env.await_trial(&self.name);
         }
         let tried = BTreeSet::from([env.config.me.clone()]);
         let tries =
-            |label: &str| local.claim.standing(label) != Standing::HeldBack && !env.is_older(label);
+            |label: &str| local.draft.standing(label) != Standing::HeldBack && !env.is_older(label);
         let mut candidates = self.candidates(env, &local.spec, version, &tried).into_iter();
         let to = candidates.find(|to| tries(&to.record.revision)).map(|to| to.session.clone());
         if let Some(to) = to {
@@ -167,33 +169,33 @@ impl Task {
     /// Gives a task that is held back here a new trial, if another one was in all its processes and has ended a later one on trial.
     fn acquit(&mut self, env: &mut Env, found: &[Deaths]) {
         let Some(local) = &mut self.local else { return };
-        let deaths = &local.claim.deaths;
+        let deaths = &local.draft.deaths;
         let is_culprit =
             |other: &Deaths| deaths.are_explained_by(other) && !other.are_explained_by(deaths);
         let kept = local.lies_here();
         if kept
-            && local.claim.phase == Phase::Quarantined
+            && *local.phase() == Phase::Quarantined
             && deaths.count() > 0
             && found.iter().any(is_culprit)
         {
-            local.claim.forgive(None);
-            local.claim.strikes = SUSPECTS;
+            local.draft.forgive(None);
+            local.draft.strikes = SUSPECTS;
             let note =
                 "it is tried again: another task has ended the processes that it was held back for";
             env.tell(Notice::Warning(format!("{}: {note}", self.name)));
-            self.set_kept(env, Phase::Parked { until_resumed: false }, note.to_owned());
+            self.set_kept(env, Rest::parked(false), note.to_owned());
         }
     }
 
     /// A trial is over when its process has lived for long enough.
     pub(super) fn look_trial(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
-        if !local.claim.deaths.is_on_trial() || !matches!(local.doing, Doing::Running) {
+        if !local.draft.deaths.is_on_trial() || !matches!(local.doing, Doing::Running) {
             return;
         }
-        let until = local.steps.since + local.claim.deaths.trial();
+        let until = local.steps.since + local.draft.deaths.trial();
         // It was a suspect only while this node was the last one: now others like it start beside it.
-        let is_moot = local.claim.strikes > 0 && self.standing(env) == Standing::Free;
+        let is_moot = local.draft.strikes > 0 && self.standing(env) == Standing::Free;
         if env.now.at < until && !is_moot {
             return env.alarm(&self.name, until);
         }
@@ -223,8 +225,8 @@ impl Task {
             "{} died while it was in step {step} ({}): either that step (the first after its checkpoint) or one soon after ends its process, or it takes longer \
              than processes live here; it keeps its state and waits for `resume` or another revision: make the step \
              safe, or shorter",
-            processes(local.claim.strikes),
-            local.claim.deaths.told(),
+            processes(local.draft.strikes),
+            local.draft.deaths.told(),
         )
     }
 }
@@ -285,10 +287,10 @@ impl Machine {
                 });
                 if is_suspect && (env.config.durable || has_waited) {
                     // One that ran beside the trial may be the true killer: only a commit ends its count.
-                    if found.iter().any(|by| local.claim.deaths.share_last_of(by)) {
+                    if found.iter().any(|by| local.draft.deaths.share_last_of(by)) {
                         task.blame.paroled = true;
                     } else {
-                        local.claim.forgive(None);
+                        local.draft.forgive(None);
                     }
                     env.trials.waiting.remove(&task.name);
                     task.publish(env);
@@ -328,7 +330,7 @@ impl Machine {
             return;
         }
         // The shortest trial first: a task that ends its process quickly is found before long tasks have had their turn.
-        let lived = |name: &Name| self.tasks.local(name).map(|task| task.claim.deaths.longest());
+        let lived = |name: &Name| self.tasks.local(name).map(|task| task.draft.deaths.longest());
         let mut next: Vec<Name> = self.env.trials.waiting.iter().cloned().collect();
         next.sort_by_cached_key(lived);
         for name in next {
@@ -342,7 +344,7 @@ impl Machine {
 
     fn is_trying(&self) -> bool {
         let mine = self.env.trials.mine.as_ref().and_then(|name| self.tasks.local(name));
-        mine.is_some_and(|task| task.claim.deaths.is_on_trial() && task.claim.phase.is_held())
+        mine.is_some_and(|local| local.draft.deaths.is_on_trial() && local.phase().is_held())
     }
 }
 
@@ -408,7 +410,7 @@ impl Env {
 
     /// Whether another node has a checkpoint of a task, or there is none yet; or nobody takes one for long.
     fn has_copy(&self, local: &Local) -> bool {
-        let is_here = matches!(local.doing, Doing::Running | Doing::Kept);
+        let is_here = matches!(local.doing, Doing::Running | Doing::Kept(_));
         !is_here
             || local.latest.is_none()
             || self.others_there() == 0

@@ -528,7 +528,7 @@ fn one_peer_cannot_stand_for_two_observers_of_a_death() {
 fn invented_runs_of_a_name_push_out_nothing_of_the_run_that_stands() {
     let (owner, now, nodes) = machine();
     let local = owner.local("a").unwrap();
-    let (claim, spec) = (local.claim.clone(), local.spec.clone());
+    let (claim, spec) = (local.claim(), local.spec.clone());
     let latest = local.latest.clone().unwrap();
     // One that keeps a replica, too.
     let replica = CLUSTER.with(|(world, nodes)| {

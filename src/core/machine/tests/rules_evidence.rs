@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use uuid::Uuid;
 
-use super::super::local::Doing;
+use super::super::doing::Doing;
 use super::rules_claims::short;
 use super::world::{Disk, MS, Setup, Stretch, World, name};
 use crate::rules::claim::Phase;

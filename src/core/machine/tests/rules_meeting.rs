@@ -10,7 +10,7 @@ use crate::rules::claim::{Claim, Phase, Want};
 use crate::rules::ids::SessionId;
 use crate::rules::io::{Action, Event, Notice};
 use crate::rules::lease::Epoch;
-use crate::rules::machine::local::Doing;
+use crate::rules::machine::doing::Doing;
 use crate::rules::message::Message;
 use crate::rules::record::NodeState;
 

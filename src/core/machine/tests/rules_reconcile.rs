@@ -12,7 +12,7 @@ use crate::rules::claim::{Phase, Spec, Want};
 use crate::rules::ids::{Kind, RunId, SessionId};
 use crate::rules::io::{Event, Notice};
 use crate::rules::machine::OnLostState;
-use crate::rules::machine::local::{Doing, Why};
+use crate::rules::machine::doing::{Doing, Why};
 use crate::rules::message::Message;
 use crate::rules::reconcile::{Choice, Side};
 

@@ -9,7 +9,7 @@ use super::world::{Disk, MS, Setup, World, name};
 use crate::rules::claim::{Claim, Desired, Phase, Spec, Want};
 use crate::rules::ids::SessionId;
 use crate::rules::io::{CallError, Event, Notice, Outcome};
-use crate::rules::machine::local::{Doing, Why};
+use crate::rules::machine::doing::{Doing, Why};
 use crate::rules::message::{Answer, Message, Past, Verdict};
 use crate::rules::record::NodeState;
 use crate::rules::view::View;
@@ -526,12 +526,23 @@ fn a_job_that_ends_beside_a_silent_nodes_run_is_not_done_again() {
 /// What was paused goes on where it was, once it is resumed.
 #[test]
 fn a_paused_copy_outlives_a_dead_nodes_run_and_stays_paused() {
+    outlive_while_paused(|_, _| {});
+}
+
+/// The node gives up waiting for the read, and fetches its state while its claim says that it is paused.
+#[test]
+fn a_paused_copy_on_a_slow_disk_stays_paused() {
+    outlive_while_paused(|world, _| world.reads_take = S * 3);
+}
+
+fn outlive_while_paused(harm: fn(&mut World, &SessionId)) {
     let setup = Setup { timing: short(), known_dead: false, ..Setup::default() };
-    let (mut world, owner, others) = World::owned(44, 3, &setup);
+    let (mut world, owner, others) = World::owned(44, 3, &Setup { replicas: 2, ..setup });
     world.want(&owner, "a", Want::Pause);
     world.run_for(S * 2);
     let mine = world.claim_of(&owner, "a").unwrap().clone();
     assert_eq!(mine.phase, Phase::Paused);
+    harm(&mut world, &owner);
     world.crash(&others[0]);
     let phase = Phase::Running;
     let run = run(mine.run.number, 0);
@@ -539,11 +550,15 @@ fn a_paused_copy_outlives_a_dead_nodes_run_and_stays_paused() {
     publish(&mut world, &[owner.clone(), others[1].clone()], &dead);
     world.run_for(S * 60);
     assert_eq!(world.running("a"), Vec::<SessionId>::new());
+    assert_eq!(world.claim_of(&owner, "a").unwrap().phase, Phase::Paused);
+    world.reads_take = MS / 10;
+    world.run_for(S * 20);
     let now = world.claim_of(&owner, "a").unwrap();
     assert_eq!((now.phase.clone(), now.run.number), (Phase::Paused, mine.run.number + 1));
     world.want(&owner, "a", Want::Run);
     world.run_for(S * 2);
-    assert!(world.running("a") == [owner] && world.stretches.last().unwrap().from_seq > 0);
+    assert_eq!(world.running("a"), [owner]);
+    assert_eq!(world.stretches.last().unwrap().from_seq, world.stretches[0].to_seq);
 }
 
 #[test]

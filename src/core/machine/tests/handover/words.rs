@@ -456,3 +456,23 @@ fn what_is_cancelled_or_paused_on_the_way_does_not_start_where_it_arrives() {
         }
     }
 }
+
+/// The target knows of the decision by gossip alone, and has to ask where the state is.
+#[test]
+fn a_target_whose_source_dies_after_the_decision_waits_for_a_slow_replica() {
+    let (mut world, owner, _) = World::owned(40, 3, &Setup { replicas: 2, ..Setup::default() });
+    world.blocked =
+        Some(|_, _, message| is_transferred(message) || matches!(message, Message::States { .. }));
+    world.record_messages = true;
+    world.drain(&owner, S * 25);
+    world.run_until(S * 2, "it is decided", |w| is_decided(w, &owner));
+    world.run_for(S / 2);
+    let target = incoming(&world).pop().expect("a target");
+    world.crash(&owner);
+    let asks = |w: &World| !told(w, &target, |m| matches!(m, Message::FindState { .. })).is_empty();
+    world.run_until(S * 15, "the target looks for the state", asks);
+    assert_eq!(incoming(&world), std::slice::from_ref(&target));
+    world.run_for(S * 10);
+    assert_eq!(world.runner("a"), target);
+    assert_moved(&world);
+}
