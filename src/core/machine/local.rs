@@ -216,6 +216,13 @@ impl Local {
         }
     }
 
+    /// Looks for the state, from now on, where this node's own commits went: `prior` is of the time before them.
+    pub fn renew_prior(&mut self) {
+        self.prior.replicas.clone_from(&self.draft.replicas);
+        self.prior.floor.clone_from(&self.draft.floor);
+        self.prior.checkpointed |= self.draft.checkpointed;
+    }
+
     /// The peers whose answers are waited for.
     pub fn waiting(&mut self) -> Option<&mut BTreeSet<SessionId>> {
         match &mut self.doing {

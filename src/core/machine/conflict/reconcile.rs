@@ -230,7 +230,10 @@ impl Task {
         let own = latest.as_ref().is_none_or(|own| branches.contains(own));
         let (Some(chosen), true) = (chosen, own) else {
             match latest {
-                Some(latest) => self.fetch(env, latest),
+                Some(latest) => {
+                    self.edit(Local::renew_prior);
+                    self.fetch(env, latest);
+                }
                 None => {
                     if outlives {
                         self.outlive(env, false);

@@ -535,6 +535,15 @@ fn a_paused_copy_on_a_slow_disk_stays_paused() {
     outlive_while_paused(|world, _| world.reads_take = S * 3);
 }
 
+/// The node asks its replica for the state, while its claim says that it is paused.
+#[test]
+fn a_paused_copy_whose_disk_has_lost_its_state_stays_paused() {
+    outlive_while_paused(|world, owner| {
+        let disk = &mut world.nodes.get_mut(owner).unwrap().disk;
+        disk.runs.values_mut().for_each(|run| run.checkpoints.clear());
+    });
+}
+
 fn outlive_while_paused(harm: fn(&mut World, &SessionId)) {
     let setup = Setup { timing: short(), known_dead: false, ..Setup::default() };
     let (mut world, owner, others) = World::owned(44, 3, &Setup { replicas: 2, ..setup });
