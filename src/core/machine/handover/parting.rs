@@ -6,10 +6,9 @@ use super::Env;
 use super::doing::Doing;
 use super::drain::Drain;
 use super::local::{Local, Purpose};
-use super::phases::{Rest, Subset};
+use super::phases::{Still, Subset};
 use super::recover::transfer_time;
 use super::task::Task;
-use crate::rules::claim::Phase;
 use crate::rules::ids::{Name, SessionId};
 use crate::rules::io::Cause;
 use crate::rules::time::Time;
@@ -49,6 +48,9 @@ impl Task {
         local.latest = Some(latest.clone());
         local.replicas.copies.to = targets;
         local.doing = Doing::Parting { phase, until };
+        if local.hand.is_some() {
+            self.withdraw_offer(env);
+        }
         env.look_at_parting(&self.name, until);
         if !lacking {
             return;
@@ -63,7 +65,7 @@ impl Task {
         }
         let taker = self.has_taker(env);
         let Some(local) = &mut self.local else { return false };
-        if let Some(phase) = Rest::of(local.phase()) {
+        if let Some(phase) = Still::of(local.phase()) {
             local.doing = Doing::Kept(phase);
             return true;
         }

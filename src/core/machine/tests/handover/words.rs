@@ -6,7 +6,7 @@ use super::{
 use crate::rules::branch::Position;
 use crate::rules::claim::{Claim, Phase, Want};
 use crate::rules::ids::SessionId;
-use crate::rules::io::{Cause, Event, Notice};
+use crate::rules::io::{Cause, Event, Gone, Notice};
 use crate::rules::lease::Epoch;
 use crate::rules::machine::tests::rules_claims::claim;
 use crate::rules::machine::tests::world::{Fate, Fault, MS, Setup, World, name};
@@ -474,5 +474,20 @@ fn a_target_whose_source_dies_after_the_decision_waits_for_a_slow_replica() {
     assert_eq!(incoming(&world), std::slice::from_ref(&target));
     world.run_for(S * 10);
     assert_eq!(world.runner("a"), target);
+    assert_moved(&world);
+}
+
+/// The target is given up in the instant in which the drain has to end, and only it had the sealed state.
+#[test]
+fn a_hurried_source_whose_target_has_just_gone_gives_the_state_to_a_replica() {
+    let (mut world, owner, _) = World::owned(41, 3, &Setup::default());
+    world.blocked = Some(|_, _, message| is_transferred(message));
+    world.drain(&owner, S * 25);
+    world.run_until(S * 2, "it is decided", |w| is_decided(w, &owner));
+    let target = incoming(&world).pop().expect("a target");
+    world.crash(&target);
+    world.nodes.get_mut(&owner).unwrap().machine.gone(&target, Gone::Silent);
+    world.give(&owner, Event::DrainNow);
+    world.run_for(S * 15);
     assert_moved(&world);
 }
