@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::copies::Copies;
-use super::phases::{Accepted, Decided, Held, Last, Open, Rest, Sealed, Subset};
+use super::phases::{Accepted, Decided, Holds, Last, Open, Sealed, Still, Subset};
 use super::reconcile::Reconciling;
 use super::voting::Voting;
 use crate::rules::branch::Header;
@@ -26,7 +26,7 @@ pub(super) enum Doing {
     Finding(Finding),
     /// Settled; the state is on its way from a peer or the store.
     Fetching {
-        phase: Held,
+        phase: Holds,
         header: Box<Header>,
         from: Option<SessionId>,
         until: Time,
@@ -51,8 +51,8 @@ pub(super) enum Doing {
     },
     /// It has stopped to take in what others have done of it (Rule 22).
     Reconciling(Reconciling),
-    /// Held; nothing runs.
-    Kept(Rest),
+    /// Holds; nothing runs.
+    Kept(Still),
     /// Stopped for handing over: the target is getting the sealed state.
     Sealing { phase: Sealed, since: Time },
     /// Stopped for good: its last commit goes to a replica before it is released.
@@ -61,7 +61,7 @@ pub(super) enum Doing {
     Moving { phase: Decided, sent: Time },
     /// Ended; the record is being replicated before anybody is told (Rule 12).
     Ending {
-        phase: Held,
+        phase: Holds,
         output: Option<Bytes>,
         copies: Copies,
         /// Others than the replicas have been asked to keep it.
@@ -147,7 +147,7 @@ pub(super) struct Settling {
 
 #[derive(Clone, Debug)]
 pub(super) struct Finding {
-    pub phase: Held,
+    pub phase: Holds,
     pub waiting: BTreeSet<SessionId>,
     pub found: Vec<(SessionId, Header)>,
     /// When to stop waiting for those that have not answered.

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use litemap::LiteMap;
 
 use super::doing::{Doing, Why};
-use super::phases::Rest;
+use super::phases::Still;
 use super::replicate::Replicas;
-use crate::rules::branch::{Ancestor, Branches, Header, Position};
+use crate::rules::branch::{Ancestor, Branches, Header, Position, higher};
 use crate::rules::claim::{Claim, Phase, Spec};
 use crate::rules::ids::{NodeId, SessionId};
 use crate::rules::io::Cause;
@@ -58,7 +58,7 @@ pub(super) struct Arrival {
     /// Since when it had been known to be free, if it was released.
     pub freed: Option<Time>,
     /// The phase in which this node is to keep it, instead of running it.
-    pub keep: Option<Rest>,
+    pub keep: Option<Still>,
     /// Somebody has resumed it.
     pub resumed: Option<Resumed>,
 }
@@ -217,10 +217,19 @@ impl Local {
     }
 
     /// Looks for the state, from now on, where this node's own commits went: `prior` is of the time before them.
-    pub fn renew_prior(&mut self) {
+    pub fn renew_prior(&mut self, latest: &Header) {
         self.prior.replicas.clone_from(&self.draft.replicas);
         self.prior.floor.clone_from(&self.draft.floor);
         self.prior.checkpointed |= self.draft.checkpointed;
+        // The claim names a replica only once all have acknowledged.
+        for holder in self.replicas.copies.holders(Position { seq: 0, ..latest.position }) {
+            if !self.prior.replicas.contains(&holder.node) {
+                self.prior.replicas.push(holder.node.clone());
+            }
+            // Another branch may be further, and would take the place of this line unreconciled.
+            let line = Ancestor { seq: 0, ..latest.point() };
+            self.prior.floor = higher(self.prior.floor.take(), Some(line));
+        }
     }
 
     /// The peers whose answers are waited for.
@@ -254,11 +263,6 @@ impl Local {
     /// Says in its claim whether it is on trial (Rule 28).
     pub fn set_on_trial(&mut self, on_trial: bool) {
         self.draft.deaths = std::mem::take(&mut self.draft.deaths).tried(on_trial);
-    }
-
-    /// Whether its epoch has ended here for good, in favour of a target.
-    pub fn is_decided(&self) -> bool {
-        matches!(self.phase(), Phase::Transferred { .. })
     }
 
     /// Whether an event under this epoch is of the loop that runs, or ran, it now: a re-mint can

@@ -6,7 +6,7 @@ use crate::rules::claim::Phase;
 use crate::rules::ids::SessionId;
 use crate::rules::lease::Epoch;
 
-/// Some of the phases. Only this module makes a value without [`Subset::of`].
+/// Some of the phases. The field is private, so that no other phase gets in.
 pub(super) trait Subset: Sized {
     /// None if the phase is not among them.
     fn of(phase: &Phase) -> Option<Self>;
@@ -36,7 +36,7 @@ macro_rules! subset {
 
 subset! {
     /// This node holds the name.
-    Held: |phase| phase.is_held()
+    Holds: |phase| phase.is_held()
 }
 
 subset! {
@@ -46,7 +46,7 @@ subset! {
 
 subset! {
     /// The task is this node's, and no loop runs. A task that has only stopped, as for a move, still says `Running`.
-    Rest: |phase| phase.is_kept() || *phase == Phase::Running
+    Still: |phase| phase.is_kept() || *phase == Phase::Running
 }
 
 subset! {
@@ -56,7 +56,7 @@ subset! {
 
 subset! {
     /// The task has stopped for a target. A decision for an earlier target stands until the next one.
-    Sealed: |phase| Rest::of(phase).is_some() || Decided::of(phase).is_some()
+    Sealed: |phase| Still::of(phase).is_some() || Decided::of(phase).is_some()
 }
 
 subset! {
@@ -69,17 +69,17 @@ subset! {
     Last: |phase| !phase.is_held() || phase.waits_for_resume()
 }
 
-impl Held {
+impl Holds {
     pub const RECOVERING: Self = Self(Phase::Recovering);
 }
 
 impl Accepted {
-    pub const fn from(from: SessionId) -> Self {
+    pub const fn new(from: SessionId) -> Self {
         Self(Phase::Incoming { from })
     }
 }
 
-impl Rest {
+impl Still {
     pub const PAUSED: Self = Self(Phase::Paused);
     pub const QUARANTINED: Self = Self(Phase::Quarantined);
 
@@ -89,7 +89,7 @@ impl Rest {
 
     /// The phase, if the next owner is to keep the task in it.
     pub fn until_resumed(phase: &Phase) -> Option<Self> {
-        Self::of(phase).filter(|rest| rest.waits_for_resume())
+        Self::of(phase).filter(|still| still.waits_for_resume())
     }
 }
 

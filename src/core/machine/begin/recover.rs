@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::doing::{Doing, Finding};
 use super::keep::writing;
 use super::local::{HeldThere, Local, Prior, Purpose, Resumed};
-use super::phases::{Held, Rest};
+use super::phases::{Holds, Still};
 use super::task::Task;
 use super::{Env, OnLostState};
 use crate::rules::branch::{Branches, Header, Position};
@@ -183,7 +183,7 @@ impl Task {
         let Doing::Finding(finding) = &mut local.doing else { return };
         (finding.everyone, finding.waiting) = (true, live);
         if *finding.phase != Phase::Recovering {
-            finding.phase = Held::RECOVERING;
+            finding.phase = Holds::RECOVERING;
             self.publish(env);
         }
         self.ask_silent(env);
@@ -429,7 +429,7 @@ impl Task {
         match self.standing(env) {
             Standing::HeldBack => {
                 self.heed();
-                return self.keep_as(env, Rest::QUARANTINED, String::new());
+                return self.keep_as(env, Still::QUARANTINED, String::new());
             }
             // One that only stood still here, to be reconciled, had been in a step until then, and this process lives.
             Standing::Suspect if !has_run && self.waits_for_trial(env) => return,

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use super::doing::{Doing, Settling};
 use super::local::{Arrival, HeldThere, Local, Prior, Purpose};
-use super::phases::{Last, Rest};
+use super::phases::{Last, Still};
 use super::start::same_kind;
 use super::task::Task;
 use super::{Env, MAX_BURIED, Machine, TICK};
@@ -103,7 +103,7 @@ impl Task {
     /// From where a run comes that is claimed now, and whether it is to stay parked.
     fn arrival(&self, env: &Env, run: RunId, cause: Cause, purpose: Purpose) -> Arrival {
         let top = self.claims.top_of(run).filter(|_| cause != Cause::Unparked);
-        let keep = top.and_then(|top| Rest::until_resumed(&top.phase));
+        let keep = top.and_then(|top| Still::until_resumed(&top.phase));
         // An offer that was accepted before it is settled still says both.
         let accepted =
             self.local.as_deref().filter(|old| matches!(old.doing, Doing::Incoming { .. }));
@@ -435,7 +435,7 @@ impl Task {
         if purpose == Purpose::Custody
             && let Some(local) = &mut self.local
         {
-            local.arrival.keep.get_or_insert(Rest::parked(false));
+            local.arrival.keep.get_or_insert(Still::parked(false));
         }
         if !self.cancel_or_keep(env) {
             self.recover(env);

@@ -9,7 +9,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::doing::Doing;
 use super::fence::is_defended;
 use super::local::Local;
-use super::phases::{Held, Last};
+use super::phases::{Holds, Last};
 use super::task::Task;
 use super::{Env, Machine};
 use crate::rules::claim::{Claim, Phase};
@@ -26,7 +26,7 @@ use crate::rules::votes::{Ballot, Denial, Echoes, Seen, Voter};
 /// A task that is ready to run, but for votes, or for the disk.
 #[derive(Clone, Debug)]
 pub(super) struct Voting {
-    pub phase: Held,
+    pub phase: Holds,
     from: io::Origin,
     /// When to let others try.
     until: Time,

@@ -9,7 +9,7 @@ use super::Env;
 use super::doing::{Doing, Why};
 use super::keep::writing;
 use super::local::Local;
-use super::phases::Rest;
+use super::phases::Still;
 use super::recover::transfer_time;
 use super::task::Task;
 use crate::rules::branch::{Header, Position};
@@ -23,7 +23,7 @@ use crate::rules::time::Time;
 /// See the module.
 #[derive(Clone, Debug)]
 pub(super) struct Reconciling {
-    pub phase: Rest,
+    pub phase: Still,
     /// The winner's own, if it has committed anything, then the others.
     wanted: Vec<Header>,
     loaded: Vec<(Header, Bytes)>,
@@ -231,8 +231,14 @@ impl Task {
         let (Some(chosen), true) = (chosen, own) else {
             match latest {
                 Some(latest) => {
-                    self.edit(Local::renew_prior);
-                    self.fetch(env, latest);
+                    self.edit(|local| local.renew_prior(&latest));
+                    // The state that is found may be of a lower epoch, and one epoch never starts twice.
+                    self.remint(env);
+                    if self.holds(&latest) {
+                        self.fetch(env, latest);
+                    } else {
+                        self.recover(env);
+                    }
                 }
                 None => {
                     if outlives {

@@ -10,7 +10,7 @@ use super::copies::{Copies, END};
 use super::doing::{Doing, Why};
 use super::local::Local;
 use super::outputs::End;
-use super::phases::{Last, Rest, Subset};
+use super::phases::{Last, Still, Subset};
 use super::task::Task;
 use crate::planted::{Bug, planted};
 use crate::rules::branch::Header;
@@ -96,7 +96,7 @@ impl Task {
             Why::Reconcile => self.gather_branches(env),
             Why::Pause => {
                 let Some(local) = &mut self.local else { return };
-                local.doing = Doing::Kept(Rest::PAUSED);
+                local.doing = Doing::Kept(Still::PAUSED);
                 self.publish(env);
                 self.publish_desired(env);
                 self.replicate_sealed(env);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::local::Local;
 use super::task::Task;
 use super::{Env, Machine};
-use crate::rules::claim::{Claim, Cut};
+use crate::rules::claim::Cut;
 use crate::rules::ids::{RunId, SessionId};
 use crate::rules::io::{CutStep, Notice};
 use crate::rules::lease::Epoch;

@@ -9,7 +9,6 @@ use super::phases::Last;
 use super::relief::Relief;
 use super::task::Task;
 use super::{Env, Machine};
-use crate::rules::claim::Phase;
 use crate::rules::deaths::STOPPED;
 use crate::rules::ids::{Name, SessionId};
 use crate::rules::io::{Action, Gone, Notice};

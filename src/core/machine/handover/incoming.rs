@@ -4,7 +4,7 @@
 use super::Env;
 use super::doing::Doing;
 use super::local::{Arrival, Local, Prior, Purpose};
-use super::phases::{Accepted, Last, Rest};
+use super::phases::{Accepted, Last, Still};
 use super::task::Task;
 use super::transfer::RESEND;
 use crate::planted::{Bug, planted};
@@ -128,7 +128,7 @@ impl Task {
         let &OfferTerms { epoch, idle, cause, .. } = terms;
         // A deploy costs no attempt.
         let failed = source.failed.clone().filter(|_| cause == Cause::Moved);
-        let keep = Rest::until_resumed(&source.phase);
+        let keep = Still::until_resumed(&source.phase);
         let draft = Claim {
             session: env.config.me.clone(),
             number: env.take_number(),
@@ -153,7 +153,7 @@ impl Task {
         let cause = if keep.is_some() { Cause::Drain } else { cause };
         let arrival =
             Arrival { keep, from: Some(from.clone()), ..Arrival::new(cause, Purpose::Run) };
-        let phase = Accepted::from(from.clone());
+        let phase = Accepted::new(from.clone());
         let doing =
             Doing::Incoming { phase, transferred: false, from_runner: !idle, said: env.now.at };
         self.replace_local(env, Local { prior, ..Local::new(draft, spec.clone(), doing, arrival) });

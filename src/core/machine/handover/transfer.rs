@@ -10,7 +10,7 @@ use super::Env;
 use super::doing::{Doing, Why};
 use super::drain::Drain;
 use super::local::{Hand, Local, Purpose};
-use super::phases::{Decided, Held, Last, Subset};
+use super::phases::{Decided, Holds, Last, Subset};
 use super::recover::transfer_time;
 use super::task::Task;
 use crate::planted::{Bug, planted};
@@ -329,7 +329,7 @@ impl Task {
             {
                 // As a machine would that does not know of the decision.
                 let (phase, header, until) =
-                    (Held::RECOVERING, Box::new(latest.clone()), env.now.at);
+                    (Holds::RECOVERING, Box::new(latest.clone()), env.now.at);
                 let failed = BTreeSet::new();
                 local.doing = Doing::Fetching { phase, header, from: None, until, failed };
                 local.hand = None;

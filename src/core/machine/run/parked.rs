@@ -2,7 +2,7 @@
 
 use super::doing::Doing;
 use super::local::Purpose;
-use super::phases::Rest;
+use super::phases::Still;
 use super::recover::ASK_AGAIN;
 use super::task::Task;
 use super::{Env, Machine};
@@ -34,7 +34,7 @@ impl Task {
             (_, Some(keep)) if keep.waits_for_resume() => {
                 (keep.clone(), "it was parked until somebody resumes it".to_owned())
             }
-            (Want::Pause, _) => (Rest::PAUSED, String::new()),
+            (Want::Pause, _) => (Still::PAUSED, String::new()),
             (_, Some(keep)) => (keep.clone(), self.why_kept(env, local)),
             (_, None) => return false,
         };
@@ -43,7 +43,7 @@ impl Task {
     }
 
     /// Holds a name without running it, and tells people.
-    pub(super) fn keep_as(&mut self, env: &mut Env, phase: Rest, note: String) {
+    pub(super) fn keep_as(&mut self, env: &mut Env, phase: Still, note: String) {
         let note = match self.local.as_deref() {
             Some(local) if *phase == Phase::Quarantined => self.why_held_back(local),
             _ => note,
@@ -60,7 +60,7 @@ impl Task {
     }
 
     /// Holds a name without running it.
-    pub(super) fn set_kept(&mut self, env: &mut Env, phase: Rest, note: String) {
+    pub(super) fn set_kept(&mut self, env: &mut Env, phase: Still, note: String) {
         let Some(local) = &mut self.local else { return };
         local.draft.note = limits::clipped(note, Claim::MAX_NOTE);
         local.doing = Doing::Kept(phase);
@@ -77,7 +77,7 @@ impl Task {
     /// Keeps the name without running it.
     pub(super) fn park(&mut self, env: &mut Env, until_resumed: bool, why: &str) {
         self.heed();
-        self.keep_as(env, Rest::parked(until_resumed), why.to_owned());
+        self.keep_as(env, Still::parked(until_resumed), why.to_owned());
     }
 
     /// Runs what is kept here, or has whoever can run it.

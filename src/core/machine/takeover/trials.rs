@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::doing::Doing;
 use super::local::{Local, Purpose};
-use super::phases::Rest;
+use super::phases::Still;
 use super::task::Task;
 use super::{Env, Machine};
 use crate::rules::branch::Position;
@@ -126,7 +126,7 @@ impl Task {
         );
         self.edit(|local| local.set_on_trial(false));
         self.heed();
-        self.set_kept(env, Rest::parked(false), note);
+        self.set_kept(env, Still::parked(false), note);
         env.await_trial(&self.name);
         true
     }
@@ -153,7 +153,7 @@ impl Task {
         let version = self.state_version(local);
         if self.standing(env) != Standing::HeldBack && self.may_take(env, &local.spec, version) {
             let note = "it is tried again: this revision is another than those that it ended";
-            self.set_kept(env, Rest::parked(false), note.to_owned());
+            self.set_kept(env, Still::parked(false), note.to_owned());
             return env.await_trial(&self.name);
         }
         let tried = BTreeSet::from([env.config.me.clone()]);
@@ -183,7 +183,7 @@ impl Task {
             let note =
                 "it is tried again: another task has ended the processes that it was held back for";
             env.tell(Notice::Warning(format!("{}: {note}", self.name)));
-            self.set_kept(env, Rest::parked(false), note.to_owned());
+            self.set_kept(env, Still::parked(false), note.to_owned());
         }
     }
 

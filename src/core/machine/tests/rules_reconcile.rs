@@ -490,3 +490,34 @@ fn a_winner_that_is_hurried_before_it_has_stopped_to_reconcile_releases_its_task
     world.drain(&new, Duration::ZERO);
     world.run_until(S * 3, "drained", |w| w.nodes[&new].drained.is_some());
 }
+
+/// The loser's branch is the further one, and the only one that the winner's disk still has.
+#[test]
+fn a_winner_whose_disk_has_lost_its_own_state_reconciles_that_of_a_replica() {
+    let (mut world, _, old, new) = split(71, 3);
+    world.chooses = merge;
+    world.steps.insert(name("a"), S * 5);
+    world.run_for(S);
+    world.heal();
+    let stops = |w: &World| {
+        let task = w.nodes[&new].machine.local("a");
+        task.is_some_and(|task| matches!(task.doing, Doing::Stopping(Why::Reconcile)))
+    };
+    world.run_until(S * 9, "it is to stop for that", stops);
+    let mine = world.nodes[&new].machine.local("a").unwrap().latest.clone().unwrap();
+    assert!(mine.writer == new && mine.position.seq < reached(&world, &old), "{mine:?}");
+    let disk = &mut world.nodes.get_mut(&new).unwrap().disk;
+    disk.runs.values_mut().for_each(|run| run.checkpoints.retain(|(h, _)| h.writer != new));
+    // The loop has nothing to add to its last commit.
+    world.steps.clear();
+    world.end_loop(&new, "a");
+    let epoch = mine.position.epoch;
+    // The first holder that it asks does not deliver.
+    world.lose.push(|message| matches!(message, Message::GetState { .. }));
+    world.give(&new, Event::Stopped { name: name("a"), epoch, sealed: None, lost: None });
+    world.run_until(S * 5, "it goes on", |w| !w.running("a").is_empty());
+    assert_eq!(goes_on(&world), (new.clone(), mine.position.seq));
+    assert!(world.stretches.last().unwrap().epoch > epoch, "one epoch never starts twice");
+    world.run_for(S * 10);
+    assert_eq!((reconciled(&world), world.runner("a")), (1, new));
+}
