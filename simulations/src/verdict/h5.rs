@@ -69,11 +69,11 @@ fn quiet(gap: &Gap, spans: &[Span], around: &Circumstances<'_>) -> (Nanos, Nanos
     let last_run = spans.iter().find(|span| span.stop == gap.start).map(|span| &span.life);
     let process = last_run.and_then(|life| around.timeline.process(&life.host, life.number));
     let written = process.map_or_else(Fields::default, |process| process.fields);
-    // A task that has ended its last process waits for a person.
-    let last_ended = around.told.killed.iter().filter(|(_, task)| **task == gap.task);
-    let last_ended = last_ended.max_by_key(|(life, _)| around.ended(life)).map(|(life, _)| life);
-    let held_back =
-        last_run.is_some() && last_run == last_ended && around.told.held_back.contains(&gap.task);
+    // A task that ends processes waits for a person, also if another such task ended its last process first.
+    let killed = &around.told.killed;
+    let held_back = last_run.is_some_and(|life| killed.contains_key(life))
+        && killed.values().any(|task| *task == gap.task)
+        && around.told.held_back.contains(&gap.task);
     let enough = |from: Nanos, until: Nanos| {
         let there =
             around.timeline.processes.iter().filter(|process| {
