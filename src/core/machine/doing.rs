@@ -140,7 +140,7 @@ pub(super) struct Settling {
     pub waiting: BTreeSet<SessionId>,
     /// One of them has answered, and so knows the spec.
     pub answered: bool,
-    /// What those who have answered can tell of the past (Rule 14).
+    /// The past, as far as the peers that have answered can tell it (Rule 14).
     pub past: Past,
     pub until: Time,
 }
