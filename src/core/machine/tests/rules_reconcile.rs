@@ -475,18 +475,23 @@ fn a_losers_branch_outlives_the_loser_and_the_winner() {
     }
 }
 
-#[test]
-fn a_winner_that_is_hurried_before_it_has_stopped_to_reconcile_releases_its_task() {
-    let (mut world, _, _, new) = split(70, 3);
-    world.choosing_takes = S * 60;
+/// Heals the cut, and runs until the winner is told to stop for reconciling.
+fn heal_during_a_long_step(world: &mut World, winner: &SessionId) {
     world.steps.insert(name("a"), S * 5);
     world.run_for(S);
     world.heal();
     let stops = |w: &World| {
-        let task = w.nodes[&new].machine.local("a");
+        let task = w.nodes[winner].machine.local("a");
         task.is_some_and(|task| matches!(task.doing, Doing::Stopping(Why::Reconcile)))
     };
     world.run_until(S * 9, "it is to stop for that", stops);
+}
+
+#[test]
+fn a_winner_that_is_hurried_before_it_has_stopped_to_reconcile_releases_its_task() {
+    let (mut world, _, _, new) = split(70, 3);
+    world.choosing_takes = S * 60;
+    heal_during_a_long_step(&mut world, &new);
     world.drain(&new, Duration::ZERO);
     world.run_until(S * 3, "drained", |w| w.nodes[&new].drained.is_some());
 }
@@ -496,14 +501,7 @@ fn a_winner_that_is_hurried_before_it_has_stopped_to_reconcile_releases_its_task
 fn a_winner_whose_disk_has_lost_its_own_state_reconciles_that_of_a_replica() {
     let (mut world, _, old, new) = split(71, 3);
     world.chooses = merge;
-    world.steps.insert(name("a"), S * 5);
-    world.run_for(S);
-    world.heal();
-    let stops = |w: &World| {
-        let task = w.nodes[&new].machine.local("a");
-        task.is_some_and(|task| matches!(task.doing, Doing::Stopping(Why::Reconcile)))
-    };
-    world.run_until(S * 9, "it is to stop for that", stops);
+    heal_during_a_long_step(&mut world, &new);
     let mine = world.nodes[&new].machine.local("a").unwrap().latest.clone().unwrap();
     assert!(mine.writer == new && mine.position.seq < reached(&world, &old), "{mine:?}");
     let disk = &mut world.nodes.get_mut(&new).unwrap().disk;
