@@ -103,6 +103,14 @@ pub(crate) struct Told {
     pub(crate) failures: Vec<String>,
 }
 
+impl Told {
+    /// Whether only the store can know of a task, as of one that had ended before all nodes were replaced. No node lists such
+    /// a task, and each has to bring its result all the same.
+    pub(crate) fn is_only_stored(&self, task: &str, mode: Mode) -> bool {
+        mode == Mode::External && self.known.values().all(|known| !known.contains_key(task))
+    }
+}
+
 /// What all processes of a world share.
 pub(crate) struct Site {
     pub(crate) fabric: Arc<Fabric>,

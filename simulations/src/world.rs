@@ -330,7 +330,10 @@ impl<'a> World<'a> {
         let mut told = self.site.told();
         let all_finished = running.iter().all(|host| {
             self.site.life(host).and_then(|life| told.known.get(&life)).is_some_and(|known| {
-                self.errands.keys().all(|task| known.get(task) == Some(&TaskState::Finished))
+                self.errands.keys().all(|task| {
+                    known.get(task) == Some(&TaskState::Finished)
+                        || told.is_only_stored(task, self.scenario.mode)
+                })
             })
         });
         if !all_finished {

@@ -12,9 +12,9 @@ pub(super) fn judge(verdict: &mut Verdict, holders: &Record, around: &Circumstan
     {
         let known = around.told.known.iter().rfind(|(life, _)| life.host == *host);
         let state = known.and_then(|(_, tasks)| tasks.get(task)).copied();
-        verdict.check(Invariant::V2, state == Some(TaskState::Finished), || {
-            format!("{host} holds {task} for {state:?}")
-        });
+        let is_known =
+            state == Some(TaskState::Finished) || around.told.is_only_stored(task, around.mode);
+        verdict.check(Invariant::V2, is_known, || format!("{host} holds {task} for {state:?}"));
     }
     let held = |host: &String| {
         let (_, held) = around.told.held.iter().rfind(|(life, _)| life.host == *host)?;
