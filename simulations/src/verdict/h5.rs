@@ -12,6 +12,11 @@ use crate::observer::{Record, Span};
 use crate::releases::Fields;
 use crate::scenario::FaultKind;
 
+/// A node gives a call to the store up after so long.
+const STORE_TIMEOUT: Duration = Duration::from_secs(5);
+/// A task that stands by claims again after so long.
+const STORE_BEAT: Duration = Duration::from_secs(1);
+
 /// Looks at every time in which a task that had not ended ran nowhere, unless something else happened meanwhile and it
 /// ran soon after that.
 pub(super) fn judge(
@@ -29,7 +34,7 @@ pub(super) fn judge(
     for gap in gaps(record, spans).into_iter().chain(never_again) {
         let next = spans.iter().find(|span| span.start == gap.stop).unwrap_or(last);
         let (since, until) = quiet(&gap, spans, around);
-        let bound = bound(&gap, next, spans, around);
+        let bound = bound(&gap, next, spans, around).max(store_bound(since, around));
         let is_in_time = until - since <= bound;
         let is_lost = around.told.lost.contains(&gap.task);
         if !is_in_time && is_lost && without(since, until, &gap, next, around) > around.replicas {
@@ -129,6 +134,18 @@ fn bound(gap: &Gap, next: &Span, spans: &[Span], around: &Circumstances<'_>) -> 
             + brake
             + timing.takeover_delay * around.running.len() as u32,
     )
+}
+
+/// How long a task may stand by if the store has only just come back at `since`, and else zero: a call from before runs into
+/// its timeout, and then the store may name a holder that has no copy (Rule 30.3).
+fn store_bound(since: Nanos, around: &Circumstances<'_>) -> Nanos {
+    let outages =
+        around.timeline.happenings.iter().filter(|fault| fault.kind == FaultKind::StoreAway);
+    let mut ends = outages.filter_map(|fault| fault.until).filter(|end| *end <= since);
+    match ends.any(|end| since < end + nanos(STORE_TIMEOUT)) {
+        true => nanos(STORE_TIMEOUT + around.timing.silence_floor + STORE_BEAT * 2),
+        false => 0,
+    }
 }
 
 /// How many nodes that may have the newest state did not come back while nothing happened: with disks all that were there.
