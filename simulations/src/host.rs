@@ -65,6 +65,8 @@ pub(crate) struct Told {
     pub(crate) dying: Vec<Life>,
     /// Tasks that nodes have held back, since they end their processes.
     pub(crate) held_back: BTreeSet<String>,
+    /// Tasks that were still held back when all was mended, and that a person had to resume.
+    pub(crate) resumed: BTreeSet<String>,
     /// Which tasks were taken on.
     pub(crate) taken_on: BTreeSet<String>,
     /// Why `run` failed, and how often.

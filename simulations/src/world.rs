@@ -346,11 +346,13 @@ impl<'a> World<'a> {
                 told.known.values().any(|known| known.get(*task) == Some(&TaskState::Quarantined))
             };
             let lost = told.lost.iter().filter(parked);
-            for task in lost.chain(told.held_back.iter().filter(held_back)) {
+            let held_back: Vec<String> = told.held_back.iter().filter(held_back).cloned().collect();
+            for task in lost.chain(&held_back) {
                 for host in &running {
                     self.site.order(host, Order::Resume { task: task.clone() });
                 }
             }
+            told.resumed.extend(held_back);
             return false;
         }
         let held = |host: &String| self.site.life(host).and_then(|life| told.held.get(&life));

@@ -300,6 +300,12 @@ impl<P> Claim<P> {
         }
     }
 
+    /// Somebody has resumed it after it was held back: it runs at once, and its deaths stay listed until it commits.
+    pub fn reprieve(&mut self) {
+        self.strikes = 0;
+        self.deaths.reopen(self.epoch);
+    }
+
     /// It has got past what ended processes before this claim, on nodes of a revision; with none, somebody says so.
     pub fn forgive(&mut self, revision: Option<u64>) {
         self.strikes = 0;

@@ -3,7 +3,8 @@
 //! A node that takes a task over from a dead process cannot tell whether the task ended that process, shared it with
 //! one that did, or was there when somebody killed it. So each death counts against every task in a step there. A task
 //! with [`SUSPECTS`] deaths runs again only on trial: alone among the suspects of its node. If that process dies too, the
-//! one on trial is held back. Among the others that death counts only against those that run and have not committed since an earlier one.
+//! one on trial is held back. That death also counts against the tasks that ran beside the trial: if one of them is held back later, the
+//! first task is tried again.
 
 use std::time::Duration;
 
@@ -102,6 +103,9 @@ pub struct Deaths {
     /// The task has got past all that ended processes under lower epochs.
     #[serde(rename = "p", default, skip_serializing_if = "is_default")]
     passed: Epoch,
+    /// A death on trial under a lower epoch holds the task back no longer.
+    #[serde(rename = "r", default, skip_serializing_if = "is_default")]
+    reopened: Epoch,
     /// Ascending.
     #[serde(
         rename = "d",
@@ -166,7 +170,9 @@ impl Deaths {
     pub fn standing(&self, count: u8, revision: u64) -> Standing {
         let had_it = || self.list.iter().any(|death| [0, revision].contains(&death.revision));
         match self.list.last() {
-            Some(last) if last.tried && had_it() => Standing::HeldBack,
+            Some(last) if last.tried && last.epoch >= self.reopened && had_it() => {
+                Standing::HeldBack
+            }
             _ if self.counted(count, revision) >= SUSPECTS => Standing::Suspect,
             _ => Standing::Free,
         }
@@ -191,6 +197,7 @@ impl Deaths {
     /// Takes in what somebody else knows. Who has the task on trial only its claimant says.
     pub fn join(&mut self, other: &Self) {
         self.passed = self.passed.max(other.passed);
+        self.reopened = self.reopened.max(other.reopened);
         self.all = self.all.max(other.all);
         self.list.extend(other.list.iter().cloned());
         let passed = self.passed;
@@ -251,6 +258,19 @@ impl Deaths {
         self.on_trial = false;
     }
 
+    /// The task that is held back under this epoch gets another trial. Its deaths stay listed, since they explain those of
+    /// its neighbours if it fails again.
+    pub fn reopen(&mut self, epoch: Epoch) {
+        self.reopened = self.reopened.max(epoch);
+    }
+
+    /// How long the task is expected to take to end a process, in milliseconds. Another task may have cut a trial short
+    /// that is repeated.
+    fn lived(&self) -> Option<u64> {
+        let last = self.list.last()?;
+        Some(if last.epoch < self.reopened { self.longest() } else { last.lived })
+    }
+
     /// Whether the task is on trial with whoever claims it from now on.
     #[must_use]
     pub fn tried(mut self, on_trial: bool) -> Self {
@@ -260,9 +280,9 @@ impl Deaths {
 
     /// A trial that the process has survived for so long is over, whether or not a step has ended.
     pub fn trial(&self) -> Duration {
-        // Somebody has resumed it: then the marks alone tell of earlier deaths.
+        // A build that lists no deaths has had it since: then the marks alone tell of them.
         let marked = || self.marks.iter().map(|mark| mark.lived).max().unwrap_or(0);
-        let last = at_most(self.list.last().map_or_else(marked, |last| last.lived));
+        let last = at_most(self.lived().unwrap_or_else(marked));
         let earlier = self.list.iter().map(|death| at_most(death.lived));
         earlier.filter(|lived| *lived <= last * SPREAD).fold(last, Duration::max) * 2
     }
@@ -272,7 +292,7 @@ impl Deaths {
     /// it is twice that time. Commits are not held back for longer than `held_back`.
     pub fn proof(&self, held_back: Duration, revision: u64) -> Duration {
         let marked = self.mark(revision).map_or(0, |mark| mark.lived);
-        let lived = self.list.last().map_or(0, |last| last.lived).max(marked);
+        let lived = self.lived().unwrap_or(0).max(marked);
         let proof = if self.on_trial { at_most(lived) * 2 } else { at_most(lived) * 5 / 4 };
         proof.min(held_back)
     }
@@ -286,6 +306,13 @@ impl Deaths {
     pub fn are_explained_by(&self, held_back: &Self) -> bool {
         let ended = held_back.list.last().is_some_and(|last| last.tried);
         ended && self.list.iter().all(|death| held_back.lists(death.process))
+    }
+
+    /// Whether a task that was held back later ran beside the trial that this task is held back for: either may have
+    /// ended that process.
+    pub fn are_doubted_by(&self, held_back: &Self) -> bool {
+        let ended = held_back.list.last().is_some_and(|last| last.tried);
+        ended && held_back.share_last_of(self) && !self.share_last_of(held_back)
     }
 
     /// Whether the last process that died with another task is among these.

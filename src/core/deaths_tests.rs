@@ -26,10 +26,11 @@ fn death() -> impl Strategy<Value = Death> {
 
 /// As processes can come to write it.
 pub(crate) fn deaths() -> impl Strategy<Value = Deaths> {
-    (prop::collection::vec(death(), 0..12), 0..12u64, prop::option::of(0..3u64)).prop_map(
-        |(list, passed, on)| {
+    (prop::collection::vec(death(), 0..12), 0..12u64, prop::option::of(0..3u64), 0..12u64).prop_map(
+        |(list, passed, on, reopened)| {
             let mut deaths = Deaths::default();
             list.into_iter().for_each(|death| deaths.add(death));
+            deaths.reopen(Epoch(reopened));
             if passed > 6 {
                 deaths.pass(Epoch(passed - 6), on);
             }
@@ -75,6 +76,17 @@ proptest! {
         };
         prop_assert_eq!(after.standing(0, next.revision), expected);
         prop_assert!(after.trial() >= Duration::from_millis(next.lived.min(1 << 29)));
+    }
+
+    /// A new trial lasts for twice the longest time, whoever tells of the old one once more.
+    #[test]
+    fn a_reopened_trial_holds_nothing_back_and_forgets_nothing(a in deaths()) {
+        let mut reopened = a.clone();
+        reopened.reopen(Epoch(12));
+        let known = joined(&reopened, &a);
+        prop_assert!((0..3).all(|revision| known.standing(0, revision) != Standing::HeldBack));
+        prop_assert_eq!(known.told(), a.told());
+        prop_assert!(known.trial() >= Duration::from_millis(a.longest().min(1 << 28) * 2));
     }
 
     /// One that ended no process of a revision is tried by nodes of that.

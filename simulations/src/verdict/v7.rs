@@ -14,20 +14,26 @@ pub(super) fn judge(verdict: &mut Verdict, record: &Record, around: &Circumstanc
         |task: &str| around.errands.get(task).is_some_and(|(_, e)| e.kills_in.is_some());
     let killers = around.errands.keys().filter(|task| is_killer(task));
     let told = around.told;
-    for killer in killers.clone() {
+    let count = killers.clone().count();
+    for killer in killers {
         let ended = || told.killed.iter().filter(|(_, task)| *task == killer).map(|(life, _)| life);
-        verdict.check(Invariant::V7Processes, ended().count() <= PROCESSES, || {
+        // A task gets a new trial for each other killer that ran beside its trial, which saves that killer a process.
+        let is_within =
+            ended().count() < PROCESSES + count && told.killed.len() <= PROCESSES * count;
+        verdict.check(Invariant::V7Processes, is_within, || {
             let lives: Vec<String> = ended().map(ToString::to_string).collect();
-            format!("{killer} ended {}", lives.join(", "))
+            format!("{killer} ended {}, of {} processes", lives.join(", "), told.killed.len())
         });
     }
     let is_careless = around.timeline.processes.iter().any(|p| p.fields != Fields::First);
     // Behind a cut others go on from what they have.
-    if killers.count() == 0 && !is_careless || !around.reach.is_whole() {
+    if count == 0 && !is_careless || !around.reach.is_whole() {
         return;
     }
     for task in around.errands.keys().filter(|task| !is_killer(task)) {
-        verdict.check(Invariant::V7Work, !told.held_back.contains(task), || {
+        // A second killer can end the process in which a neighbour is on trial: the neighbour has to go on by itself then.
+        let held_back = if count > 1 { &told.resumed } else { &told.held_back };
+        verdict.check(Invariant::V7Work, !held_back.contains(task), || {
             format!("{task} is held back, and ended no process")
         });
     }

@@ -81,7 +81,9 @@ mod relief;
 #[path = "handover/transfer.rs"]
 mod transfer;
 
-// Its node is gone: `evidence`, `takeover`; `blame` and `trials` if it may have ended the process.
+// Its node is gone: `evidence`, `takeover`; `blame`, `trials` and `acquittal` if it may have ended the process.
+#[path = "takeover/acquittal.rs"]
+mod acquittal;
 #[path = "takeover/blame.rs"]
 mod blame;
 #[path = "takeover/evidence.rs"]

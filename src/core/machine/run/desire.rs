@@ -235,7 +235,10 @@ impl Task {
                 let held_back = *local.phase() == Phase::Quarantined;
                 self.unpark(env);
                 if let Some(local) = &mut self.local {
-                    local.draft.forgive(None);
+                    match held_back {
+                        true => local.draft.reprieve(),
+                        false => local.draft.forgive(None),
+                    }
                     // If it ends one more process, it is held back at once.
                     local.set_on_trial(held_back);
                     local.arrival.resumed =

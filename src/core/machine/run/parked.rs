@@ -51,7 +51,7 @@ impl Task {
         self.set_kept(env, phase.clone(), note.clone());
         match *phase {
             Phase::Quarantined => {
-                env.trials.held_back.insert(self.name.clone());
+                env.trials.held_back.entry(self.name.clone()).or_insert(env.now.at);
                 env.tell(Notice::Quarantined { name: self.name.clone(), why: note });
             }
             Phase::Parked { .. } => env.tell(Notice::Parked { name: self.name.clone(), why: note }),

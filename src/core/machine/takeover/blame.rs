@@ -55,7 +55,7 @@ impl Task {
         // A build that lists no deaths drops those that it was told of.
         let same = self.claims.iter().filter(|claim| claim.run == top.run);
         same.for_each(|claim| deaths.join(&claim.deaths));
-        if top.strikes == 0 && deaths.count() > 0 {
+        if top.strikes == 0 && top.deaths.count() == 0 && deaths.count() > 0 {
             deaths.pass(top.epoch, Some(env.revision_of(&top.session)));
         }
         let mut deaths = deaths.tried(false);
@@ -115,17 +115,14 @@ impl Task {
             self.blame.cut = Some(Box::new((run.spec.run, cut)));
         }
         let mut deaths = run.deaths.known.clone().tried(false);
-        let tried = on_trial == Some(&self.name);
-        if let Some(running) = env.died_with(run)
-            && (on_trial.is_none() || tried || deaths.count() > 0)
-        {
+        if let Some(running) = env.died_with(run) {
             deaths.add(Death {
                 epoch: running.epoch,
                 node: env.config.me.node.clone(),
                 lived: running.lived(env.config.alive_ms, env.now.wall_ms),
                 revision: running.revision,
                 process: process(running.nonce),
-                tried,
+                tried: on_trial == Some(&self.name),
             });
         }
         if !deaths.is_empty() {
@@ -220,10 +217,9 @@ impl Env {
         let on_trial = self.trials.others.get(session).is_some_and(|(_, tried)| tried != name);
         let blocking = self.members.get(session).map(|peer| &peer.blocking);
         let others_block = blocking.is_some_and(|by| !by.is_empty() && !by.contains(name));
-        // It has not committed since an earlier death, and did not wait for a trial: it ran beside the one on trial.
-        let waits = claim.strikes >= SUSPECTS && claim.phase != Phase::Running;
-        let is_unproven = claim.strikes > 0 && !waits;
-        let is_innocent = (on_trial && !is_unproven || others_block) && !planted(Bug::AllBlamed);
+        // A suspect waits for its own trial. Any other task runs beside the trial, and may be a second killer.
+        let waits = on_trial && claim.strikes >= SUSPECTS && claim.phase != Phase::Running;
+        let is_innocent = (waits || others_block) && !planted(Bug::AllBlamed);
         is_in_hand(&claim.phase)
             && *session != self.config.me
             && !(claim.resting || is_innocent || self.was_stopped(session))

@@ -1,4 +1,4 @@
-//! Trials (Rule 28): which suspect runs next, which task is held back, and when the others are free.
+//! Trials (Rule 28): which suspect runs next, and which task is held back.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use super::task::Task;
 use super::{Env, Machine};
 use crate::rules::branch::Position;
 use crate::rules::claim::{Claim, Phase};
-use crate::rules::deaths::{Deaths, SUSPECTS, Standing};
+use crate::rules::deaths::{SUSPECTS, Standing};
 use crate::rules::ids::{Name, NodeId, SessionId};
 use crate::rules::io::{Cause, Gone, Notice};
 use crate::rules::members::Peer;
@@ -31,9 +31,9 @@ pub(super) struct Trials {
     /// What this node has on trial, or had last.
     mine: Option<Name>,
     /// Suspects kept here.
-    waiting: BTreeSet<Name>,
-    /// Tasks that were held back, here or elsewhere; some may have gone on since.
-    pub(super) held_back: BTreeSet<Name>,
+    pub(super) waiting: BTreeSet<Name>,
+    /// Tasks that were held back, here or elsewhere, and since when that is known here. Some may have gone on since.
+    pub(super) held_back: BTreeMap<Name, Time>,
     /// No other node is there, and a person was told that suspects wait for one.
     stands_still: bool,
     /// The most processes that have died with a task which started here since the last tick.
@@ -42,10 +42,10 @@ pub(super) struct Trials {
 
 impl Trials {
     /// Takes in a session's newest claim of a name.
-    fn learn(&mut self, claim: &Claim) {
+    fn learn(&mut self, claim: &Claim, now: Time) {
         let Claim { name, session, number, .. } = claim;
         if claim.phase == Phase::Quarantined {
-            self.held_back.insert(name.clone());
+            self.held_back.entry(name.clone()).or_insert(now);
         }
         let known = self.others.get(session);
         if claim.deaths.is_on_trial() && claim.phase.is_held() {
@@ -88,7 +88,7 @@ impl Task {
         if is_in_hand(&claim.phase) && old.is_none_or(is_new) {
             (self.blame.heard, self.blame.paroled) = (Some(env.now.at), false);
         }
-        env.trials.learn(claim);
+        env.trials.learn(claim, env.now.at);
     }
 
     /// Whether a kept name waits for its trial, and not for another node.
@@ -166,27 +166,6 @@ impl Task {
         }
     }
 
-    /// Gives a task that is held back here a new trial, if another one was in all its processes and has ended a later one on trial.
-    fn acquit(&mut self, env: &mut Env, found: &[Deaths]) {
-        let Some(local) = &mut self.local else { return };
-        let deaths = &local.draft.deaths;
-        let is_culprit =
-            |other: &Deaths| deaths.are_explained_by(other) && !other.are_explained_by(deaths);
-        let kept = local.lies_here();
-        if kept
-            && *local.phase() == Phase::Quarantined
-            && deaths.count() > 0
-            && found.iter().any(is_culprit)
-        {
-            local.draft.forgive(None);
-            local.draft.strikes = SUSPECTS;
-            let note =
-                "it is tried again: another task has ended the processes that it was held back for";
-            env.tell(Notice::Warning(format!("{}: {note}", self.name)));
-            self.set_kept(env, Still::parked(false), note.to_owned());
-        }
-    }
-
     /// A trial is over when its process has lived for long enough.
     pub(super) fn look_trial(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
@@ -249,59 +228,9 @@ impl Machine {
         )));
     }
 
-    /// Once the task is found that ended their processes, the other suspects wait no longer; nor does a task that was held
-    /// back in its place.
-    fn clear_suspects(&mut self) {
-        let mut found = Vec::new();
-        self.env.trials.held_back.retain(|name| {
-            let owner = self.tasks.get(name).and_then(|task| task.claims.owner());
-            let held_back = owner.filter(|owner| owner.phase == Phase::Quarantined);
-            found.extend(held_back.map(|owner| owner.deaths.clone()));
-            held_back.is_some()
-        });
-        for name in self.env.trials.held_back.clone() {
-            self.on(&name, |task, env| task.acquit(env, &found));
-        }
-        // A second killer among them would end two more processes at once: without a disk a third has to be there.
-        if found.is_empty()
-            || !self.env.config.durable && self.env.others_there() < usize::from(SUSPECTS)
-        {
-            return;
-        }
-        // Else there may be another one of its kind.
-        let is_explained = |task: &Task| {
-            let blamed = task.claims.owner().filter(|owner| owner.strikes > 0);
-            blamed.is_none_or(|owner| found.iter().any(|by| owner.deaths.are_explained_by(by)))
-        };
-        if self.env.trials.waiting.is_empty() || !self.tasks.iter().all(is_explained) {
-            return;
-        }
-        for name in self.env.trials.waiting.clone() {
-            self.on(&name, |task, env| {
-                let is_suspect = task.is_suspect(env);
-                let Some(local) = task.local.as_deref_mut() else { return };
-                // Without a disk, quick trials are worth their time: they find a second killer for one process.
-                let since = local.parking.as_ref().and_then(|parking| parking.since);
-                let has_waited = since.is_some_and(|since| {
-                    env.now.at.since(since) >= env.config.timing.silence_floor / 2
-                });
-                if is_suspect && (env.config.durable || has_waited) {
-                    // One that ran beside the trial may be the true killer: only a commit ends its count.
-                    if found.iter().any(|by| local.draft.deaths.share_last_of(by)) {
-                        task.blame.paroled = true;
-                    } else {
-                        local.draft.forgive(None);
-                    }
-                    env.trials.waiting.remove(&task.name);
-                    task.publish(env);
-                }
-            });
-        }
-    }
-
     /// Tries the next suspect, if nobody else's work is at risk.
     pub(super) fn next_trial(&mut self) {
-        self.clear_suspects();
+        self.acquit();
         if self.env.trials.waiting.is_empty()
             || self.env.said.state != NodeState::Up
             || self.is_trying()

@@ -106,3 +106,80 @@ fn a_death_counts_although_the_task_was_last_heard_to_recover() {
     world.run_for(S);
     assert_eq!(world.claim_of(&world.runner("a"), "a").unwrap().deaths.all(), 1);
 }
+
+/// "q" runs beside a trial when it first ends a process: nobody can tell then that the task on trial did not.
+#[test]
+fn no_neighbour_stays_held_back_for_a_second_killer_beside_its_trial() {
+    let mut misjudged = 0;
+    for (n, later) in [4, 5].into_iter().flat_map(|n| [300, 450, 650, 900].map(|ms| (n, MS * ms))) {
+        let what = format!("{n} nodes, q {later:?} after p");
+        let mut cluster = Supervised::new(1, n, &setup(true), MS * 200, S * 5);
+        cluster.world.start(&cluster.nodes[1].clone(), "q");
+        cluster.run_for(S);
+        cluster.poison(&["p"], MS * 300);
+        cluster.run_for(later);
+        cluster.world.poison.insert(name("q"));
+        cluster.run_for(S * 40);
+        cluster.assert_neighbours(&what);
+        for killer in ["p", "q"] {
+            assert_eq!(cluster.phase(killer), Some(Phase::Quarantined), "{what}: {killer}");
+        }
+        assert!(cluster.deaths.len() <= 6, "{what}: {:?}", cluster.deaths);
+        misjudged += usize::from(cluster.quarantined().iter().any(|task| task.starts_with('n')));
+    }
+    assert!(misjudged > 0, "no neighbour was ever on trial beside q");
+}
+
+/// Kills from outside have made suspects of tasks in long steps.
+#[test]
+fn a_task_on_trial_does_not_stay_held_back_for_a_killer_that_came_by() {
+    for durable in [false, true] {
+        let mut cluster = Supervised::new(7, 5, &setup(durable), S * 1000, S);
+        for _ in 0..2 {
+            cluster.world.crash(&cluster.world.runner("n00"));
+            cluster.run_for(S * 5);
+        }
+        let is_tried = |task: &String| {
+            let owner = cluster.world.owner(&cluster.living()[0], task);
+            owner.is_some_and(|owner| owner.deaths.is_on_trial())
+        };
+        let tried = (0..NEIGHBOURS).map(neighbour).find(is_tried).unwrap();
+        let at = cluster.world.runner(&tried);
+        let lands_there = |task: &String| {
+            cluster.world.steps.insert(name(task), MS * 100);
+            cluster.world.start(&at, task);
+            cluster.world.run_for(MS * 10);
+            cluster.world.runner(task) == at
+        };
+        let killer = (0..50).map(|i| format!("p{i}")).find(lands_there).unwrap();
+        cluster.world.poison.insert(name(&killer));
+        cluster.run_for(S * 60);
+        assert!(cluster.quarantined().contains(&tried), "durable: {durable}");
+        assert_eq!(
+            (cluster.phase(&killer), cluster.deaths.len()),
+            (Some(Phase::Quarantined), 2 + 3)
+        );
+        cluster.assert_neighbours(&format!("durable: {durable}"));
+    }
+}
+
+/// Their trials would take twice as long as somebody took to resume it, one after the other.
+#[test]
+fn neighbours_in_long_steps_do_not_wait_for_trials_when_a_killer_is_resumed_in_vain() {
+    for durable in [false, true] {
+        let mut cluster = Supervised::new(7, 3, &setup(durable), S * 1000, S);
+        cluster.poison(&["p"], MS * 100);
+        for died in 3..6 {
+            cluster.run_for(S * 12);
+            if died > 3 {
+                cluster.assert_neighbours(&format!("durable: {durable}, {died} deaths"));
+            }
+            cluster.run_for(S * 30);
+            assert_eq!(
+                (cluster.phase("p"), cluster.deaths.len()),
+                (Some(Phase::Quarantined), died)
+            );
+            cluster.world.want(&cluster.living()[0], "p", Want::Run);
+        }
+    }
+}
