@@ -300,7 +300,7 @@ impl<P> Claim<P> {
         }
     }
 
-    /// Somebody has resumed it after it was held back: it runs at once, and its deaths stay listed until it commits.
+    /// It was held back, and is to be tried again: see [`Deaths::reopen`].
     pub fn reprieve(&mut self) {
         self.strikes = 0;
         self.deaths.reopen(self.epoch);

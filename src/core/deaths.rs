@@ -103,7 +103,7 @@ pub struct Deaths {
     /// The task has got past all that ended processes under lower epochs.
     #[serde(rename = "p", default, skip_serializing_if = "is_default")]
     passed: Epoch,
-    /// A death on trial under a lower epoch holds the task back no longer.
+    /// Deaths under lower epochs count no longer, and are listed only to explain those of other tasks.
     #[serde(rename = "r", default, skip_serializing_if = "is_default")]
     reopened: Epoch,
     /// Ascending.
@@ -152,7 +152,11 @@ impl Deaths {
 
     /// How many count.
     pub fn count(&self) -> u8 {
-        u8::try_from(self.list.len()).unwrap_or(u8::MAX)
+        u8::try_from(self.counting().count()).unwrap_or(u8::MAX)
+    }
+
+    fn counting(&self) -> impl Iterator<Item = &Death> {
+        self.list.iter().filter(|death| death.epoch >= self.reopened)
     }
 
     /// How many processes died with the task since its run began, whatever it got past.
@@ -168,11 +172,9 @@ impl Deaths {
     /// The consequence on nodes of a revision, where `count` processes have died: builds that list no deaths count them all
     /// the same. What has ended processes of one revision may be mended in another.
     pub fn standing(&self, count: u8, revision: u64) -> Standing {
-        let had_it = || self.list.iter().any(|death| [0, revision].contains(&death.revision));
-        match self.list.last() {
-            Some(last) if last.tried && last.epoch >= self.reopened && had_it() => {
-                Standing::HeldBack
-            }
+        let had_it = || self.counting().any(|death| [0, revision].contains(&death.revision));
+        match self.counting().last() {
+            Some(last) if last.tried && had_it() => Standing::HeldBack,
             _ if self.counted(count, revision) >= SUSPECTS => Standing::Suspect,
             _ => Standing::Free,
         }
@@ -258,10 +260,11 @@ impl Deaths {
         self.on_trial = false;
     }
 
-    /// The task that is held back under this epoch gets another trial. Its deaths stay listed, since they explain those of
-    /// its neighbours if it fails again.
+    /// The task that is held back under this epoch gets another trial. Its deaths count no longer, but stay listed: they
+    /// explain those of its neighbours if it fails again.
     pub fn reopen(&mut self, epoch: Epoch) {
         self.reopened = self.reopened.max(epoch);
+        self.marks.iter_mut().for_each(|mark| mark.passed = mark.passed.max(epoch));
     }
 
     /// How long the task is expected to take to end a process, in milliseconds. Another task may have cut a trial short
@@ -332,7 +335,7 @@ impl Deaths {
 
     /// Where processes died, and after how long, for people.
     pub fn told(&self) -> String {
-        let told = self.list.iter().map(|death| {
+        let told = self.counting().map(|death| {
             let Death { node, lived, .. } = death;
             format!("{node} after {}.{} s", lived / 1000, lived % 1000 / 100)
         });

@@ -30,7 +30,7 @@ pub(crate) fn deaths() -> impl Strategy<Value = Deaths> {
         |(list, passed, on, reopened)| {
             let mut deaths = Deaths::default();
             list.into_iter().for_each(|death| deaths.add(death));
-            deaths.reopen(Epoch(reopened));
+            deaths.reopen(Epoch(reopened.saturating_sub(6)));
             if passed > 6 {
                 deaths.pass(Epoch(passed - 6), on);
             }
@@ -80,12 +80,12 @@ proptest! {
 
     /// A new trial lasts for twice the longest time, whoever tells of the old one once more.
     #[test]
-    fn a_reopened_trial_holds_nothing_back_and_forgets_nothing(a in deaths()) {
+    fn reopened_deaths_count_no_longer_and_stay_listed(a in deaths()) {
         let mut reopened = a.clone();
         reopened.reopen(Epoch(12));
         let known = joined(&reopened, &a);
         prop_assert!((0..3).all(|revision| known.standing(0, revision) != Standing::HeldBack));
-        prop_assert_eq!(known.told(), a.told());
+        prop_assert_eq!((known.count(), known.longest()), (0, a.longest()));
         prop_assert!(known.trial() >= Duration::from_millis(a.longest().min(1 << 28) * 2));
     }
 

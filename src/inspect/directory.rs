@@ -28,12 +28,11 @@ pub fn read_directory(path: impl AsRef<Path>) -> Result<Directory, ReadDirectory
     let is_set_aside = found.died_opening >= 2;
     let on_trial =
         |run: &StoredRun| run.deaths.known.is_on_trial() && died_with(&found, run).is_some();
-    let any_trial = found.runs.iter().any(on_trial);
     let runs = found.runs.iter().enumerate().map(|(at, run)| {
         // The runs of a name are in ascending order.
         let is_replaced =
             found.runs.get(at + 1).is_some_and(|next| next.spec.name == run.spec.name);
-        let standing = standing(&found, run, on_trial(run), any_trial);
+        let standing = standing(&found, run, on_trial(run));
         kept(run, is_replaced, standing)
     });
     let runs = runs.collect();
@@ -285,11 +284,9 @@ fn died_with<'a>(found: &Peeked, run: &'a StoredRun) -> Option<&'a Running> {
 }
 
 /// Counts deaths as the next process does in `Task::load_deaths` (Rule 28).
-fn standing(found: &Peeked, run: &StoredRun, tried: bool, any_trial: bool) -> Standing {
+fn standing(found: &Peeked, run: &StoredRun, tried: bool) -> Standing {
     let mut known = run.deaths.known.clone();
-    if let Some(running) = died_with(found, run)
-        && (!any_trial || tried || known.count() > 0)
-    {
+    if let Some(running) = died_with(found, run) {
         known.add(Death {
             epoch: running.epoch,
             node: found.node.clone(),

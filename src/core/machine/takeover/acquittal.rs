@@ -66,7 +66,8 @@ impl Task {
             deaths.are_doubted_by(killer) && (is_settled || deaths.are_explained_by(killer))
         });
         if is_doubted && local.lies_here() && *local.phase() == Phase::Quarantined {
-            local.draft.deaths.reopen(local.draft.epoch);
+            local.draft.reprieve();
+            local.draft.strikes = SUSPECTS;
             let note = "it is tried again: another task, which is held back now, may have ended the process that it was \
                         held back for";
             env.tell(Notice::Warning(format!("{}: {note}", self.name)));

@@ -55,7 +55,7 @@ impl Task {
         // A build that lists no deaths drops those that it was told of.
         let same = self.claims.iter().filter(|claim| claim.run == top.run);
         same.for_each(|claim| deaths.join(&claim.deaths));
-        if top.strikes == 0 && top.deaths.count() == 0 && deaths.count() > 0 {
+        if top.strikes == 0 && deaths.count() > 0 {
             deaths.pass(top.epoch, Some(env.revision_of(&top.session)));
         }
         let mut deaths = deaths.tried(false);

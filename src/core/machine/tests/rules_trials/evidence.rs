@@ -163,6 +163,26 @@ fn a_task_on_trial_does_not_stay_held_back_for_a_killer_that_came_by() {
     }
 }
 
+/// The first release reads the count, and would hold the task back at its next start.
+#[test]
+fn old_deaths_do_not_count_against_a_task_that_was_mended_and_resumed() {
+    for durable in [false, true] {
+        let mut cluster = Supervised::new(7, 3, &setup(durable), MS * 300, S);
+        cluster.poison(&["p"], MS * 100);
+        cluster.run_for(S * 20);
+        cluster.world.poison.clear();
+        cluster.world.steps.insert(name("p"), S * 1000);
+        cluster.world.want(&cluster.living()[0], "p", Want::Run);
+        for strikes in [0, 1] {
+            cluster.run_for(S * 5);
+            let runner = cluster.world.runner("p");
+            let claim = cluster.world.claim_of(&runner, "p").unwrap();
+            assert_eq!((claim.strikes, claim.deaths.is_on_trial()), (strikes, false));
+            cluster.world.crash(&runner);
+        }
+    }
+}
+
 /// Their trials would take twice as long as somebody took to resume it, one after the other.
 #[test]
 fn neighbours_in_long_steps_do_not_wait_for_trials_when_a_killer_is_resumed_in_vain() {
