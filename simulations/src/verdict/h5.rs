@@ -137,7 +137,7 @@ fn bound(gap: &Gap, next: &Span, spans: &[Span], around: &Circumstances<'_>) -> 
 }
 
 /// How long a task may stand by if the store has only just come back at `since`, and else zero: a call from before runs into
-/// its timeout, and then the store may name a holder that has no copy (Rule 30.3).
+/// its timeout, and then the store may name a holder that has no copy (Rule 30).
 fn store_bound(since: Nanos, around: &Circumstances<'_>) -> Nanos {
     let outages =
         around.timeline.happenings.iter().filter(|fault| fault.kind == FaultKind::StoreAway);
