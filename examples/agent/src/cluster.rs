@@ -41,6 +41,8 @@ pub struct Settings {
 pub struct Cluster {
     settings: Settings,
     address: SocketAddr,
+    /// Keeps this cluster apart from others of the same name, such as that of a second show.
+    secret: String,
     /// The oldest comes first.
     members: Vec<(Process<Addresses>, Addresses)>,
     front: watch::Sender<Vec<SocketAddr>>,
@@ -54,14 +56,20 @@ impl Cluster {
         let listener = listener.with_context(|| format!("port {}: set PORT", settings.port))?;
         let (address, (front, nodes)) = (listener.local_addr()?, watch::channel(Vec::new()));
         tokio::spawn(front::serve(listener, nodes));
+        let secret = format!("{:032x}", rand::random::<u128>());
         let mut cluster =
-            Self { settings, address, members: Vec::new(), front, revision: 1, started: 0 };
+            Self { settings, address, secret, members: Vec::new(), front, revision: 1, started: 0 };
         cluster.fill().await?;
         Ok(cluster)
     }
 
     pub fn url(&self) -> String {
         format!("http://{}", self.address)
+    }
+
+    /// The addresses at which the nodes gossip, the oldest node first.
+    pub fn gossip(&self) -> Vec<SocketAddr> {
+        self.members.iter().map(|(_, at)| at.gossip).collect()
     }
 
     /// Replaces every node by one of the next revision, the new one first. Returns that revision.
@@ -78,16 +86,20 @@ impl Cluster {
 
     /// Sends SIGKILL to the node that runs a conversation, and replaces it. Returns its name.
     pub async fn crash(&mut self, chat: &str) -> Result<String> {
-        let request = Request::get(format!("{}/admin/api/task?name=chat/{chat}", self.url()));
-        let response = sse::send(request.body(Body::empty())?).await?;
-        let task: serde_json::Value =
-            serde_json::from_slice(&to_bytes(response.into_body(), 1 << 16).await?)?;
+        let task = self.get(&format!("/admin/api/task?name=chat/{chat}")).await?;
         // Somebody may have cancelled the conversation: then any node will do.
         let owner = self.members.iter().position(|(process, _)| task["node"] == process.name());
         let mut victim = self.remove(owner.unwrap_or(0));
         victim.kill().await?;
         self.fill().await?;
         Ok(victim.name().to_owned())
+    }
+
+    /// Fetches JSON from a path of the service.
+    pub async fn get(&self, path: &str) -> Result<serde_json::Value> {
+        let request = Request::get(format!("{}{path}", self.url()));
+        let response = sse::send(request.body(Body::empty())?).await?;
+        Ok(serde_json::from_slice(&to_bytes(response.into_body(), 1 << 16).await?)?)
     }
 
     /// Sends JSON to a path of the service, as the page does.
@@ -112,9 +124,10 @@ impl Cluster {
         let name = format!("node-{}", self.started);
         let mut command = Command::new(&self.settings.program);
         command.arg("node").env("NODE", &name).env_remove("SEED");
+        command.env("CLUSTER_KEY", &self.secret);
         command.env("HANDOVER_REVISION", format!("r{}", self.revision));
         command.env("MODEL_URL", &self.settings.model_url).env("MODEL", &self.settings.model);
-        let seeds: Vec<String> = self.members.iter().map(|(_, at)| at.gossip.to_string()).collect();
+        let seeds: Vec<String> = self.gossip().iter().map(ToString::to_string).collect();
         if !seeds.is_empty() {
             command.env("SEED", seeds.join(","));
         }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use handover::{Node, Seeds, signal};
+use handover::{Key, Node, Seeds, signal};
 use handover_admin::Admin;
 use tokio::net::TcpListener;
 
@@ -22,6 +22,7 @@ pub async fn serve(ready: impl FnOnce(Addresses) + Send + 'static) -> Result<u8>
     let model = Model::new(&setting("MODEL_URL")?, &setting("MODEL")?)?;
     let node = Node::builder("agent")
         .node_id(setting("NODE")?)
+        .key(Key::from_secret(&setting("CLUSTER_KEY")?)?)
         .seeds(var("SEED").map_or(Seeds::None, Seeds::Dns))
         .accept_delay(Duration::from_millis(500)) // the show's load balancer notices at once
         .task(Conversation(model.clone()))

@@ -13,6 +13,8 @@ use agent::model::Role::{Assistant, User};
 use agent::stand_in;
 use axum::http::StatusCode;
 use serde_json::json;
+use tokio::net::UdpSocket;
+use tokio::time::timeout;
 
 use self::browser::Browser;
 use self::script::Script;
@@ -113,4 +115,36 @@ async fn the_stand_in_talks_on_through_a_deploy_and_a_crash() {
     ] {
         assert_eq!(cluster.put(path, &body).await.unwrap(), status, "{path}");
     }
+}
+
+/// Nodes look for a killed peer at its port, and the system may give that port to a node of another show.
+#[tokio::test]
+async fn two_shows_on_one_machine_stay_apart() {
+    let model = stand_in::start(Duration::from_millis(10)).await.unwrap();
+    let (mut first, second) = tokio::join!(cluster(model.clone(), 0), cluster(model, 0));
+    let freed = loop {
+        let before = first.gossip();
+        first.crash("test").await.unwrap();
+        let killed = before.into_iter().find(|at| !first.gossip().contains(at));
+        // Another process may have been quicker.
+        if let Some(killed) = killed
+            && let Ok(socket) = UdpSocket::bind(killed).await
+        {
+            break socket;
+        }
+    };
+
+    let mut datagram = vec![0; 1 << 16];
+    let refused = async {
+        loop {
+            let len = freed.recv(&mut datagram).await.unwrap();
+            freed.send_to(&datagram[..len], second.gossip()[0]).await.unwrap();
+            let overview = second.get("/admin/api/overview").await.unwrap();
+            assert_eq!(overview["nodes"].as_array().unwrap().len(), 3, "{overview:#}");
+            if overview["troubles"].to_string().contains("stranger") {
+                break;
+            }
+        }
+    };
+    timeout(PATIENCE, refused).await.expect("the second show refuses the first one's datagrams");
 }
