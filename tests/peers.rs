@@ -96,7 +96,7 @@ fn node(id: &str, seeds: impl Into<Seeds>, steps: &Steps) -> NodeBuilder {
     timing.solo_after = Duration::from_millis(200);
     // Steps that wait end when their test says so.
     timing.stop_grace = SOON * 2;
-    Node::builder("peers")
+    Node::builder(observer::cluster_name())
         .node_id(id)
         .seeds(seeds)
         .revision("r1")

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use handover::{Cx, Mode, Node, NodeBuilder, Result, Step, Strategy, Task, Timing};
 use handover_admin::systemd::{self, Notifier};
+use observer::cluster_name;
 use tempfile::TempDir;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
@@ -106,13 +107,13 @@ impl Task for Slow {
 fn builder(id: &str) -> NodeBuilder {
     let mut timing = Timing::default();
     timing.solo_after = Duration::from_secs(2);
-    Node::builder("systemd").node_id(id).revision("1").timing(timing).task(Slow::new())
+    Node::builder(cluster_name()).node_id(id).revision("1").timing(timing).task(Slow::new())
 }
 
 #[tokio::test]
 async fn a_drain_is_counted_and_only_tasks_that_move_earn_time() {
     let (systemd, slow) = (Systemd::new(), Slow::new());
-    let old = Node::builder("systemd").node_id("old").revision("1").task(slow.clone());
+    let old = Node::builder(cluster_name()).node_id("old").revision("1").task(slow.clone());
     let old = old.drain_budget(PATIENCE * 5).start().await.unwrap();
     systemd.notifier().spawn(&old);
     assert_eq!(count(&systemd.until("READY=1").await, "STOPPING=1"), 0);

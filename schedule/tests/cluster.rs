@@ -40,7 +40,8 @@ impl Tick {
         let (schedules, mut timing) = (schedules.unwrap(), Timing::default());
         (timing.gossip_interval, timing.boot_wait) = (Duration::from_millis(100), Duration::ZERO);
         timing.solo_after = Duration::from_millis(50);
-        let mut node = Node::builder("clock").node_id(id).revision("r1").timing(timing);
+        let node = Node::builder(observer::cluster_name()).node_id(id);
+        let mut node = node.revision("r1").timing(timing);
         if let Some(store) = store {
             node = node.store(store.clone());
         }

@@ -55,7 +55,7 @@ impl Host {
     pub(super) async fn start(id: &str, others: &[&Self], journal: &Journal, setup: Setup) -> Self {
         let cut = Arc::new(Cut::default());
         let seeds: Vec<_> = others.iter().map(|host| host.node.address()).collect();
-        let builder = Node::builder("metrics")
+        let builder = Node::builder(observer::cluster_name())
             .node_id(id)
             .seeds(Seeds::Addresses(seeds))
             .revision(setup.revision)

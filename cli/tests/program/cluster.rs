@@ -35,7 +35,8 @@ impl Cluster {
     pub(crate) async fn with(nodes: usize, change: impl Fn(NodeBuilder) -> NodeBuilder) -> Self {
         let (mut members, work) = (Vec::<Member>::new(), Work::default());
         for id in ["a", "b", "c"].into_iter().take(nodes) {
-            let mut node = builder(id, &work).drain_budget(Duration::from_secs(80));
+            let node = builder(&observer::cluster_name(), id, &work);
+            let mut node = node.drain_budget(Duration::from_secs(80));
             if let Some(first) = members.first() {
                 node = node.seeds(first.node.address());
             }

@@ -87,7 +87,7 @@ const CHILD_DIRECTORY: &str = "HANDOVER_TEST_DIRECTORY";
 #[ignore = "the process that the next test kills"]
 async fn a_node_to_kill() {
     let Some(path) = std::env::var_os(CHILD_DIRECTORY) else { return };
-    let node = builder("a", &Work::default()).data_dir(path).start().await.unwrap();
+    let node = builder("shop", "a", &Work::default()).data_dir(path).start().await.unwrap();
     node.wait_ready().await.unwrap();
     let mut done = Vec::new();
     for (name, does) in [("goes", Does::Three), ("rests", Does::Three), ("done", Does::Finish)] {
@@ -142,7 +142,7 @@ async fn a_killed_nodes_directory_tells_what_its_next_process_does() {
     let written = found.runs[1].checkpoint.as_ref().unwrap().written_unix_ms;
     assert!(found.alive_unix_ms.unwrap().abs_diff(written) < 90_000);
 
-    let node = builder("a", &Work::default()).data_dir(path).start().await.unwrap();
+    let node = builder("shop", "a", &Work::default()).data_dir(path).start().await.unwrap();
     for (name, state) in
         [("done", TaskState::Finished), ("goes", TaskState::Running), ("rests", TaskState::Paused)]
     {

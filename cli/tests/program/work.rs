@@ -66,12 +66,12 @@ impl Task for Work {
     }
 }
 
-pub(crate) fn builder(id: &str, work: &Work) -> NodeBuilder {
+pub(crate) fn builder(cluster: &str, id: &str, work: &Work) -> NodeBuilder {
     let mut timing = Timing::default();
     timing.gossip_interval = Duration::from_millis(100);
     timing.solo_after = Duration::from_millis(50);
     timing.boot_wait = Duration::ZERO;
-    Node::builder("shop").node_id(id).revision("r1").timing(timing).task(work.clone())
+    Node::builder(cluster).node_id(id).revision("r1").timing(timing).task(work.clone())
 }
 
 pub(crate) async fn becomes(node: &Node, name: &str, state: TaskState) {

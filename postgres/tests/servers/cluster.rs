@@ -125,7 +125,8 @@ impl Count {
         (timing.gossip_interval, timing.takeover_delay, timing.solo_after) =
             (ms(100), ms(100), ms(50));
         (timing.silence_floor, timing.fence_after, timing.boot_wait) = (ms(5000), ms(2000), ms(0));
-        let node = Node::builder("shop").node_id(id).revision("r1").timing(timing);
+        let node =
+            Node::builder(observer::cluster_name()).node_id(id).revision("r1").timing(timing);
         node.checkpoint_every(ms(200), 1 << 20).task(self.clone())
     }
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use observer::cluster_name;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::{Notify, mpsc};
@@ -150,7 +151,7 @@ fn session(number: u16) -> SessionId {
 fn config(session: SessionId, seeds: Vec<SocketAddr>, network: Faulty) -> GossipConfig {
     let any: SocketAddr = ([127, 0, 0, 1], 0).into();
     GossipConfig {
-        cluster: "test".into(),
+        cluster: cluster_name(),
         keyring: Key::new([7; 32]).into(),
         session,
         generation: SystemClock.wall_ms(),

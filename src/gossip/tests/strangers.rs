@@ -30,7 +30,7 @@ impl Stranger {
 
     /// It holds the cluster's key.
     async fn inside() -> Self {
-        Self::with_key(7, "test").await
+        Self::with_key(7, &cluster_name()).await
     }
 
     fn seal(&mut self, payload: Payload<'_>, echo: Option<Echo>, padding: usize) -> Vec<u8> {
@@ -102,7 +102,7 @@ async fn strangers_are_not_answered_and_change_nothing() {
     let a = Node::start(1, &[]).await;
     let b = Node::start(2, &[&a]).await;
     b.until_caught_up(&a).await;
-    for (key, cluster) in [(8, "test"), (7, "other")] {
+    for (key, cluster) in [(8, cluster_name().as_str()), (7, "other")] {
         let mut stranger = Stranger::with_key(key, cluster).await;
         stranger.probe(&a).await;
         for len in [0, 1, 45, 500] {
@@ -137,7 +137,7 @@ async fn who_has_not_proved_to_be_there_draws_no_more_bytes_than_it_sends() {
     }
     a.gossip.set_header(NodeState::Up, 2, 0, (1..=100).map(|number| number * 2).collect());
     let mut spoof = Stranger::inside().await;
-    let empty = syn_in("test", &[]);
+    let empty = syn_in(&cluster_name(), &[]);
     let mut answers = 0;
     for padding in [0, 1, 40, 150, 500, 1200] {
         let (sent, before) = (spoof.sent, answers);
@@ -169,7 +169,7 @@ async fn what_somebody_brings_who_has_echoed_nothing_changes_nothing() {
     let other = session(77);
     let id = engine_id(&other, SystemClock.wall_ms(), ([127, 0, 0, 1], 9).into());
     for heartbeat in 1..20 {
-        mute.syn(&a, None, &syn_in("test", &[(id.clone(), heartbeat, 0)])).await;
+        mute.syn(&a, None, &syn_in(&cluster_name(), &[(id.clone(), heartbeat, 0)])).await;
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     // The same, once it has: the test itself is sound.
@@ -180,7 +180,7 @@ async fn what_somebody_brings_who_has_echoed_nothing_changes_nothing() {
         echo = Some(Echo { nonce: a.session.nonce, counter: answer.counter });
     }
     assert!(echo.is_some());
-    mute.syn(&a, echo, &syn_in("test", &[(id.clone(), 20, 0)])).await;
+    mute.syn(&a, echo, &syn_in(&cluster_name(), &[(id.clone(), 20, 0)])).await;
     a.until_event("it is taken in", beats_of(&other)).await;
 }
 
@@ -221,7 +221,7 @@ async fn direct_at(a: &Node, other: &SessionId, victim: &dyn Datagrams) -> Vec<u
     let mut heartbeat = 0;
     while SystemClock.boot().since(start) < Duration::from_millis(1500) {
         heartbeat += 1;
-        liar.syn(a, Some(echo), &syn_in("test", &[(id.clone(), heartbeat, 0)])).await;
+        liar.syn(a, Some(echo), &syn_in(&cluster_name(), &[(id.clone(), heartbeat, 0)])).await;
         while let Some((_, header, _)) = liar.hear(Duration::from_millis(20)).await {
             echo.counter = echo.counter.max(header.counter);
         }
@@ -290,7 +290,7 @@ async fn a_forged_heartbeat_or_incarnation_makes_nobody_look_dead() {
     let two_days = 48 * 3600 * 1000;
     let forged = [(id(generation), u64::MAX, 0), (id(generation + two_days), 7, 0)];
     for _ in 0..5 {
-        liar.syn(&a, Some(echo), &syn_in("test", &forged)).await;
+        liar.syn(&a, Some(echo), &syn_in(&cluster_name(), &forged)).await;
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     a.drain();

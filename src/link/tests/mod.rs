@@ -50,7 +50,7 @@ impl Receive for Unread {
 
 fn config(session: &SessionId) -> LinkConfig {
     LinkConfig {
-        cluster: "test".into(),
+        cluster: observer::cluster_name(),
         keyring: Key::new([7; 32]).into(),
         session: session.clone(),
         listen: loopback(),
@@ -65,7 +65,7 @@ fn config(session: &SessionId) -> LinkConfig {
 
 fn local(session: &SessionId) -> Local {
     Local {
-        cluster: "test".into(),
+        cluster: observer::cluster_name(),
         keyring: Key::new([7; 32]).into(),
         session: session.clone(),
         // A port that refuses.

@@ -13,7 +13,7 @@ use super::*;
 
 /// A node, and how long it took to be ready.
 async fn ready(number: usize, seeds: Vec<SocketAddr>, network: &Cable) -> (Node, Duration) {
-    let node = Node::builder("large").node_id(format!("pod-{number}")).revision("r1");
+    let node = Node::builder(cluster_name()).node_id(format!("pod-{number}")).revision("r1");
     let node = node.seeds(Seeds::Addresses(seeds)).network(Arc::new(network.clone()));
     let node = node.start().await.unwrap();
     let begun = Instant::now();

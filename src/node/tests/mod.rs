@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::stream::BoxStream;
+use observer::cluster_name;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
-use xxhash_rust::xxh3::xxh3_64;
 
 use super::*;
 use crate::registry::TaskState;
@@ -140,12 +140,6 @@ fn timing() -> Timing {
         address_book: Duration::from_secs(60),
         finalize_after: Duration::from_secs(600),
     }
-}
-
-/// Each test has a cluster of its own: a node may look for one that has closed at a port that another test has by then.
-fn cluster_name() -> String {
-    let test = std::thread::current();
-    format!("test-{:x}", xxh3_64(test.name().unwrap_or_default().as_bytes()))
 }
 
 fn builder(id: &str, seeds: Seeds, may_end: Arc<AtomicBool>) -> NodeBuilder {
