@@ -145,6 +145,10 @@ impl fmt::Debug for Node {
 
 impl Node {
     /// Begins to describe a node of the named cluster. Nodes of different clusters never talk.
+    ///
+    /// Give each cluster a name or a [key](NodeBuilder::key) of its own, also each test that runs beside others. A node
+    /// looks for a dead peer at that peer's address. If another cluster with the same name and key has a node there by
+    /// then, the two clusters merge, and tasks move between them.
     pub fn builder(cluster: impl Into<String>) -> NodeBuilder {
         NodeBuilder::new(cluster.into())
     }
