@@ -155,6 +155,15 @@ impl Deaths {
         u8::try_from(self.counting().count()).unwrap_or(u8::MAX)
     }
 
+    /// The count for a claim that knows these deaths from a disk, which keeps no count. A task that was to be tried again
+    /// stays a suspect.
+    pub fn strikes(&self) -> u8 {
+        match self.list.last() {
+            Some(last) if last.epoch < self.reopened => SUSPECTS,
+            _ => self.count(),
+        }
+    }
+
     fn counting(&self) -> impl Iterator<Item = &Death> {
         self.list.iter().filter(|death| death.epoch >= self.reopened)
     }

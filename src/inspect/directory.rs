@@ -296,7 +296,7 @@ fn standing(found: &Peeked, run: &StoredRun, tried: bool) -> Standing {
             tried,
         });
     }
-    known.standing(known.count(), found.revision.as_deref().map_or(0, deaths::revision))
+    known.standing(known.strikes(), found.revision.as_deref().map_or(0, deaths::revision))
 }
 
 /// A node's own words tell what it has done about the damage; here nothing was done.

@@ -238,7 +238,10 @@ impl Task {
                     (seen.strikes, seen.deaths.tried(false));
             }
             local.draft.deaths.join(&answer.deaths);
-            local.draft.strikes = local.draft.strikes.max(local.draft.deaths.count());
+            let deaths = &local.draft.deaths;
+            let from_disk = !answer.deaths.is_empty();
+            let count = if from_disk { deaths.strikes() } else { deaths.count() };
+            local.draft.strikes = local.draft.strikes.max(count);
         }
         let Doing::Settling(settling) = &mut local.doing else {
             // It started unanswered; now a peer knows the spec.

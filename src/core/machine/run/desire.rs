@@ -233,6 +233,10 @@ impl Task {
             Want::Run if kept && self.resumes(env) => {
                 let lost = local.parking.as_ref().is_some_and(|parking| parking.lost);
                 let held_back = *local.phase() == Phase::Quarantined;
+                if held_back && !self.may_take(env, &local.spec, self.state_version(local)) {
+                    let why = self.why_kept(env, local);
+                    return self.park_as_suspect(env, why);
+                }
                 self.unpark(env);
                 if let Some(local) = &mut self.local {
                     match held_back {

@@ -58,7 +58,7 @@ impl Machine {
 impl Task {
     /// Gives a task that is held back here a new trial, if one of the killers ran beside its last trial.
     fn try_again(&mut self, env: &mut Env, killers: &[(Deaths, Time)]) {
-        let Some(local) = &mut self.local else { return };
+        let Some(local) = &self.local else { return };
         let deaths = &local.draft.deaths;
         let is_doubted = killers.iter().any(|(killer, since)| {
             // Until then that task may turn out to be innocent itself, and the new trial to cost a process for nothing.
@@ -66,13 +66,21 @@ impl Task {
             deaths.are_doubted_by(killer) && (is_settled || deaths.are_explained_by(killer))
         });
         if is_doubted && local.lies_here() && *local.phase() == Phase::Quarantined {
-            local.draft.reprieve();
-            local.draft.strikes = SUSPECTS;
             let note = "it is tried again: another task, which is held back now, may have ended the process that it was \
                         held back for";
             env.tell(Notice::Warning(format!("{}: {note}", self.name)));
-            self.set_kept(env, Still::parked(false), note.to_owned());
+            self.park_as_suspect(env, note.to_owned());
         }
+    }
+
+    /// Makes a suspect of a task that is held back here: its new trial then follows it to any node, and through a restart.
+    pub(super) fn park_as_suspect(&mut self, env: &mut Env, note: String) {
+        self.edit(|local| {
+            local.draft.reprieve();
+            local.draft.strikes = SUSPECTS;
+        });
+        self.heed();
+        self.set_kept(env, Still::parked(false), note);
     }
 
     /// Lets a suspect that waits here go on without a trial.

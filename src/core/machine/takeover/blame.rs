@@ -40,7 +40,7 @@ impl Task {
             return self.deaths_after(env, top, cause);
         }
         let deaths = self.deaths_on_disk(run);
-        (deaths.count(), deaths)
+        (deaths.strikes(), deaths)
     }
 
     /// How many processes have died with a run, and what is known of them, for the next claim above `top`.

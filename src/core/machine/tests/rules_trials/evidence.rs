@@ -203,3 +203,41 @@ fn neighbours_in_long_steps_do_not_wait_for_trials_when_a_killer_is_resumed_in_v
         }
     }
 }
+
+/// A cluster in which "p" is held back, and resumed in vain while these nodes are cordoned.
+fn resumed_behind_a_cordon(durable: bool, all: bool) -> Supervised {
+    let mut cluster = Supervised::new(7, 3, &setup(durable), MS * 300, S);
+    cluster.poison(&["p"], MS * 100);
+    cluster.run_for(S * 20);
+    assert_eq!((cluster.phase("p"), cluster.deaths.len()), (Some(Phase::Quarantined), 3));
+    let owner = cluster.world.owner(&cluster.nodes[0], "p").unwrap().session.clone();
+    for node in cluster.living().iter().filter(|node| all || **node == owner) {
+        cluster.world.give(node, Event::Cordon(true));
+    }
+    cluster.run_for(S);
+    cluster.world.want(&owner, "p", Want::Run);
+    cluster
+}
+
+#[test]
+fn a_resumed_killer_that_its_owner_cannot_run_ends_one_more_process() {
+    for durable in [false, true] {
+        let mut cluster = resumed_behind_a_cordon(durable, false);
+        cluster.run_for(S * 40);
+        assert_eq!((cluster.phase("p"), cluster.deaths.len()), (Some(Phase::Quarantined), 3 + 1));
+        cluster.assert_neighbours(&format!("durable: {durable}"));
+    }
+}
+
+/// The task neither stays held back, nor begins to count from zero.
+#[test]
+fn a_new_trial_outlives_a_restart_of_all_nodes() {
+    let mut cluster = resumed_behind_a_cordon(true, true);
+    cluster.run_for(S);
+    for node in cluster.nodes.clone() {
+        cluster.world.crash(&node);
+    }
+    cluster.run_for(S * 60);
+    assert_eq!((cluster.phase("p"), cluster.deaths.len()), (Some(Phase::Quarantined), 3 + 3 + 1));
+    cluster.assert_neighbours("after the restart");
+}
