@@ -97,6 +97,8 @@ impl Task {
             Why::Pause => {
                 let Some(local) = &mut self.local else { return };
                 local.doing = Doing::Kept(Still::PAUSED);
+                // Else the next process counts the death of this one against it (Rule 28).
+                self.keep_run(env);
                 self.publish(env);
                 self.publish_desired(env);
                 self.replicate_sealed(env);
