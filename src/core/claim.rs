@@ -300,6 +300,11 @@ impl<P> Claim<P> {
         }
     }
 
+    /// Whether a commit has yet to show that the task does not end its process (Rule 28).
+    pub fn is_blamed(&self) -> bool {
+        self.strikes > 0 || self.deaths.is_reopened()
+    }
+
     /// It was held back, and is to be tried again: see [`Deaths::reopen`].
     pub fn reprieve(&mut self) {
         self.strikes = 0;

@@ -158,10 +158,12 @@ impl Deaths {
     /// The count for a claim that knows these deaths from a disk, which keeps no count. A task that was to be tried again
     /// stays a suspect.
     pub fn strikes(&self) -> u8 {
-        match self.list.last() {
-            Some(last) if last.epoch < self.reopened => SUSPECTS,
-            _ => self.count(),
-        }
+        if self.is_reopened() { SUSPECTS } else { self.count() }
+    }
+
+    /// Whether the task was held back, is to be tried again, and has neither passed nor ended a process since.
+    pub fn is_reopened(&self) -> bool {
+        self.list.last().is_some_and(|last| last.epoch < self.reopened)
     }
 
     fn counting(&self) -> impl Iterator<Item = &Death> {
@@ -280,7 +282,7 @@ impl Deaths {
     /// that is repeated.
     fn lived(&self) -> Option<u64> {
         let last = self.list.last()?;
-        Some(if last.epoch < self.reopened { self.longest() } else { last.lived })
+        Some(if self.is_reopened() { self.longest() } else { last.lived })
     }
 
     /// Whether the task is on trial with whoever claims it from now on.

@@ -10,6 +10,7 @@ use super::phases::Still;
 use super::replicate::Replicas;
 use crate::rules::branch::{Ancestor, Branches, Header, Position, higher};
 use crate::rules::claim::{Claim, Phase, Spec};
+use crate::rules::deaths::SUSPECTS;
 use crate::rules::ids::{NodeId, SessionId};
 use crate::rules::io::Cause;
 use crate::rules::lease::Epoch;
@@ -258,6 +259,17 @@ impl Local {
     /// Whether its claim says that it waits for a node that can run it, or for its trial.
     pub fn is_parked(&self) -> bool {
         *self.phase() == Phase::Parked { until_resumed: false }
+    }
+
+    /// Whether the task is held back, or was and waits for its new trial (Rule 28).
+    pub fn owes_trial(&self) -> bool {
+        *self.phase() == Phase::Quarantined || self.is_parked() && self.draft.deaths.is_reopened()
+    }
+
+    /// Makes a suspect of a task that is held back: its new trial then follows it to any node, and through a restart.
+    pub fn reopen(&mut self) {
+        self.draft.reprieve();
+        self.draft.strikes = SUSPECTS;
     }
 
     /// Says in its claim whether it is on trial (Rule 28).

@@ -455,7 +455,7 @@ impl Task {
         let deaths = &local.draft.deaths;
         let closely = if deaths.is_on_trial() { deaths.trial() } else { Duration::ZERO };
         let len = header.as_ref().map_or(0, |header| header.len);
-        let proof = if local.draft.strikes > 0 { env.proof(local, len) } else { Duration::ZERO };
+        let proof = if local.draft.is_blamed() { env.proof(local, len) } else { Duration::ZERO };
         local.hand = None;
         let lease = local.draft.lease();
         let (spec, cause, source) =

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::doing::{Doing, Why};
-use super::local::{Caller, Resumed};
+use super::local::{Caller, Local, Resumed};
 use super::task::Task;
 use super::{Env, Machine};
 use crate::rules::claim::{Desired, Phase, Want};
@@ -232,10 +232,11 @@ impl Task {
             }
             Want::Run if kept && self.resumes(env) => {
                 let lost = local.parking.as_ref().is_some_and(|parking| parking.lost);
-                let held_back = *local.phase() == Phase::Quarantined;
+                let held_back = local.owes_trial();
                 if held_back && !self.may_take(env, &local.spec, self.state_version(local)) {
                     let why = self.why_kept(env, local);
-                    return self.park_as_suspect(env, why);
+                    self.edit(Local::reopen);
+                    return self.park(env, false, &why);
                 }
                 self.unpark(env);
                 if let Some(local) = &mut self.local {

@@ -90,8 +90,10 @@ impl Task {
     /// What a task waits for that is kept here; none if it waits for nothing, or only for an order.
     pub(super) fn needs(&self, env: &Env) -> Option<Needs> {
         let local = self.local.as_deref().filter(|local| matches!(local.doing, Doing::Kept(_)))?;
+        // A suspect that cannot run here has no turn to wait for.
+        let may_run = || self.may_take(env, &local.spec, self.state_version(local));
         match *local.phase() {
-            _ if self.is_suspect(env) => Some(Needs::Trial),
+            _ if self.is_suspect(env) && may_run() => Some(Needs::Trial),
             Phase::Parked { until_resumed: false } if local.draft.unread.is_some() => {
                 Some(Needs::Build(local.spec.kind.clone()))
             }

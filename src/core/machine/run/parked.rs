@@ -86,8 +86,7 @@ impl Task {
         let (spec, version) = (local.spec.clone(), self.state_version(local));
         if self.may_take(env, &spec, version) {
             // Peers learn of the trial as they are asked: the task can end this process before gossip tells them.
-            let held_back = *local.phase() == Phase::Quarantined;
-            let purpose = if held_back { Purpose::Trial } else { Purpose::Run };
+            let purpose = if local.owes_trial() { Purpose::Trial } else { Purpose::Run };
             // Under a new epoch: one epoch never starts twice.
             return self.claim(env, spec, Cause::Unparked, purpose);
         }

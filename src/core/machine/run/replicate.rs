@@ -244,7 +244,7 @@ impl Task {
         }
         let tried = local.draft.deaths.is_on_trial();
         let revision = deaths::revision(&env.config.record.revision);
-        let blamed = local.draft.strikes > 0 || local.draft.deaths.mark(revision).is_some();
+        let blamed = local.draft.is_blamed() || local.draft.deaths.mark(revision).is_some();
         let mut forgiven = false;
         if done_here && blamed && local.steps.past.is_some_and(|past| position >= past) {
             // Whoever takes it over next may not find that, nor who takes it after them (Rule 28).

@@ -1,6 +1,7 @@
 //! Consequences for other tasks once a task is held back (Rule 28): suspects go on without a trial, and a task that was
 //! held back in its place is tried again.
 
+use super::local::Local;
 use super::phases::Still;
 use super::task::Task;
 use super::{Env, Machine};
@@ -69,18 +70,9 @@ impl Task {
             let note = "it is tried again: another task, which is held back now, may have ended the process that it was \
                         held back for";
             env.tell(Notice::Warning(format!("{}: {note}", self.name)));
-            self.park_as_suspect(env, note.to_owned());
+            self.edit(Local::reopen);
+            self.set_kept(env, Still::parked(false), note.to_owned());
         }
-    }
-
-    /// Makes a suspect of a task that is held back here: its new trial then follows it to any node, and through a restart.
-    pub(super) fn park_as_suspect(&mut self, env: &mut Env, note: String) {
-        self.edit(|local| {
-            local.draft.reprieve();
-            local.draft.strikes = SUSPECTS;
-        });
-        self.heed();
-        self.set_kept(env, Still::parked(false), note);
     }
 
     /// Lets a suspect that waits here go on without a trial.

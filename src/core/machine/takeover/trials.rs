@@ -118,11 +118,16 @@ impl Task {
             env.alarm(&self.name, until);
             return false;
         }
+        let Claim { strikes, deaths, .. } = &local.draft;
+        let why = match deaths.is_reopened() {
+            true => "it was held back".to_owned(),
+            false => {
+                format!("{} died while it was in a step ({})", processes(*strikes), deaths.told())
+            }
+        };
         let note = format!(
-            "{} died while it was in a step ({}): it runs again when it can be tried without risk to others, \
-             one suspect after the other, while another node is there",
-            processes(local.draft.strikes),
-            local.draft.deaths.told(),
+            "{why}: it runs again when it can be tried without risk to others, one suspect after the other, while another \
+             node is there"
         );
         self.edit(|local| local.set_on_trial(false));
         self.heed();

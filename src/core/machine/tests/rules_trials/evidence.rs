@@ -241,3 +241,42 @@ fn a_new_trial_outlives_a_restart_of_all_nodes() {
     assert_eq!((cluster.phase("p"), cluster.deaths.len()), (Some(Phase::Quarantined), 3 + 3 + 1));
     cluster.assert_neighbours("after the restart");
 }
+
+/// People resume again when nothing seems to happen.
+#[test]
+fn a_resumed_killer_says_that_it_needs_a_node_and_a_second_resume_forgives_nothing() {
+    for durable in [false, true] {
+        let mut cluster = resumed_behind_a_cordon(durable, true);
+        for _ in 0..2 {
+            cluster.run_for(S * 2);
+            let owner = cluster.world.owner(&cluster.nodes[0], "p").unwrap().session.clone();
+            let needs = cluster.world.nodes[&owner].machine.needs(&name("p")).unwrap();
+            assert_eq!(needs.reason(), "no_node");
+            cluster.world.want(&owner, "p", Want::Run);
+        }
+        for node in cluster.living() {
+            cluster.world.give(&node, Event::Cordon(false));
+        }
+        cluster.run_for(S * 40);
+        assert_eq!((cluster.phase("p"), cluster.deaths.len()), (Some(Phase::Quarantined), 3 + 1));
+    }
+}
+
+#[test]
+fn a_task_that_was_mended_and_resumed_is_no_suspect_after_a_restart_of_all_nodes() {
+    let mut cluster = Supervised::new(7, 3, &setup(true), MS * 300, S);
+    cluster.poison(&["p"], MS * 100);
+    cluster.run_for(S * 20);
+    cluster.world.poison.clear();
+    cluster.world.want(&cluster.living()[0], "p", Want::Run);
+    cluster.run_for(S * 20);
+    // The restart counts against no task that is paused.
+    cluster.world.want(&cluster.living()[0], "p", Want::Pause);
+    cluster.run_for(S);
+    for node in cluster.nodes.clone() {
+        cluster.world.crash(&node);
+    }
+    cluster.run_for(S * 25);
+    let owner = cluster.world.owner(&cluster.nodes[0], "p").unwrap();
+    assert_eq!((&owner.phase, owner.strikes), (&Phase::Paused, 0), "{:?}", owner.deaths);
+}
