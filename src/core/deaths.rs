@@ -166,6 +166,11 @@ impl Deaths {
         self.list.last().is_some_and(|last| last.epoch < self.reopened)
     }
 
+    /// Whether deaths are listed from before the task was last held back.
+    pub fn has_uncounted(&self) -> bool {
+        self.list.first().is_some_and(|first| first.epoch < self.reopened)
+    }
+
     fn counting(&self) -> impl Iterator<Item = &Death> {
         self.list.iter().filter(|death| death.epoch >= self.reopened)
     }

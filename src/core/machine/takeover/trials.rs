@@ -72,8 +72,11 @@ pub(super) const fn is_in_hand(phase: &Phase) -> bool {
     matches!(phase, Phase::Claimed | Phase::Incoming { .. } | Phase::Recovering | Phase::Running)
 }
 
-fn processes(count: u8) -> String {
-    if count == 1 { "1 process".to_owned() } else { format!("{count} processes") }
+/// How many processes have died with a task, for people: as many as are listed, once it has been held back before.
+fn processes(Claim { strikes, deaths, .. }: &Claim<()>) -> String {
+    let (count, more) =
+        if deaths.has_uncounted() { (deaths.count(), " more") } else { (*strikes, "") };
+    format!("{count}{more} {}", if count == 1 { "process" } else { "processes" })
 }
 
 impl Task {
@@ -118,11 +121,15 @@ impl Task {
             env.alarm(&self.name, until);
             return false;
         }
-        let Claim { strikes, deaths, .. } = &local.draft;
+        let deaths = &local.draft.deaths;
         let why = match deaths.is_reopened() {
             true => "it was held back".to_owned(),
             false => {
-                format!("{} died while it was in a step ({})", processes(*strikes), deaths.told())
+                format!(
+                    "{} died while it was in a step ({})",
+                    processes(&local.draft),
+                    deaths.told()
+                )
             }
         };
         let note = format!(
@@ -209,7 +216,7 @@ impl Task {
             "{} died while it was in step {step} ({}): either that step (the first after its checkpoint) or one soon after ends its process, or it takes longer \
              than processes live here; it keeps its state and waits for `resume` or another revision: make the step \
              safe, or shorter",
-            processes(local.draft.strikes),
+            processes(&local.draft),
             local.draft.deaths.told(),
         )
     }

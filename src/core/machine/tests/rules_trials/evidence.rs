@@ -226,6 +226,8 @@ fn a_resumed_killer_that_its_owner_cannot_run_ends_one_more_process() {
         cluster.run_for(S * 40);
         assert_eq!((cluster.phase("p"), cluster.deaths.len()), (Some(Phase::Quarantined), 3 + 1));
         cluster.assert_neighbours(&format!("durable: {durable}"));
+        let note = &cluster.world.owner(&cluster.nodes[0], "p").unwrap().note;
+        assert!(note.starts_with("1 more process died while"), "{note}");
     }
 }
 
