@@ -123,7 +123,7 @@ end could not be seen: name another node in --url too, for this one stops answer
 Example:
   handover drain shop-3 --watch --url shop-3:7070,shop-4:7070")]
     Drain(Drain),
-    /// Have a node take no more tasks; it keeps those it has
+    /// Have a node take no more tasks until it restarts; it keeps those it has
     #[command(after_help = "Example:\n  handover cordon shop-3")]
     Cordon {
         /// The node
