@@ -163,7 +163,7 @@ impl Task for Schedules {
             }
             served.due = None;
         } else {
-            let now = Timestamp::now();
+            let now = Timestamp::try_from(cx.now())?;
             match times.next(served.until.map(Timestamp::from_second).transpose()?, now) {
                 Next::Wait(time) => {
                     cx.note(format!("the next run is at {}", times.local(time)));

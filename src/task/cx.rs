@@ -6,7 +6,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use sha2::{Digest, Sha256};
 use tokio::runtime::Handle;
@@ -93,6 +93,14 @@ impl Cx {
     /// 1, or more if the attempts before this one failed without progress since.
     pub fn attempt(&self) -> u32 {
         self.turn.attempt
+    }
+
+    /// The wall clock of this node, in whole milliseconds. Unlike [`SystemTime::now`], it follows
+    /// the clock that a simulation gives the node.
+    ///
+    /// The clock can be set back or forward, and the task's next node may have another time.
+    pub fn now(&self) -> SystemTime {
+        UNIX_EPOCH + Duration::from_millis(self.shared.clock.wall_ms())
     }
 
     /// Says how far the task is, in units of its own; `total` is 0 when unknown. Readable from every
