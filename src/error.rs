@@ -3,6 +3,7 @@
 use std::any::Any;
 use std::error::Error as StdError;
 use std::fmt;
+use std::time::Duration;
 
 use crate::rules::limits;
 
@@ -39,15 +40,62 @@ pub struct Error {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Class {
     Retry,
+    RetryAfter(Duration),
     Fatal,
     Stuck,
     Moved,
 }
 
+/// The shortest delay of [`Error::retry_after`], which spends no attempt: nothing else would stop a
+/// busy loop.
+const MIN_RETRY_AFTER: Duration = Duration::from_millis(100);
+
 impl Error {
     /// An error that another attempt may not meet.
     pub fn retry(message: impl Into<String>) -> Self {
         Self::new(Class::Retry, message.into())
+    }
+
+    /// Repeats the step after `delay`, and spends no attempt of [`Retry`](crate::Retry): for an
+    /// answer such as "429, try again in 30 s". A delay under 100 ms counts as 100 ms.
+    ///
+    /// As with any error, the step's changes to the state are discarded, and the step keeps its
+    /// number. [`Step::Wait`](crate::Step::Wait) keeps the changes and begins the next step instead.
+    ///
+    /// A drain, a pause or a cancel does not wait for the delay. After a move or a `resume` the
+    /// step is repeated at once. Only [`Task::run_timeout`](crate::Task::run_timeout) limits how
+    /// long a task can repeat a step this way.
+    ///
+    /// ```
+    /// # use handover::{Error, Result};
+    /// # use std::time::Duration;
+    /// fn check(status: u16, retry_after: Duration) -> Result<()> {
+    ///     match status {
+    ///         200 => Ok(()),
+    ///         429 => Err(Error::retry_after(retry_after)),
+    ///         503 => Err(Error::retry_after_because(retry_after, "the provider is in maintenance")),
+    ///         _ => Err(Error::retry(format!("the provider answered {status}"))),
+    ///     }
+    /// }
+    /// ```
+    pub fn retry_after(delay: Duration) -> Self {
+        Self::retry_after_because(delay, "the step returned `Error::retry_after`")
+    }
+
+    /// As [`Error::retry_after`], with a cause that `handover why` shows: a text or another error.
+    pub fn retry_after_because(
+        delay: Duration,
+        cause: impl Into<Box<dyn StdError + Send + Sync>>,
+    ) -> Self {
+        Self { class: Class::RetryAfter(delay.max(MIN_RETRY_AFTER)), source: cause.into() }
+    }
+
+    /// The delay of [`Error::retry_after`]; none for all other errors.
+    pub(crate) const fn requested_delay(&self) -> Option<Duration> {
+        match self.class {
+            Class::RetryAfter(delay) => Some(delay),
+            _ => None,
+        }
     }
 
     /// An error that every attempt would meet: ends the task as failed. Its last state is kept for

@@ -74,7 +74,7 @@
 //! The registry is eventually consistent: while the network is cut, or so slow that answers are late,
 //! and for some seconds after, a task can run on both sides; a process that stood still can finish a
 //! step that another node has begun again; and after a crash the steps since the last replicated
-//! checkpoint run again. Give effects on the outside a position, [`Cx::idempotency_key`], or
+//! checkpoint run again. Give effects on the outside a position, [`Cx::effect_key`], or
 //! [`Cx::fence`]. How long each of these windows is stands, as formulas, in section 2.3 of
 //! `docs/protocol.md`.
 //!

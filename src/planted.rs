@@ -60,6 +60,13 @@ pub enum Bug {
     AllBlamed,
     /// A build goes on from a state of which it drops fields, and begins others at their defaults.
     FieldsDropped,
+    /// `Cx::effect_key` also hashes the number of the step.
+    KeyFromStep,
+    /// A run that times out before its first step on a node takes that for an outdated token, and
+    /// asks the store again without end (Rule 30).
+    TimeoutBeforeClaim,
+    /// `Task::run_timeout` counts from the `enqueue`, not from the start of the run.
+    TimeoutFromEnqueue,
 }
 
 #[cfg(debug_assertions)]

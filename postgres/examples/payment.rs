@@ -39,7 +39,8 @@ impl Task for PayBack {
         let tx = db.transaction().await?;
         handover_postgres::fence(&tx, cx).await?;
         let record = "insert into instalments values ($1, $2, $3) on conflict (key) do nothing";
-        if tx.execute(record, &[&cx.idempotency_key("instalment"), &loan, &CENTS]).await? == 1 {
+        let key = cx.effect_key("instalment", *paid + 1);
+        if tx.execute(record, &[&key, &loan, &CENTS]).await? == 1 {
             tx.execute("update loans set owed = owed - $1 where id = $2", &[&CENTS, &loan]).await?;
         }
         tx.commit().await?;

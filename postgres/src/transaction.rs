@@ -83,7 +83,7 @@ pub async fn enqueue<T: Job>(
 /// after a minute without a statement.
 ///
 /// A step can still be repeated after its transaction has committed, as after a crash. Give the effect a unique
-/// [`Cx::idempotency_key`] too, as `examples/payment.rs` does.
+/// [`Cx::effect_key`] too, as `examples/payment.rs` does.
 ///
 /// # Errors
 /// [`Error::Fenced`], or an error of the database. The transaction can then only roll back.

@@ -188,6 +188,18 @@ impl Facts<'_> {
             )
             .with_command("pause", name);
         }
+        if let Some((postponed, next)) = account.postponed.as_ref().zip(account.next) {
+            let (lasts, left) = (self.now.since(postponed.since), next.since(self.now));
+            // Only the run's time limit ends the wait early.
+            let then = if next < postponed.until { "the run times out" } else { "next try" };
+            let text = format!(
+                "has put off step {step} for {}: {}; {then} in {}",
+                span(ms(lasts)),
+                postponed.cause,
+                span(ms(left).max(1))
+            );
+            return Why::calm("retry_after", text);
+        }
         if account.attempts > 0 {
             let is_inherited = account.failure.as_ref().is_some_and(|it| it.is_inherited);
             return self.after_child(

@@ -356,7 +356,7 @@ impl<T> Handle<T> {
     }
 
     /// Goes on with a run that has failed, from its last kept state: after a fatal error, or when its retries had run
-    /// out. It is the same run, so that [`Cx::idempotency_key`](crate::Cx::idempotency_key) gives a step that is repeated
+    /// out. It is the same run, so that [`Cx::effect_key`](crate::Cx::effect_key) gives each effect
     /// the key that it had, and its retries begin afresh. Returns when the run is about to go on, on this node if it can;
     /// a run that somebody else has retried is left alone.
     ///

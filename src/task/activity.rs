@@ -23,6 +23,8 @@ pub(crate) struct Account {
     /// Failed attempts in a row.
     pub(crate) attempts: u32,
     pub(crate) failure: Option<Box<Failure>>,
+    /// Set from an `Error::retry_after` until the step succeeds or fails.
+    pub(crate) postponed: Option<Box<Postponed>>,
     /// The error of a step that has failed, and whose closures have not returned yet.
     pub(crate) unjoined: Option<Box<str>>,
     /// When the next step or attempt is due, if not at once.
@@ -46,6 +48,16 @@ pub(crate) struct Failure {
     pub(crate) is_inherited: bool,
     /// None if that was on another node.
     pub(crate) error: Option<String>,
+}
+
+/// A step that has returned `Error::retry_after`, once or several times in a row.
+#[derive(Clone, Debug)]
+pub(crate) struct Postponed {
+    /// When it first did so on this node.
+    pub(crate) since: Time,
+    /// The end of the delay that it last asked for.
+    pub(crate) until: Time,
+    pub(crate) cause: String,
 }
 
 /// A reason for the loop to begin no step.
@@ -113,7 +125,7 @@ impl Account {
     pub(super) fn stepped(&mut self, now: Time) {
         let faded = self.usual.map_or(Duration::ZERO, |usual| usual - usual / 16);
         self.usual = Some(now.since(self.busy_since).max(faded));
-        (self.step, self.began) = (self.step + 1, None);
+        (self.step, self.began, self.postponed) = (self.step + 1, None, None);
     }
 
     /// The task goes back to its last kept state, after which this step comes.
@@ -126,7 +138,12 @@ impl Account {
         let since = before.map_or(now, |failure| failure.since);
         let is_inherited = before.is_some_and(|failure| failure.is_inherited);
         self.failure = Some(Box::new(Failure { since, is_inherited, error: Some(error) }));
-        self.attempts = attempts;
+        (self.attempts, self.postponed) = (attempts, None);
+    }
+
+    pub(super) fn postpone(&mut self, now: Time, until: Time, cause: String) {
+        let since = self.postponed.as_ref().map_or(now, |before| before.since);
+        self.postponed = Some(Box::new(Postponed { since, until, cause }));
     }
 }
 

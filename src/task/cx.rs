@@ -21,6 +21,7 @@ use super::orders::{Gate, Orders, gated};
 use super::polls::Polls;
 use crate::clock::SharedClock;
 use crate::error::{Error, Result};
+use crate::planted::{Bug, planted};
 use crate::post::{Inbox, Message, Request};
 use crate::rules::branch::Progress;
 use crate::rules::claim::Spec;
@@ -158,16 +159,68 @@ impl Cx {
         Fence::of(token.unwrap_or(lease.epoch), &lease.session)
     }
 
-    /// A key for an effect that must not happen twice: the same on every attempt of this step, on
-    /// whatever node and under whatever epoch; another for another step, label or run. 32
-    /// hexadecimal digits. Effects of one step need different labels.
+    /// The idempotency key of an effect that must not happen twice: 32 hexadecimal digits, made of
+    /// this run and the label `effect/instance`, and of nothing else.
+    ///
+    /// `effect` says what is done, and `instance` which one of those: the number of the instalment,
+    /// the id of the order. Take `instance` from the args or the state. A constant is right only
+    /// for an effect that happens once in the whole run, because a provider ignores every later
+    /// request with the same key. The clock, a random number or [`Cx::attempt`] give each
+    /// repetition a new key, and so repeat the effect.
+    ///
+    /// The key is the same in every step and attempt, on every node, after a crash and after
+    /// [`Handle::retry`](crate::Handle::retry), and in every release of this library. Another run
+    /// has other keys: one that [`Node::rerun`](crate::Node::rerun) starts, or that
+    /// [`Node::run`](crate::Node::run) starts after the last run is forgotten. For an effect that
+    /// must happen once across runs, use an id from your own data as the key.
+    ///
+    /// ```
+    /// # use handover::{Cx, Result, Step};
+    /// # async fn charge(_key: &str, _cents: u64) -> Result<()> { Ok(()) }
+    /// async fn step(cx: &mut Cx, paid: &mut u32) -> Result<Step<()>> {
+    ///     let number = *paid + 1;
+    ///     charge(&cx.effect_key("instalment", number), 2500).await?;
+    ///     *paid = number;
+    ///     Ok(if number < 12 { Step::More } else { Step::Done(()) })
+    /// }
+    /// ```
+    pub fn effect_key(&self, effect: &str, instance: impl fmt::Display) -> String {
+        // No step has this number, so no key of `idempotency_key` equals one of these.
+        let step = if planted(Bug::KeyFromStep) { self.turn.seq } else { u64::MAX };
+        self.key(step, &format!("{effect}/{instance}"))
+    }
+
+    /// A key made of this run, the number of this step and `label`: 32 hexadecimal digits. Use
+    /// [`Cx::effect_key`] in new code, because the number of a step is not stable.
+    ///
+    /// The number counts the steps of the run that returned [`Step::More`](crate::Step::More) or
+    /// [`Step::Wait`](crate::Step::Wait); in a [`Run`](crate::Run), its checkpoints. The key changes
+    /// exactly when that count, the run or the label does. So the same effect gets a new key:
+    ///
+    /// - when a step tries the effect, returns `Wait` or `More`, and the next step tries again.
+    ///   Return an error instead, such as [`Error::retry_after`];
+    /// - when the task resumes from an earlier state, and reaches the effect in more or fewer steps
+    ///   than before, as a task does that polls. That can happen after a crash or a partition, and
+    ///   after an error or an interrupted step if the state is larger than 4 KiB. Calling
+    ///   [`Cx::checkpoint_now`] in the step before the effect prevents it after an error or a crash;
+    /// - when [`Task::reconcile`](crate::Task::reconcile) merges two states, which counts as a step.
+    ///
+    /// A step that is repeated from the state right before it keeps its key, on any node.
+    ///
+    /// The two functions never return the same key. When you switch to `effect_key`, keep this key
+    /// for any effect that a running task may already have tried.
     pub fn idempotency_key(&self, label: &str) -> String {
+        self.key(self.turn.seq, label)
+    }
+
+    /// This is a stored format: providers and databases hold the keys of tasks in flight.
+    fn key(&self, step: u64, label: &str) -> String {
         let spec = &self.shared.spec;
         let mut hash = Sha256::new();
         hash.update((spec.name.as_str().len() as u64).to_be_bytes());
         hash.update(spec.name.as_str());
         hash.update(spec.run.uuid);
-        hash.update(self.turn.seq.to_be_bytes());
+        hash.update(step.to_be_bytes());
         hash.update(label);
         hash.finalize()[..16].iter().map(|byte| format!("{byte:02x}")).collect()
     }

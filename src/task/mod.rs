@@ -58,7 +58,7 @@ pub(crate) use self::task_loop::Past;
 /// last replicated commit when the node dies. A step that fails, panics or is dropped leaves no
 /// trace in the state: the last kept state is decoded again. Between a crash and the commit before
 /// it, and in a step that is repeated, effects on the outside can happen again; give them
-/// positions, [`Cx::idempotency_key`] or [`Cx::fence`].
+/// positions, [`Cx::effect_key`] or [`Cx::fence`].
 ///
 /// States of up to 4 KiB are kept after every step, so that a failed step repeats only itself.
 /// Larger ones are kept when a commit is due and, once a step has failed, after every step: what a
@@ -317,7 +317,8 @@ pub enum Step<O> {
     /// Nothing: the run has ended with this output.
     Done(O),
     /// Another step after a while. A handover cuts the wait short: the next node calls the step at
-    /// once, so look at the time if it matters.
+    /// once, so look at the time if it matters. To repeat the same step later, return
+    /// [`Error::retry_after`](crate::Error::retry_after).
     Wait(Duration),
 }
 

@@ -21,6 +21,7 @@ use super::activity::Held;
 use super::codec::Limits;
 use super::cx::{Cx, Turn};
 use super::erased::{self, AnyKind, Instance, Unreadable, Writing};
+use super::hold::Hold;
 use super::kinds::Registered;
 use super::line::Line;
 use super::orders::{Halt, Wires, changed, gated};
@@ -28,6 +29,7 @@ use super::scrutiny::{Length, Scrutiny};
 use super::timeouts::Timeouts;
 use super::{Retry, Step};
 use crate::error::{Error, Result, one_line};
+use crate::planted::{Bug, planted};
 use crate::rules::branch::Position;
 use crate::rules::claim::{Claim, Spec};
 use crate::rules::io::{Event, Outcome, Stuck};
@@ -120,7 +122,10 @@ enum Next {
 /// How an attempt ended.
 enum Attempt {
     Stepped(Step<Bytes>),
+    /// The step ran, and failed.
     Failed(Error),
+    /// The error came before the step could begin, so no fencing token has caused it.
+    Aborted(Error),
     Unreadable(String),
     /// Dropped because it took longer than the grace.
     Cut,
@@ -186,7 +191,7 @@ impl TaskLoop {
             let attempt = match self.boundary(due).await {
                 Ok(Next::Stop) => return Box::pin(self.stop(None)).await,
                 Ok(Next::Step) => self.attempt().await,
-                Err(error) => Attempt::Failed(error),
+                Err(error) => Attempt::Aborted(error),
             };
             let settled = match attempt {
                 Attempt::Cut => {
@@ -204,8 +209,13 @@ impl TaskLoop {
                     resume_at = Some(self.wires.now() + wait);
                     self.settle().await
                 }
-                // The step gave up a wait because the task leaves: that is no failure.
-                Attempt::Failed(error) => {
+                Attempt::Aborted(error) if !planted(Bug::TimeoutBeforeClaim) => Err(error),
+                Attempt::Failed(error) | Attempt::Aborted(error) => {
+                    if let Some(delay) = error.requested_delay() {
+                        resume_at = Some(self.postpone(&error, delay));
+                        continue;
+                    }
+                    // The step gave up a wait because the task leaves: that is no failure.
                     // Nor is a write that its fencing token was too old for.
                     let is_excused = (error.is_moved() && self.obey().0.is_some())
                         || (self.wires.hold.is_some() && Box::pin(self.was_outdated()).await);
@@ -265,7 +275,8 @@ impl TaskLoop {
             let held = held_by.is_some();
             // Once it has to leave, a task that waits does not run again just because it could.
             let steps_on = !leaving || (resume_at.is_none() && self.last_step < SHORT_STEP);
-            let rests = self.failures.in_a_row > 0
+            let is_postponed = || self.cx.shared().account.lock().postponed.is_some();
+            let rests = (self.failures.in_a_row > 0 || (paused && is_postponed()))
                 && resume_at.is_some_and(|at| self.wires.until(at) >= REST);
             if rests && !self.resting {
                 self.rest(true).await;
@@ -333,7 +344,7 @@ impl TaskLoop {
     /// One attempt at a step, under the permit and the order to stop.
     async fn attempt(&mut self) -> Attempt {
         if let Some(error) = self.manners.timeouts.of_run(self.wires.now()) {
-            return Attempt::Failed(error);
+            return Attempt::Aborted(error);
         }
         let instance = match &mut self.instance {
             Some(instance) => instance,
@@ -436,7 +447,8 @@ impl TaskLoop {
         let forced = self.cx.takes_force();
         if forced || self.wires.now() >= self.line.due_at() {
             self.commit(forced).await?;
-            self.failures.careful &= self.failures.in_a_row > 0;
+            self.failures.careful &=
+                self.failures.in_a_row > 0 || self.line.seq() <= self.failures.at;
         } else if self.line.is_small()
             || self.failures.careful
             || self.scrutiny.keeps(self.line.seq())
@@ -551,13 +563,29 @@ impl TaskLoop {
         }
     }
 
-    /// Discards what the attempt did; the delay before the next, or why there is none.
-    fn failed(&mut self, error: &Error) -> Result<Duration, String> {
+    /// Discards what the attempt did. From here on every state is kept until the step succeeds.
+    fn undo_attempt(&mut self) {
         discard(self.instance.take());
         self.failures.at = self.failures.at.max(self.line.seq());
-        self.failures.in_a_row += 1;
         self.failures.careful = true;
         self.fall_back();
+    }
+
+    /// Handles `Error::retry_after`. Returns when the step is to be repeated.
+    fn postpone(&mut self, error: &Error, delay: Duration) -> Time {
+        self.undo_attempt();
+        let (now, cause) = (self.wires.now(), limits::clipped(one_line(error), Claim::MAX_NOTE));
+        tracing::debug!(target: "handover::task", cause, ?delay, "the step is repeated later");
+        self.cx.shared().account.lock().postpone(now, now + delay, cause);
+        // The task writes no checkpoint meanwhile, and would not learn of a cancel in the store.
+        self.wires.hold.iter().for_each(Hold::recheck);
+        now + delay
+    }
+
+    /// Discards what the attempt did; the delay before the next, or why there is none.
+    fn failed(&mut self, error: &Error) -> Result<Duration, String> {
+        self.undo_attempt();
+        self.failures.in_a_row += 1;
         let attempts = self.failures.in_a_row;
         let text = limits::clipped(error.to_string(), Claim::MAX_NOTE);
         self.cx.shared().account.lock().failed(self.wires.now(), attempts, text);

@@ -4,9 +4,11 @@
 mod blocking;
 mod commits;
 mod fencing;
+mod keys;
 mod ledger;
 mod limits;
 mod reconcile;
+mod retry_after;
 mod running;
 mod steps;
 mod stopping;
@@ -74,6 +76,7 @@ struct Script {
     step: Box<StepFn>,
     retry: Retry,
     max_running: Option<usize>,
+    run_timeout: Option<Duration>,
 }
 
 impl Script {
@@ -84,7 +87,7 @@ impl Script {
             + Sync
             + 'static,
     {
-        Self { step: Box::new(step), retry: Retry::default(), max_running: None }
+        Self { step: Box::new(step), retry: Retry::default(), max_running: None, run_timeout: None }
     }
 }
 
@@ -104,6 +107,10 @@ impl Task for Script {
 
     fn max_running(&self) -> Option<usize> {
         self.max_running
+    }
+
+    fn run_timeout(&self) -> Option<Duration> {
+        self.run_timeout
     }
 }
 
