@@ -2,7 +2,7 @@
 //! always the same. The long pass draws its seed from `FUZZ_SEED`:
 //!
 //! ```text
-//! FUZZ=100000000 FUZZ_SEED=7 cargo test --release --lib -- first_release came_later
+//! FUZZ=100000000 FUZZ_SEED=7 cargo test --release --lib -- first_release second_release came_later
 //! ```
 //!
 //! `FUZZ_ONLY=claims,pages` limits it to some targets.

@@ -1,6 +1,6 @@
-//! What the first release wrote to other nodes and to disks, as files in `tests/fixtures/v1`. Every later build reads
-//! these bytes, and writes the same bytes for the same values: the first release shares clusters with later builds, and
-//! reads their files after a step back.
+//! What releases wrote to other nodes and to disks, as files in `tests/fixtures/v1`. Every later
+//! build reads these bytes, and writes the same bytes for the same values: a release shares
+//! clusters with later builds, and reads their files after a rollback.
 //!
 //! To record something new, call [`check`] with a new file name, and run its test with `RECORD=1`. A file that exists is
 //! never written again.
@@ -79,4 +79,26 @@ pub(crate) fn check_wire<T: PartialEq + Debug + Serialize + DeserializeOwned>(
     let write = |value: &T| wire::encode(value).unwrap().to_vec();
     check(file, values, write, |bytes| wire::decode(bytes).unwrap());
     survives(file, |damaged| drop(wire::decode::<T>(damaged)));
+}
+
+/// Reads the values of a file, and checks that today's build writes them back unchanged. The caller
+/// checks their meaning. `record` gives the values for a file that does not exist.
+pub(crate) fn round_trip<T: Serialize + DeserializeOwned, const N: usize>(
+    file: &str,
+    record: impl FnOnce() -> [(&'static str, T); N],
+) -> [T; N] {
+    let write = |value: &T| crate::encode(value).unwrap();
+    let today = || record().iter().map(|(name, value)| ((*name).into(), write(value))).collect();
+    let items: [_; N] = recorded(file, today).try_into().unwrap();
+    survives(file, |damaged| drop(crate::decode::<T>(damaged)));
+    items.map(|(name, bytes)| {
+        let value = crate::decode(&bytes).unwrap();
+        assert_eq!(
+            write(&value).escape_ascii().to_string(),
+            bytes.escape_ascii().to_string(),
+            "{file}: {name} is written differently than by an earlier release: see \"How formats \
+             may grow\" in CONTRIBUTING.md",
+        );
+        value
+    })
 }

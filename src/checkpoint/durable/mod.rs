@@ -5,6 +5,8 @@ mod failing_disk;
 mod load;
 mod medium;
 mod overlay;
+#[cfg(test)]
+mod released;
 mod rows;
 #[cfg(test)]
 mod tests;

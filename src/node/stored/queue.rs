@@ -1,5 +1,8 @@
 //! The task that stands in for a store's queue in a cluster without one, and the way to it.
 
+#[cfg(test)]
+mod released;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 

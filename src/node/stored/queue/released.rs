@@ -1,0 +1,103 @@
+//! The state, args and messages of `handover.queue`, as 466079c wrote them: see [`crate::released`].
+
+#![allow(clippy::unwrap_used)]
+
+use super::*;
+use crate::checkpoint::testing::{name, spec};
+use crate::released::round_trip;
+
+const LATER_MS: u64 = 1_800_000_000_000;
+
+fn waiter(task: &str, priority: i32, not_before_ms: u64, limit: Option<u32>) -> Waiter {
+    let limit = limit.map(|max| (name("customer/7"), max));
+    Waiter { spec: spec(task, 1), priority, not_before_ms, limit }
+}
+
+fn run() -> Uuid {
+    spec("t", 1).run.uuid
+}
+
+fn every_stage() -> Kept {
+    let mut kept = Kept::default();
+    for waiter in [
+        waiter("started", 0, 0, Some(1)),
+        waiter("older", 0, 0, None),
+        waiter("blocked", 0, 0, Some(1)),
+        waiter("urgent", 5, 0, None),
+        waiter("later", 9, LATER_MS, None),
+        waiter("cancelled", 0, 0, None),
+    ] {
+        kept.queue.add(waiter);
+    }
+    kept.queue.started(&name("started"), run());
+    kept.queue.cancel(&name("cancelled"), run());
+    kept
+}
+
+#[test]
+fn queue_state_of_the_second_release_keeps_its_meaning() {
+    let [()] = round_trip::<<Keeper as Task>::Args, 1>("queue_args", || [("none", ())]);
+    let states = || [("empty", Kept::default()), ("every_stage", every_stage())];
+    let [empty, Kept { mut queue, .. }] = round_trip("queue_states", states);
+    assert_eq!((empty.queue.waiting(), queue.waiting()), (0, 4));
+
+    let due = ["urgent", "older", "blocked"].map(name);
+    assert_eq!(queue.due(LATER_MS - 1), (due.into(), Some(LATER_MS)));
+    assert_eq!(queue.get(&name("older")).unwrap().spec, spec("older", 1));
+    assert_eq!(queue.cancelled(&name("cancelled")), Some((run(), &spec("t", 1).kind)));
+
+    let is_blocked = |queue: &Queue| queue.is_blocked(queue.get(&name("blocked")).unwrap());
+    assert!(is_blocked(&queue));
+    queue.catch_up(|task| (*task == name("started")).then(|| (run(), true)));
+    assert!(!is_blocked(&queue), "the end of `started` frees its slot");
+
+    queue.add(waiter("newer", 0, 0, None));
+    assert_eq!(queue.due(0).0.last(), Some(&name("newer")));
+}
+
+#[test]
+fn queue_requests_of_the_second_release_keep_their_meaning() {
+    let asks = || {
+        let read = Ask { name: name("t"), run: None, add: None, cancel: false };
+        let of_run = Ask { run: Some(run()), ..read.clone() };
+        let add = Some((waiter("t", 5, LATER_MS, Some(3)), true));
+        let (add, cancel) = (Ask { add, ..of_run.clone() }, Ask { cancel: true, ..of_run });
+        [("read", read), ("add", add), ("cancel", cancel)]
+    };
+    let [read, add, cancel] = round_trip("queue_requests", asks);
+    assert_eq!((read.name, read.run, read.add, read.cancel), (name("t"), None, None, false));
+    assert_eq!(add.add, Some((waiter("t", 5, LATER_MS, Some(3)), true)));
+    assert_eq!((cancel.run, cancel.cancel), (Some(run()), true));
+}
+
+#[test]
+fn queue_replies_of_the_second_release_keep_their_meaning() {
+    let replies = || {
+        let found = || Found {
+            run: run(),
+            kind: spec("t", 1).kind,
+            started: false,
+            cancelled: false,
+            not_before_ms: None,
+            limit: None,
+        };
+        [
+            ("unknown", None),
+            ("ready", Some(found())),
+            ("later", Some(Found { not_before_ms: Some(LATER_MS), ..found() })),
+            ("blocked", Some(Found { limit: Some((name("customer/7"), 3)), ..found() })),
+            ("started", Some(Found { started: true, ..found() })),
+            ("cancelled", Some(Found { cancelled: true, ..found() })),
+        ]
+    };
+    let stages = round_trip("queue_replies", replies).map(|it| Some(it?.into_record().stage));
+    let expected = [
+        None,
+        Some(Stage::Waiting(Waits::Room)),
+        Some(Stage::Waiting(Waits::Time(LATER_MS))),
+        Some(Stage::Waiting(Waits::Limit(Limit { key: name("customer/7"), max: 3 }))),
+        Some(Stage::Started),
+        Some(Stage::Ended(End::Cancelled)),
+    ];
+    assert_eq!(stages, expected);
+}
