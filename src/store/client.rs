@@ -6,8 +6,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::{Notify, oneshot, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use super::pace::Pace;
 use super::{Answer, Change, Poll, Polled, Record, Store, StoreError, Write};
 use crate::clock::SharedClock;
 use crate::rules::ids::{Name, SessionId};
@@ -20,8 +21,8 @@ const BATCH: (usize, usize) = (256, 4 << 20);
 const PATIENCE: Duration = Duration::from_secs(5);
 /// The first and the longest pause after a call that has failed.
 const BACKOFF: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(500)];
-/// The pause before locked records are tried again, if there is nothing else to write.
-const LOCKED: Duration = Duration::from_millis(10);
+/// The first and the longest pause before a locked record is tried again.
+const LOCKED: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(250)];
 
 /// How long a record is kept after its run has ended, given its kind's own retention. An hour at least: an end whose answer
 /// was lost is written again, and would find no record and run anew.
@@ -59,15 +60,28 @@ pub(crate) struct Sight {
 
 #[derive(Default)]
 struct Queue {
-    /// Each name that has writes, and none in flight.
+    /// Each name that has writes, and none in flight, is here or in `delayed`.
     turns: VecDeque<Name>,
+    /// Names whose next turn comes at a later time.
+    delayed: BTreeSet<(Instant, Name)>,
     /// A name keeps its entry while one of its writes is in flight.
-    writes: BTreeMap<Name, VecDeque<Pending>>,
+    writes: BTreeMap<Name, Writes>,
+    pace: Pace,
+}
+
+/// The writes of one name.
+#[derive(Default)]
+struct Writes {
+    pending: VecDeque<Pending>,
+    /// The last pause for a locked record; zero after any other answer.
+    pause: Duration,
 }
 
 struct Pending {
     write: Write,
     waiter: Waiter,
+    /// It is made once for one call of the public API, and does not count against its task's pace.
+    is_from_user: bool,
 }
 
 enum Waiter {
@@ -89,8 +103,17 @@ impl Client {
 
     /// Writes, and waits for as long as the store is away. Dropped, the write is made or not.
     pub(crate) async fn ask(&self, write: Write) -> Answer {
+        self.answer(write, false).await
+    }
+
+    /// As [`Client::ask`], for the one write of a user's call. Users may call as often as they like.
+    pub(crate) async fn ask_for_user(&self, write: Write) -> Answer {
+        self.answer(write, true).await
+    }
+
+    async fn answer(&self, write: Write, is_from_user: bool) -> Answer {
         let (caller, answer) = oneshot::channel();
-        self.push(Pending { write, waiter: Waiter::Caller(caller) });
+        self.push(Pending { write, waiter: Waiter::Caller(caller), is_from_user });
         match answer.await {
             Ok(answer) => answer,
             // The node has ended, and its tasks with it.
@@ -101,7 +124,7 @@ impl Client {
     /// Writes, after all earlier writes of the name. A later checkpoint of the same claim takes the place of one that
     /// waits, whose `then` is dropped: so the queue holds a few writes for each task, however long the store is away.
     pub(crate) fn send(&self, write: Write, then: impl FnOnce(Answer) + Send + 'static) {
-        self.push(Pending { write, waiter: Waiter::Callback(Box::new(then)) });
+        self.push(Pending { write, waiter: Waiter::Callback(Box::new(then)), is_from_user: false });
     }
 
     fn push(&self, new: Pending) {
@@ -109,7 +132,7 @@ impl Client {
         if !queue.writes.contains_key(&new.write.name) {
             queue.turns.push_back(new.write.name.clone());
         }
-        let writes = queue.writes.entry(new.write.name.clone()).or_default();
+        let writes = &mut queue.writes.entry(new.write.name.clone()).or_default().pending;
         writes.retain(|old| !old.is_abandoned() && !new.replaces(old));
         writes.push_back(new);
         self.queued.notify_one();
@@ -129,11 +152,15 @@ impl Client {
     pub(crate) async fn write_all(&self) {
         let mut pause = BACKOFF[0];
         loop {
-            let batch = self.lock().take_batch();
+            let batch = self.lock().take_batch(Instant::now());
             if batch.is_empty() {
                 // The write that failed last may have been abandoned.
                 self.note(1, None);
-                self.queued.notified().await;
+                let next = self.lock().delayed.first().map(|(at, _)| *at);
+                match next {
+                    Some(at) => drop(timeout_at(at, self.queued.notified()).await),
+                    None => self.queued.notified().await,
+                }
                 continue;
             }
             let writes: Vec<Write> = batch.iter().map(|pending| pending.write.clone()).collect();
@@ -146,32 +173,35 @@ impl Client {
             self.note(1, answers.as_ref().err());
             let has_failed = answers.is_err();
             let answers = answers.unwrap_or_else(|_| vec![Answer::Busy; writes.len()]);
-            let has_moved = answers.iter().any(|answer| *answer != Answer::Busy);
-            self.settle(batch, answers);
+            self.settle(batch, answers, has_failed);
             if has_failed {
                 sleep(pause).await;
                 pause = (pause * 2).min(BACKOFF[1]);
-            } else if has_moved {
-                pause = BACKOFF[0];
             } else {
-                let _ = timeout(LOCKED, self.queued.notified()).await;
+                pause = BACKOFF[0];
             }
         }
     }
 
-    fn settle(&self, batch: Vec<Pending>, answers: Vec<Answer>) {
-        let (mut queue, mut answered) = (self.lock(), Vec::new());
+    /// Passes the answers on. After a failed call all are `Busy`, and the whole queue pauses.
+    fn settle(&self, batch: Vec<Pending>, answers: Vec<Answer>, has_failed: bool) {
+        let (mut queue, mut answered, now) = (self.lock(), Vec::new(), Instant::now());
         for (pending, answer) in batch.into_iter().zip(answers) {
             let name = pending.write.name.clone();
-            let writes = queue.writes.entry(name.clone()).or_default();
+            let Writes { pending: writes, pause } = queue.writes.entry(name.clone()).or_default();
+            *pause = match answer == Answer::Busy && !has_failed {
+                true => (*pause * 2).clamp(LOCKED[0], LOCKED[1]),
+                false => Duration::ZERO,
+            };
             match answer {
                 Answer::Busy if writes.iter().any(|new| new.replaces(&pending)) => {}
                 Answer::Busy => writes.push_front(pending),
                 answer => answered.push((pending.waiter, answer)),
             }
-            match writes.is_empty() {
-                true => drop(queue.writes.remove(&name)),
-                false => queue.turns.push_back(name),
+            match (writes.is_empty(), *pause) {
+                (true, _) => drop(queue.writes.remove(&name)),
+                (false, Duration::ZERO) => queue.turns.push_back(name),
+                (false, pause) => drop(queue.delayed.insert((now + pause, name))),
             }
         }
         drop(queue);
@@ -256,21 +286,30 @@ impl Sight {
 }
 
 impl Queue {
-    fn take_batch(&mut self) -> Vec<Pending> {
+    /// Every write passes here on its way to the store, also when it is repeated.
+    fn take_batch(&mut self, now: Instant) -> Vec<Pending> {
+        while self.delayed.first().is_some_and(|(at, _)| *at <= now) {
+            self.turns.extend(self.delayed.pop_first().map(|(_, name)| name));
+        }
         let (mut batch, mut bytes) = (Vec::new(), 0);
         while batch.len() < BATCH.0
             && bytes < BATCH.1
             && let Some(name) = self.turns.pop_front()
         {
-            let writes = self.writes.entry(name.clone()).or_default();
+            let writes = &mut self.writes.entry(name.clone()).or_default().pending;
             writes.retain(|pending| !pending.is_abandoned());
-            match writes.pop_front() {
-                Some(pending) => {
-                    bytes += weight(&pending.write);
-                    batch.push(pending);
-                }
-                None => drop(self.writes.remove(&name)),
+            let Some(next) = writes.front() else {
+                self.writes.remove(&name);
+                continue;
+            };
+            if !next.is_from_user
+                && let Err(later) = self.pace.admit(&next.write, now)
+            {
+                self.delayed.insert((later, name));
+                continue;
             }
+            bytes += weight(&next.write);
+            batch.extend(writes.pop_front());
         }
         batch
     }

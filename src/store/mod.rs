@@ -9,7 +9,10 @@ pub(crate) mod client;
 pub mod conformance;
 mod enqueue;
 mod memory;
+mod pace;
 mod requests;
+#[cfg(test)]
+mod tests;
 
 use std::fmt;
 

@@ -159,7 +159,7 @@ impl Node {
         tokio::select! {
             biased;
             _ = views.wait_for(|view| view.closed) => Err(NodeClosed),
-            answer = timeout(self.0.call_timeout, client.ask(write)) => Ok(answer.ok()),
+            answer = timeout(self.0.call_timeout, client.ask_for_user(write)) => Ok(answer.ok()),
         }
     }
 

@@ -1,0 +1,119 @@
+//! How often the client writes to its store, in virtual time.
+#![allow(clippy::unwrap_used, clippy::expect_used)]
+
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use uuid::Uuid;
+
+use super::client::Client;
+use super::pace::MAX_WRITES;
+use super::*;
+use crate::checkpoint::testing::session;
+use crate::clock::SystemClock;
+use crate::rules::lease::Epoch;
+
+/// Accepts every write at once, except those of a locked name, which it counts.
+#[derive(Debug, Default)]
+struct Locking {
+    locked: Mutex<Option<Name>>,
+    refused: AtomicU32,
+}
+
+#[async_trait]
+impl Store for Locking {
+    async fn write(&self, _: &str, writes: &[Write]) -> Result<Vec<Answer>, StoreError> {
+        let answer = |write: &Write| {
+            let is_locked = self.locked.lock().unwrap().as_ref() == Some(&write.name);
+            self.refused.fetch_add(is_locked.into(), Ordering::Relaxed);
+            if is_locked { Answer::Busy } else { Answer::Holds(Epoch(1)) }
+        };
+        Ok(writes.iter().map(answer).collect())
+    }
+
+    async fn poll(&self, _: &str, _: &Poll) -> Result<Polled, StoreError> {
+        Ok(Polled::default())
+    }
+
+    async fn read(&self, _: &Name) -> Result<Option<Record>, StoreError> {
+        Ok(None)
+    }
+
+    fn wakes(&self) -> watch::Receiver<()> {
+        watch::channel(()).1
+    }
+}
+
+/// Runs `test` beside the client's writer, and returns how long it took.
+async fn with_client(store: Arc<Locking>, test: impl AsyncFnOnce(&Client)) -> Duration {
+    let client = Client::new(store, &session("a"), Arc::new(SystemClock), Duration::MAX);
+    let started = Instant::now();
+    tokio::select! {
+        () = client.write_all() => {}
+        () = test(&client) => {}
+    }
+    started.elapsed()
+}
+
+fn keep(name: &str, lease: u64, seq: Option<u64>) -> Write {
+    let checkpoint = seq.map(|seq| Checkpoint { seq, bytes: Default::default() });
+    let change = Change::Keep { held: Held { lease, epoch: Epoch(1) }, checkpoint, release: false };
+    Write { name: Name::new(name).unwrap(), run: Uuid::nil(), change }
+}
+
+#[cfg(debug_assertions)]
+#[tokio::test(start_paused = true)]
+#[should_panic(expected = "writes a second without progress")]
+async fn retry_without_backoff_breaks_the_invariant() {
+    with_client(Arc::default(), async |client| {
+        for _ in 0..=MAX_WRITES {
+            client.ask(keep("t", 1, None)).await;
+        }
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn task_that_restarts_without_end_is_slowed_down() {
+    let took = with_client(Arc::default(), async |client| {
+        for lease in 0..=3 * u64::from(MAX_WRITES) {
+            client.ask(keep("t", lease, None)).await;
+        }
+    });
+    assert_eq!(took.await, Duration::from_secs(3));
+}
+
+#[tokio::test(start_paused = true)]
+async fn fast_steps_short_runs_and_calls_of_users_are_not_slowed_down() {
+    let took = with_client(Arc::default(), async |client| {
+        for number in 0..1000 {
+            client.ask(keep("steps", 1, Some(number))).await;
+            client
+                .ask(Write { run: Uuid::from_u64_pair(0, number), ..keep("runs", 1, None) })
+                .await;
+            client.ask_for_user(keep("calls", 1, None)).await;
+        }
+    });
+    assert_eq!(took.await, Duration::ZERO);
+}
+
+#[tokio::test(start_paused = true)]
+async fn locked_record_is_retried_with_backoff_while_other_tasks_write() {
+    let store = Arc::new(Locking::default());
+    *store.locked.lock().unwrap() = Some(Name::new("locked").unwrap());
+    let took = with_client(store.clone(), async |client| {
+        let others = async {
+            for seq in 0..10_000 {
+                client.ask(keep("other", 1, Some(seq))).await;
+                sleep(Duration::from_millis(1)).await;
+            }
+            store.locked.lock().unwrap().take();
+        };
+        tokio::join!(client.ask(keep("locked", 1, None)), others);
+    });
+    assert!(took.await <= Duration::from_millis(10_250));
+    let refused = store.refused.load(Ordering::Relaxed);
+    assert!(refused < 50, "{refused}");
+}
