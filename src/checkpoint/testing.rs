@@ -46,6 +46,7 @@ pub(crate) fn header(task: &str, epoch: u64, seq: u64, writer: &str, state: &[u8
         len: state.len() as u64,
         hash: Header::hash_of(state),
         progress: None,
+        start: None,
     }
 }
 

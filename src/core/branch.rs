@@ -1,5 +1,7 @@
 //! Checkpoint headers, and which of them a replica keeps (Rule 19).
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -53,8 +55,27 @@ pub struct Progress {
     pub note: String,
 }
 
+/// What `Task::run_timeout` has to know of a run. It travels with the checkpoints, because nothing
+/// else of a run both changes after the `enqueue` and survives a restart of all nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunStart {
+    /// When the run's first step began, in Unix milliseconds.
+    #[serde(rename = "t")]
+    pub unix_ms: u64,
+    /// The run has been retried after a failure, which lifts its time limit.
+    #[serde(rename = "r", default, skip_serializing_if = "std::ops::Not::not")]
+    pub retried: bool,
+}
+
+impl RunStart {
+    /// For how long the run has counted against its time limit; none if the limit is lifted.
+    pub fn elapsed(self, wall_ms: u64) -> Option<Duration> {
+        (!self.retried).then(|| Duration::from_millis(wall_ms.saturating_sub(self.unix_ms)))
+    }
+}
+
 /// What a checkpoint says of itself, apart from the state's bytes.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Header {
     /// The task.
     pub name: Name,
@@ -82,6 +103,35 @@ pub struct Header {
     pub hash: u128,
     /// Progress when it was written.
     pub progress: Option<Progress>,
+    /// None if a node of 466079c or older wrote or copied it. Read it with [`Header::run_start`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start: Option<RunStart>,
+}
+
+/// Ignores `start`: an older node drops that field, and its copy is still the same checkpoint.
+impl PartialEq for Header {
+    fn eq(&self, other: &Self) -> bool {
+        let Self {
+            name,
+            run,
+            kind,
+            position,
+            writer,
+            lineage,
+            state_version,
+            revision,
+            wall_ms,
+            len,
+            hash,
+            progress,
+            start: _,
+        } = self;
+        (position, hash, writer, run) == (&other.position, &other.hash, &other.writer, &other.run)
+            && (name, kind, lineage, revision)
+                == (&other.name, &other.kind, &other.lineage, &other.revision)
+            && (state_version, wall_ms, len, progress)
+                == (&other.state_version, &other.wall_ms, &other.len, &other.progress)
+    }
 }
 
 impl Header {
@@ -92,6 +142,12 @@ impl Header {
     /// What [`Header::hash`] is of a state.
     pub fn hash_of(state: &[u8]) -> u128 {
         xxh3_128(state)
+    }
+
+    /// The start of its run. Older releases count from the time in the run's id.
+    pub fn run_start(&self) -> Option<RunStart> {
+        let asked = || Some(RunStart { unix_ms: self.run.started_unix_ms()?, retried: false });
+        self.start.or_else(asked)
     }
 
     /// Whether a state is the one that it speaks of.

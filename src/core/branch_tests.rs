@@ -26,6 +26,7 @@ fn first(epoch: u64, by: u8, seq: u64) -> Header {
         len: 0,
         hash: 0,
         progress: None,
+        start: None,
     }
 }
 

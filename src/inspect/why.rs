@@ -193,10 +193,10 @@ impl Facts<'_> {
             // Only the run's time limit ends the wait early.
             let then = if next < postponed.until { "the run times out" } else { "next try" };
             let text = format!(
-                "has put off step {step} for {}: {}; {then} in {}",
-                span(ms(lasts)),
+                "waits to repeat step {step}: {}; {then} in {}; the step first asked for a delay {} ago",
                 postponed.cause,
-                span(ms(left).max(1))
+                span(ms(left).max(1)),
+                span(ms(lasts).max(1))
             );
             return Why::calm("retry_after", text);
         }

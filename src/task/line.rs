@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::rules::branch::{Ancestor, Header, Position, Progress};
+use crate::rules::branch::{Ancestor, Header, Position, Progress, RunStart};
 use crate::rules::claim::Spec;
 use crate::rules::io::Origin;
 use crate::rules::lease::Lease;
@@ -42,6 +42,8 @@ pub(crate) struct Line {
     /// The same at the kept state.
     kept_seq: u64,
     kept: Option<(Header, Bytes)>,
+    /// For the headers; none before [`Line::start_run`].
+    start: Option<RunStart>,
     /// Where the newest committed state stands.
     committed: Option<Position>,
     committed_at: Option<Time>,
@@ -74,6 +76,7 @@ impl Line {
             kept_seq: seq,
             committed: kept.as_ref().map(|(header, _)| header.position),
             kept,
+            start: None,
             committed_at: None,
             closely_until: Time::ZERO,
             proof_at: Time::ZERO,
@@ -133,6 +136,7 @@ impl Line {
             len: state.len() as u64,
             hash: Header::hash_of(&state),
             progress,
+            start: self.start,
         };
         self.kept = Some((header, state));
         self.kept_seq = self.seq;
@@ -141,6 +145,31 @@ impl Line {
     /// The kept state with its version; none if that is the initial one.
     pub(crate) fn kept(&self) -> Option<(&Header, &Bytes)> {
         self.kept.as_ref().map(|(header, state)| (header, state))
+    }
+
+    /// The kept state that a step has made. A state from before the first step only carries the
+    /// run's start: the task begins with the `Default` of this build.
+    pub(crate) fn stepped(&self) -> Option<(&Header, &Bytes)> {
+        self.kept().filter(|_| self.kept_seq > 0)
+    }
+
+    /// Returns the start of the run, which every later header carries: that of the kept state, or
+    /// else `wall_ms`.
+    pub(crate) fn start_run(&mut self, wall_ms: u64, retried: bool) -> RunStart {
+        let known = self.kept().and_then(|(header, _)| header.run_start());
+        let mut start = known.unwrap_or(RunStart { unix_ms: wall_ms, retried });
+        start.retried |= retried;
+        *self.start.insert(start)
+    }
+
+    /// Makes the kept state an uncommitted one of this lease, if its header lacks the run's retry.
+    pub(crate) fn record_retry(&mut self) {
+        let is_retried = |start: Option<RunStart>| start.is_some_and(|start| start.retried);
+        let is_retried_now = is_retried(self.start);
+        let outdated = self.kept.take_if(|(header, _)| is_retried_now && !is_retried(header.start));
+        if let Some((header, state)) = outdated {
+            self.adopt(Some((Header { start: self.start, ..header }, state)));
+        }
     }
 
     /// How many steps have gone well since the kept state.
@@ -153,7 +182,7 @@ impl Line {
     pub(crate) fn inherited(&self) -> Option<(u32, &Bytes)> {
         const SHORT: usize = 16 << 10;
         let (header, state) = self
-            .kept()
+            .stepped()
             .filter(|(header, state)| header.revision != self.revision || state.len() <= SHORT)?;
         Some((header.state_version, state))
     }
@@ -184,7 +213,7 @@ impl Line {
     /// It begins now. A task that goes on from a checkpoint commits again when that is an interval old: after a crash all nodes
     /// have more urgent things to do.
     pub(crate) fn begin(&mut self, now: Time) {
-        self.committed_at = self.kept.is_some().then_some(now);
+        self.committed_at = self.stepped().map(|_| now);
     }
 
     /// Up to `until` every state is committed, and so is the first one from `proof_at` on.
@@ -215,7 +244,7 @@ impl Line {
         let (header, state) = self.kept.clone()?;
         let age = self.committed_at.map(|last| now.since(last));
         self.committed = Some(header.position);
-        self.committed_at = Some(now);
+        self.committed_at = self.stepped().map(|_| now);
         Some((header, state, age))
     }
 

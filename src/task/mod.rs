@@ -146,10 +146,13 @@ pub trait Task: Send + Sync + 'static {
         None
     }
 
-    /// How long a run may take; none, the default, for no limit. The time counts from the call that started the run, by the
-    /// nodes' wall clocks, through moves and pauses. Once it is over, the step is dropped and the run fails with "the run
-    /// timed out"; a paused or parked task fails when it goes on. The state is kept as after any failure, and
-    /// [`Handle::retry`](crate::Handle::retry) goes on from it without this limit.
+    /// How long a run may take; none, the default, for no limit. The time counts from the start of
+    /// the run's first step, so a wait in a [queue](crate::Node::enqueue) does not count. From then on
+    /// it follows the nodes' wall clocks, through moves, pauses and restarts.
+    ///
+    /// Once the time is over, the step is dropped and the run fails with "the run timed out"; a paused
+    /// or parked task fails when it resumes. The state is kept as after any failure.
+    /// [`Handle::retry`](crate::Handle::retry) lifts the limit for the rest of the run.
     fn run_timeout(&self) -> Option<Duration> {
         None
     }

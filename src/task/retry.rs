@@ -44,7 +44,8 @@ impl Retry {
         Self { attempts, ..self }
     }
 
-    /// The delay after the first failure, and the longest that doubling it may lead to.
+    /// The delay after the first failure, and the longest that doubling it may lead to. With a
+    /// [store](crate::NodeBuilder::store), a delay is 20 ms at least.
     #[must_use]
     pub fn delays(self, first: Duration, longest: Duration) -> Self {
         Self { first, longest, ..self }

@@ -373,15 +373,7 @@ impl<R: Run> Stage<R> {
                         }
                         Some((version, bytes)) => reader.upgrade(version, bytes),
                     }),
-                    write: Box::new(move |state| {
-                        let reads =
-                            Versions { oldest: R::OLDEST_STATE_VERSION, newest: R::STATE_VERSION };
-                        let downgrade = |to| writer.downgrade(to, state);
-                        if let Some(older) = writing.downgraded(reads, downgrade)? {
-                            return Ok(older);
-                        }
-                        Ok((R::STATE_VERSION, encode(state, Value::State, &writing.limits)?))
-                    }),
+                    write: Box::new(move |state| write(&*writer, state, &writing)),
                     opened: Mutex::new(Some(opened)),
                     newest: state,
                     posts: posted,
@@ -401,6 +393,15 @@ impl<R: Run> Stage<R> {
             }
             Self::Over => self,
         }
+    }
+}
+
+/// Encodes a state, and says in which version.
+fn write<R: Run>(run: &R, state: &R::State, writing: &Writing) -> Result<(u32, Bytes)> {
+    let reads = Versions { oldest: R::OLDEST_STATE_VERSION, newest: R::STATE_VERSION };
+    match writing.downgraded(reads, |to| run.downgrade(to, state))? {
+        Some(older) => Ok(older),
+        None => Ok((R::STATE_VERSION, encode(state, Value::State, &writing.limits)?)),
     }
 }
 
@@ -432,7 +433,10 @@ impl<R: Run> Instance for Suspended<R> {
     }
 
     fn encode(&mut self) -> Result<(u32, Bytes)> {
-        Ok(self.newest.clone())
+        match &self.stage {
+            Stage::New { run, opened, .. } => write(&**run, opened, &self.writing),
+            _ => Ok(self.newest.clone()),
+        }
     }
 
     fn hand_over(&mut self) -> BoxFuture<'_, ()> {

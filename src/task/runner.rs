@@ -32,9 +32,9 @@ use super::{Cx, Retry};
 use crate::clock::SharedClock;
 use crate::error::Error;
 use crate::post::{Inbox, Office};
-use crate::rules::branch::{Ancestor, Header, Position, Progress};
+use crate::rules::branch::{Ancestor, Header, Position, Progress, RunStart};
 use crate::rules::claim::Spec;
-use crate::rules::ids::{Kind, Name, RunId};
+use crate::rules::ids::{Kind, Name};
 use crate::rules::io::{Event, Fences, Origin, Outcome, Stop, Stuck};
 use crate::rules::lease::Epoch;
 use crate::rules::lease::Lease;
@@ -198,16 +198,11 @@ impl Runner {
         let age = |unix_ms: Option<u64>| {
             Duration::from_millis(unix_ms.map_or(0, |then| wall_ms.saturating_sub(then)))
         };
-        let run_age = age(spec.run.started_unix_ms());
         let state_age = match &from {
-            Origin::Initial => run_age,
+            Origin::Initial => age(spec.run.started_unix_ms()),
             Origin::Checkpoint { header, .. } => age(Some(header.wall_ms)),
         };
-        let timeouts = Timeouts {
-            step: kind.times.step,
-            run: (kind.times.run.filter(|_| !past.retried))
-                .map(|limit| (limit, now + limit.saturating_sub(run_age))),
-        };
+        let timeouts = Timeouts::new(kind.times.step, kind.times.run);
         let account = Account::resumed(seq + 1, past.failed, now.back(state_age));
         let mode = kind.mode.unwrap_or(self.config.mode);
         let gate = mode.fences().then(|| {
@@ -421,11 +416,10 @@ impl Runner {
     }
 
     /// Whether a run has lasted longer than its kind allows.
-    pub(crate) fn is_overdue(&self, kind: &Kind, run: RunId) -> bool {
-        let age =
-            run.started_unix_ms().map(|then| self.config.clock.wall_ms().saturating_sub(then));
+    pub(crate) fn is_overdue(&self, kind: &Kind, start: RunStart) -> bool {
         let limit = self.config.kinds.get(kind).and_then(|kind| kind.times.run);
-        age.zip(limit).is_some_and(|(age, limit)| Duration::from_millis(age) >= limit)
+        let elapsed = start.elapsed(self.config.clock.wall_ms());
+        elapsed.zip(limit).is_some_and(|(elapsed, limit)| elapsed >= limit)
     }
 
     /// Reads the account of each task that runs here.

@@ -2,6 +2,7 @@
 
 mod ending;
 mod holding;
+mod run_start;
 mod users;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -16,6 +17,7 @@ use tokio::time::{sleep, timeout};
 use tracing::Span;
 
 use self::holding::Unclaimed;
+use self::run_start::keep_initial;
 use self::users::{discard, guarded};
 use super::activity::Held;
 use super::codec::Limits;
@@ -46,6 +48,9 @@ const BREATHER: Duration = Duration::from_millis(1);
 
 /// A shorter wait for the next attempt is told to nobody.
 const REST: Duration = Duration::from_secs(1);
+
+/// The shortest delay between two attempts with a store, which is asked after each failure.
+const STORE_RETRY: Duration = Duration::from_millis(20);
 
 /// How a task's loop behaves.
 #[derive(Clone, Debug)]
@@ -183,6 +188,7 @@ impl TaskLoop {
                 Err(Unclaimed::Stuck(why)) => return Box::pin(self.stuck(why)).await,
             }
         }
+        self.start_run();
         let mut resume_at = None;
         loop {
             // A step that never waits must not keep its worker from the other tasks.
@@ -355,7 +361,7 @@ impl TaskLoop {
                 {
                     return Attempt::Unreadable(why);
                 }
-                let kept = self.line.kept();
+                let kept = self.line.stepped();
                 let state = kept.map(|(header, state)| (header.state_version, state));
                 let kind = self.kind.as_ref();
                 match erased::open(kind, &self.spec.args, state, self.writing.clone()) {
@@ -370,6 +376,10 @@ impl TaskLoop {
                 }
             }
         };
+        if self.manners.timeouts.limits_run() && self.line.kept().is_none() && !self.line.is_ahead()
+        {
+            keep_initial(&mut self.line, instance.as_mut(), self.wires.clock.wall_ms());
+        }
         let token = self.wires.orders.borrow().token;
         if token.is_none() && self.wires.hold.is_some() {
             // The store has refused this copy since the boundary. No step may see the epoch of gossip as its token.
@@ -590,7 +600,8 @@ impl TaskLoop {
         let text = limits::clipped(error.to_string(), Claim::MAX_NOTE);
         self.cx.shared().account.lock().failed(self.wires.now(), attempts, text);
         let delay = self.failures.retry.delay(attempts, rand::random());
-        match delay.filter(|_| !error.is_fatal()) {
+        let floor = if self.wires.hold.is_some() { STORE_RETRY } else { Duration::ZERO };
+        match delay.filter(|_| !error.is_fatal()).map(|delay| delay.max(floor)) {
             Some(delay) => {
                 tracing::warn!(
                     target: "handover::task", error = one_line(error), attempts, ?delay, "an attempt failed"

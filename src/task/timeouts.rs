@@ -27,12 +27,28 @@ pub(crate) const RUN: &str = "the run timed out";
 /// The limits of one task on this node.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Timeouts {
-    pub(crate) step: Option<Duration>,
-    /// The limit of the run, and when it is reached.
-    pub(crate) run: Option<(Duration, Time)>,
+    step: Option<Duration>,
+    run_limit: Option<Duration>,
+    /// The limit of the run and when it is reached, once [`Timeouts::start`] has been called.
+    run: Option<(Duration, Time)>,
 }
 
 impl Timeouts {
+    pub(super) const fn new(step: Option<Duration>, run_limit: Option<Duration>) -> Self {
+        Self { step, run_limit, run: None }
+    }
+
+    /// Whether the task's kind has a `run_timeout`.
+    pub(super) const fn limits_run(&self) -> bool {
+        self.run_limit.is_some()
+    }
+
+    /// Sets the end of a run that has used `elapsed` of its limit; none if the limit is lifted.
+    pub(super) fn start(&mut self, now: Time, elapsed: Option<Duration>) {
+        let end = |(limit, elapsed): (Duration, _)| (limit, now + limit.saturating_sub(elapsed));
+        self.run = self.run_limit.zip(elapsed).map(end);
+    }
+
     /// The error that ends the run, if its time is over.
     pub(super) fn of_run(&self, now: Time) -> Option<Error> {
         let (limit, _) = self.run.filter(|(_, until)| now >= *until)?;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::task::Task;
 use super::{Env, Machine, MachineConfig, Needs};
+use crate::rules::branch::RunStart;
 use crate::rules::claim::{Claim, Spec};
 use crate::rules::ids::{Kind, Name, RunId, SessionId};
 use crate::rules::io::{Cause, Gone};
@@ -44,6 +45,11 @@ impl<'a> Own<'a> {
     /// Whether another node that is there could run it.
     pub fn is_runnable_elsewhere(self) -> bool {
         self.task.is_runnable_elsewhere(self.env)
+    }
+
+    /// The start of its run, by the newest checkpoint that this node has.
+    pub fn run_start(self) -> Option<RunStart> {
+        self.task.local.as_deref()?.latest.as_ref()?.run_start()
     }
 
     /// Whether its run has failed before, and somebody retried it.

@@ -73,7 +73,8 @@ impl Control {
             cut_off: self.symptoms.missed().contains(&entry.node),
             drain_budget: self.drain_budget,
             is_overdue: self.machine.own(name).is_some_and(|own| {
-                !own.is_retried() && self.runner.is_overdue(own.kind(), entry.run)
+                let start = own.run_start().filter(|_| !own.is_retried());
+                start.is_some_and(|start| self.runner.is_overdue(own.kind(), start))
             }),
         };
         let activity = is_own.then(|| {

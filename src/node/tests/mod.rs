@@ -36,6 +36,7 @@ mod queue;
 mod reborn;
 mod released;
 mod releases;
+mod run_lifetime;
 mod seeds;
 mod starting;
 mod stopping;

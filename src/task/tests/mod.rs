@@ -9,6 +9,7 @@ mod ledger;
 mod limits;
 mod reconcile;
 mod retry_after;
+mod run_timeout;
 mod running;
 mod steps;
 mod stopping;

@@ -62,6 +62,7 @@ fn branch(by: &str, epoch: u64, seq: u64, done: Option<u64>, state: Vec<u8>) -> 
         writer: SessionId::new(NodeId::new(by).unwrap(), Uuid::nil()),
         lineage: Vec::new(),
         state_version: 2,
+        start: None,
         revision: String::new(),
         wall_ms: 0,
         len: state.len() as u64,

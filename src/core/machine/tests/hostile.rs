@@ -66,6 +66,7 @@ fn header() -> impl Strategy<Value = Header> {
             len,
             hash: 0,
             progress: None,
+            start: None,
         },
     )
 }

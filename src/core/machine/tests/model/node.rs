@@ -292,6 +292,7 @@ impl Cluster {
             len: state.len() as u64,
             hash: Header::hash_of(&state),
             progress: Some(Progress { done: copy.seq, total: 100, note: String::new() }),
+            start: None,
         };
         Some((header, state))
     }

@@ -196,6 +196,7 @@ impl World {
             len: state.len() as u64,
             hash: Header::hash_of(&state),
             progress: Some(Progress { done: task.seq, total: task.goal, note: String::new() }),
+            start: None,
         };
         let commits = match self.throttle {
             Some(interval) => task.is_due(now, interval),

@@ -1,0 +1,33 @@
+//! When a run has started, for `Task::run_timeout`. The headers of its checkpoints carry that time.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use super::TaskLoop;
+use crate::planted::{Bug, planted};
+use crate::task::erased::Instance;
+use crate::task::line::Line;
+
+impl TaskLoop {
+    /// Sets the run's time limit. With a store, call it after the claim, which brings the checkpoint.
+    pub(super) fn start_run(&mut self) {
+        let wall_ms = self.wires.clock.wall_ms();
+        let mut start = self.line.start_run(wall_ms, self.manners.past.retried);
+        if planted(Bug::TimeoutFromEnqueue) {
+            start.unix_ms = self.spec.run.started_unix_ms().unwrap_or(wall_ms);
+        }
+        self.manners.timeouts.start(self.wires.now(), start.elapsed(wall_ms));
+        if self.manners.timeouts.limits_run() {
+            // Gossip forgets a retry when all nodes stop, and the next step may take days.
+            self.line.record_retry();
+        }
+    }
+}
+
+/// Keeps the state from before the first step, so that it is committed while that step runs. Without
+/// it, each move during a long first step would start the run's time again.
+pub(super) fn keep_initial(line: &mut Line, instance: &mut dyn Instance, wall_ms: u64) {
+    // A state that cannot be encoded is reported after the step, as for any other task.
+    if let Ok(Ok(state)) = catch_unwind(AssertUnwindSafe(|| instance.encode())) {
+        line.keep(state, None, wall_ms);
+    }
+}
