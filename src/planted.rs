@@ -58,6 +58,8 @@ pub enum Bug {
     DeathsUncounted,
     /// If a process dies in a trial, all its tasks are blamed, not just the one on trial (Rule 28).
     AllBlamed,
+    /// Tasks that wait become suspects, and suspects wait for their trials without a limit (Rule 28).
+    BystandersWait,
     /// A build goes on from a state of which it drops fields, and begins others at their defaults.
     FieldsDropped,
     /// `Cx::effect_key` also hashes the number of the step.

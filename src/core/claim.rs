@@ -170,7 +170,7 @@ pub struct Claim<P = Phase> {
     /// It has ended, and its output is kept no longer.
     #[serde(rename = "g", default, skip_serializing_if = "is_default")]
     pub expired: bool,
-    /// It waits, outside of any step, until it is tried again.
+    /// The task waits, so a crash of its process does not count against it (Rule 28).
     #[serde(rename = "w", default, skip_serializing_if = "is_default")]
     pub resting: bool,
     /// It is parked for want of its state: whoever comes to have that goes on (Rule 20).
@@ -303,6 +303,11 @@ impl<P> Claim<P> {
     /// Whether a commit has yet to show that the task does not end its process (Rule 28).
     pub fn is_blamed(&self) -> bool {
         self.strikes > 0 || self.deaths.is_reopened()
+    }
+
+    /// Whether the task must have its trial, however long it waits for it (Rule 28).
+    pub fn is_likely_poison(&self) -> bool {
+        self.strikes >= deaths::LIKELY_POISON || self.deaths.has_failed_trial()
     }
 
     /// It was held back, and is to be tried again: see [`Deaths::reopen`].

@@ -1,10 +1,9 @@
 //! Processes that died while they had a task in a step, and what follows for the task (Rule 28).
 //!
-//! A node that takes a task over from a dead process cannot tell whether the task ended that process, shared it with
-//! one that did, or was there when somebody killed it. So each death counts against every task in a step there. A task
-//! with [`SUSPECTS`] deaths runs again only on trial: alone among the suspects of its node. If that process dies too, the
-//! one on trial is held back. That death also counts against the tasks that ran beside the trial: if one of them is held back later, the
-//! first task is tried again.
+//! A node that takes a task over from a dead process cannot tell whether the task crashed that process or was a bystander.
+//! So each death counts against every task that was not known to wait. A task with [`SUSPECTS`] deaths is retried in
+//! isolation, *on trial*. If that process dies too, the task on trial is quarantined. That death also counts against the
+//! tasks that ran beside the trial: if one of them is quarantined later, the first task is tried again.
 
 use std::time::Duration;
 
@@ -18,6 +17,8 @@ use super::limits;
 
 /// From this many deaths on a task is a suspect.
 pub const SUSPECTS: u8 = 2;
+/// From this many deaths on, a suspect waits for its trial without a time limit. The next death quarantines it.
+pub const LIKELY_POISON: u8 = 4;
 /// A process that dies so long after it was told to stop was ended for that: no platform is known that gives it less time.
 pub const STOPPED: Duration = Duration::from_secs(4);
 /// Others can hear so much later that a process has a task, and take that for the time that it lived less.
@@ -106,6 +107,9 @@ pub struct Deaths {
     /// Deaths under lower epochs count no longer, and are listed only to explain those of other tasks.
     #[serde(rename = "r", default, skip_serializing_if = "is_default")]
     reopened: Epoch,
+    /// The task has had its trial for the deaths under lower epochs, or has resumed without a trial. They still count.
+    #[serde(rename = "c", default, skip_serializing_if = "is_default")]
+    cleared: Epoch,
     /// Ascending.
     #[serde(
         rename = "d",
@@ -191,9 +195,38 @@ impl Deaths {
         let had_it = || self.counting().any(|death| [0, revision].contains(&death.revision));
         match self.counting().last() {
             Some(last) if last.tried && had_it() => Standing::HeldBack,
+            _ if self.is_cleared() => Standing::Free,
             _ if self.counted(count, revision) >= SUSPECTS => Standing::Suspect,
             _ => Standing::Free,
         }
+    }
+
+    /// Lets the task run without a trial, on any node, until a process dies with it under `epoch` or a later one.
+    pub fn clear(&mut self, epoch: Epoch) {
+        self.join(&Self { cleared: epoch, ..Self::default() });
+    }
+
+    /// Whether no process has died with the task since [`Deaths::clear`].
+    pub fn is_cleared(&self) -> bool {
+        self.cleared > self.reopened
+            && self.list.last().is_none_or(|last| last.epoch < self.cleared)
+    }
+
+    /// Whether a process has died during a trial of the task.
+    pub fn has_failed_trial(&self) -> bool {
+        self.is_reopened() || self.list.iter().any(|death| death.tried)
+    }
+
+    /// Whether all processes lived for about the same time with the task, as they do with a poison task that restarts from
+    /// its checkpoint.
+    pub fn look_alike(&self) -> bool {
+        let shortest = self.list.iter().map(|death| death.lived).min().unwrap_or_default();
+        self.longest() <= shortest.saturating_mul(2).saturating_add(1000)
+    }
+
+    /// How long after its start the task would crash its process, if it is a poison task.
+    pub fn lifetime(&self) -> Duration {
+        Duration::from_millis(self.lived().unwrap_or_default()).min(LONGEST_TRIAL / 2)
     }
 
     fn counted(&self, count: u8, revision: u64) -> u8 {
@@ -216,6 +249,8 @@ impl Deaths {
     pub fn join(&mut self, other: &Self) {
         self.passed = self.passed.max(other.passed);
         self.reopened = self.reopened.max(other.reopened);
+        let cleared = Some(self.cleared.max(other.cleared));
+        self.cleared = cleared.filter(|cleared| *cleared > self.passed).unwrap_or_default();
         self.all = self.all.max(other.all);
         self.list.extend(other.list.iter().cloned());
         let passed = self.passed;
@@ -306,6 +341,11 @@ impl Deaths {
         earlier.filter(|lived| *lived <= last * SPREAD).fold(last, Duration::max) * 2
     }
 
+    /// A trial is not begun if less time than this is left for it.
+    pub fn shortest_trial(&self) -> Duration {
+        at_most(self.lived().unwrap_or_default()) * 2
+    }
+
     /// After how long a commit shows that the task is past what ended the last process: a quarter more than that process
     /// had lived, since the task first does steps again that nobody had been told of, and can be slower this time. On trial
     /// it is twice that time. Commits are not held back for longer than `held_back`.
@@ -314,6 +354,11 @@ impl Deaths {
         let lived = self.lived().unwrap_or(0).max(marked);
         let proof = if self.on_trial { at_most(lived) * 2 } else { at_most(lived) * 5 / 4 };
         proof.min(held_back)
+    }
+
+    /// Whether every death that is listed came before a state of this epoch.
+    pub fn precede(&self, epoch: Epoch) -> bool {
+        self.list.last().is_some_and(|last| last.epoch < epoch)
     }
 
     /// The revision of the last process that died, if that is known.

@@ -31,6 +31,7 @@ pub(crate) fn deaths() -> impl Strategy<Value = Deaths> {
             let mut deaths = Deaths::default();
             list.into_iter().for_each(|death| deaths.add(death));
             deaths.reopen(Epoch(reopened.saturating_sub(6)));
+            deaths.clear(Epoch((passed * 5 + reopened) % 12));
             if passed > 6 {
                 deaths.pass(Epoch(passed - 6), on);
             }
@@ -76,6 +77,17 @@ proptest! {
         };
         prop_assert_eq!(after.standing(0, next.revision), expected);
         prop_assert!(after.trial() >= Duration::from_millis(next.lived.min(1 << 29)));
+    }
+
+    /// A suspect that has resumed needs no trial on any node, until its next death.
+    #[test]
+    fn cleared_deaths_make_no_suspect_until_the_next_death(a in deaths(), next in death()) {
+        let mut cleared = a.clone();
+        cleared.clear(Epoch(13));
+        let mut known = joined(&a, &cleared);
+        prop_assert_ne!(known.standing(SUSPECTS, 1), Standing::Suspect);
+        known.add(Death { epoch: Epoch(13), tried: false, ..next });
+        prop_assert_eq!(known.standing(SUSPECTS, 1), Standing::Suspect);
     }
 
     /// A new trial lasts for twice the longest time, whoever tells of the old one once more.

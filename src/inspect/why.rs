@@ -16,6 +16,8 @@ use crate::task::{Account, Held, Retry};
 
 /// A task that fails for so long, or so often in a row, needs a person.
 const FAILING: (Duration, u32) = (Duration::from_secs(60), 10);
+/// A task that is parked for longer needs the operator, whatever the reason.
+const PARKED: Duration = Duration::from_secs(60);
 /// A step hangs if it takes so many times as long as usual without progress, and longer than [`PATIENCE`].
 const HANGS: u32 = 10;
 /// Waits that should take milliseconds need a person after so long.
@@ -343,12 +345,12 @@ impl Facts<'_> {
                 "is parked: no node that answers holds its newest checkpoint",
                 "bring back a node that holds it; or resume the task, which then goes on from an older checkpoint, or begins anew",
             ),
-            Holdup::Trial => Why::calm(
-                "on_trial",
-                "was in a step when processes died, and waits for its turn to run while no other suspect does",
-            )
-            .advise("wait: it goes on by itself, or is quarantined"),
-            Holdup::Answers(nodes) if nodes.is_empty() => Why::calm("starting", "is about to start"),
+            Holdup::Trial { since, needs_node } => {
+                suspect(name, self.now.since(*since), *needs_node)
+            }
+            Holdup::Answers(nodes) if nodes.is_empty() => {
+                Why::calm("starting", "is about to start")
+            }
             Holdup::Answers(nodes) => {
                 Why::calm("starting", format!("starts after the answer of {}", list(nodes)))
             }
@@ -362,7 +364,9 @@ impl Facts<'_> {
                 let to = to.as_ref().map_or_else(|| "another node".to_owned(), ToString::to_string);
                 Why::calm("moving", format!("moves to {to} at the end of {step}"))
             }
-            Holdup::Stops(Stopping::Pause) => Why::calm("pausing", format!("pauses at the end of {step}")),
+            Holdup::Stops(Stopping::Pause) => {
+                Why::calm("pausing", format!("pauses at the end of {step}"))
+            }
             Holdup::Stops(Stopping::Restart) => Why::calm(
                 "resuming",
                 format!("was paused and resumed, and goes on from its last state after {step}"),
@@ -370,16 +374,19 @@ impl Facts<'_> {
             Holdup::Stops(Stopping::Cancel) => {
                 Why::calm("cancelling", format!("is cancelled, and stops at the end of {step}"))
             }
-            Holdup::Stops(Stopping::Conflict) => {
-                Why::calm("conflict", format!("has met another copy of itself, and stops at the end of {step}"))
-                    .with_command("show", name)
-            }
+            Holdup::Stops(Stopping::Conflict) => Why::calm(
+                "conflict",
+                format!("has met another copy of itself, and stops at the end of {step}"),
+            )
+            .with_command("show", name),
             Holdup::Unstoppable => Why::urgent(
                 "unstoppable",
                 "was told to stop, and its code does not return",
                 "end the node's process, which frees the task; have the closure look at `Cx::stopping`",
             ),
-            Holdup::Vacant { gone, since, bar } => self.vacant(*gone, self.now.since(*since), bar.as_ref()),
+            Holdup::Vacant { gone, since, bar } => {
+                self.vacant(*gone, self.now.since(*since), bar.as_ref())
+            }
         }
     }
 
@@ -427,6 +434,26 @@ impl Facts<'_> {
             None => Why::calm("takeover", format!("{lead}; another node is about to take it over")),
         }
     }
+}
+
+/// A task that has been parked for `lasts`, and waits to be retried in isolation.
+fn suspect(name: &str, lasts: Duration, needs_node: bool) -> Why {
+    let lead = format!("was in a step when processes died, and is parked for {}", span(ms(lasts)));
+    let text = match needs_node {
+        true => {
+            format!("{lead}: it may crash the last node, which has the only copy of all states")
+        }
+        false => format!("{lead}: it waits to be retried while no other suspect runs"),
+    };
+    let advice = match (needs_node, lasts > PARKED) {
+        (true, _) => "start another node, or resume the task and accept that risk",
+        (_, true) => "resume the task if you know that it crashes no process",
+        _ => {
+            return Why::calm("on_trial", text)
+                .advise("wait: it resumes by itself, or is quarantined");
+        }
+    };
+    Why::urgent("on_trial", text, advice).with_command("resume", name)
 }
 
 /// "code of a, b"

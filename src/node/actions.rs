@@ -78,6 +78,7 @@ impl Control {
             Action::Stop { name, how } => self.runner.stop(&name, how),
             Action::CommitAll => self.runner.commit_all(),
             Action::FreeSlot(name) => self.runner.free_slot(&name),
+            Action::Wake { name, is_blamed } => self.runner.wake(&name, is_blamed),
             Action::Replicated { name, position, replicas, wanted } => {
                 self.runner.replicated(&name, position, replicas, wanted);
             }

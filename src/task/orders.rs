@@ -31,6 +31,10 @@ pub(crate) struct Orders {
     pub(crate) acknowledged: Option<Position>,
     /// The epoch that an external store has given, for as long as it accepts this copy.
     pub(crate) token: Option<Epoch>,
+    /// Counts the permissions to leave a wait.
+    pub(crate) wakes: u32,
+    /// The task has a crash against it, and reports its waits (Rule 28).
+    pub(crate) is_blamed: bool,
 }
 
 impl Orders {

@@ -180,20 +180,22 @@ impl Runner {
             self.refuse(&spec, &lease);
             return;
         };
+        let past = self.expected.take().filter(|(of, _)| *of == name).map(|(_, past)| past);
+        let past = past.unwrap_or_default();
         let (orders, ordered) = watch::channel(Orders {
             lease: lease.clone(),
             halt: None,
             commits: 0,
             acknowledged: None,
             token: None,
+            wakes: 0,
+            is_blamed: !past.proof.is_zero(),
         });
         let reported = match &from {
             Origin::Initial => None,
             Origin::Checkpoint { header, .. } => header.progress.clone(),
         };
         let clock = &self.config.clock;
-        let past = self.expected.take().filter(|(of, _)| *of == name).map(|(_, past)| past);
-        let past = past.unwrap_or_default();
         let (now, wall_ms) = (clock.boot(), clock.wall_ms());
         let age = |unix_ms: Option<u64>| {
             Duration::from_millis(unix_ms.map_or(0, |then| wall_ms.saturating_sub(then)))
@@ -386,6 +388,15 @@ impl Runner {
                     orders.acknowledged = Some(position);
                 }
                 newer
+            });
+        }
+    }
+
+    /// Lets a task leave its wait.
+    pub(crate) fn wake(&self, name: &Name, is_blamed: bool) {
+        if let Some(entry) = self.tasks.get(name) {
+            entry.orders.send_modify(|orders| {
+                (orders.wakes, orders.is_blamed) = (orders.wakes.wrapping_add(1), is_blamed);
             });
         }
     }

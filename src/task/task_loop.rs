@@ -4,6 +4,7 @@ mod ending;
 mod holding;
 mod run_start;
 mod users;
+mod waits;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
@@ -19,6 +20,7 @@ use tracing::Span;
 use self::holding::Unclaimed;
 use self::run_start::keep_initial;
 use self::users::{discard, guarded};
+use self::waits::{LONG_WAIT, Waits, watched};
 use super::activity::Held;
 use super::codec::Limits;
 use super::cx::{Cx, Turn};
@@ -45,9 +47,6 @@ const SHORT_STEP: Duration = Duration::from_millis(100);
 /// And it waits this long between two steps that are shorter still, lest a step that ends early
 /// because the node drains be repeated as fast as it can.
 const BREATHER: Duration = Duration::from_millis(1);
-
-/// A shorter wait for the next attempt is told to nobody.
-const REST: Duration = Duration::from_secs(1);
 
 /// The shortest delay between two attempts with a store, which is asked after each failure.
 const STORE_RETRY: Duration = Duration::from_millis(20);
@@ -98,7 +97,8 @@ pub(crate) struct TaskLoop {
     last_step: Duration,
     /// How long the steps took whose state is not kept.
     unkept: Duration,
-    resting: bool,
+    /// None unless the task has a crash against it.
+    waits: Option<Box<Waits>>,
     warned: bool,
     scrutiny: Scrutiny,
 }
@@ -156,6 +156,8 @@ impl TaskLoop {
         let in_a_row = manners.past.failed;
         let scrutiny = Scrutiny::after(line.kept_seq());
         let failures = Failures { retry: kind.retry, in_a_row, at: line.seq(), careful: false };
+        let is_blamed = wires.orders.borrow().is_blamed;
+        let waits = is_blamed.then(|| Waits::new(Arc::clone(cx.shared()), wires.events.clone()));
         // What it is moved through is one future inside another, and each would hold all of it.
         Box::new(Self {
             spec,
@@ -172,7 +174,7 @@ impl TaskLoop {
             commits: 0,
             last_step: Duration::ZERO,
             unkept: Duration::ZERO,
-            resting: false,
+            waits,
             warned: false,
             scrutiny,
         })
@@ -281,16 +283,16 @@ impl TaskLoop {
             let held = held_by.is_some();
             // Once it has to leave, a task that waits does not run again just because it could.
             let steps_on = !leaving || (resume_at.is_none() && self.last_step < SHORT_STEP);
-            let is_postponed = || self.cx.shared().account.lock().postponed.is_some();
-            let rests = (self.failures.in_a_row > 0 || (paused && is_postponed()))
-                && resume_at.is_some_and(|at| self.wires.until(at) >= REST);
-            if rests && !self.resting {
-                self.rest(true).await;
+            let rests = resume_at.is_some_and(|at| self.wires.until(at) >= LONG_WAIT);
+            let is_news = |waits: &&mut Waits| rests && waits.is_needed() && !waits.is_resting();
+            if let Some(waits) = self.waits.as_deref_mut().filter(is_news) {
+                Box::pin(waits.begin()).await;
                 continue;
             }
             if !paused && !held && steps_on {
-                if self.resting {
-                    self.rest(false).await;
+                if let Some(waits) = self.waits.as_deref_mut().filter(|waits| waits.is_resting()) {
+                    Box::pin(waits.end()).await;
+                    continue;
                 }
                 if leaving && self.last_step < BREATHER {
                     let slot = self.wires.slots.take(&self.spec.name);
@@ -329,13 +331,6 @@ impl TaskLoop {
             _ if self.awaited.is_some() => Some(Held::Replica),
             _ => (!self.wires.is_permitted()).then_some(Held::Permit),
         }
-    }
-
-    /// Says that the task waits outside of any step, or no longer does.
-    async fn rest(&mut self, resting: bool) {
-        self.resting = resting;
-        let (name, epoch) = (self.spec.name.clone(), self.line.lease().epoch);
-        Box::pin(self.wires.send(Event::Resting { name, epoch, resting })).await;
     }
 
     /// Says that another node should try, each time that this one has had its share of the attempts.
@@ -395,7 +390,8 @@ impl TaskLoop {
         let gate = self.wires.gate.clone();
         self.cx.shared().account.lock().begin(started, self.line.seq() + 1);
         let expiry = self.manners.timeouts.expiry(self.cx.shared());
-        let mut step = pin!(gated(gate, guarded(instance.as_mut(), &mut self.cx, expiry)));
+        let step = pin!(guarded(instance.as_mut(), &mut self.cx, expiry));
+        let mut step = pin!(gated(gate, watched(self.waits.as_deref_mut(), step)));
         let result = loop {
             let (halt, ordered) = obey(&mut self.wires, &mut self.line, &mut self.awaited);
             let cut = match halt {

@@ -102,6 +102,13 @@ pub enum Action {
     CommitAll,
     /// The transfer of this task is decided one way or the other: its slot is free.
     FreeSlot(Name),
+    /// A task may leave its wait: a replica or the disk knows that it wakes (Rule 28).
+    Wake {
+        /// The task.
+        name: Name,
+        /// It still has a crash against it, and is to report its next wait as well.
+        is_blamed: bool,
+    },
     /// A commit of this task has reached this many replicas.
     Replicated {
         /// The task.

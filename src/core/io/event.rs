@@ -193,7 +193,8 @@ pub enum Event {
         /// What.
         text: String,
     },
-    /// A task has begun to wait for its next attempt, outside of any step, or has ceased to.
+    /// A task with a crash against it has begun to wait, or asks to leave its wait.
+    /// [`Action::Wake`](super::Action::Wake) answers the latter.
     Resting {
         /// The task.
         name: Name,

@@ -26,7 +26,12 @@ pub enum Holdup {
     /// Its newest state is nowhere to be found; `resume` goes on without it.
     StateLost,
     /// It waits for its trial (Rule 28).
-    Trial,
+    Trial {
+        /// Since when it is parked.
+        since: Time,
+        /// The trial cannot begin before another node has joined.
+        needs_node: bool,
+    },
     /// These nodes have not said yet whether it may start, or what they hold of it.
     Answers(Vec<NodeId>),
     /// Its checkpoint is on the way.
@@ -151,7 +156,10 @@ impl Task {
             _ => match self.needs(env)? {
                 Needs::Node(_, version) => Holdup::NoNode(self.lack(env, &local.spec, version)),
                 Needs::Build(_) => Holdup::Unread(self.why_kept(env, local)),
-                Needs::Trial => Holdup::Trial,
+                Needs::Trial => Holdup::Trial {
+                    since: local.parking.as_ref().and_then(|it| it.since).unwrap_or(env.now.at),
+                    needs_node: env.is_last_copy() && self.blame.deadline.is_none(),
+                },
                 Needs::State if local.draft.lost => Holdup::StateLost,
                 // The claim's note tells these, on every node.
                 Needs::State | Needs::Quarantine => return None,

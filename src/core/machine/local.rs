@@ -85,6 +85,10 @@ pub(super) struct Steps {
     pub began: Option<Epoch>,
     /// When it began.
     pub since: Time,
+    /// When it began, or last left a wait that its claim told of (Rule 28).
+    pub woke: Time,
+    /// It has asked to leave a wait, and has no answer yet (Rule 28).
+    pub waking: bool,
     /// When it began, or last committed.
     pub went_on: Time,
     /// The first commit since that shows that the task has got past what ended its processes (Rule 28).

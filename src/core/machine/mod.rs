@@ -92,12 +92,18 @@ mod evidence;
 mod goodbyes;
 #[path = "takeover/hearsay.rs"]
 mod hearsay;
+#[path = "takeover/isolation_limit.rs"]
+mod isolation_limit;
+#[path = "takeover/overlap.rs"]
+mod overlap;
 #[path = "takeover/reason.rs"]
 mod reason;
 #[path = "takeover/takeover.rs"]
 mod takeover;
 #[path = "takeover/trials.rs"]
 mod trials;
+#[path = "takeover/waits.rs"]
+mod waits;
 
 // Two copies meet: `conflict`, then `reconcile`.
 #[path = "conflict/conflict.rs"]

@@ -14,6 +14,7 @@ mod running;
 mod steps;
 mod stopping;
 mod versions;
+mod waits;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

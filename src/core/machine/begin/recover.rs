@@ -423,6 +423,7 @@ impl Task {
         if self.keep_instead(env) {
             return;
         }
+        self.forgive_after_handover();
         let untried = self.local.as_deref().is_some_and(|local| self.is_untried(local));
         self.edit(|local| local.steps.untried = untried);
         let has_run = self.local.as_deref().is_some_and(|local| local.steps.began.is_some());
@@ -447,6 +448,7 @@ impl Task {
         local.draft.note.clear();
         (local.doing, local.steps.waits) = (Doing::Running, false);
         (local.steps.since, local.steps.went_on, local.steps.past) = (env.now.at, env.now.at, None);
+        (local.steps.woke, local.steps.waking) = (env.now.at, false);
         let ran_here = local.steps.began.replace(local.draft.epoch).is_some();
         (local.steps.unstoppable, local.steps.stop_by, local.replicas.fresh) =
             (false, None, header.is_some());

@@ -244,6 +244,7 @@ impl Task {
             local.draft.strikes = local.draft.strikes.max(count);
         }
         let Doing::Settling(settling) = &mut local.doing else {
+            self.wake(env);
             // It started unanswered; now a peer knows the spec.
             return self.answer_callers(env, Ok(run));
         };

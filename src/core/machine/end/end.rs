@@ -125,16 +125,6 @@ impl Task {
         }
     }
 
-    /// Its claim says so: who takes it over from a node that dies meanwhile knows that it is not to
-    /// blame (Rule 26).
-    pub(super) fn on_resting(&mut self, env: &mut Env, epoch: Epoch, resting: bool) {
-        let Some(local) = &mut self.local else { return };
-        if local.is_of_loop(epoch) && local.draft.resting != resting {
-            local.draft.resting = resting;
-            self.publish(env);
-        }
-    }
-
     pub(super) fn on_ended(
         &mut self,
         env: &mut Env,

@@ -7,7 +7,7 @@ use super::recover::ASK_AGAIN;
 use super::task::Task;
 use super::{Env, Machine};
 use crate::rules::branch::{Branches, Header};
-use crate::rules::claim::{Claim, Phase, Want};
+use crate::rules::claim::{Claim, Phase, Spec, Want};
 use crate::rules::ids::{Name, SessionId};
 use crate::rules::io::{Cause, Notice};
 use crate::rules::limits;
@@ -99,6 +99,16 @@ impl Task {
         self.park(env, false, &why);
     }
 
+    /// Claims a parked task again. A suspect that is not put on trial runs all the same.
+    pub(super) fn unpark_for(&mut self, env: &mut Env, spec: Spec, purpose: Purpose) {
+        env.trials.waiting.remove(&self.name);
+        if purpose == Purpose::Run && self.is_suspect(env) {
+            self.edit(|local| local.draft.deaths.clear(local.draft.epoch.next()));
+            self.publish(env);
+        }
+        self.claim(env, spec, Cause::Unparked, purpose);
+    }
+
     /// Whether a name is kept for want of its state, and nobody else has it.
     fn is_lost(&self, env: &Env) -> bool {
         let mut others = self.claims.iter().filter(|claim| claim.session != env.config.me);
@@ -162,10 +172,10 @@ impl Task {
         let version = self.state_version(local);
         let (spec, suspect) = (local.spec.clone(), self.is_suspect(env));
         if self.may_take(env, &spec, version) {
-            return match suspect {
-                true => env.await_trial(&self.name),
-                false => self.claim(env, spec, Cause::Unparked, Purpose::Run),
-            };
+            if suspect && !self.is_out_of_time(env) {
+                return env.await_trial(&self.name);
+            }
+            return self.unpark_for(env, spec, Purpose::Run);
         }
         if env.is_full_for(&spec) {
             env.agenda.passed_over.insert(self.name.clone());

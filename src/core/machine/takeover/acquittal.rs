@@ -88,7 +88,7 @@ impl Task {
         }
         // A task that ran beside the trial may be the true killer: only a commit ends its count.
         if killers.iter().any(|by| local.draft.deaths.share_last_of(by)) {
-            self.blame.paroled = true;
+            local.draft.deaths.clear(local.draft.epoch.next());
         } else {
             local.draft.forgive(None);
         }

@@ -25,8 +25,8 @@ use crate::rules::time::Time;
 pub(super) struct Blame {
     /// When its owner on another node began, or last committed, as far as heard here.
     pub heard: Option<Time>,
-    /// It is a suspect that starts without a trial and keeps its deaths.
-    pub paroled: bool,
+    /// When the trial of a suspect that waits here must have ended.
+    pub deadline: Option<Time>,
     /// The deaths of a run that this node's disk told of when it started.
     stored: Option<Box<(RunId, Deaths)>>,
     /// The step of a run that the process before this one had cut off.
@@ -161,6 +161,20 @@ impl Task {
             local.steps.noted = true;
             env.agenda.dirty.insert(self.name.clone());
         }
+        self.wake_if_alone(env);
+    }
+
+    /// Clears the deaths of a task that ended a step after them and was handed over. A task that serves messages in one
+    /// long step never commits otherwise, and would collect the crashes of months.
+    pub(super) fn forgive_after_handover(&mut self) {
+        let Some(local) = self.local.as_deref_mut() else { return };
+        let Some(state) = local.latest.as_ref() else { return };
+        let is_handed_over =
+            matches!(local.arrival.cause, Cause::Drain | Cause::Moved | Cause::Rollback)
+                && local.arrival.from.as_ref() == Some(&state.writer);
+        if is_handed_over && local.draft.deaths.precede(state.position.epoch) {
+            local.draft.forgive(Some(revision(&state.revision)));
+        }
     }
 }
 
@@ -185,9 +199,9 @@ impl Env {
         let is_stopped =
             self.drain.as_ref().is_some_and(|drain| drain.lasts(self.now.at) >= STOPPED);
         let runs = local.runs() || matches!(local.doing, Doing::Voting(_));
-        let running = (runs && !is_stopped).then(|| {
+        let running = (runs && !is_stopped && !local.draft.resting).then(|| {
             let age =
-                if local.runs() { self.now.at.since(local.steps.since).as_millis() } else { 0 };
+                if local.runs() { self.now.at.since(local.steps.woke).as_millis() } else { 0 };
             let since = self.now.wall_ms.saturating_sub(u64::try_from(age).unwrap_or(u64::MAX));
             Running {
                 nonce: self.config.me.nonce,
@@ -234,7 +248,7 @@ impl Env {
     }
 
     /// When a session that is gone was last there, for all that is known.
-    fn died_at(&self, session: &SessionId) -> Option<Time> {
+    pub(super) fn died_at(&self, session: &SessionId) -> Option<Time> {
         let peer = self.members.get(session)?;
         match peer.gone? {
             (Gone::Silent, _) => Some(peer.news),

@@ -1,6 +1,6 @@
 //! Trials (Rule 28): which suspect runs next, and which task is held back.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::doing::Doing;
 use super::local::{Local, Purpose};
@@ -11,7 +11,7 @@ use crate::rules::branch::Position;
 use crate::rules::claim::{Claim, Phase};
 use crate::rules::deaths::{SUSPECTS, Standing};
 use crate::rules::ids::{Name, NodeId, SessionId};
-use crate::rules::io::{Cause, Gone, Notice};
+use crate::rules::io::{Gone, Notice};
 use crate::rules::members::Peer;
 use crate::rules::record::NodeState;
 use crate::rules::time::Time;
@@ -28,8 +28,12 @@ pub(super) struct Trials {
     pub(super) others: BTreeMap<SessionId, (u64, Name)>,
     /// One is over: it is the next one's turn.
     pub(super) due: bool,
-    /// What this node has on trial, or had last.
-    mine: Option<Name>,
+    /// The task that this node has on trial, as of the last tick.
+    pub(super) mine: Option<Name>,
+    /// When the suspect that started last would crash this process, if the next suspect may overlap with it.
+    pub(super) expected: Option<Time>,
+    /// Suspects that started before the present trial has ended, and when each takes the trial over.
+    pub(super) early: VecDeque<(Name, Time)>,
     /// Suspects kept here.
     pub(super) waiting: BTreeSet<Name>,
     /// Tasks that were held back, here or elsewhere, and since when that is known here. Some may have gone on since.
@@ -57,9 +61,14 @@ impl Trials {
         }
     }
 
+    /// Notes that this node has put a task on trial.
+    pub(super) fn begin(&mut self, name: &Name, expected: Option<Time>) {
+        (self.mine, self.expected) = (Some(name.clone()), expected);
+    }
+
     #[cfg(all(test, core_tests))]
     pub(super) fn len(&self) -> usize {
-        self.others.len() + self.waiting.len()
+        self.others.len() + self.waiting.len() + self.early.len()
     }
 
     pub(super) fn forget_session(&mut self, session: &SessionId) {
@@ -87,9 +96,11 @@ impl Task {
             return;
         }
         // It may have waited for long before its step began.
-        let is_new = |old: &Claim| (old.number, &old.phase) != (claim.number, &claim.phase);
+        let is_new = |old: &Claim| {
+            (old.number, &old.phase, old.resting) != (claim.number, &claim.phase, claim.resting)
+        };
         if is_in_hand(&claim.phase) && old.is_none_or(is_new) {
-            (self.blame.heard, self.blame.paroled) = (Some(env.now.at), false);
+            (self.blame.heard, self.blame.deadline) = (Some(env.now.at), None);
         }
         env.trials.learn(claim, env.now.at);
     }
@@ -104,9 +115,9 @@ impl Task {
     pub(super) fn standing(&self, env: &Env) -> Standing {
         let Some(local) = &self.local else { return Standing::Free };
         match local.draft.standing(&env.config.record.revision) {
+            Standing::Free if local.draft.deaths.is_cleared() => Standing::Free,
             Standing::Free if local.draft.strikes > 0 && env.many_died() => Standing::Suspect,
             Standing::Free if local.steps.untried && env.is_last() => Standing::Suspect,
-            Standing::Suspect if self.blame.paroled => Standing::Free,
             standing => standing,
         }
     }
@@ -121,9 +132,15 @@ impl Task {
             env.alarm(&self.name, until);
             return false;
         }
+        self.edit(|local| local.set_on_trial(false));
+        if self.is_out_of_time(env) {
+            self.edit(|local| local.draft.deaths.clear(local.draft.epoch));
+            return false;
+        }
+        let Some(local) = &self.local else { return true };
         let deaths = &local.draft.deaths;
         let why = match deaths.is_reopened() {
-            true => "it was held back".to_owned(),
+            true => "it was quarantined".to_owned(),
             false => {
                 format!(
                     "{} died while it was in a step ({})",
@@ -133,10 +150,8 @@ impl Task {
             }
         };
         let note = format!(
-            "{why}: it runs again when it can be tried without risk to others, one suspect after the other, while another \
-             node is there"
+            "{why}: it waits to be retried in isolation, one suspect after the other, while another node is there"
         );
-        self.edit(|local| local.set_on_trial(false));
         self.heed();
         self.set_kept(env, Still::parked(false), note);
         env.await_trial(&self.name);
@@ -180,31 +195,43 @@ impl Task {
 
     /// A trial is over when its process has lived for long enough.
     pub(super) fn look_trial(&mut self, env: &mut Env) {
+        env.note_turn(&self.name);
         let Some(local) = &self.local else { return };
         if !local.draft.deaths.is_on_trial() || !matches!(local.doing, Doing::Running) {
             return;
         }
-        let until = local.steps.since + local.draft.deaths.trial();
+        let until = local.steps.woke + local.draft.deaths.trial();
+        let until = self.blame.deadline.map_or(until, |deadline| until.min(deadline));
         // It was a suspect only while this node was the last one: now others like it start beside it.
-        let is_moot = local.draft.strikes > 0 && self.standing(env) == Standing::Free;
+        let is_moot = local.draft.strikes > 0
+            && !local.draft.deaths.is_cleared()
+            && self.standing(env) == Standing::Free;
         if env.now.at < until && !is_moot {
             return env.alarm(&self.name, until);
         }
-        self.edit(|local| local.set_on_trial(false));
+        self.end_trial(env);
+    }
+
+    /// Ends the trial of a task that runs. Its deaths count until it commits, and a move brings no second trial.
+    pub(super) fn end_trial(&mut self, env: &mut Env) {
+        self.edit(|local| {
+            local.set_on_trial(false);
+            local.draft.deaths.clear(local.draft.epoch);
+        });
         self.publish(env);
         // On the disk before the next one is on trial there.
         self.keep_run(env);
         env.trials.due = true;
     }
 
-    /// Claims a suspect for its trial, if it can run here.
-    fn try_it(&mut self, env: &mut Env) -> bool {
+    /// Claims a suspect, if it can run here.
+    pub(super) fn try_it(&mut self, env: &mut Env, purpose: Purpose) -> bool {
         let Some(local) = &self.local else { return false };
         let kept = local.lies_here();
         let (spec, version) = (local.spec.clone(), self.state_version(local));
         let tries = kept && self.is_suspect(env) && self.may_take(env, &spec, version);
         if tries {
-            self.claim(env, spec, Cause::Unparked, Purpose::Trial);
+            self.unpark_for(env, spec, purpose);
         }
         tries
     }
@@ -243,16 +270,18 @@ impl Machine {
     /// Tries the next suspect, if nobody else's work is at risk.
     pub(super) fn next_trial(&mut self) {
         self.acquit();
-        if self.env.trials.waiting.is_empty()
-            || self.env.said.state != NodeState::Up
-            || self.is_trying()
-        {
+        self.pass_trial_on();
+        if !self.is_trying() {
+            self.env.trials.mine = None;
+        }
+        if self.env.trials.waiting.is_empty() || self.env.said.state != NodeState::Up {
             return;
         }
-        let there = self.env.others_there();
-        let may =
-            if there == 0 { self.env.is_alone() } else { self.env.others_trying().count() < there };
-        let stands_still = there == 0 && !may;
+        if self.env.trials.mine.is_some() || !self.env.trials.early.is_empty() {
+            return self.overlap_trial();
+        }
+        let may = self.env.may_try();
+        let stands_still = self.env.is_last_copy();
         if stands_still != std::mem::replace(&mut self.env.trials.stands_still, stands_still)
             && stands_still
         {
@@ -270,16 +299,26 @@ impl Machine {
         if !may || !self.tasks.locals().all(|task| self.env.has_copy(task)) {
             return;
         }
-        // The shortest trial first: a task that ends its process quickly is found before long tasks have had their turn.
-        let lived = |name: &Name| self.tasks.local(name).map(|task| task.draft.deaths.longest());
-        let mut next: Vec<Name> = self.env.trials.waiting.iter().cloned().collect();
-        next.sort_by_cached_key(lived);
-        for name in next {
+        while let Some(name) = self.next_suspect() {
             self.env.trials.waiting.remove(&name);
-            if self.on(&name, Task::try_it) {
-                self.env.trials.mine = Some(name);
-                return;
+            if self.on(&name, |task, env| task.try_it(env, Purpose::Trial)) {
+                let lifetime = self.tasks.local(&name).map(|task| task.draft.deaths.lifetime());
+                let expected = lifetime.map(|lifetime| self.env.now.at + lifetime);
+                return self.env.trials.begin(&name, expected);
             }
+        }
+    }
+
+    /// The shortest trial first: a task that crashes its process quickly is found before long tasks have had their turn.
+    pub(super) fn next_suspect(&self) -> Option<Name> {
+        let lived = |name: &&Name| self.tasks.local(name).map(|task| task.draft.deaths.longest());
+        self.env.trials.waiting.iter().min_by_key(lived).cloned()
+    }
+
+    /// Ends the trial on this node before its time.
+    pub(super) fn end_own_trial(&mut self) {
+        if let Some(name) = self.env.trials.mine.clone().filter(|_| self.is_trying()) {
+            self.on(&name, Task::end_trial);
         }
     }
 
@@ -333,20 +372,23 @@ impl Env {
         self.members.iter().filter(|(_, peer)| peer.keeps()).count()
     }
 
-    /// Whether a suspect may be tried although no other node is there. The last of three or more is not put at risk unless
-    /// a data directory outlives it, and nobody has come back for long. One of two waits only for so long as silence
-    /// takes to be noticed: what it would lose it may have lost already.
+    /// Whether a trial may begin here: some node must remain that has no suspect on trial.
+    pub(super) fn may_try(&self) -> bool {
+        self.others_trying().count() < self.others_there() || self.is_alone()
+    }
+
+    /// Whether a suspect may be tried although no other node is there. The node first waits for others for as long as
+    /// silence takes to be noticed.
     fn is_alone(&self) -> bool {
-        let gone: BTreeMap<NodeId, Time> =
-            self.missing().into_iter().chain(self.boot.missing()).collect();
-        let timing = &self.config.timing;
-        let patience = match gone.len() {
-            0 | 1 => timing.silence_floor,
-            _ if self.config.durable => timing.alone_after * 2,
-            _ => return false,
-        };
-        let given_up = gone.values().max().is_none_or(|at| self.now.at.since(*at) >= patience);
-        self.others_there() == 0 && given_up
+        let is_given_up = |at: &Time| self.now.at.since(*at) >= self.config.timing.silence_floor;
+        self.others_there() == 0
+            && !self.is_last_copy()
+            && self.lost_nodes().values().all(is_given_up)
+    }
+
+    /// The nodes that crashed, or that the disk knows of, and that have not come back; and since when.
+    pub(super) fn lost_nodes(&self) -> BTreeMap<NodeId, Time> {
+        self.missing().into_iter().chain(self.boot.missing()).collect()
     }
 
     /// Whether another node has a checkpoint of a task, or there is none yet; or nobody takes one for long.

@@ -350,28 +350,6 @@ fn a_task_that_fails_again_and_again_is_tried_on_every_node() {
     assert_eq!(tried.len(), 3, "{tried:?}");
 }
 
-#[test]
-fn a_task_that_rests_is_not_quarantined_for_the_deaths_of_its_nodes() {
-    for (resting, phase) in [(true, Phase::Running), (false, Phase::Quarantined)] {
-        let (mut world, nodes) = World::cluster(31, 6);
-        world.goal = 100_000;
-        // No step of it ever ends.
-        world.step = S * 10_000;
-        world.start(&nodes[0], "a");
-        world.run_for(S);
-        for _ in 0..4 {
-            let Some(owner) = world.running("a").first().cloned() else { break };
-            let epoch = world.claim_of(&owner, "a").unwrap().epoch;
-            world.give(&owner, Event::Resting { name: name("a"), epoch, resting });
-            world.run_for(S * 2);
-            world.crash(&owner);
-            world.run_for(S * 3);
-        }
-        let at = nodes.iter().find(|node| world.nodes[*node].alive).unwrap();
-        assert_eq!(world.owner(at, "a").unwrap().phase, phase, "resting: {resting}");
-    }
-}
-
 /// Rule 26: what a run has committed ends the count, also where its next taker dies before it has gone on.
 #[test]
 fn deaths_before_a_run_went_on_are_not_counted_after_it() {

@@ -210,6 +210,8 @@ impl World {
             Action::FreeSlot(name) => {
                 node.slots.remove(&name);
             }
+            Action::Wake { name, .. } if self.crash_on_wake.contains(&name) => self.crash(session),
+            Action::Wake { name, .. } => *self.wakes.entry(name).or_default() += 1,
             Action::EndProcess { .. } => self.crash(session),
             Action::Permit { until, fences } => (node.permit, node.fences) = (until, fences),
             Action::Replicated { name, position, replicas, wanted } => {

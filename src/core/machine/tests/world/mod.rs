@@ -121,6 +121,10 @@ pub(super) struct World {
     pub refused: BTreeMap<Name, u64>,
     /// Names whose code kills its process.
     pub poison: BTreeSet<Name>,
+    /// Names whose code crashes its process as soon as it may leave a wait.
+    pub crash_on_wake: BTreeSet<Name>,
+    /// How often each other task was allowed to leave a wait.
+    pub wakes: BTreeMap<Name, u64>,
     /// At the end of this step, and of each later one.
     pub poison_step: u64,
     /// Only on nodes of this revision, if any.
@@ -201,6 +205,8 @@ impl World {
             goal: 1_000,
             stuck: BTreeSet::new(),
             poison: BTreeSet::new(),
+            crash_on_wake: BTreeSet::new(),
+            wakes: BTreeMap::new(),
             poison_step: 0,
             poison_of: None,
             unreadable: BTreeSet::new(),

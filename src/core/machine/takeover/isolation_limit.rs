@@ -1,0 +1,59 @@
+//! Suspects resume within 30 s of the crash, whether or not they have had their trial (Rule 28).
+
+use std::time::Duration;
+
+use super::Env;
+use super::task::Task;
+use crate::planted::{Bug, planted};
+use crate::rules::deaths::SUSPECTS;
+use crate::rules::mode::Mode;
+
+/// Trials end this long after a crash. The suspects that remain have one more second to start.
+const ISOLATION: Duration = Duration::from_secs(29);
+
+impl Task {
+    /// Whether a suspect resumes without a trial, because the trial would not end in time. Otherwise sets an alarm for
+    /// that moment.
+    pub(super) fn is_out_of_time(&mut self, env: &mut Env) -> bool {
+        let Some(local) = self.local.as_deref() else { return false };
+        let deaths = &local.draft.deaths;
+        // To lose the only copy of every task's state is worse than a wait, which the operator sees.
+        let is_too_risky = env.is_last_copy() && deaths.look_alike();
+        if is_too_risky || local.draft.is_likely_poison() || planted(Bug::BystandersWait) {
+            self.blame.deadline = None;
+            return false;
+        }
+        let now = env.now.at;
+        let crashed = local.arrival.from.as_ref().and_then(|from| env.died_at(from));
+        let past = crashed.map_or(Duration::ZERO, |crashed| now.since(crashed));
+        // A takeover after silence is late, and still leaves time to find a task that crashes at once.
+        let left = ISOLATION.saturating_sub(past).max(ISOLATION / 3);
+        let last_start =
+            self.blame.deadline.get_or_insert(now + left).back(deaths.shortest_trial());
+        if now < last_start {
+            env.alarm(&self.name, last_start);
+        }
+        now >= last_start
+    }
+
+    /// Whether a task that leaves a wait is on trial, as it would be after a start.
+    pub(super) fn needs_trial_when_awake(&self) -> bool {
+        self.local.as_deref().is_some_and(|local| {
+            let claim = &local.draft;
+            claim.is_likely_poison()
+                || claim.strikes >= SUSPECTS && claim.deaths.trial() < ISOLATION
+        })
+    }
+}
+
+impl Env {
+    /// Whether this is the last of three or more nodes, and neither a disk nor a store would outlive its process.
+    pub(super) fn is_last_copy(&self) -> bool {
+        self.others_there() == 0 && !self.outlives_crash() && self.lost_nodes().len() > 1
+    }
+
+    /// Whether the states on this node survive a crash of its process.
+    pub(super) fn outlives_crash(&self) -> bool {
+        self.config.durable || self.config.mode == Mode::External
+    }
+}

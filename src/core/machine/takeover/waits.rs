@@ -1,0 +1,78 @@
+//! Tasks that wait are not blamed for a crash (Rule 28).
+//!
+//! A task can wake and crash its process before gossip says that it woke. So a claim says `resting` only if the task
+//! notifies a replica before it leaves its wait. That costs a round trip, and only tasks with a crash against them pay it:
+//! the first crash counts against every task, and delays none.
+
+use super::Env;
+use super::task::Task;
+use crate::planted::{Bug, planted};
+use crate::rules::io::Action;
+use crate::rules::lease::Epoch;
+
+impl Task {
+    /// The task has begun to wait, or asks to leave its wait.
+    pub(super) fn on_resting(&mut self, env: &mut Env, epoch: Epoch, resting: bool) {
+        let Some(local) = self.local.as_deref_mut().filter(|it| it.is_of_loop(epoch)) else {
+            return;
+        };
+        if !resting {
+            return self.leave_wait(env);
+        }
+        if local.draft.resting || !local.draft.is_blamed() || planted(Bug::BystandersWait) {
+            return;
+        }
+        local.draft.resting = true;
+        if local.draft.deaths.is_on_trial() {
+            // The trial continues when the task wakes. Meanwhile it is another suspect's turn.
+            return self.end_trial(env);
+        }
+        self.publish(env);
+        self.keep_run(env);
+    }
+
+    fn leave_wait(&mut self, env: &mut Env) {
+        let Some(local) = self.local.as_deref_mut() else { return };
+        local.steps.waking = true;
+        if !std::mem::take(&mut local.draft.resting) {
+            return self.wake(env);
+        }
+        (local.steps.woke, local.steps.went_on) = (env.now.at, env.now.at);
+        self.blame.deadline = None;
+        // A trial at the task's start cannot find a task that a message crashes.
+        let is_tried = self.needs_trial_when_awake() && env.trials.mine.is_none() && env.may_try();
+        if is_tried {
+            self.edit(|local| local.set_on_trial(true));
+            env.trials.begin(&self.name, None);
+        }
+        if !self.announce(env) && !env.config.durable {
+            self.wake(env);
+        }
+    }
+
+    /// Publishes the claim, stores it, and sends it to the replicas at once. Returns whether a peer will answer.
+    pub(super) fn announce(&mut self, env: &mut Env) -> bool {
+        self.publish(env);
+        self.keep_run(env);
+        let replicas = self.replica_targets(env);
+        let Some(local) = self.local.as_deref() else { return false };
+        replicas.iter().for_each(|to| env.out.ask(to.clone(), local));
+        !replicas.is_empty()
+    }
+
+    /// The disk has the task's record. Without replicas, the next process of this node reads there that the task woke.
+    pub(super) fn wake_if_alone(&mut self, env: &mut Env) {
+        let is_waking = self.local.as_deref().is_some_and(|local| local.steps.waking);
+        if is_waking && self.replica_targets(env).is_empty() {
+            self.wake(env);
+        }
+    }
+
+    /// Lets the task leave its wait, if it has asked to.
+    pub(super) fn wake(&mut self, env: &mut Env) {
+        let Some(local) = self.local.as_deref_mut() else { return };
+        if std::mem::take(&mut local.steps.waking) {
+            env.push(Action::Wake { name: self.name.clone(), is_blamed: local.draft.is_blamed() });
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! Reports the waits of a task that has a crash against it, so that another crash during a wait does not count (Rule 28).
+
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Wake, Waker};
+use std::time::Duration;
+
+use futures_util::future::Either;
+use tokio::sync::{Notify, mpsc};
+use tokio::time::timeout;
+
+use crate::rules::io::Event;
+use crate::task::cx::Shared;
+
+/// Shorter waits are not reported: each report is a new version of the task's claim.
+pub(super) const LONG_WAIT: Duration = Duration::from_secs(1);
+
+/// The first wait after a start is reported sooner, because the next crash may be near.
+const FIRST_WAIT: Duration = Duration::from_millis(50);
+
+/// A task leaves its wait after this time, even if no replica has answered.
+const WAKE_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// See the module.
+pub(super) struct Waits {
+    shared: Arc<Shared>,
+    events: mpsc::Sender<Event>,
+    /// How long a step must be idle to be reported.
+    threshold: Duration,
+    /// A wait was reported, and its end was not.
+    is_resting: bool,
+}
+
+/// Notes that a step wants to be polled.
+#[derive(Default)]
+struct Woken(Notify);
+
+impl Wake for Woken {
+    fn wake(self: Arc<Self>) {
+        self.0.notify_one();
+    }
+}
+
+impl Waits {
+    pub(super) fn new(shared: Arc<Shared>, events: mpsc::Sender<Event>) -> Box<Self> {
+        Box::new(Self { shared, events, threshold: FIRST_WAIT, is_resting: false })
+    }
+
+    pub(super) const fn is_resting(&self) -> bool {
+        self.is_resting
+    }
+
+    /// Reports that the task waits.
+    pub(super) async fn begin(&mut self) {
+        (self.is_resting, self.threshold) = (true, LONG_WAIT);
+        self.report(true).await;
+    }
+
+    /// Reports that the task wakes, and returns once a replica knows.
+    pub(super) async fn end(&mut self) {
+        let mut orders = self.shared.orders.clone();
+        let before = orders.borrow().wakes;
+        self.report(false).await;
+        let _ = timeout(WAKE_TIMEOUT, orders.wait_for(|orders| orders.wakes != before)).await;
+        self.is_resting = false;
+    }
+
+    /// Whether the task still has a crash against it, as of the last wake.
+    pub(super) fn is_needed(&self) -> bool {
+        self.shared.orders.borrow().is_blamed
+    }
+
+    async fn report(&self, resting: bool) {
+        let (name, epoch) =
+            (self.shared.spec.name.clone(), self.shared.orders.borrow().lease.epoch);
+        // Nobody receives once the node has closed, and the task is dropped next.
+        let _ = self.events.send(Event::Resting { name, epoch, resting }).await;
+    }
+
+    /// Runs a step, and reports while it only waits for a message or a child. Whatever wakes the step, a branch of a
+    /// `select!` too, none of its code runs before the end of the wait is reported.
+    async fn watch<F: Future>(&mut self, mut step: Pin<&mut F>) -> F::Output {
+        let woken = Arc::<Woken>::default();
+        let waker = Waker::from(Arc::clone(&woken));
+        while self.is_needed() {
+            if let Poll::Ready(output) = step.as_mut().poll(&mut Context::from_waker(&waker)) {
+                return output;
+            }
+            while timeout(self.threshold, woken.0.notified()).await.is_err() {
+                if self.only_waits() {
+                    self.begin().await;
+                    woken.0.notified().await;
+                    self.end().await;
+                    break;
+                }
+                self.threshold = (self.threshold * 2).min(LONG_WAIT);
+            }
+            // A step that wakes itself must not keep its worker from other tasks.
+            tokio::task::yield_now().await;
+        }
+        step.await
+    }
+
+    fn only_waits(&self) -> bool {
+        let account = self.shared.account.lock();
+        (account.receives() || !account.children.is_empty()) && self.shared.tracker.is_empty()
+    }
+}
+
+/// Runs a step, and reports its waits if the task has a crash against it.
+pub(super) fn watched<'a, F: Future>(
+    waits: Option<&'a mut Waits>,
+    step: Pin<&'a mut F>,
+) -> impl Future<Output = F::Output> + 'a {
+    match waits {
+        // Boxed, so that the future of a task without a crash stays small.
+        Some(waits) => Either::Left(Box::pin(waits.watch(step))),
+        None => Either::Right(step),
+    }
+}
