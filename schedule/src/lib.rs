@@ -17,18 +17,20 @@
 //! # Ok(()) }
 //! ```
 //!
-//! Each schedule is a task, `schedule/report`, whose state is the last time that it has served. It moves in a deploy as any
+//! Each schedule is a task, `schedule/report`, whose state says which times it has served. It moves in a deploy as any
 //! task does, and takes no place of `max_running`. The run of a time is named after that time, as
 //! `report/2026-03-29T01:00:00Z`, so a repeated step joins the run rather than start another.
 //!
-//! The expression is in the code and not in the task: a deploy changes it. Pause the task to suspend a schedule. After you
-//! have removed a schedule from the code, cancel its task.
+//! The expression is in the code and not in the task: a new one applies from its deploy on. Pause the task to suspend a
+//! schedule. After you have removed a schedule from the code, cancel its task.
 
+mod served;
+mod surprises;
 mod times;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -37,21 +39,21 @@ use handover::{
 };
 pub use jiff;
 use jiff::{Timestamp, ZonedDateTime};
-use serde::{Deserialize, Serialize};
 
-use self::times::Next;
+use self::served::Next;
+pub use self::served::Served;
 pub use self::times::{Missed, Times};
 
 /// A schedule looks at the clock so often at least: the clock may have been set.
 const LOOK: Duration = Duration::from_secs(30);
-/// The pause while all nodes are full.
-const ROOM: Duration = Duration::from_secs(1);
+/// The pause while all nodes are full, or while the clock is behind and may return at any moment.
+const SOON: Duration = Duration::from_secs(1);
 
 /// Why a schedule was refused.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ScheduleError {
-    /// The expression cannot be read, or names no time that is still to come.
+    /// The expression cannot be read, or names no date that exists.
     #[error(
         "the cron expression {text:?} cannot be used ({why}): give minute, hour, day, month and weekday, as in \"30 2 * * *\""
     )]
@@ -75,9 +77,17 @@ pub enum ScheduleError {
 type Start =
     dyn Fn(Node, String, &ZonedDateTime) -> BoxFuture<'static, Result<(), RunError>> + Send + Sync;
 
+#[derive(Clone)]
+struct Schedule {
+    times: Times,
+    start: Arc<Start>,
+    /// Logs that no time is left, once for each process.
+    warn_expired: Arc<Once>,
+}
+
 /// A service's schedules, and the kind of task that serves them: register it with `NodeBuilder::task`.
 #[derive(Clone, Default)]
-pub struct Schedules(BTreeMap<String, (Times, Arc<Start>)>);
+pub struct Schedules(BTreeMap<String, Schedule>);
 
 impl Schedules {
     /// Adds a schedule that starts a task of kind `T` at each of its times, with the args that `args` makes of that time. If
@@ -102,18 +112,23 @@ impl Schedules {
                 }
             })
         });
-        match self.0.insert(name.to_owned(), (times, start)) {
+        let schedule = Schedule { times, start, warn_expired: Arc::new(Once::new()) };
+        match self.0.insert(name.to_owned(), schedule) {
             Some(_) => Err(ScheduleError::Duplicate(name.to_owned())),
             None => Ok(self),
         }
     }
 
     /// Waits until the node is ready, and starts each schedule's task unless the cluster has it. A new schedule begins with
-    /// its next time. Cancel-safe.
+    /// its next time. Logs a warning for each expression that does not mean what it seems to, such as
+    /// `*/90` for minutes. Cancel-safe.
     ///
     /// # Errors
     /// As [`Node::run`]; it is safe to call again.
     pub async fn start(&self, node: &Node) -> Result<(), RunError> {
+        for (name, Schedule { times, .. }) in &self.0 {
+            times.surprises().iter().for_each(|surprise| warn_about(name, times, surprise));
+        }
         node.wait_ready().await?;
         for name in self.0.keys() {
             node.rerun::<Self>(format!("schedule/{name}"), name.clone()).await?;
@@ -124,18 +139,10 @@ impl Schedules {
 
 impl fmt::Debug for Schedules {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_map().entries(self.0.iter().map(|(name, (times, _))| (name, times))).finish()
+        f.debug_map()
+            .entries(self.0.iter().map(|(name, schedule)| (name, &schedule.times)))
+            .finish()
     }
-}
-
-/// The state of a schedule's task, in Unix seconds.
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Served {
-    /// Every time up to this one is dealt with.
-    until: Option<i64>,
-    /// The run of this time is to start, however late it is by now.
-    due: Option<i64>,
 }
 
 impl Task for Schedules {
@@ -145,40 +152,20 @@ impl Task for Schedules {
     type Output = ();
 
     async fn step(&self, cx: &mut Cx, name: &String, served: &mut Served) -> Result<Step<()>> {
-        // After some failures another node tries, which may be of the build that has it.
-        let unknown = || {
-            Error::retry(format!(
-                "this build has no schedule {name:?}: cancel the task if it was removed"
-            ))
+        let now = Timestamp::try_from(cx.now())?;
+        let wait = match (self.0.get(name), served.due) {
+            (Some(schedule), Some(due)) => schedule.start_run(cx, name, served, due).await?,
+            (Some(schedule), None) => schedule.decide(cx, name, served, now)?,
+            (None, _) if served.mark_removed(now.as_second()) => None,
+            // After some failures another node tries, which may be of the build that has it.
+            (None, _) => {
+                return Err(Error::retry(format!(
+                    "this build has no schedule {name:?}: cancel the task if it was removed"
+                )));
+            }
         };
-        let (times, start) = self.0.get(name).ok_or_else(unknown)?;
-        if let Some(due) = served.due {
-            let due = Timestamp::from_second(due)?;
-            match start(cx.node()?, run_name(name, due), &times.local(due)).await {
-                Err(RunError::Full | RunError::QueueFull) => {
-                    cx.note(format!("the run of {} waits for a node with room", times.local(due)));
-                    return Ok(Step::Wait(ROOM));
-                }
-                started => started?,
-            }
-            served.due = None;
-        } else {
-            let now = Timestamp::try_from(cx.now())?;
-            match times.next(served.until.map(Timestamp::from_second).transpose()?, now) {
-                Next::Wait(time) => {
-                    cx.note(format!("the next run is at {}", times.local(time)));
-                    return Ok(Step::Wait(now.duration_until(time).unsigned_abs().min(LOOK)));
-                }
-                Next::Run(time) => {
-                    (served.until, served.due) = (Some(time.as_second()), Some(time.as_second()));
-                }
-                Next::PassOver(until) => {
-                    if served.until.replace(until.as_second()).is_some() {
-                        tracing::warn!(target: "handover::schedule", name, "times up to {until} were missed, and are skipped");
-                    }
-                }
-                Next::Never => return Ok(Step::Done(())),
-            }
+        if let Some(wait) = wait {
+            return Ok(Step::Wait(wait));
         }
         // The next node must choose the same time.
         cx.checkpoint_now();
@@ -190,6 +177,75 @@ impl Task for Schedules {
             .attempts(u32::MAX)
             .delays(Duration::from_millis(100), Duration::from_secs(5))
     }
+}
+
+impl Schedule {
+    /// Starts the run that is due. Returns the time to wait, or none if the state has changed.
+    async fn start_run(
+        &self,
+        cx: &Cx,
+        name: &str,
+        served: &mut Served,
+        due: i64,
+    ) -> Result<Option<Duration>> {
+        let time = self.times.local(due)?;
+        match (self.start)(cx.node()?, run_name(name, time.timestamp()), &time).await {
+            Err(RunError::Full | RunError::QueueFull) => {
+                cx.note(format!("the run of {time} waits for a node with room"));
+                return Ok(Some(SOON));
+            }
+            started => started?,
+        }
+        served.due = None;
+        Ok(None)
+    }
+
+    /// Looks for the next run. Returns the time to wait, or none if the state has changed.
+    fn decide(
+        &self,
+        cx: &Cx,
+        name: &str,
+        served: &mut Served,
+        now: Timestamp,
+    ) -> Result<Option<Duration>> {
+        let times = &self.times;
+        match served.advance(times, now.as_second()) {
+            Next::Commit => {}
+            Next::Skipped(until) => {
+                let until = times.local(until)?;
+                tracing::warn!(target: "handover::schedule", name, "times up to {until} were missed, and are skipped");
+            }
+            Next::ClockWentBack(from) => {
+                let (from, now) = (times.local(from)?, times.local(now.as_second())?);
+                tracing::warn!(target: "handover::schedule", name, "the clock went back from {from} to {now}: the schedule follows it, and repeats no run");
+            }
+            Next::Wait(None) => {
+                let expired = "it names no time that is still to come, so no run will start";
+                self.warn_expired.call_once(|| warn_about(name, times, expired));
+                cx.note(
+                    "no time of its expression is still to come: change it, or cancel the task",
+                );
+                return Ok(Some(LOOK));
+            }
+            Next::Wait(Some(time)) => {
+                let time = times.local(time)?;
+                let (mut note, mut look) = (format!("the next run is at {time}"), LOOK);
+                if let Some(until) = served.ahead_of(now.as_second()) {
+                    let until = times.local(until)?;
+                    note += &format!("; this node's clock is before {until}, which is served");
+                    look = SOON;
+                }
+                cx.note(note);
+                return Ok(Some(now.duration_until(time.timestamp()).unsigned_abs().min(look)));
+            }
+        }
+        Ok(None)
+    }
+}
+
+fn warn_about(name: &str, times: &Times, surprise: &str) {
+    let cron = &times.expression().cron;
+    tracing::warn!(target: "handover::schedule", name, "check the cron expression {cron:?}: {surprise}");
 }
 
 fn run_name(schedule: &str, time: Timestamp) -> String {

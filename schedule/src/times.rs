@@ -1,4 +1,4 @@
-//! Which time a schedule serves next. Pure: the caller brings the clock.
+//! The times that a cron expression names in a time zone, in Unix seconds.
 
 use std::time::Duration;
 
@@ -6,8 +6,13 @@ use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule};
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
+use serde::{Deserialize, Serialize};
 
 use crate::ScheduleError;
+use crate::surprises::surprises;
+
+/// The most candidates that a search for a time of two expressions tries.
+const MAX_CANDIDATES: usize = 1000;
 
 /// The fate of times that have passed while no node served the schedule: the cluster was down, or the task was paused.
 /// A cluster remembers its schedules through a stop of all nodes only with a store or with data directories.
@@ -23,22 +28,24 @@ pub enum Missed {
 ///
 /// In a change to summer time, a fixed time such as `30 2 * * *` that does not exist that day runs at the end of the gap,
 /// and one that exists twice runs the first time. An expression with `*` or `/` in its hour or minute goes by real time.
+///
+/// If both day and weekday are restricted, either one is enough: `0 9 1 * MON` runs on the 1st and
+/// on every Monday. A step starts again with each hour, day or month: `*/90 * * * *` runs hourly.
+/// [`Schedules::start`](crate::Schedules::start) logs a warning about such a step.
 #[derive(Clone, Debug)]
 pub struct Times {
+    expression: Expression,
     cron: Cron,
     zone: TimeZone,
     missed: Missed,
     late: Duration,
 }
 
-/// See [`Times::next`].
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Next {
-    Wait(Timestamp),
-    Run(Timestamp),
-    /// No time up to this one gets a run.
-    PassOver(Timestamp),
-    Never,
+/// An expression and its zone as they were given, for messages and for a schedule's state.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Expression {
+    pub(crate) cron: String,
+    zone: String,
 }
 
 impl Times {
@@ -51,12 +58,13 @@ impl Times {
         let bad = |why: String| ScheduleError::Expression { text: cron.to_owned(), why };
         let parser = CronParser::builder().fixed_time_rule(FixedTimeRule::NoWildcard).build();
         let times = Self {
+            expression: Expression { cron: cron.trim().to_owned(), zone: zone.trim().to_owned() },
             cron: parser.parse(cron.trim()).map_err(|error| bad(error.to_string()))?,
             zone: TimeZone::get(zone.trim()).map_err(|_| ScheduleError::Zone(zone.to_owned()))?,
             missed,
             late: Duration::from_secs(120),
         };
-        times.after(Timestamp::UNIX_EPOCH).ok_or_else(|| bad("it never comes true".into()))?;
+        times.after(0).ok_or_else(|| bad("it never comes true".into()))?;
         Ok(times)
     }
 
@@ -68,30 +76,70 @@ impl Times {
         self
     }
 
-    /// The next thing to do once all times up to `served` are dealt with.
-    pub(crate) fn next(&self, served: Option<Timestamp>, now: Timestamp) -> Next {
-        let Some(served) = served else { return Next::PassOver(now) };
-        let Some(next) = self.after(served) else { return Next::Never };
-        // In whole seconds, as the state is.
-        let in_time =
-            now.checked_sub(self.late).and_then(|at| Timestamp::from_second(at.as_second()));
-        match (in_time, self.missed) {
-            _ if now < next => Next::Wait(next),
-            (Ok(in_time), Missed::Skip) if next < in_time => Next::PassOver(in_time),
-            (Ok(in_time), Missed::Once) if next < in_time => {
-                let last = self.cron.find_previous_occurrence(&self.local(now), true);
-                Next::Run(last.map_or(next, |last| last.timestamp().max(next)))
+    pub(crate) const fn expression(&self) -> &Expression {
+        &self.expression
+    }
+
+    pub(crate) const fn missed(&self) -> Missed {
+        self.missed
+    }
+
+    pub(crate) fn late_seconds(&self) -> i64 {
+        u32::try_from(self.late.as_secs()).unwrap_or(u32::MAX).into()
+    }
+
+    /// The times of another expression; none if this build cannot read that expression.
+    pub(crate) fn with(&self, expression: &Expression) -> Option<Self> {
+        Self::new(&expression.cron, &expression.zone, self.missed).ok()
+    }
+
+    pub(crate) fn surprises(&self) -> Vec<String> {
+        surprises(&self.cron)
+    }
+
+    pub(crate) fn local(&self, time: i64) -> Result<ZonedDateTime, jiff::Error> {
+        Ok(Timestamp::from_second(time)?.to_zoned_datetime(self.zone.clone()))
+    }
+
+    pub(crate) fn includes(&self, time: i64) -> bool {
+        self.after(time.saturating_sub(1)) == Some(time)
+    }
+
+    /// The first time that is later than `time`.
+    pub(crate) fn after(&self, time: i64) -> Option<i64> {
+        let next = self.cron.find_next_occurrence(&self.local(time).ok()?, false);
+        Some(next.ok()?.timestamp().as_second())
+    }
+
+    /// The last time that is not later than `time`.
+    fn up_to(&self, time: i64) -> Option<i64> {
+        let last = self.cron.find_previous_occurrence(&self.local(time).ok()?, true);
+        Some(last.ok()?.timestamp().as_second())
+    }
+
+    /// The first time of both expressions that is later than `after`, and not later than `end`.
+    pub(crate) fn first_shared(&self, other: &Self, mut after: i64, end: i64) -> Option<i64> {
+        for _ in 0..MAX_CANDIDATES {
+            let own = self.after(after).filter(|time| *time <= end)?;
+            let others = other.after(own - 1)?;
+            if others == own {
+                return Some(own);
             }
-            _ => Next::Run(next),
+            after = others - 1;
         }
+        None
     }
 
-    pub(crate) fn local(&self, time: Timestamp) -> ZonedDateTime {
-        time.to_zoned_datetime(self.zone.clone())
-    }
-
-    fn after(&self, time: Timestamp) -> Option<Timestamp> {
-        self.cron.find_next_occurrence(&self.local(time), false).ok().map(|next| next.timestamp())
+    /// The last time of both expressions from `start` to `end`, both included.
+    pub(crate) fn last_shared(&self, other: &Self, start: i64, mut end: i64) -> Option<i64> {
+        for _ in 0..MAX_CANDIDATES {
+            let own = self.up_to(end).filter(|time| *time >= start)?;
+            end = other.up_to(own)?;
+            if end == own {
+                return Some(own);
+            }
+        }
+        None
     }
 }
 
@@ -101,70 +149,12 @@ mod tests {
 
     use super::*;
 
-    /// The runs, in UTC, of a schedule that has served `served`, and is at work from `from` to `until`.
-    fn runs(cron: &str, missed: Missed, [served, from, until]: [&str; 3]) -> Vec<String> {
-        let at = |time: &str| format!("2026-{time}Z").parse::<Timestamp>().unwrap();
-        let times = Times::new(cron, "Europe/Berlin", missed).unwrap();
-        let (mut served, mut now, mut runs) = (at(served), at(from), Vec::new());
-        while now <= at(until) {
-            match times.next(Some(served), now) {
-                Next::Wait(time) => now = time,
-                Next::PassOver(time) => served = time,
-                Next::Run(time) => {
-                    runs.push(time.strftime("%m-%dT%H:%M").to_string());
-                    served = time;
-                }
-                Next::Never => break,
-            }
+    #[test]
+    fn odd_whitespace_changes_no_time() {
+        let next = |cron| Times::new(cron, "UTC", Missed::Skip).unwrap().after(1_000_000);
+        for cron in ["\t30\t9  * *\tmon\r\n", "30\u{a0}9 *\u{2009}* MON", "30 9\n* * 1"] {
+            assert_eq!(next(cron), next("30 9 * * 1"), "{cron:?}");
         }
-        runs
-    }
-
-    #[test]
-    fn a_fixed_time_runs_once_on_both_days_of_a_change() {
-        let spring = ["03-28T00:00", "03-28T00:00", "03-30T12:00"];
-        assert_eq!(
-            runs("30 2 * * *", Missed::Skip, spring),
-            ["03-28T01:30", "03-29T01:00", "03-30T00:30"]
-        );
-        let autumn = ["10-24T00:00", "10-24T00:00", "10-26T12:00"];
-        assert_eq!(
-            runs("30 2 * * *", Missed::Skip, autumn),
-            ["10-24T00:30", "10-25T00:30", "10-26T01:30"]
-        );
-        let day = ["10-25T00:00", "10-25T00:00", "10-25T23:00"];
-        assert_eq!(runs("30 2,14 * * *", Missed::Skip, day), ["10-25T00:30", "10-25T13:30"]);
-    }
-
-    #[test]
-    fn an_interval_goes_by_real_time() {
-        for day in ["03-29", "10-25"] {
-            let [from, until] = ["00:00", "03:00"].map(|time| format!("{day}T{time}"));
-            let hours = ["01:00", "02:00", "03:00"].map(|time| format!("{day}T{time}"));
-            assert_eq!(runs("@hourly", Missed::Skip, [&from, &from, &until]), hours);
-        }
-    }
-
-    #[test]
-    fn after_days_without_a_node_the_last_time_runs_or_none() {
-        let down = ["06-01T12:00", "06-04T12:00:00.5", "06-05T12:00"];
-        assert_eq!(runs("30 2 * * *", Missed::Once, down), ["06-04T00:30", "06-05T00:30"]);
-        assert_eq!(runs("30 2 * * *", Missed::Skip, down), ["06-05T00:30"]);
-        for (day, first) in [("03-29", "03-29T01:00"), ("10-25", "10-25T00:30")] {
-            let back = format!("{day}T12:00");
-            assert_eq!(runs("30 2 * * *", Missed::Once, ["01-01T12:00", &back, &back]), [first]);
-        }
-    }
-
-    #[test]
-    fn a_takeover_misses_no_time_and_a_clock_that_is_set_back_repeats_none() {
-        let gap = ["06-01T12:00", "06-01T12:02:30", "06-01T12:03"];
-        assert_eq!(
-            runs("* * * * *", Missed::Skip, gap),
-            ["06-01T12:01", "06-01T12:02", "06-01T12:03"]
-        );
-        let set_back = ["06-01T12:00", "06-01T11:00", "06-01T12:01"];
-        assert_eq!(runs("* * * * *", Missed::Once, set_back), ["06-01T12:01"]);
     }
 
     #[test]
@@ -176,6 +166,12 @@ mod tests {
         }
         for (cron, zone, cause) in [
             ("0 0 30 2 *", "UTC", "never comes true"),
+            ("0 0 31 4,6 *", "UTC", "never comes true"),
+            ("0 0 0 29 2 * 2031", "UTC", "never comes true"),
+            ("0 9, 17 * * *", "UTC", "cannot be used"),
+            ("0 9 ,17 * * *", "UTC", "cannot be used"),
+            ("* /5 * * * *", "UTC", "cannot be used"),
+            ("\u{feff}0 9 * * *", "UTC", "\\u{feff}"),
             ("61 * * * *", "UTC", "cannot be used"),
             ("", "UTC", "cannot be used"),
             ("@daily", "Berlin", "no time zone is called"),
