@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::timeout;
 
 use super::command::Command;
 use super::control::Control;
@@ -34,6 +34,11 @@ impl Cx {
     ///
     /// Tasks started through it are ordinary ones. [`Cx::child`] starts tasks that belong to this run.
     ///
+    /// When this task is [leaving](Cx::leaving), a call that has waited for a second drops the step:
+    /// `run`, `enqueue`, [`Handle::output`], a lock, or a message that no task has taken yet. The
+    /// step is repeated where the task continues, and costs no attempt. To end the step in your own
+    /// way, `select!` the call with [`Cx::leaving`].
+    ///
     /// # Errors
     /// The node is closing.
     pub fn node(&self) -> Result<Node> {
@@ -52,7 +57,8 @@ impl Cx {
     ///
     /// # Errors
     /// A fatal error if the name would exceed 255 bytes, or if `key` has a control character or itself looks like the name of
-    /// a child. A retryable [`RunError`] if the child was not started. As [`Cx::wait`] when this task leaves its node.
+    /// a child. A retryable [`RunError`] if the child was not started. Once this task is leaving its node, no child
+    /// starts, and the error is that of [`Cx::wait`].
     ///
     /// ```
     /// # use handover::{Cx, Result, Step, Task};
@@ -114,8 +120,9 @@ impl Cx {
         let _aside = (!has_ended).then(|| Aside::new(self, name.clone(), false));
         tokio::select! {
             biased;
+            // First, or a loop over many children that have ended would never yield.
+            () = self.leaving() => Err(Error::moved()),
             output = child.output() => output.map_err(|why| ChildError { name, why }.into()),
-            () = self.leaving(), if !has_ended => Err(Error::moved()),
         }
     }
 
@@ -139,18 +146,20 @@ impl Cx {
             }
         };
         let (mut aside, mut pause) = (None, ROOM[0]);
-        loop {
+        // A start that is under way may finish first, so that it does not race with its repetition.
+        while !self.is_leaving() {
             match self.node()?.start(name.as_str(), args, false, crate::Nodes::all()).await {
-                Err(RunError::Full) => {}
+                Err(RunError::Full) => {
+                    aside.get_or_insert_with(|| Aside::new(self, name.clone(), true));
+                }
+                // The drain has not found a node for this task yet either. That is no failure.
+                Err(RunError::NotUp(_)) if self.draining() => {}
                 started => return Ok(started?),
             }
-            aside.get_or_insert_with(|| Aside::new(self, name.clone(), true));
-            tokio::select! {
-                biased;
-                () = self.leaving() => return Err(Error::moved()),
-                () = sleep(pause) => pause = (pause * 2).min(ROOM[1]),
-            }
+            let _ = timeout(pause, self.leaving()).await;
+            pause = (pause * 2).min(ROOM[1]);
         }
+        Err(Error::moved())
     }
 }
 

@@ -4,6 +4,7 @@ mod messages;
 
 use std::fmt;
 use std::marker::PhantomData;
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -25,6 +26,7 @@ use crate::rules::io::CallError;
 use crate::rules::message::Refusal;
 use crate::rules::record::NodeState;
 use crate::store::{End, Record, Stage};
+use crate::task::yielding::yielding;
 use crate::task::{Job, unpack_last};
 
 /// How long one node is given to answer a question about a task.
@@ -220,6 +222,13 @@ impl<T> Handle<T> {
     /// # Errors
     /// It failed, was cancelled or replaced; it is unknown, or of another kind; or its output is kept no longer.
     pub async fn output(&self) -> Result<T::Output, OutputError>
+    where
+        T: Job,
+    {
+        yielding(pin!(self.wait_for_output())).await
+    }
+
+    async fn wait_for_output(&self) -> Result<T::Output, OutputError>
     where
         T: Job,
     {
@@ -447,7 +456,8 @@ impl<T> Handle<T> {
                 }
             }
         };
-        timeout(self.node.0.call_timeout, moving).await.unwrap_or(Err(HandleError::TimedOut))
+        let moving = pin!(timeout(self.node.0.call_timeout, moving));
+        yielding(moving).await.unwrap_or(Err(HandleError::TimedOut))
     }
 
     /// Why a move to this node was refused, and the next step.

@@ -1,12 +1,14 @@
 //! Locks: names that are waited for.
 
 use std::future::Future;
+use std::pin::pin;
 use std::time::Duration;
 
 use tokio::time::sleep;
 
 use super::names::{Held, Names, RegisterNameError, Registration};
 use crate::rules::ids::Name;
+use crate::task::yielding::yielding;
 
 /// Before a name is asked for again that somebody else has asked for and does not hold yet.
 const AGAIN: Duration = Duration::from_millis(5);
@@ -27,6 +29,10 @@ impl Names {
     /// The name cannot be one, or is in a group, this node holds as many as it may, or it is not ready, or closed.
     pub async fn lock(&self, name: impl AsRef<str>) -> Result<Registration, RegisterNameError> {
         let name = Name::new(name)?;
+        yielding(pin!(self.wait_for_lock(name))).await
+    }
+
+    async fn wait_for_lock(&self, name: Name) -> Result<Registration, RegisterNameError> {
         let directory = self.directory();
         loop {
             directory.until(&name, || directory.may_lock().then_some(())).await;

@@ -58,6 +58,7 @@ pub use status::{KindStatus, PeerStatus, RunningTask, Status};
 
 use std::fmt;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -78,6 +79,7 @@ use crate::rules::placement::Rebalancing;
 use crate::rules::record::NodeState;
 use crate::signal::Signal;
 use crate::store::client::Client;
+use crate::task::yielding::yielding;
 use crate::task::{Job, Kinds};
 use board::Board;
 use command::Command;
@@ -232,7 +234,7 @@ impl Node {
             nodes: (nodes != Nodes::all()).then(|| Box::new(nodes)),
         };
         if let Some(client) = self.store_of(&kind) {
-            return Box::pin(self.start_stored(client, spec, again)).await;
+            return yielding(Box::pin(self.start_stored(client, spec, again)).as_mut()).await;
         }
         let run = self.place(spec, again).await?;
         Ok(Handle::new(self.clone(), Ok(name), Some(run)))
@@ -567,7 +569,7 @@ impl Node {
         &self,
         command: impl FnOnce(oneshot::Sender<R>) -> Command,
     ) -> Result<Option<R>, NodeClosed> {
-        match timeout(self.0.call_timeout, self.request(command)).await {
+        match yielding(pin!(timeout(self.0.call_timeout, self.request(command)))).await {
             Ok(answer) => answer.map(Some),
             Err(_) => Ok(None),
         }

@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::fmt;
 use std::ops::Deref;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -21,6 +22,7 @@ use crate::rules::ids::{InvalidName, Name, NodeId, SessionId};
 use crate::rules::lease::Fence;
 use crate::rules::limits::Copied;
 use crate::rules::names::{self, Consent, MEMBER, Meta, Refusal, Resolver, Scope};
+use crate::task::yielding::yielding;
 
 /// Names that are asked for in one go: the control loop has other things to do in between.
 const AT_ONCE: usize = 4096;
@@ -283,7 +285,7 @@ impl Names {
     /// # Errors
     /// The node was closed.
     pub async fn visible_to(&self, peers: usize) -> Result<(), NodeClosed> {
-        self.node.request(|reply| self.wish(Wish::Reach { peers, reply })).await
+        yielding(pin!(self.node.request(|reply| self.wish(Wish::Reach { peers, reply })))).await
     }
 
     /// How old at most is what is known of a name, but for the time that messages take: zero while there is a link to

@@ -4,6 +4,7 @@ use std::any::Any;
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -59,6 +60,20 @@ pub(crate) struct Shared {
     pub(crate) inbox: Inbox,
     pub(crate) account: SharedAccount,
     pub(crate) host: Host,
+    /// How many waits of the present step have yielded to the order to leave.
+    pub(crate) yielded: AtomicU32,
+}
+
+impl Shared {
+    /// See [`Cx::leaving`].
+    pub(super) async fn leaving(&self) {
+        let _waiting = Waiting::new(self, Wait::Leaving);
+        let mut orders = self.orders.clone();
+        if orders.wait_for(|orders| orders.halt.is_some()).await.is_err() {
+            // Its loop is gone, and so is this step in a moment.
+            std::future::pending::<()>().await;
+        }
+    }
 }
 
 /// The node that tasks run on, once it has started. Weak, since the node ends with its last handle; without its type,
@@ -136,12 +151,7 @@ impl Cx {
     /// Waits until this task is to go to another node, or to stop for another reason. A step that waits for something
     /// should end early then, with [`Step::More`](crate::Step::More), or it keeps a drain waiting. Cancel-safe.
     pub async fn leaving(&self) {
-        let _waiting = self.waiting(Wait::Leaving);
-        let mut orders = self.shared.orders.clone();
-        if orders.wait_for(|orders| orders.halt.is_some()).await.is_err() {
-            // Its loop is gone, and so is this step in a moment.
-            std::future::pending::<()>().await;
-        }
+        self.shared.leaving().await;
     }
 
     /// Cancelled when this task is to go to another node, or to stop for another reason, as [`Cx::leaving`] says to code that
@@ -321,6 +331,11 @@ impl Cx {
             scope: self.scope.clone(),
             force: false,
         }
+    }
+
+    /// Whether [`Cx::leaving`] would return at once.
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.shared.orders.borrow().halt.is_some()
     }
 
     pub(crate) fn task(&self) -> &Name {

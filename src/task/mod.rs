@@ -32,6 +32,7 @@ mod task_loop;
 #[cfg(test)]
 mod tests;
 pub(crate) mod timeouts;
+pub(crate) mod yielding;
 
 pub(crate) use self::activity::{Account, ChildWait, Held, Wait, Waiting};
 pub use self::codec::{DecodeError, EncodeError, Value};

@@ -226,6 +226,7 @@ impl Runner {
             inbox: Inbox::new(Arc::clone(&self.config.office), spec.name.clone()),
             account: SharedAccount::new(account),
             host: Arc::clone(&self.config.host),
+            yielded: 0.into(),
         });
         let hold = arrival.map(|arrival| {
             Hold::new(arrival, spec.clone(), orders.clone(), shared.stopping.clone())

@@ -1,5 +1,6 @@
 //! Messages to a task, wherever it is by then. While nobody runs the task, or it has not looked for messages yet, they wait.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
@@ -10,6 +11,7 @@ use crate::post::{Body, Message, Undeliverable};
 use crate::registry::TaskState;
 use crate::rules::ids::{Name, SessionId};
 use crate::task::Job;
+use crate::task::yielding::yielding_since;
 
 /// How long a message waits before it is tried again: at first, and at most.
 const RETRY: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(50)];
@@ -122,7 +124,8 @@ impl<T: Job> Handle<T> {
             if self.node.0.board.view().closed {
                 return Err(standing.clone());
             }
-            sleep(wait).await;
+            // Only here: a message that is on its way would be served again after a repeated step.
+            yielding_since(began, pin!(sleep(wait))).await;
             wait = (wait * 2).min(longest);
         }
     }

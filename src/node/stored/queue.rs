@@ -4,6 +4,7 @@
 mod released;
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -20,6 +21,7 @@ use crate::rules::claim::Spec;
 use crate::rules::ids::{Kind, Name, RunId};
 use crate::rules::queue::{Queue, Waiter};
 use crate::store::{End, Limit, Record, Stage, Waits, Work};
+use crate::task::yielding::yielding;
 use crate::task::{Branch, Cx, Reconciled, Retry, Step, Task};
 
 /// The name of the task, and of its kind.
@@ -249,8 +251,8 @@ impl Node {
                 sleep(LOOK[0]).await;
             }
         };
-        let found =
-            timeout(self.0.call_timeout, asking).await.map_err(|_| RunError::TimedOut)??;
+        let asking = pin!(timeout(self.0.call_timeout, asking));
+        let found = yielding(asking).await.map_err(|_| RunError::TimedOut)??;
         Ok(found.map(Found::into_record))
     }
 

@@ -1,6 +1,7 @@
 //! Calls of users that go through the store, or the queue in its place: `enqueue`, `run` in the mode `external`, and handles of tasks that gossip does
 //! not know.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use tokio::sync::broadcast::error::RecvError;
@@ -21,6 +22,7 @@ use crate::rules::queue::Waiter;
 use crate::store::client::{Client, retention};
 use crate::store::{Answer, Change, End, Enqueue, Record, Stage, Waits, Work, Write};
 use crate::task::Job;
+use crate::task::yielding::yielding;
 
 /// The first and the longest pause between two looks at the record of a task that waits.
 const LOOK: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(10)];
@@ -156,10 +158,11 @@ impl Node {
     /// None if no answer came in time.
     async fn ask_store(&self, client: &Client, write: Write) -> Result<Option<Answer>, NodeClosed> {
         let mut views = self.0.board.views();
+        let asking = pin!(timeout(self.0.call_timeout, client.ask_for_user(write)));
         tokio::select! {
             biased;
             _ = views.wait_for(|view| view.closed) => Err(NodeClosed),
-            answer = timeout(self.0.call_timeout, client.ask_for_user(write)) => Ok(answer.ok()),
+            answer = yielding(asking) => Ok(answer.ok()),
         }
     }
 
@@ -170,7 +173,7 @@ impl Node {
 
     async fn record_of(&self, name: &Name, run: Option<Uuid>) -> Result<Option<Record>, RunError> {
         match &self.0.store {
-            Some(client) => Ok(client.read(name).await?),
+            Some(client) => Ok(yielding(pin!(client.read(name))).await?),
             None => self.ask_queue(Ask { name: name.clone(), run, add: None, cancel: false }).await,
         }
     }
@@ -202,7 +205,7 @@ impl Node {
                 Ok(None) => break,
                 _ => {}
             }
-            let mut look = std::pin::pin!(sleep(pause));
+            let mut look = pin!(sleep(pause));
             while !self.knows(name, run) {
                 tokio::select! {
                     biased;

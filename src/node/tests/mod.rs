@@ -46,6 +46,7 @@ mod unlinked;
 mod unstoppable;
 mod using;
 mod watching;
+mod yielding;
 
 const SOON: Duration = Duration::from_secs(30);
 

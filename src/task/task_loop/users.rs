@@ -3,6 +3,7 @@
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
@@ -13,6 +14,7 @@ use crate::error::{Error, Result, one_line};
 use crate::task::Step;
 use crate::task::cx::Cx;
 use crate::task::erased::Instance;
+use crate::task::yielding::interruptible;
 
 /// Runs a step to its end, or until `expiry`. Nothing that a failed attempt began may run beside the next one.
 pub(super) async fn guarded(
@@ -20,9 +22,11 @@ pub(super) async fn guarded(
     cx: &mut Cx,
     expiry: Option<BoxFuture<'static, Error>>,
 ) -> Result<Step<Bytes>> {
+    let shared = Arc::clone(cx.shared());
     let step = tokio::select! {
         biased;
-        step = AssertUnwindSafe(Contained(Some(instance.step(cx)))).catch_unwind() => step,
+        step = AssertUnwindSafe(interruptible(shared, Contained(Some(instance.step(cx)))))
+            .catch_unwind() => step,
         error = Contained(expiry) => Ok(Err(error)),
     };
     let result = step.unwrap_or_else(|panic| Err(Error::panicked("a step", &*panic)));

@@ -1,0 +1,81 @@
+//! Lets a step's waits in `Node`, `Handle` and `Names` yield to a drain.
+//!
+//! Those calls know of no task, and callers take their errors for real failures. So a wait that
+//! yields returns nothing: it has the whole step dropped, as the end of the drain's budget would.
+
+use std::convert::Infallible;
+use std::future::{Future, pending, poll_fn};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::task::Poll;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use tokio::time::{Instant, sleep_until};
+
+use super::cx::Shared;
+use crate::error::{Error, Result};
+
+/// A call that returns within this time never yields: dropping its step would repeat the step's
+/// earlier effects, to save the drain next to nothing.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+tokio::task_local! {
+    /// The task whose step is being polled.
+    static STEP: Arc<Shared>;
+}
+
+/// Polls a step. Returns [`Error::moved`] as soon as one of its waits yields.
+pub(super) fn interruptible<T>(
+    shared: Arc<Shared>,
+    mut step: impl Future<Output = Result<T>> + Unpin,
+) -> impl Future<Output = Result<T>> {
+    let has_yielded = || STEP.with(|shared| shared.yielded.load(Ordering::Relaxed) > 0);
+    let step = poll_fn(move |cx| match step.poll_unpin(cx) {
+        Poll::Pending if has_yielded() => Poll::Ready(Err(Error::moved())),
+        polled => polled,
+    });
+    STEP.scope(shared, step)
+}
+
+/// Awaits a call that is safe to drop and to repeat. In a step, the call yields once it has lasted
+/// for [`PATIENCE`] and the task is leaving. Elsewhere this changes nothing.
+pub(crate) async fn yielding<F: Future>(call: Pin<&mut F>) -> F::Output {
+    yielding_since(Instant::now(), call).await
+}
+
+/// As [`yielding`], for a part of a call that began earlier.
+pub(crate) async fn yielding_since<F: Future>(began: Instant, call: Pin<&mut F>) -> F::Output {
+    let Ok(shared) = STEP.try_with(Arc::clone) else { return call.await };
+    tokio::select! {
+        biased;
+        output = call => output,
+        // Boxed, so that callers' futures stay small.
+        never = Box::pin(give_up(&shared, began)) => match never {},
+    }
+}
+
+async fn give_up(shared: &Shared, began: Instant) -> Infallible {
+    sleep_until(began + PATIENCE).await;
+    shared.leaving().await;
+    let _yielded = Yielded::new(&shared.yielded);
+    pending().await
+}
+
+/// Counts a wait that has yielded. A step that drops the wait at once, as in a `select!` with
+/// `Cx::leaving`, is left to end in its own way.
+struct Yielded<'a>(&'a AtomicU32);
+
+impl<'a> Yielded<'a> {
+    fn new(count: &'a AtomicU32) -> Self {
+        count.fetch_add(1, Ordering::Relaxed);
+        Self(count)
+    }
+}
+
+impl Drop for Yielded<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
