@@ -54,11 +54,13 @@ enum Role {
     Node(node::Options),
 }
 
-const EVERYTHING: [&str; 14] = [
+const EVERYTHING: [&str; 16] = [
     "sigkill",
     "sigkill-many",
     "sigkill-resident",
     "sigterm",
+    "sigterm-steps",
+    "sigterm-many",
     "sigterm-64k",
     "checkpoint",
     "idle",
@@ -130,6 +132,14 @@ async fn measure(name: &str) -> anyhow::Result<Value> {
             Ok(Value::Array(runs))
         }
         "sigterm" => scenarios::sigterm(1000, 10, 0).await,
+        "sigterm-steps" => {
+            let mut runs = Vec::new();
+            for step_ms in [10, 100, 1000, 3000] {
+                runs.push(scenarios::sigterm(1000, step_ms, 0).await?);
+            }
+            Ok(Value::Array(runs))
+        }
+        "sigterm-many" => scenarios::sigterm(10_000, 1000, 0).await,
         "sigterm-64k" => scenarios::sigterm(1000, 10, 64 << 10).await,
         "checkpoint" => scenarios::checkpoint().await,
         "start" => Ok(json!([scenarios::start(3_000).await?, scenarios::start(30_000).await?])),

@@ -81,9 +81,12 @@ pub async fn sigterm(tasks: u64, step_ms: u64, pad: usize) -> anyhow::Result<Val
         cluster.ready(number).await?;
     }
     let running = cluster.all_run(tasks).await?;
+    // A step is logged when it ends.
+    let step = Duration::from_millis(step_ms);
+    tokio::time::sleep(step).await;
     let busy = await_checkpoints().await;
     let (process_took, report) = cluster.stop(1).await?;
-    tokio::time::sleep(SETTLED).await;
+    tokio::time::sleep(SETTLED + step).await;
     cluster.all_run(tasks).await?;
     let measured = cluster.finish().await?;
 

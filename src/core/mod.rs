@@ -36,3 +36,4 @@ pub mod timing;
 #[cfg(all(test, core_tests))]
 pub mod view;
 pub mod votes;
+pub mod window;

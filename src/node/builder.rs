@@ -112,7 +112,7 @@ impl NodeBuilder {
             accept_delay: Duration::from_secs(5),
             call_timeout: Duration::from_secs(30),
             max_running: 10_000,
-            transfer_slots: 8,
+            transfer_slots: crate::rules::window::SLOTS,
             checkpoint_interval: Duration::from_secs(1),
             checkpoint_bytes: 1 << 20,
             max_names: 100_000,
@@ -349,7 +349,11 @@ impl NodeBuilder {
         self
     }
 
-    /// How many tasks are handed over at once while draining; at least 1. Default: 8.
+    /// How many tasks with small states are handed over at once; at least 1. Default: 16.
+    ///
+    /// Transfers are bounded by bytes: one begins while less than 16 MiB are in transfer, and each
+    /// counts as its state plus 16 MiB divided by `slots`. A task works on until its turn comes.
+    /// More slots shorten a drain over a slow network or to slow disks, and lengthen each gap.
     pub fn transfer_slots(mut self, slots: usize) -> Self {
         self.0.transfer_slots = slots;
         self

@@ -13,13 +13,15 @@ use sha2::{Digest, Sha256};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{Instrument, Span};
 
 use super::activity::{SharedAccount, Wait, Waiting};
-use super::orders::{Gate, Orders, gated};
+use super::orders::{Gate, Halt, Orders, gated};
 use super::polls::Polls;
+use super::slots::{Slots, Urgency};
 use crate::clock::SharedClock;
 use crate::error::{Error, Result};
 use crate::planted::{Bug, planted};
@@ -50,6 +52,9 @@ pub(crate) struct Shared {
     pub(crate) progress: Mutex<Option<Progress>>,
     /// Cancelled when the task is told to stop at the next boundary.
     pub(crate) stopping: CancellationToken,
+    /// Cancelled when a step has been ended for a transfer: no further step begins here.
+    pub(crate) leaves: CancellationToken,
+    pub(crate) slots: Slots,
     /// Cancelled when the task's loop is gone, for whatever reason.
     pub(crate) life: CancellationToken,
     pub(crate) tracker: TaskTracker,
@@ -69,10 +74,28 @@ impl Shared {
     pub(super) async fn leaving(&self) {
         let _waiting = Waiting::new(self, Wait::Leaving);
         let mut orders = self.orders.clone();
-        if orders.wait_for(|orders| orders.halt.is_some()).await.is_err() {
+        let halt = orders.wait_for(|orders| orders.halt.is_some()).await.map(|orders| orders.halt);
+        match halt {
+            // Boxed, or the wait would take memory in every task that only waits for messages.
+            Ok(Some(Halt::WithSlot(until))) => Box::pin(self.await_turn(until)).await,
+            Ok(_) => {}
             // Its loop is gone, and so is this step in a moment.
-            std::future::pending::<()>().await;
+            Err(_) => std::future::pending().await,
         }
+    }
+
+    /// Waits for a transfer slot inside the step, where the task still answers its messages.
+    async fn await_turn(&self, until: Time) {
+        let Shared { spec, clock, orders, leaves, slots, .. } = self;
+        let mut orders = orders.clone();
+        tokio::select! {
+            biased;
+            () = leaves.cancelled() => {}
+            _ = orders.wait_for(|orders| matches!(orders.halt, Some(Halt::By(_)))) => {}
+            () = slots.reserve(&spec.name, 0, Urgency::Unhurried) => {}
+            () = sleep(until.since(clock.boot())) => {}
+        }
+        leaves.cancel();
     }
 }
 
@@ -150,12 +173,15 @@ impl Cx {
 
     /// Waits until this task is to go to another node, or to stop for another reason. A step that waits for something
     /// should end early then, with [`Step::More`](crate::Step::More), or it keeps a drain waiting. Cancel-safe.
+    ///
+    /// When many tasks move at once, this returns when it is this task's turn, so that the task
+    /// works until then: at the latest when half of the drain's remaining budget is spent.
     pub async fn leaving(&self) {
         self.shared.leaving().await;
     }
 
-    /// Cancelled when this task is to go to another node, or to stop for another reason, as [`Cx::leaving`] says to code that
-    /// waits. A closure in [`Cx::blocking`] should look at it now and then and return early, since nothing else can stop
+    /// Cancelled when this task is to go to another node, or to stop for another reason; unlike [`Cx::leaving`], without
+    /// waiting for the task's turn. A closure in [`Cx::blocking`] should look at it now and then and return early, since nothing else can stop
     /// it: a drain waits for it, and drops its step when the budget is spent.
     pub fn stopping(&self) -> CancellationToken {
         self.shared.stopping.clone()
@@ -333,7 +359,7 @@ impl Cx {
         }
     }
 
-    /// Whether [`Cx::leaving`] would return at once.
+    /// Whether the task was told to move or stop, even if its turn to move has not come.
     pub(crate) fn is_leaving(&self) -> bool {
         self.shared.orders.borrow().halt.is_some()
     }

@@ -172,6 +172,11 @@ impl Line {
         }
     }
 
+    /// The size of the kept state in bytes.
+    pub(crate) fn kept_len(&self) -> usize {
+        self.kept.as_ref().map_or(0, |(_, state)| state.len())
+    }
+
     /// How many steps have gone well since the kept state.
     pub(crate) fn ahead(&self) -> u64 {
         self.seq - self.kept_seq
@@ -227,8 +232,7 @@ impl Line {
         let Some(last) = self.committed_at.filter(|last| *last >= self.closely_until) else {
             return Time::ZERO;
         };
-        let len = self.kept.as_ref().map_or(0, |(_, state)| state.len());
-        let intervals = len.div_ceil(self.throttle.bytes.max(1)).max(1);
+        let intervals = self.kept_len().div_ceil(self.throttle.bytes.max(1)).max(1);
         let intervals = u32::try_from(intervals).unwrap_or(u32::MAX);
         let due = last + self.throttle.interval.saturating_mul(intervals);
         if last < self.proof_at { due.min(self.proof_at) } else { due }

@@ -28,6 +28,7 @@ mod retry;
 mod run;
 mod runner;
 mod scrutiny;
+mod slots;
 mod task_loop;
 #[cfg(test)]
 mod tests;

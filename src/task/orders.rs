@@ -1,18 +1,17 @@
-//! What the control loop tells a task's loop: orders, the permit, transfer slots.
+//! What the control loop tells a task's loop: orders and the permit.
 
-use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 
 use super::hold::Hold;
+use super::slots::Slots;
 use crate::clock::SharedClock;
 use crate::rules::branch::Position;
-use crate::rules::ids::Name;
 use crate::rules::io::{Event, Fences};
 use crate::rules::lease::{Epoch, Lease};
 use crate::rules::mode::Mode;
@@ -42,7 +41,7 @@ impl Orders {
     pub(crate) fn stop(&mut self, halt: Halt) {
         self.halt = Some(match (self.halt, halt) {
             (Some(Halt::By(old)), Halt::By(new)) => Halt::By(old.min(new)),
-            (Some(Halt::By(old)), Halt::WithSlot) => Halt::By(old),
+            (Some(Halt::By(old)), Halt::WithSlot(_)) => Halt::By(old),
             (_, new) => new,
         });
     }
@@ -51,8 +50,8 @@ impl Orders {
 /// How to stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Halt {
-    /// At a boundary at which a slot is free.
-    WithSlot,
+    /// At a boundary at which a slot is free. Meanwhile steps go on that should end by this time.
+    WithSlot(Time),
     /// At the next boundary; the step is dropped at this time.
     By(Time),
 }
@@ -163,53 +162,5 @@ impl Wires {
 pub(crate) async fn changed<T>(receiver: &mut watch::Receiver<T>) {
     if receiver.changed().await.is_err() {
         std::future::pending::<()>().await;
-    }
-}
-
-/// The transfer slots of a node, and who holds them. A task takes one when it stops; the control
-/// loop frees it when the transfer is decided.
-#[derive(Clone, Debug)]
-pub(crate) struct Slots {
-    free: Arc<Semaphore>,
-    held: Arc<Mutex<BTreeMap<Name, OwnedSemaphorePermit>>>,
-}
-
-impl Slots {
-    pub(crate) fn new(slots: usize) -> Self {
-        Self {
-            free: Arc::new(Semaphore::new(slots.clamp(1, Semaphore::MAX_PERMITS))),
-            held: Arc::default(),
-        }
-    }
-
-    /// Takes a slot if one is free.
-    pub(crate) fn try_take(&self, name: &Name) -> bool {
-        let slot = Arc::clone(&self.free).try_acquire_owned();
-        slot.map(|slot| self.hold(name, slot)).is_ok()
-    }
-
-    /// Waits for a slot, first come, first served. Cancel-safe.
-    pub(crate) async fn take(&self, name: &Name) {
-        match Arc::clone(&self.free).acquire_owned().await {
-            Ok(slot) => self.hold(name, slot),
-            // Never closed.
-            Err(_) => std::future::pending().await,
-        }
-    }
-
-    pub(crate) fn free(&self, name: &Name) {
-        self.lock().remove(name);
-    }
-
-    pub(crate) fn free_all(&self) {
-        self.lock().clear();
-    }
-
-    fn hold(&self, name: &Name, slot: OwnedSemaphorePermit) {
-        self.lock().insert(name.clone(), slot);
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<Name, OwnedSemaphorePermit>> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -22,10 +22,11 @@ use super::cx::{Host, Shared};
 use super::hold::{Arrival, Hold};
 use super::kinds::Kinds;
 use super::line::{Line, Throttle};
-use super::orders::{Gate, Halt, Orders, Permit, Slots, Wires};
+use super::orders::{Gate, Halt, Orders, Permit, Wires};
 use super::polls::Polls;
 use super::pulse::Pulse;
 use super::reconcile;
+use super::slots::Slots;
 use super::task_loop::{Manners, Past, TaskLoop};
 use super::timeouts::Timeouts;
 use super::{Cx, Retry};
@@ -55,7 +56,7 @@ pub(crate) struct RunnerConfig {
     /// Of kinds that have none of their own.
     pub(crate) mode: Mode,
     pub(crate) throttle: Throttle,
-    /// How many tasks may be between their stop and the decision about their transfer.
+    /// How many tasks with small states may be between their stop and the decision about their transfer.
     pub(crate) slots: usize,
     /// A step that takes longer is warned about.
     pub(crate) drain_budget: Duration,
@@ -140,7 +141,7 @@ impl Runner {
     /// Without tasks, and without a permit: no step begins before the first [`Runner::permit`].
     pub(crate) fn new(config: RunnerConfig, events: mpsc::Sender<Event>) -> Self {
         Self {
-            slots: Slots::new(config.slots),
+            slots: Slots::new(config.slots, config.handle.clone()),
             pulse: Pulse::new(&config.handle),
             still: 0,
             config,
@@ -220,6 +221,8 @@ impl Runner {
             orders: ordered.clone(),
             progress: Mutex::new(reported),
             stopping: CancellationToken::new(),
+            leaves: CancellationToken::new(),
+            slots: self.slots.clone(),
             life: CancellationToken::new(),
             tracker: TaskTracker::new(),
             polls: Polls::default(),
@@ -333,9 +336,14 @@ impl Runner {
         let Some(entry) = self.tasks.get(name) else {
             return;
         };
+        let now = self.config.clock.boot();
         let halt = match how {
-            Stop::WithSlot => Halt::WithSlot,
-            Stop::Boundary { grace } => Halt::By(self.config.clock.boot() + grace),
+            Stop::WithSlot => {
+                // The other half is for a step that takes longer than expected, and for the queue.
+                let left = self.drain.borrow().map(|deadline| deadline.since(now));
+                Halt::WithSlot(now + left.unwrap_or(self.config.drain_budget) / 2)
+            }
+            Stop::Boundary { grace } => Halt::By(now + grace),
         };
         entry.shared.stopping.cancel();
         entry.orders.send_modify(|orders| orders.stop(halt));
@@ -368,6 +376,11 @@ impl Runner {
     /// A transfer is decided: the next task may stop for its own.
     pub(crate) fn free_slot(&mut self, name: &Name) {
         self.slots.free(name);
+    }
+
+    /// While transfers are paused, only tasks that cannot work on get a slot.
+    pub(crate) fn pause_transfers(&self, is_paused: bool) {
+        self.slots.pause(is_paused);
     }
 
     /// A commit of this task is held by `replicas` of the `wanted` replicas. One is enough for a

@@ -2,6 +2,7 @@
 
 mod ending;
 mod holding;
+mod leaving;
 mod run_start;
 mod users;
 mod waits;
@@ -18,6 +19,7 @@ use tokio::time::{sleep, timeout};
 use tracing::Span;
 
 use self::holding::Unclaimed;
+use self::leaving::Pace;
 use self::run_start::keep_initial;
 use self::users::{discard, guarded};
 use self::waits::{LONG_WAIT, Waits, watched};
@@ -30,6 +32,7 @@ use super::kinds::Registered;
 use super::line::Line;
 use super::orders::{Halt, Wires, changed, gated};
 use super::scrutiny::{Length, Scrutiny};
+use super::slots::Urgency;
 use super::timeouts::Timeouts;
 use super::{Retry, Step};
 use crate::error::{Error, Result, one_line};
@@ -39,14 +42,6 @@ use crate::rules::claim::{Claim, Spec};
 use crate::rules::io::{Event, Outcome, Stuck};
 use crate::rules::limits;
 use crate::rules::time::Time;
-
-/// A task that waits for a transfer slot goes on stepping if its steps are shorter than this: it
-/// can be at a boundary again at once when a slot is free.
-const SHORT_STEP: Duration = Duration::from_millis(100);
-
-/// And it waits this long between two steps that are shorter still, lest a step that ends early
-/// because the node drains be repeated as fast as it can.
-const BREATHER: Duration = Duration::from_millis(1);
 
 /// The shortest delay between two attempts with a store, which is asked after each failure.
 const STORE_RETRY: Duration = Duration::from_millis(20);
@@ -94,7 +89,7 @@ pub(crate) struct TaskLoop {
     awaited: Option<Position>,
     /// Orders to commit that have been carried out.
     commits: u64,
-    last_step: Duration,
+    pace: Pace,
     /// How long the steps took whose state is not kept.
     unkept: Duration,
     /// None unless the task has a crash against it.
@@ -172,7 +167,7 @@ impl TaskLoop {
             failures,
             awaited: None,
             commits: 0,
-            last_step: Duration::ZERO,
+            pace: Pace::default(),
             unkept: Duration::ZERO,
             waits,
             warned: false,
@@ -203,7 +198,7 @@ impl TaskLoop {
             };
             let settled = match attempt {
                 Attempt::Cut => {
-                    let lost = self.unkept + self.last_step;
+                    let lost = self.unkept + self.pace.last;
                     return Box::pin(self.stop(Some(lost))).await;
                 }
                 Attempt::Unreadable(why) => {
@@ -228,6 +223,9 @@ impl TaskLoop {
                     let is_excused = (error.is_moved() && self.obey().0.is_some())
                         || (self.wires.hold.is_some() && Box::pin(self.was_outdated()).await);
                     if is_excused {
+                        if self.obey().0.is_some() {
+                            self.cx.shared().leaves.cancel();
+                        }
                         discard(self.instance.take());
                         self.fall_back();
                         resume_at = Some(self.wires.now());
@@ -261,16 +259,18 @@ impl TaskLoop {
     async fn boundary(&mut self, resume_at: Option<Time>) -> Result<Next> {
         loop {
             let (halt, ordered) = self.obey();
-            match halt {
-                Some(Halt::By(_)) => return Ok(Next::Stop),
-                Some(Halt::WithSlot) if self.wires.slots.try_take(&self.spec.name) => {
-                    return Ok(Next::Stop);
-                }
-                _ => {}
-            }
-            let leaving = halt.is_some();
-            let pending = self.line.is_ahead() || self.line.is_uncommitted();
             let paused = resume_at.is_some_and(|at| at > self.wires.now());
+            let steps_on = match halt {
+                Some(Halt::By(_)) => return Ok(Next::Stop),
+                Some(Halt::WithSlot(until)) => self.may_step_on(until),
+                None => true,
+            };
+            let leaving = halt.is_some();
+            let urgency = if steps_on || paused { Urgency::Unhurried } else { Urgency::Stalled };
+            if leaving && self.takes_slot(urgency) {
+                return Ok(Next::Stop);
+            }
+            let pending = self.line.is_ahead() || self.line.is_uncommitted();
             let due = pending && self.wires.now() >= self.line.due_at();
             if self.commits < ordered || (paused && due) {
                 if pending {
@@ -281,26 +281,23 @@ impl TaskLoop {
             }
             let held_by = self.held_by();
             let held = held_by.is_some();
-            // Once it has to leave, a task that waits does not run again just because it could.
-            let steps_on = !leaving || (resume_at.is_none() && self.last_step < SHORT_STEP);
             let rests = resume_at.is_some_and(|at| self.wires.until(at) >= LONG_WAIT);
             let is_news = |waits: &&mut Waits| rests && waits.is_needed() && !waits.is_resting();
             if let Some(waits) = self.waits.as_deref_mut().filter(is_news) {
                 Box::pin(waits.begin()).await;
                 continue;
             }
+            let len = self.line.kept_len();
             if !paused && !held && steps_on {
                 if let Some(waits) = self.waits.as_deref_mut().filter(|waits| waits.is_resting()) {
                     Box::pin(waits.end()).await;
                     continue;
                 }
-                if leaving && self.last_step < BREATHER {
-                    let slot = self.wires.slots.take(&self.spec.name);
-                    if timeout(BREATHER, slot).await.is_ok() {
-                        return Ok(Next::Stop);
-                    }
-                    if self.must_stop() {
-                        return Ok(Next::Stop);
+                if leaving && let Some(pause) = self.pace.next_pause() {
+                    let slot = self.wires.slots.reserve(&self.spec.name, len, urgency);
+                    let is_reserved = Box::pin(timeout(pause, slot)).await.is_ok();
+                    if is_reserved || self.must_stop() {
+                        continue;
                     }
                 }
                 return Ok(Next::Step);
@@ -318,7 +315,7 @@ impl TaskLoop {
                 biased;
                 () = changed(&mut self.wires.orders) => {}
                 () = changed(&mut self.wires.permit), if held => {}
-                () = self.wires.slots.take(&self.spec.name), if leaving => return Ok(Next::Stop),
+                () = self.wires.slots.reserve(&self.spec.name, len, urgency), if leaving => {}
                 () = sleep(wait.unwrap_or_default()), if wait.is_some() => {}
             }
         }
@@ -413,7 +410,7 @@ impl TaskLoop {
                 result = &mut step => break result,
                 () = changed(&mut self.wires.orders) => {}
                 () = sleep(cut.unwrap_or_default()), if cut.is_some() => {
-                    self.last_step = self.wires.now().since(started);
+                    self.pace.note(self.wires.now().since(started));
                     return Attempt::Cut;
                 }
                 () = changed(&mut self.wires.permit), if uncommitted && !permitted => {}
@@ -437,8 +434,8 @@ impl TaskLoop {
                 }
             }
         };
-        self.last_step = self.wires.now().since(started);
-        self.meters.step.record(self.last_step);
+        self.pace.note(self.wires.now().since(started));
+        self.meters.step.record(self.pace.last);
         match result {
             Ok(step) => Attempt::Stepped(step),
             Err(error) => Attempt::Failed(error),
@@ -449,7 +446,7 @@ impl TaskLoop {
     async fn settle(&mut self) -> Result<()> {
         self.line.advance();
         self.cx.shared().account.lock().stepped(self.wires.now());
-        self.unkept += self.last_step;
+        self.unkept += self.pace.last;
         let forced = self.cx.takes_force();
         if forced || self.wires.now() >= self.line.due_at() {
             self.commit(forced).await?;
@@ -477,8 +474,7 @@ impl TaskLoop {
             let encoded = self.cx.writing(|| catch_unwind(AssertUnwindSafe(|| instance.encode())));
             let state =
                 encoded.unwrap_or_else(|panic| Err(Error::panicked("encoding", &*panic)))?;
-            let before = self.line.kept().map_or(0, |(_, state)| state.len());
-            let before = Length { seq: self.line.kept_seq(), bytes: before };
+            let before = Length { seq: self.line.kept_seq(), bytes: self.line.kept_len() };
             let now = Length { seq: self.line.seq(), bytes: state.1.len() };
             let read = || {
                 let opened = Some((state.0, &state.1));

@@ -1,4 +1,4 @@
-//! Three node processes. The first has 1,000 tasks with steps of 50 ms, or of `STEP_MS`, and gets a signal.
+//! Three node processes. The first has 1,000 tasks and gets a signal.
 
 use std::process::Stdio;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -14,38 +14,46 @@ use tokio::time::{sleep, timeout};
 use crate::{connect, fresh_database, spread};
 
 const TASKS: usize = 1000;
+/// Each signal, and the length of a step in milliseconds.
+const CASES: [(&str, u64); 5] =
+    [("TERM", 10), ("TERM", 100), ("TERM", 1000), ("TERM", 3000), ("KILL", 50)];
 
 fn now_us() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros() as u64
 }
 
 /// Prints the end of its last step and the time now, when it goes on in another process.
-struct Endless(Duration);
+struct Endless;
 
 impl Task for Endless {
     const KIND: &'static str = "endless";
-    type Args = ();
+    /// The length of a step in milliseconds.
+    type Args = u64;
     /// The process of the last step, and that step's end.
     type State = (u32, u64);
     type Output = ();
 
-    async fn step(&self, _: &mut Cx, (): &(), last: &mut (u32, u64)) -> handover::Result<Step<()>> {
+    async fn step(
+        &self,
+        _: &mut Cx,
+        ms: &u64,
+        last: &mut (u32, u64),
+    ) -> handover::Result<Step<()>> {
         if ![0, std::process::id()].contains(&last.0) {
             println!("{} {}", last.1, now_us());
         }
-        sleep(self.0).await;
+        sleep(Duration::from_millis(*ms)).await;
         *last = (std::process::id(), now_us());
         Ok(Step::More)
     }
 }
 
 pub(crate) async fn node(url: &str, seed: Option<&str>) -> Result<()> {
-    let step = Duration::from_millis(std::env::var("STEP_MS").map_or(Ok(50), |ms| ms.parse())?);
     let mut node = Node::builder("bench").node_id(std::process::id().to_string()).revision("1");
     if let Some(seed) = seed {
         node = node.seeds(seed.parse::<std::net::SocketAddr>()?);
     }
-    let node = node.store(Postgres::connect(url).await?).task(Endless(step)).start().await?;
+    let node = node.store(Postgres::connect(url).await?).task(Endless).start().await?;
     node.wait_ready().await?;
     println!("{}", node.address());
     node.drain_on(signal::term_or_int()).await;
@@ -71,12 +79,12 @@ async fn spawn(
 }
 
 pub(crate) async fn measure() -> Result<()> {
-    for signal in ["TERM", "KILL"].repeat(3) {
+    for (signal, step_ms) in CASES.repeat(3) {
         let (url, (sender, mut lines)) = (fresh_database("gaps").await?, mpsc::unbounded_channel());
         let (mut first, seed) = spawn(&[&url], sender.clone()).await?;
         let db = connect(&url).await?;
         db.batch_execute(&format!(
-            "select handover.start(i::text, 'endless') from generate_series(1, {TASKS}) i"
+            "select handover.start(i::text, 'endless', '{step_ms}') from generate_series(1, {TASKS}) i"
         ))
         .await?;
         while db.query_one("select count(state) from handover.tasks", &[]).await?.get::<_, i64>(0)
@@ -106,7 +114,7 @@ pub(crate) async fn measure() -> Result<()> {
                 resumed.parse::<u64>()? - killed.map_or(stopped.parse(), Ok)?,
             ));
         }
-        println!("SIG{signal} with {TASKS} tasks, gap: {}", spread(gaps));
+        println!("SIG{signal} with {TASKS} tasks, steps of {step_ms} ms, gap: {}", spread(gaps));
     }
     Ok(())
 }

@@ -109,6 +109,8 @@ pub enum Action {
         /// It still has a crash against it, and is to report its next wait as well.
         is_blamed: bool,
     },
+    /// Whether tasks that can work on are to get no transfer slot for now: their targets are busy.
+    PauseTransfers(bool),
     /// A commit of this task has reached this many replicas.
     Replicated {
         /// The task.

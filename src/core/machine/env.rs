@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use super::config::MachineConfig;
 use super::local::Local;
 use super::{
-    agenda, balance, boot, children, drain, evidence, fence, holding, knowledge, publish,
+    agenda, balance, boot, burst, children, drain, evidence, fence, holding, knowledge, publish,
     standstill, takeover, trials, versions, voting,
 };
 use crate::rules::ids::{RunId, SessionId};
@@ -36,6 +36,7 @@ pub(super) struct Env {
     pub families: children::Families,
     pub trials: trials::Trials,
     pub balance: balance::Balance,
+    pub burst: burst::Burst,
     pub ballots: voting::Ballots,
     pub fencing: fence::Fencing,
     pub drain: Option<drain::Drain>,
@@ -91,6 +92,7 @@ impl Env {
             families: children::Families::default(),
             trials: trials::Trials::default(),
             balance: balance::Balance::default(),
+            burst: burst::Burst::default(),
             ballots: voting::Ballots::new(now.at, config.timing.silence_floor, config.max_names),
             fencing: fence::Fencing::new(modes),
             drain: None,

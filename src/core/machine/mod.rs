@@ -66,6 +66,8 @@ mod versions;
 // `rehearsal` is the dry run of a drain.
 #[path = "handover/balance.rs"]
 mod balance;
+#[path = "handover/burst.rs"]
+mod burst;
 #[path = "handover/cut.rs"]
 mod cut;
 #[path = "handover/drain.rs"]
@@ -270,6 +272,7 @@ impl Machine {
         self.tick_join();
         self.tick_boot();
         self.tick_drain();
+        self.env.tick_burst();
         self.tick_balance();
         self.tick_relief();
         self.tick_copies();

@@ -62,7 +62,10 @@ impl TaskLoop {
     pub(super) async fn stop(mut self: Box<Self>, mut lost: Option<Duration>) -> Event {
         if lost.is_none() {
             match self.keep() {
-                Ok(()) => self.hand_over().await,
+                Ok(()) => {
+                    self.wires.slots.resize(&self.spec.name, self.line.kept_len());
+                    self.hand_over().await;
+                }
                 // Where it goes on it gets as far again, and is parked at the step that cannot be kept.
                 Err(error) if error.is_stuck() && self.line.ahead() > 1 => {
                     tracing::warn!(

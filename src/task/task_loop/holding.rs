@@ -15,6 +15,7 @@ use crate::store::{Answer, Checkpoint, End, MAX_DEATHS};
 use crate::task::activity::Held;
 use crate::task::hold::Hold;
 use crate::task::orders::{Halt, Wires, changed};
+use crate::task::slots::Urgency;
 
 /// Why a loop ends before its first step.
 pub(super) enum Unclaimed {
@@ -30,11 +31,12 @@ impl TaskLoop {
         let (mut revives, mut sights) = (self.manners.past.retried, hold.client().sights());
         let (mut owner, mut heard_since) = (None, None);
         self.show(Some(Held::Store));
+        let len = self.line.kept_len();
         loop {
             let has = self.line.kept().map(|(header, _)| header);
             let answer = tokio::select! {
                 biased;
-                () = must_go(&mut self.wires, &self.spec.name) => return Err(Unclaimed::Stop),
+                () = must_go(&mut self.wires, &self.spec.name, len) => return Err(Unclaimed::Stop),
                 answer = hold.claim(has, over.take(), revives) => answer,
             };
             revives = false;
@@ -82,7 +84,7 @@ impl TaskLoop {
             }
             tokio::select! {
                 biased;
-                () = must_go(&mut self.wires, &self.spec.name) => return Err(Unclaimed::Stop),
+                () = must_go(&mut self.wires, &self.spec.name, len) => return Err(Unclaimed::Stop),
                 () = changed(&mut sights) => {}
             }
         }
@@ -147,13 +149,17 @@ impl TaskLoop {
 }
 
 /// Completes when a task that is between two steps is to stop. Cancel-safe.
-async fn must_go(wires: &mut Wires, name: &Name) {
+async fn must_go(wires: &mut Wires, name: &Name, len: usize) {
     loop {
         let halt = wires.orders.borrow_and_update().halt;
         tokio::select! {
             biased;
             () = async {}, if matches!(halt, Some(Halt::By(_))) => return,
-            () = wires.slots.take(name), if halt.is_some() => return,
+            () = wires.slots.reserve(name, len, Urgency::Stalled), if halt.is_some() => {
+                if wires.slots.try_take(name, len, Urgency::Stalled) {
+                    return;
+                }
+            }
             () = changed(&mut wires.orders) => {}
         }
     }

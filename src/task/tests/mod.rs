@@ -13,6 +13,7 @@ mod run_timeout;
 mod running;
 mod steps;
 mod stopping;
+mod transfers;
 mod versions;
 mod waits;
 

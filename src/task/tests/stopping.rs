@@ -342,65 +342,6 @@ async fn slots_bound_how_many_tasks_have_stopped_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_task_with_long_steps_waits_for_its_slot_while_one_with_short_steps_goes_on() {
-    let steps = Log::new();
-    let script = {
-        let steps = steps.clone();
-        Script::new(move |_, name, at| {
-            let steps = steps.clone();
-            Box::pin(async move {
-                let millis = if name == "long" { 150 } else { 10 };
-                tokio::time::sleep(ms(millis)).await;
-                at.n += 1;
-                steps.push(name.clone());
-                Ok(Step::More)
-            })
-        })
-    };
-    let mut world = World::with(script, |config| config.slots = 1);
-    let made = |name: &str| steps.all().iter().filter(|step| *step == name).count();
-    world.start("first");
-    world.start("long");
-    world.start("short");
-    tokio::time::sleep(ms(5)).await;
-    world.runner.stop(&name("first"), Stop::WithSlot);
-    world.sealed().await;
-    for waits in ["long", "short"] {
-        world.runner.stop(&name(waits), Stop::WithSlot);
-    }
-    tokio::time::sleep(ms(1_005)).await;
-    assert_eq!(made("long"), 1, "it stands at the boundary");
-    assert!(made("short") > 90, "it goes on: {}", made("short"));
-    world.runner.free_slot(&name("first"));
-    let first = world.last().await;
-    assert!(matches!(&first, Event::Stopped { name, .. } if name.as_str() == "long"));
-    world.runner.free_slot(&name("long"));
-    let (sealed, _) = world.sealed().await;
-    assert_eq!(sealed.unwrap().0.position.seq as usize, made("short"));
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_task_that_waits_needs_a_slot_but_does_not_step_again() {
-    let script = Script::new(|_, name, at| {
-        Box::pin(async move {
-            at.n += 1;
-            tokio::time::sleep(ms(1)).await;
-            Ok(if name == "waits" { Step::Wait(ms(500)) } else { Step::More })
-        })
-    });
-    let mut world = World::with(script, |config| config.slots = 1);
-    world.start("first");
-    world.start("waits");
-    tokio::time::sleep(ms(20)).await;
-    world.runner.stop(&name("first"), Stop::WithSlot);
-    world.sealed().await;
-    world.runner.stop(&name("waits"), Stop::WithSlot);
-    tokio::time::sleep(Duration::from_secs(5)).await;
-    world.runner.free_slot(&name("first"));
-    assert_eq!(world.sealed().await.0.unwrap().0.position.seq, 1);
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_boundary_overrides_a_slot() {
     let mut world = World::with(as_long_as_named(), |config| config.slots = 1);
     world.start("10");
@@ -413,7 +354,7 @@ async fn a_boundary_overrides_a_slot() {
     world.stop("150", Duration::from_secs(5));
     world.runner.stop(&name("150"), Stop::WithSlot);
     assert!(!world.sealed().await.1);
-    assert!(world.clock.0.elapsed() < ms(520));
+    assert!(world.clock.0.elapsed() < ms(620), "at the end of its fourth step");
 }
 
 #[tokio::test(start_paused = true)]
@@ -439,10 +380,13 @@ async fn steps_that_end_early_while_they_wait_for_a_slot_do_not_spin() {
     world.sealed().await;
     world.runner.draining(Some(world.clock.boot() + ms(10_000)));
     world.start("spins");
+    while steps.len() == 0 {
+        tokio::task::yield_now().await;
+    }
     world.runner.stop(&name("spins"), Stop::WithSlot);
     tokio::time::sleep(ms(1_000)).await;
-    assert!(steps.len() <= 1_100, "{}", steps.len());
-    assert!(steps.len() >= 300, "{}", steps.len());
+    assert!(steps.len() <= 50, "{}", steps.len());
+    assert!(steps.len() >= 20, "{}", steps.len());
 }
 
 /// Rule 15: whoever hears of an end may start the task again elsewhere.

@@ -1,5 +1,6 @@
 //! Handing over: what may fail on the way, who takes it, what is said (Rules 15 to 18, H1 to H6).
 
+mod bursts;
 mod cut_steps;
 mod drains;
 mod faults;

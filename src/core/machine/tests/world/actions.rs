@@ -207,9 +207,8 @@ impl World {
                 let take = self.choosing_takes;
                 self.at(take, Due::Deliver { to: session.clone(), event });
             }
-            Action::FreeSlot(name) => {
-                node.slots.remove(&name);
-            }
+            Action::FreeSlot(name) => node.slots.free(&name),
+            Action::PauseTransfers(is_paused) => node.pauses_transfers = is_paused,
             Action::Wake { name, .. } if self.crash_on_wake.contains(&name) => self.crash(session),
             Action::Wake { name, .. } => *self.wakes.entry(name).or_default() += 1,
             Action::EndProcess { .. } => self.crash(session),

@@ -13,9 +13,6 @@ use crate::rules::io::{Event, Origin, Outcome, Stop, Stuck};
 use crate::rules::lease::{Epoch, Lease};
 use crate::rules::time::Time;
 
-/// Transfers at once from one node.
-const SLOTS: usize = 8;
-
 #[derive(Clone, Debug)]
 pub(super) struct Loop {
     pub spec: Spec,
@@ -166,9 +163,9 @@ impl World {
         let mut stopping = task.stop.is_some();
         // A slot is taken at the boundary, not while waiting for it: without one, another step.
         if task.stop == Some(Stop::WithSlot) && !node.slots.contains(name) {
-            stopping = node.slots.len() < SLOTS;
+            stopping = !node.pauses_transfers && node.slots.admits(name);
             if stopping {
-                node.slots.insert(name.clone());
+                node.slots.charge(name, self.state_len);
             }
         }
         let own = setup.kind_mode.filter(|_| kind.as_str() == "count");

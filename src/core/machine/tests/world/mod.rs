@@ -31,6 +31,7 @@ use crate::rules::mode::Mode;
 use crate::rules::reconcile::{Choice, Side};
 use crate::rules::record::NodeState;
 use crate::rules::time::Time;
+use crate::rules::window::TransferWindow;
 use gossip::{Published, Says};
 use loops::Loop;
 use time::Due;
@@ -82,7 +83,8 @@ pub(super) struct Node {
     /// The newest commit of each task that whoever waits for it need wait for no longer.
     pub goes_on: BTreeMap<Name, u64>,
     /// Tasks that hold a transfer slot.
-    slots: BTreeSet<Name>,
+    slots: TransferWindow,
+    pub pauses_transfers: bool,
     /// The highest epoch published of each name (L2).
     epochs: BTreeMap<Name, Epoch>,
     /// Names whose claim or loop has changed since the last check (L6).

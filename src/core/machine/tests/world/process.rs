@@ -23,6 +23,7 @@ use crate::rules::record::{NodeRecord, NodeState, Versions};
 use crate::rules::stored::{SIGN_OF_LIFE, StoredDeaths, StoredEnd, StoredRun};
 use crate::rules::time::Time;
 use crate::rules::timing::Timing;
+use crate::rules::window::{SLOTS, TransferWindow};
 
 /// How a node is made.
 #[derive(Clone, Debug)]
@@ -201,7 +202,8 @@ impl World {
             disk_full: false,
             paused: None,
             goes_on: BTreeMap::new(),
-            slots: BTreeSet::new(),
+            slots: TransferWindow::new(SLOTS),
+            pauses_transfers: false,
             epochs: BTreeMap::new(),
             changed: BTreeSet::new(),
             inbox: VecDeque::new(),

@@ -1,0 +1,61 @@
+//! The bound on what a node has in transfer: tasks that have stopped, and whose targets do not
+//! have their states yet (Rule 18).
+
+use std::collections::BTreeMap;
+
+use super::ids::Name;
+
+/// A transfer begins only while fewer bytes than this are in transfer. With one more state they
+/// fit into a link's queue.
+pub const BYTES: usize = 16 << 20;
+
+/// How many small states are in transfer at once by default. More would add to each task's gap
+/// and move no more tasks a second: the processor is the limit.
+pub const SLOTS: usize = 16;
+
+/// The transfers under way, by their bytes.
+///
+/// Whether a transfer may begin does not depend on its own size. So small states cannot starve a
+/// large one, and the window is exceeded by one state at most.
+#[derive(Clone, Debug)]
+pub struct TransferWindow {
+    /// What a transfer is charged beside its state, for its messages and claims.
+    overhead: usize,
+    charged: BTreeMap<Name, usize>,
+    used: usize,
+}
+
+impl TransferWindow {
+    /// A window that holds `slots` small states.
+    pub fn new(slots: usize) -> Self {
+        Self { overhead: BYTES.div_ceil(slots.max(1)), charged: BTreeMap::new(), used: 0 }
+    }
+
+    /// Whether the other transfers leave capacity for this task's.
+    pub fn admits(&self, name: &Name) -> bool {
+        self.used - self.charged.get(name).unwrap_or(&0) < BYTES
+    }
+
+    /// Whether this task has a slot.
+    pub fn contains(&self, name: &Name) -> bool {
+        self.charged.contains_key(name)
+    }
+
+    /// Gives the task a slot for a state of `len` bytes, or corrects the size of its slot.
+    pub fn charge(&mut self, name: &Name, len: usize) {
+        let charge = self.overhead + len;
+        self.used += charge;
+        self.used -= self.charged.insert(name.clone(), charge).unwrap_or(0);
+    }
+
+    /// Frees the task's slot, if it has one.
+    pub fn free(&mut self, name: &Name) {
+        self.used -= self.charged.remove(name).unwrap_or(0);
+    }
+
+    /// Frees all slots.
+    pub fn clear(&mut self) {
+        self.charged.clear();
+        self.used = 0;
+    }
+}

@@ -1,0 +1,176 @@
+//! The transfer slots of a node, and the tasks that wait for one (Rule 18).
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+use tokio::time::sleep;
+
+use crate::rules::ids::Name;
+use crate::rules::window::TransferWindow;
+
+/// A reserved slot is freed if its task has not stopped within this time. A step that is slow to
+/// end must not keep other tasks from leaving.
+const RESERVATION: Duration = Duration::from_millis(10);
+
+/// What waiting for a slot costs a task. Slots are reserved in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Urgency {
+    /// The task may begin no further step, so the wait is part of its gap.
+    Stalled,
+    /// The task works on or sleeps meanwhile. It gets no slot while transfers are paused.
+    Unhurried,
+}
+
+/// A task takes a slot when it stops; the control loop frees the slot when the transfer is decided.
+#[derive(Clone, Debug)]
+pub(crate) struct Slots {
+    state: Arc<Mutex<State>>,
+    /// Where reservations expire.
+    runtime: Handle,
+}
+
+/// A place in the queue: by urgency, then first come, first served.
+type Ticket = (Urgency, u64);
+
+#[derive(Debug)]
+struct State {
+    window: TransferWindow,
+    is_paused: bool,
+    /// Slots in the window whose tasks have not stopped yet.
+    reserved: BTreeMap<Name, Ticket>,
+    queue: BTreeMap<Ticket, Waiter>,
+    tickets: u64,
+}
+
+#[derive(Debug)]
+struct Waiter {
+    name: Name,
+    len: usize,
+    wake: oneshot::Sender<()>,
+}
+
+/// Leaves the queue when it is dropped.
+struct Queued<'a>(&'a Slots, Ticket);
+
+impl Slots {
+    pub(crate) fn new(slots: usize, runtime: Handle) -> Self {
+        let state = State {
+            window: TransferWindow::new(slots),
+            is_paused: false,
+            reserved: BTreeMap::new(),
+            queue: BTreeMap::new(),
+            tickets: 0,
+        };
+        Self { state: Arc::new(Mutex::new(state)), runtime }
+    }
+
+    /// Takes the task's reserved slot, or a free one, for a state of `len` bytes.
+    pub(crate) fn try_take(&self, name: &Name, len: usize, urgency: Urgency) -> bool {
+        self.change(|state| {
+            let was_reserved = state.reserved.remove(name).is_some();
+            // A step that waits does not know the size of its state, so its reservation may have
+            // been too small. The window is checked again.
+            let takes = state.window.admits(name) && (was_reserved || state.serves(urgency));
+            match takes {
+                true => state.window.charge(name, len),
+                false => state.window.free(name),
+            }
+            takes
+        })
+    }
+
+    /// Waits until a slot is reserved for the task's next [`Slots::try_take`]. Cancel-safe.
+    pub(crate) async fn reserve(&self, name: &Name, len: usize, urgency: Urgency) {
+        let (wake, woken) = oneshot::channel();
+        let _queued = self.change(|state| {
+            state.tickets += 1;
+            let ticket = (urgency, state.tickets);
+            state.queue.insert(ticket, Waiter { name: name.clone(), len, wake });
+            Queued(self, ticket)
+        });
+        // The sender is dropped unused only when this future is.
+        let _ = woken.await;
+    }
+
+    /// Corrects the size of the task's slot, if it has one.
+    pub(crate) fn resize(&self, name: &Name, len: usize) {
+        self.change(|state| {
+            if state.window.contains(name) {
+                state.window.charge(name, len);
+            }
+        });
+    }
+
+    pub(crate) fn pause(&self, is_paused: bool) {
+        self.change(|state| state.is_paused = is_paused);
+    }
+
+    pub(crate) fn free(&self, name: &Name) {
+        self.change(|state| {
+            state.reserved.remove(name);
+            state.window.free(name);
+        });
+    }
+
+    pub(crate) fn free_all(&self) {
+        self.change(|state| {
+            state.reserved.clear();
+            state.window.clear();
+        });
+    }
+
+    /// Changes the state, and reserves what is free then for the tasks that wait.
+    fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+        let mut state = self.lock();
+        let result = change(&mut state);
+        let served: Vec<_> = std::iter::from_fn(|| state.serve_next()).collect();
+        drop(state);
+        for (ticket, Waiter { name, wake, .. }) in served {
+            // If the task has stopped waiting, its reservation expires.
+            let _ = wake.send(());
+            self.runtime.spawn(self.clone().expire(name, ticket));
+        }
+        result
+    }
+
+    async fn expire(self, name: Name, ticket: Ticket) {
+        sleep(RESERVATION).await;
+        self.change(|state| {
+            if state.reserved.get(&name) == Some(&ticket) {
+                state.reserved.remove(&name);
+                state.window.free(&name);
+            }
+        });
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl State {
+    fn serves(&self, urgency: Urgency) -> bool {
+        urgency == Urgency::Stalled || !self.is_paused
+    }
+
+    /// Reserves a slot for the first task in the queue, if one is free.
+    fn serve_next(&mut self) -> Option<(Ticket, Waiter)> {
+        let ((urgency, _), first) = self.queue.first_key_value()?;
+        if !self.serves(*urgency) || !self.window.admits(&first.name) {
+            return None;
+        }
+        let (ticket, waiter) = self.queue.pop_first()?;
+        self.window.charge(&waiter.name, waiter.len);
+        self.reserved.insert(waiter.name.clone(), ticket);
+        Some((ticket, waiter))
+    }
+}
+
+impl Drop for Queued<'_> {
+    fn drop(&mut self) {
+        self.0.lock().queue.remove(&self.1);
+    }
+}

@@ -1,0 +1,54 @@
+//! A task that has a target, and waits for a transfer slot: whether it steps on meanwhile (Rule 18).
+
+use std::time::Duration;
+
+use super::TaskLoop;
+use crate::rules::time::Time;
+use crate::task::slots::Urgency;
+
+/// A task whose steps are all shorter than this steps on however late it is: its step ends within
+/// the grace that a drain gives after its budget.
+const SHORT_STEP: Duration = Duration::from_millis(100);
+
+/// The first and the longest pause after a step that took less than the first. Such a step may
+/// have ended early because the node drains, and must not be repeated as fast as it can.
+const PAUSE: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(32)];
+
+/// How long the steps of a task have taken on this node.
+#[derive(Debug, Default)]
+pub(super) struct Pace {
+    pub(super) last: Duration,
+    /// None before the first step.
+    longest: Option<Duration>,
+    /// The last pause between two steps; zero if there was none.
+    paused: Duration,
+}
+
+impl Pace {
+    pub(super) fn note(&mut self, step: Duration) {
+        self.last = step;
+        self.longest = self.longest.max(Some(step));
+    }
+
+    /// How long a task that is leaving waits for a slot before its next step, if at all.
+    pub(super) fn next_pause(&mut self) -> Option<Duration> {
+        let pause = (self.last < PAUSE[0]).then(|| (self.paused * 2).clamp(PAUSE[0], PAUSE[1]));
+        self.paused = pause.unwrap_or_default();
+        pause
+    }
+}
+
+impl TaskLoop {
+    /// Whether a task that has no slot yet may begin another step, which is to end by `until`.
+    pub(super) fn may_step_on(&self, until: Time) -> bool {
+        let fits = |step| step < SHORT_STEP || self.wires.now() + step <= until;
+        // A step would end at once after `Cx::leaving`, and a failed one may fare better elsewhere.
+        !self.cx.shared().leaves.is_cancelled()
+            && self.failures.in_a_row == 0
+            && self.pace.longest.is_some_and(fits)
+    }
+
+    pub(super) fn takes_slot(&self, urgency: Urgency) -> bool {
+        self.wires.slots.try_take(&self.spec.name, self.line.kept_len(), urgency)
+    }
+}
