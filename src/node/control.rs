@@ -268,6 +268,7 @@ impl Control {
         self.tell_conflicts(now);
         self.keep_history(now);
         self.show_drain(now);
+        self.resume_transfers(now);
         if self.draining.as_mut().is_some_and(|draining| draining.is_overdue(now)) {
             tracing::warn!(target: "handover::drain", "the drain budget is spent: steps are dropped, what is left is released");
             self.feed(Event::DrainNow);

@@ -46,6 +46,8 @@ pub(crate) struct Hold {
     stopping: CancellationToken,
     /// A claim is unanswered, and may have succeeded.
     is_claiming: AtomicBool,
+    /// Cancelled when the store has answered [`Hold::release`].
+    released: CancellationToken,
 }
 
 impl Hold {
@@ -63,6 +65,7 @@ impl Hold {
             orders,
             stopping,
             is_claiming: AtomicBool::new(false),
+            released: CancellationToken::new(),
         })
     }
 
@@ -132,8 +135,17 @@ impl Hold {
         let sealed = sealed.filter(|(header, _)| holds && header.position.epoch >= self.lease);
         let checkpoint = sealed.and_then(|(header, state)| pack((header, state)));
         let keep = Change::Keep { held: self.held(), checkpoint, release: true };
-        self.client().send(self.write(keep), drop);
+        let released = self.released.clone();
+        self.client().send(self.write(keep), move |_| released.cancel());
         self.orders.send_modify(|orders| orders.token = None);
+    }
+
+    /// Completes when the store has the last state of a loop that has stopped. None if no answer
+    /// is to be expected.
+    pub(super) fn releasing(&self) -> Option<impl Future<Output = ()> + use<>> {
+        let client = self.client();
+        let is_expected = client.has_pending(&self.spec.name) && client.trouble().is_none();
+        is_expected.then(|| self.released.clone().cancelled_owned())
     }
 
     /// Ends the run. False if the store has refused this copy.

@@ -373,9 +373,14 @@ impl Runner {
         self.permit.send_replace(permit);
     }
 
-    /// A transfer is decided: the next task may stop for its own.
+    /// A transfer is decided: the next task may stop for its own. With an external store that is
+    /// when the store has answered, or tasks would queue there instead.
     pub(crate) fn free_slot(&mut self, name: &Name) {
-        self.slots.free(name);
+        let stopped = self.tasks.get(name).filter(|entry| entry.is_over());
+        match stopped.and_then(|entry| entry.hold.as_ref()?.releasing()) {
+            Some(released) => self.slots.free_after(name, released),
+            None => self.slots.free(name),
+        }
     }
 
     /// While transfers are paused, only tasks that cannot work on get a slot.

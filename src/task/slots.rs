@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::rules::ids::Name;
 use crate::rules::window::TransferWindow;
@@ -14,6 +14,9 @@ use crate::rules::window::TransferWindow;
 /// A reserved slot is freed if its task has not stopped within this time. A step that is slow to
 /// end must not keep other tasks from leaving.
 const RESERVATION: Duration = Duration::from_millis(10);
+
+/// A slot waits at most this long for an external store, which may hang.
+const STORE: Duration = Duration::from_millis(50);
 
 /// What waiting for a slot costs a task. Slots are reserved in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -112,6 +115,15 @@ impl Slots {
         self.change(|state| {
             state.reserved.remove(name);
             state.window.free(name);
+        });
+    }
+
+    /// Frees the task's slot once the store has `answered`.
+    pub(crate) fn free_after(&self, name: &Name, answered: impl Future + Send + 'static) {
+        let (slots, name) = (self.clone(), name.clone());
+        self.runtime.spawn(async move {
+            drop(timeout(STORE, answered).await);
+            slots.free(&name);
         });
     }
 

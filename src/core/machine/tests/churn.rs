@@ -60,6 +60,7 @@ fn sizes(machine: &Machine) -> Vec<(&'static str, usize)> {
         balance: _,
         drain: _,
         leave: _,
+        burst: _,
     } = env;
     let [by_session, released] = claims.sizes();
     let count = |has: fn(&&Task) -> bool| tasks.iter().filter(has).count();
