@@ -6,8 +6,9 @@ use handover::Node;
 
 use super::recorder::Recorded;
 
-#[test]
-fn the_documented_metrics_are_those_that_a_node_describes() {
+const PAGE: &str = include_str!("../../docs/observability.md");
+
+fn described_by_a_node() -> Recorded {
     let recorded = Recorded::default();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     metrics::with_local_recorder(&recorded, || {
@@ -15,9 +16,32 @@ fn the_documented_metrics_are_those_that_a_node_describes() {
             Node::builder("names").node_id("a").start().await.unwrap().close().await;
         });
     });
-    let page = include_str!("../../docs/observability.md");
-    let rows = page.lines().filter_map(|line| line.strip_prefix("| `handover_"));
+    recorded
+}
+
+#[test]
+fn the_documented_metrics_are_those_that_a_node_describes() {
+    let recorded = described_by_a_node();
+    let rows = PAGE.lines().filter_map(|line| line.strip_prefix("| `handover_"));
     let documented: BTreeSet<String> =
         rows.map(|row| format!("handover_{}", row.split(['`', '{']).next().unwrap())).collect();
     assert_eq!(documented, recorded.described());
+}
+
+/// Dashboards and alerts depend on them. A metric may gain labels.
+#[test]
+fn released_metrics_keep_their_names_types_and_labels() {
+    fn words(series: &str) -> Vec<&str> {
+        series.split(['{', ',', '}']).filter(|word| !word.is_empty()).collect()
+    }
+    let recorded = described_by_a_node();
+    let rows = PAGE.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());
+    let documented: Vec<_> = rows.map(words).collect();
+    for line in include_str!("../fixtures/v1/metrics").lines() {
+        let (series, of_type) = line.split_once(' ').unwrap();
+        let series = words(series);
+        assert_eq!(recorded.type_of(series[0]), Some(of_type), "{line}");
+        let has_all = |today: &Vec<&str>| series.iter().all(|word| today.contains(word));
+        assert!(documented.iter().any(has_all), "{line} has lost a label");
+    }
 }

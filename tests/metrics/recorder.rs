@@ -15,7 +15,8 @@ pub(super) struct Recorded(Arc<Mutex<Inner>>);
 
 #[derive(Default)]
 struct Inner {
-    described: BTreeSet<String>,
+    /// The type of each metric, by name.
+    described: BTreeMap<String, &'static str>,
     counters: BTreeMap<Key, Arc<AtomicU64>>,
     gauges: BTreeMap<Key, Arc<AtomicU64>>,
     histograms: BTreeMap<Key, Arc<Values>>,
@@ -61,11 +62,16 @@ impl Recorded {
 
     /// The names of all metrics that were described.
     pub(super) fn described(&self) -> BTreeSet<String> {
-        self.0.lock().unwrap().described.clone()
+        self.0.lock().unwrap().described.keys().cloned().collect()
     }
 
-    fn describe(&self, key: &KeyName) {
-        self.0.lock().unwrap().described.insert(key.as_str().to_owned());
+    /// The type that a metric was described with.
+    pub(super) fn type_of(&self, name: &str) -> Option<&'static str> {
+        self.0.lock().unwrap().described.get(name).copied()
+    }
+
+    fn describe(&self, key: &KeyName, of_type: &'static str) {
+        self.0.lock().unwrap().described.insert(key.as_str().to_owned(), of_type);
     }
 }
 
@@ -81,15 +87,15 @@ impl fmt::Display for Recorded {
 
 impl Recorder for Recorded {
     fn describe_counter(&self, key: KeyName, _: Option<Unit>, _: SharedString) {
-        self.describe(&key);
+        self.describe(&key, "counter");
     }
 
     fn describe_gauge(&self, key: KeyName, _: Option<Unit>, _: SharedString) {
-        self.describe(&key);
+        self.describe(&key, "gauge");
     }
 
     fn describe_histogram(&self, key: KeyName, _: Option<Unit>, _: SharedString) {
-        self.describe(&key);
+        self.describe(&key, "histogram");
     }
 
     fn register_counter(&self, key: &Key, _: &Metadata<'_>) -> Counter {
