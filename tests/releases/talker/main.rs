@@ -1,5 +1,5 @@
 //! A node that is told what to do with names, calls, locks and messages. `tests/releases` builds this program with today's
-//! library and with that of the first release: it uses nothing that came later.
+//! library and with that of each release: it uses nothing that came after 97261d2.
 
 #![allow(unreachable_pub, reason = "a program has no callers")]
 

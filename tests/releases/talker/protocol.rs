@@ -6,11 +6,11 @@ use serde::{Deserialize, Serialize};
 
 /// To the node.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Order {
+pub struct Order<W = What> {
     /// The answer has the same number.
     pub number: u64,
     /// What it is to do.
-    pub what: What,
+    pub what: W,
 }
 
 /// What a node can do. `text` is sent to others, and all else names something.

@@ -1,14 +1,16 @@
-//! Talkers: node processes that are told what to do, one order after the other.
+//! Talkers and workers: node processes that are told what to do, one order after the other.
 
+use std::fmt::Debug;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rustix::process::Signal;
+use serde::Serialize;
 use tempfile::TempDir;
 
-#[path = "talker/protocol.rs"]
+#[path = "../talker/protocol.rs"]
 mod protocol;
 
 pub use self::protocol::What;
@@ -54,7 +56,19 @@ pub struct Talker {
 impl Talker {
     /// Starts a node, which goes on with what its data directory has, and waits until it is up.
     pub async fn start(place: &Place, id: &str, build: &Build, seeds: &[&Self]) -> Self {
+        Self::start_with(place, id, build, seeds, &[]).await
+    }
+
+    /// As [`Self::start`], with further options.
+    pub async fn start_with(
+        place: &Place,
+        id: &str,
+        build: &Build,
+        seeds: &[&Self],
+        options: &[&str],
+    ) -> Self {
         let mut command = tokio::process::Command::new(&build.program);
+        command.args(options);
         command.args(["--id", id, "--revision", build.revision]);
         command.arg("--secret").arg(place.secret());
         command.arg("--data-dir").arg(place.path().join(id));
@@ -74,7 +88,7 @@ impl Talker {
     }
 
     /// Gives an order; its number.
-    pub async fn order(&mut self, what: What) -> u64 {
+    pub async fn order(&mut self, what: impl Serialize) -> u64 {
         self.orders += 1;
         self.process.send(&Order { number: self.orders, what }).await.unwrap();
         self.orders
@@ -97,16 +111,16 @@ impl Talker {
     }
 
     /// Both.
-    pub async fn ask(&mut self, what: What) -> Result<String, String> {
+    pub async fn ask(&mut self, what: impl Serialize) -> Result<String, String> {
         let order = self.order(what).await;
         self.answer(order).await
     }
 
     /// Asks again and again until the answer is as it should be.
-    pub async fn until(&mut self, what: What, wanted: &str) {
+    pub async fn until(&mut self, what: impl Serialize + Debug, wanted: &str) {
         let begun = std::time::Instant::now();
         loop {
-            let answer = self.ask(what.clone()).await;
+            let answer = self.ask(&what).await;
             if answer.as_deref() == Ok(wanted) {
                 return;
             }

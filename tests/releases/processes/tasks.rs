@@ -1,90 +1,14 @@
-//! Today's build and the first release in one cluster, as real processes: what CONTRIBUTING.md promises of a rolling deploy.
-//!
-//! To build the first release takes a minute, and the history of this repository: without `RELEASES=required` the tests say
-//! that they are skipped.
+//! Tasks, names and data directories between a release and today's build. Every release has them.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-#![allow(unreachable_pub, reason = "a program has no callers")]
-
-mod first;
-mod inspect;
-#[allow(dead_code, unreachable_pub, reason = "other tests use the rest of it")]
-#[path = "../support/mod.rs"]
-mod support;
-mod talk;
-
-use std::process::ExitCode;
-use std::sync::OnceLock;
 use std::time::Duration;
 
-use libtest_mimic::{Arguments, Completion, Trial};
-
-use self::first::Builds;
-use self::support::ledger::Ledger;
-use self::support::meter::Cause;
-use self::support::protocol::{Command, Event};
-use self::support::{Build, Cluster, Setup, bounded};
-use self::talk::{Place, Talker, What};
-
-fn main() -> ExitCode {
-    let mut tests = vec![
-        trial("a_deploy_and_its_rollback_leave_every_ledger_exact", "ledger_node", deploys),
-        trial("what_a_killed_node_ran_goes_on_at_the_other_build", "ledger_node", killed),
-        trial("pause_resume_and_cancel_work_from_the_other_build", "ledger_node", orders),
-        trial("names_calls_and_locks_work_between_the_builds", "talker", names),
-        trial("a_data_directory_goes_to_today_s_build_and_back", "talker", data_directory),
-        trial("the_first_release_is_shown_as_unable_to_answer", "talker", inspect::first_release),
-        needing_first("the_program_in_api_is_one_for_the_first_release", first::test_api),
-    ];
-    if std::env::var_os("RECORD").is_some() {
-        tests.push(needing_first("record_a_data_directory", || {
-            wait_for(record(first::program("talker")?))
-        }));
-    }
-    let mut arguments = Arguments::from_args();
-    // They mostly wait.
-    arguments.test_threads.get_or_insert(tests.len());
-    libtest_mimic::run(&arguments, tests).exit_code()
-}
-
-/// A test of both builds of a program.
-fn trial<F: Future<Output = ()>>(
-    name: &str,
-    program: &'static str,
-    test: impl FnOnce(Builds) -> F + Send + 'static,
-) -> Trial {
-    needing_first(name, move || wait_for(test(Builds::of(program)?)))
-}
-
-fn wait_for(test: impl Future<Output = ()>) -> anyhow::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(bounded(test));
-    Ok(())
-}
-
-/// A test that builds the first release.
-fn needing_first(name: &str, test: impl FnOnce() -> anyhow::Result<()> + Send + 'static) -> Trial {
-    Trial::ignorable_test(name, move || {
-        if !is_required() {
-            let why = "SKIPPED: run it with RELEASES=required, as .ci/run does";
-            return Ok(Completion::ignored_with(why));
-        }
-        if let Some(why) = lacking() {
-            return Err(why.into());
-        }
-        test().map_err(|error| error.to_string())?;
-        Ok(Completion::Completed)
-    })
-}
-
-fn is_required() -> bool {
-    std::env::var("RELEASES").is_ok_and(|value| value == "required")
-}
-
-fn lacking() -> Option<&'static str> {
-    static LACKING: OnceLock<Option<String>> = OnceLock::new();
-    LACKING.get_or_init(first::lacking).as_deref()
-}
+use crate::release::Builds;
+use crate::support::ledger::Ledger;
+use crate::support::meter::Cause;
+use crate::support::protocol::{Command, Event};
+use crate::support::{Build, Cluster, Setup};
+use crate::talk::{Place, Talker, What};
+use crate::{assert_understood, fixtures, written};
 
 /// How many steps lie between two forced checkpoints.
 const FORCED: u64 = 10;
@@ -101,17 +25,17 @@ async fn replace(cluster: &mut Cluster, id: &str, build: &Build) {
     cluster.start(id).await;
 }
 
-async fn deploys(Builds { first, today }: Builds) {
+pub async fn deploys(Builds { old: released, today }: Builds) {
     const NODES: [&str; 3] = ["n1", "n2", "n3"];
     const LAST: u64 = 600;
     let mut cluster = Cluster::empty(Setup::default());
     for id in NODES {
-        cluster.deploy(id, &first);
+        cluster.deploy(id, &released);
     }
     cluster.start_all(&NODES).await;
     cluster.run_alike(9, |cluster, name| cluster.ledger(name, LAST, 20)).await;
     cluster.written(20).await;
-    for build in [&today, &first] {
+    for build in [&today, &released] {
         for id in NODES {
             replace(&mut cluster, id, build).await;
         }
@@ -126,9 +50,9 @@ async fn deploys(Builds { first, today }: Builds) {
     }
 }
 
-async fn killed(Builds { first, today }: Builds) {
+pub async fn killed(Builds { old: released, today }: Builds) {
     let mut cluster = Cluster::empty(Setup::default());
-    cluster.deploy("old", &first);
+    cluster.deploy("old", &released);
     cluster.deploy("new", &today);
     cluster.start_all(&["old", "new"]).await;
     cluster.run_alike(6, forced).await;
@@ -150,10 +74,10 @@ async fn killed(Builds { first, today }: Builds) {
     }
 }
 
-async fn orders(Builds { first, today }: Builds) {
+pub async fn orders(Builds { old: released, today }: Builds) {
     const LAST: u64 = 300;
     let mut cluster = Cluster::empty(Setup::default());
-    for (id, build) in [("old", &first), ("new", &today)] {
+    for (id, build) in [("old", &released), ("new", &today)] {
         cluster.deploy(id, build);
         cluster.start(id).await;
         for (what, last) in [("paused", LAST), ("cancelled", u64::MAX)] {
@@ -200,9 +124,9 @@ async fn order(cluster: &mut Cluster, node: &str, order: Command) {
     assert_eq!(cluster.hear(node, "that it was noted", noted).await, Ok(()), "{order:?}");
 }
 
-async fn names(Builds { first, today }: Builds) {
+pub async fn names(Builds { old: released, today }: Builds) {
     let place = Place::new();
-    let mut old = Talker::start(&place, "old", &first, &[]).await;
+    let mut old = Talker::start(&place, "old", &released, &[]).await;
     let mut new = Talker::start(&place, "new", &today, &[&old]).await;
     speak("old", &mut old, &mut new).await;
     speak("new", &mut new, &mut old).await;
@@ -263,9 +187,9 @@ async fn speak(id: &str, here: &mut Talker, there: &mut Talker) {
     assert_eq!(here.ask(What::Output(name())).await.as_deref(), Ok("4"));
 }
 
-async fn data_directory(Builds { first, today }: Builds) {
+pub async fn data_directory(Builds { old: released, today }: Builds) {
     let place = Place::new();
-    let mut node = Talker::start(&place, "n1", &first, &[]).await;
+    let mut node = Talker::start(&place, "n1", &released, &[]).await;
     fill(&mut node, "first").await;
     node.kill().await;
 
@@ -274,7 +198,7 @@ async fn data_directory(Builds { first, today }: Builds) {
     fill(&mut node, "today").await;
     node.kill().await;
 
-    let mut node = Talker::start(&place, "n1", &first, &[]).await;
+    let mut node = Talker::start(&place, "n1", &released, &[]).await;
     let mut other = Talker::start(&place, "n2", &today, &[&node]).await;
     for of in ["first", "today"] {
         assert_whole(&mut node, of, if of == "first" { "4" } else { "3" }).await;
@@ -317,21 +241,16 @@ async fn leave(node: &mut Talker, name: &str, state: &str, second: &str) {
     node.until(What::State(name.into()), state).await;
 }
 
-/// Waits until the disk has it.
-async fn written() {
-    tokio::time::sleep(Duration::from_secs(1)).await;
-}
-
 /// Writes the data directory that `api/stored.rs` opens.
-async fn record(first: Build) {
+pub async fn record(released: Build, name: &str) {
     let place = Place::new();
-    let mut node = Talker::start(&place, "n1", &first, &[]).await;
+    let mut node = Talker::start(&place, "n1", &released, &[]).await;
     for state in ["running", "paused", "parked", "finished", "failed"] {
         leave(&mut node, state, state, "count").await;
     }
     written().await;
     node.kill().await;
-    first::keep(&place.path().join("n1")).unwrap();
+    fixtures::pack_directory(&place.path().join("n1"), name);
 }
 
 /// All of that is still there, and the one that runs goes on with its next message.
@@ -344,29 +263,4 @@ async fn assert_whole(node: &mut Talker, of: &str, next: &str) {
     let why = node.ask(output("failed")).await.unwrap_err();
     assert!(why.contains("it was told to fail"), "{why}");
     node.until(What::Tell(format!("running-{of}"), "count".into()), next).await;
-}
-
-/// No node has dropped what another build sent or stored because it could not make sense of it.
-fn assert_understood(log: &str) {
-    // Not all that is dropped is also logged.
-    const FORM: [&str; 9] = [
-        "short",
-        "version",
-        "key",
-        "seal",
-        "malformed",
-        "limit",
-        "undecodable",
-        "unfit",
-        "refused",
-    ];
-    assert!(log.contains("listening"), "it should log: {log}");
-    let is_bad = |line: &&str| {
-        let warns = [" WARN ", "ERROR "].iter().any(|level| line.contains(level));
-        let of_others = ["handover::gossip: ", "handover::link: ", "damage in the data directory"];
-        let counts = line.starts_with("counted: ") && FORM.iter().any(|why| line.ends_with(why));
-        warns && of_others.iter().any(|part| line.contains(part)) || counts
-    };
-    let bad: Vec<&str> = log.lines().filter(is_bad).collect();
-    assert!(bad.is_empty(), "{}", bad.join("\n"));
 }

@@ -1,0 +1,65 @@
+//! The files in `tests/fixtures/v1` that real processes of a release have written.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use crate::release::checkout;
+
+/// The second release, which is also the folder of its recordings.
+pub const SECOND: &str = "466079c";
+
+/// The files of a data directory.
+const FILES: [&str; 2] = ["identity", "checkpoints.redb"];
+/// As `api/stored.rs` has it.
+const BLOCK: usize = 512;
+
+pub fn path(name: &str) -> PathBuf {
+    checkout().join("tests/fixtures/v1").join(name)
+}
+
+pub fn read(name: &str) -> String {
+    fs::read_to_string(path(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
+}
+
+/// Panics if the file exists: a recording never changes.
+pub fn write(name: &str, content: impl AsRef<[u8]>) {
+    fs::create_dir_all(path(name).parent().unwrap()).unwrap();
+    File::create_new(path(name)).unwrap().write_all(content.as_ref()).unwrap();
+}
+
+/// Records a data directory. Most of a database is empty, so a packed file has the length, and then
+/// each block that is not all zeros, after its number.
+pub fn pack_directory(directory: &Path, name: &str) {
+    for file in FILES {
+        let bytes = fs::read(directory.join(file)).unwrap();
+        let mut packed = (bytes.len() as u64).to_le_bytes().to_vec();
+        for (number, block) in bytes.chunks(BLOCK).enumerate() {
+            if block.iter().any(|byte| *byte != 0) {
+                packed.extend((number as u64).to_le_bytes());
+                packed.extend(block);
+            }
+        }
+        write(&format!("{name}/{file}"), packed);
+    }
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis();
+    write(&format!("{name}/unix_ms"), now.to_string());
+}
+
+/// Restores a data directory. Returns the time of its recording, in Unix milliseconds.
+pub fn unpack_directory(name: &str, directory: &Path) -> u64 {
+    fs::create_dir(directory).unwrap();
+    for file in FILES {
+        let packed = fs::read(path(name).join(file)).unwrap();
+        let (len, blocks) = packed.split_first_chunk().unwrap();
+        let mut bytes = vec![0; u64::from_le_bytes(*len) as usize];
+        for block in blocks.chunks(size_of::<u64>() + BLOCK) {
+            let (number, block) = block.split_first_chunk().unwrap();
+            let at = u64::from_le_bytes(*number) as usize * BLOCK;
+            bytes[at..][..block.len()].copy_from_slice(block);
+        }
+        fs::write(directory.join(file), bytes).unwrap();
+    }
+    read(&format!("{name}/unix_ms")).parse().unwrap()
+}

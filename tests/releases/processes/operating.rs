@@ -1,0 +1,298 @@
+//! An operator's session with two workers: requests to the admin router, and commands of the
+//! program `handover`. Status codes, exit codes, JSON and metrics are compared with a recording.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::time::sleep;
+
+use crate::fixtures::{self, SECOND};
+use crate::orders::{CHANGE_TOKEN, READ_TOKEN, Script, Work};
+use crate::postgres::SOON;
+use crate::superset::Match;
+use crate::support::Build;
+use crate::talk::Talker;
+use crate::workers::Workers;
+use crate::written;
+
+/// What a recording is made of. A replay takes its steps from the recording.
+///
+/// A step is a request, with `as TOKEN` unless it has the change token, or a command. `!` marks a
+/// step that changes something and is sent once; others are repeated until the answer matches.
+const STEPS: &[&str] = &[
+    "GET /live",
+    "GET /ready",
+    "GET /",
+    "GET /metrics",
+    "GET /api/rights",
+    "GET /api/explain",
+    "GET /api/overview",
+    "GET /api/tasks",
+    "GET /api/tasks?prefix=p&kind=scripted&state=paused&node=n1&sort=started&descending=true&offset=0&limit=5",
+    "GET /api/tasks?failing=true",
+    "GET /api/task?name=running",
+    "GET /api/task?name=retrying",
+    "GET /api/task?name=blocked",
+    "GET /api/task?name=later",
+    "GET /api/node/can-stop?node=n1",
+    "GET /api/task?name=unknown",
+    "GET /api/node/can-stop?node=unknown",
+    "GET /api/tasks?limit=many",
+    "GET /api/unknown",
+    "GET /api/task/pause?name=running",
+    "GET /api/overview as a-token-that-is-wrong",
+    "POST /api/task/pause?name=running as READ_TOKEN",
+    "POST /api/task/retry?name=finished",
+    "handover status",
+    "handover status --check",
+    "handover why failed",
+    "handover why unknown",
+    "handover show paused",
+    "handover tasks p --kind scripted --state paused --node n1 --sort kind -r --limit 5 --offset 0",
+    "handover tasks --failing --all",
+    "handover twice --since 1d --check",
+    "handover can-stop n1 --peek -v",
+    "handover explain",
+    "handover explain --mode lonely --replicas 1 --drain-budget 8s",
+    "handover explain --mode quorum",
+    "handover dir DIRECTORY",
+    "handover keygen",
+    "handover status --no-such-flag",
+    "handover retry finished",
+    "handover pause running --token-file READ_TOKEN_FILE",
+    "handover status --url CLOSED_PORT",
+    "handover pause running --url LOSES_ORDERS",
+    "!POST /api/task/pause?name=running",
+    "GET /api/task?name=running",
+    "!POST /api/task/resume?name=running",
+    "GET /api/task?name=running",
+    "!POST /api/task/move?name=running&to=n2",
+    "GET /api/tasks?node=n2&state=running",
+    "!POST /api/task/cancel?name=retrying",
+    "!POST /api/task/retry?name=failed",
+    "!POST /api/node/cordon?node=n2",
+    "handover can-stop n1 --peek",
+    "!POST /api/node/uncordon?node=n2",
+    "!handover pause limited",
+    "handover why limited",
+    "!handover resume limited",
+    "!handover resume --all-parked",
+    "!handover cancel later",
+    "!handover cordon n2",
+    "!handover uncordon n2",
+    "handover can-stop n1 --peek",
+    "!handover move limited --to n2",
+    "GET /api/history?since=3600&task=running&limit=100",
+    "GET /api/history?node=n2&conflicts=true",
+    "handover history --since 1h --task running --limit 100",
+    "POST /api/node/can-stop?node=n2",
+    "handover can-stop n2 --wait 10s",
+    "!POST /api/node/drain?node=n2",
+];
+
+/// A step and its answer.
+#[derive(Debug, Serialize, Deserialize)]
+struct Exchange {
+    step: String,
+    /// The status code or the exit code.
+    code: i32,
+    /// The lines of the answer that are JSON.
+    json: Value,
+}
+
+fn json_lines<'a>(lines: impl Iterator<Item = &'a str>) -> Value {
+    lines.filter_map(|line| line.parse().ok().filter(Value::is_object)).collect()
+}
+
+struct Session {
+    program: PathBuf,
+    address: String,
+    /// Words in steps, and what they stand for.
+    placeholders: Vec<(&'static str, String)>,
+    events: TcpStream,
+    streamed: Vec<u8>,
+    _nodes: [Talker; 2],
+    _closed: TcpSocket,
+    workers: Workers,
+}
+
+async fn send(address: &str, request: &str, token: &str) -> TcpStream {
+    let mut stream = TcpStream::connect(address).await.unwrap();
+    // HTTP/1.0: the body is not chunked, and ends with the connection.
+    let head = format!("{request} HTTP/1.0\r\nAuthorization: Bearer {token}\r\n\r\n");
+    stream.write_all(head.as_bytes()).await.unwrap();
+    stream
+}
+
+async fn receive(mut stream: TcpStream) -> String {
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    response
+}
+
+/// The address of a router whose answers to orders are lost in a proxy.
+async fn router_that_loses_orders() -> String {
+    let rights = axum::routing::get(async || r#"{"read": true, "change": true}"#);
+    let router = axum::Router::new().route("/api/rights", rights);
+    let router = router.fallback(async || axum::http::StatusCode::GATEWAY_TIMEOUT);
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    tokio::spawn(handover_admin::serve(listener, router));
+    address
+}
+
+impl Session {
+    async fn start(worker: &Build, program: &Path) -> Self {
+        let workers = Workers::new(None);
+        let mut first = workers.start("n1", worker, &[], &["--metrics"]).await;
+        workers.fill(&mut first).await;
+        first.ask(Work::Run("retrying".into(), Script::Retrying)).await.unwrap();
+        let address = first.ask(Work::Admin).await.unwrap();
+        let events = send(&address, "GET /api/events", CHANGE_TOKEN).await;
+        // The first byte of the response shows that the stream is subscribed.
+        events.peek(&mut [0]).await.unwrap();
+        let second = workers.start("n2", worker, &[&first], &[]).await;
+
+        let (directory, token) =
+            ["recorded", "token"].map(|it| workers.place.path().join(it)).into();
+        fixtures::unpack_directory(&format!("{SECOND}/directory"), &directory);
+        std::fs::write(&token, READ_TOKEN).unwrap();
+        // Bound, so that no other test gets the port, and not listening.
+        let closed = TcpSocket::new_v4().unwrap();
+        closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let placeholders = vec![
+            ("DIRECTORY", directory.display().to_string()),
+            ("READ_TOKEN", READ_TOKEN.to_owned()),
+            ("READ_TOKEN_FILE", token.display().to_string()),
+            ("CLOSED_PORT", closed.local_addr().unwrap().to_string()),
+            ("LOSES_ORDERS", router_that_loses_orders().await),
+        ];
+        Self {
+            program: program.to_owned(),
+            events,
+            address,
+            placeholders,
+            streamed: Vec::new(),
+            _nodes: [first, second],
+            _closed: closed,
+            workers,
+        }
+    }
+
+    async fn take(&self, step: &str) -> Exchange {
+        let words = step.trim_start_matches('!').split(' ').map(|word| {
+            let placeholder = self.placeholders.iter().find(|(name, _)| *name == word);
+            placeholder.map_or(word, |(_, value)| value)
+        });
+        let (code, text) = match &words.collect::<Vec<_>>()[..] {
+            ["handover", args @ ..] => {
+                let mut command = tokio::process::Command::new(&self.program);
+                command.env("HANDOVER_URL", &self.address).env("HANDOVER_TOKEN", CHANGE_TOKEN);
+                let output = command.args(args).arg("--json").output().await.unwrap();
+                let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+                (output.status.code().unwrap(), text)
+            }
+            [method, path, token @ ..] => {
+                let token = token.last().unwrap_or(&CHANGE_TOKEN);
+                let text =
+                    receive(send(&self.address, &format!("{method} {path}"), token).await).await;
+                (text.split(' ').nth(1).unwrap().parse().unwrap(), text)
+            }
+            _ => panic!("{step} is neither a command nor a request"),
+        };
+        let text = text.replace(self.workers.place.path().to_str().unwrap(), "/var/lib/workers");
+        Exchange { step: step.to_owned(), code, json: json_lines(text.lines()) }
+    }
+
+    /// The `# TYPE` lines of `/metrics`, and each metric with each of its labels.
+    async fn metrics(&self) -> BTreeSet<String> {
+        let text = receive(send(&self.address, "GET /metrics", CHANGE_TOKEN).await).await;
+        let types = text.lines().filter(|line| line.starts_with("# TYPE")).map(str::to_owned);
+        let series = text.lines().filter(|line| line.starts_with("handover_"));
+        let labels = series.filter_map(|line| line.split_once('{')).flat_map(|(name, labels)| {
+            let labels = labels.split(',').filter_map(|label| label.split_once('='));
+            labels.map(move |(label, _)| format!("{name} {label}"))
+        });
+        types.chain(labels).collect()
+    }
+
+    /// All events so far, each under the name of its frame.
+    fn events(&mut self) -> Value {
+        while self.events.try_read_buf(&mut self.streamed).is_ok_and(|read| read > 0) {}
+        let text = String::from_utf8_lossy(&self.streamed);
+        let frames = text.split("event: ").skip(1).filter_map(|frame| {
+            let (name, data) = frame.split_once("\ndata: ")?;
+            Some(serde_json::json!({ name: data.trim().parse::<Value>().ok()? }))
+        });
+        frames.collect()
+    }
+}
+
+fn lines<T: Serialize>(values: impl IntoIterator<Item = T>) -> String {
+    values.into_iter().map(|value| serde_json::to_string(&value).unwrap() + "\n").collect()
+}
+
+pub async fn record(worker: Build, program: PathBuf, name: &str) {
+    let mut session = Session::start(&worker, &program).await;
+    let (mut exchanges, mut is_settled) = (Vec::new(), false);
+    for step in STEPS {
+        if !is_settled {
+            sleep(Duration::from_secs(3)).await;
+        }
+        exchanges.push(session.take(step).await);
+        is_settled = !step.starts_with('!');
+    }
+    written().await;
+    let metrics = session.metrics().await;
+    let mut events: Vec<Value> = Vec::new();
+    for event in session.events().as_array().unwrap() {
+        if events.iter().all(|known| Match::Changing.covers("", event, known).is_err()) {
+            events.push(event.clone());
+        }
+    }
+    fixtures::write(&format!("{name}/session.jsonl"), lines(exchanges));
+    fixtures::write(&format!("{name}/events.jsonl"), lines(events));
+    fixtures::write(&format!("{name}/metrics"), Vec::from_iter(metrics).join("\n") + "\n");
+}
+
+/// Repeats `check` until it passes.
+async fn eventually(mut check: impl AsyncFnMut() -> Result<(), String>) {
+    let begun = Instant::now();
+    while let Err(difference) = check().await {
+        assert!(begun.elapsed() < SOON, "{difference}");
+        sleep(Duration::from_millis(200)).await;
+    }
+}
+
+pub async fn replay(worker: Build, program: PathBuf) {
+    let recorded = |file| fixtures::read(&format!("{SECOND}/operating/{file}"));
+    let mut session = Session::start(&worker, &program).await;
+    for line in recorded("session.jsonl").lines() {
+        let released: Exchange = serde_json::from_str(line).unwrap();
+        let compare = async |how: Match| {
+            let today = session.take(&released.step).await;
+            let verdict = match today.code == released.code {
+                true => how.covers("", &released.json, &today.json),
+                false => Err(format!("the code was {}", released.code)),
+            };
+            verdict.map_err(|difference| format!("{difference}\ntoday: {}", lines([today])))
+        };
+        match released.step.starts_with('!') {
+            true => compare(Match::Changing).await.unwrap(),
+            false => eventually(async || compare(Match::Settled).await).await,
+        }
+    }
+    eventually(async || {
+        let (today, released) = (session.metrics().await, recorded("metrics"));
+        let missing = released.lines().find(|line| !today.contains(*line));
+        missing.map_or(Ok(()), |line| Err(format!("/metrics lacks {line}")))
+    })
+    .await;
+    let released = json_lines(recorded("events.jsonl").lines());
+    eventually(async || Match::Changing.covers("events", &released, &session.events())).await;
+}

@@ -1,0 +1,61 @@
+//! The commands that a worker reads. They travel as those of a talker do.
+
+use serde::{Deserialize, Serialize};
+
+/// The args of a task. The gate is open once the file `open` exists in the shared directory.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Script {
+    /// Finishes at once.
+    Quick,
+    /// Logs its idempotency key, and finishes when the gate opens.
+    Gated,
+    /// Fails unless the gate is open.
+    Failing,
+    /// Fails an attempt, and retries in an hour.
+    Retrying,
+    /// Starts a gated child, and returns the child's output.
+    Parent,
+    /// Logs the number of each step, until the gate opens.
+    Counting,
+}
+
+/// How an enqueued task waits.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Wait {
+    pub priority: i32,
+    pub seconds: u64,
+    /// Shares one slot with all other tasks that set this.
+    pub limited: bool,
+    /// Enqueue with `handover_postgres::enqueue`, in a transaction.
+    pub in_transaction: bool,
+}
+
+/// A command. Each `String` is the name of a task.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Work {
+    Run(String, Script),
+    Enqueue(String, Script, Wait),
+    Pause(String),
+    Resume(String),
+    Cancel(String),
+    Retry(String),
+    /// Returns the task's state, or the reason of `why` for a task in the queue.
+    State(String),
+    /// Returns the id of the task's run.
+    RunId(String),
+    /// Waits for the output, which names the revisions that began and ended the task.
+    Output(String),
+    /// Cordons this node.
+    Cordon,
+    /// Returns the number of tasks that have no copy on another node.
+    OnlyHere,
+    /// Returns the address of the admin router.
+    Admin,
+}
+
+/// The admin router's token with all rights.
+pub const CHANGE_TOKEN: &str = "the-token-that-may-change";
+/// The admin router's token that may only read.
+pub const READ_TOKEN: &str = "the-token-that-may-read";

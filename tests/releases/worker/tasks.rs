@@ -1,0 +1,129 @@
+//! A worker's tasks. Their effects are lines in the file `effects` of the shared directory.
+
+use std::fmt::Display;
+use std::fs::File;
+use std::io::{self, Write};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use handover::{Cx, Error, Result, Retry, Step, Task};
+use handover_postgres::tokio_postgres::{self, Client, NoTls};
+use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
+
+use crate::orders::Script;
+
+const PAUSE: Duration = Duration::from_millis(50);
+const HOUR: Duration = Duration::from_secs(3600);
+
+/// The directory that all workers of a cluster share.
+#[derive(Clone)]
+pub struct Shared(pub PathBuf);
+
+impl Shared {
+    fn is_open(&self) -> bool {
+        self.0.join("open").exists()
+    }
+
+    fn log(&self, task: &str, effect: impl Display) -> io::Result<()> {
+        let mut file = File::options().create(true).append(true).open(self.0.join("effects"))?;
+        file.write_all(format!("{task} {effect}\n").as_bytes())
+    }
+}
+
+pub async fn connect(url: &str) -> Result<Client, tokio_postgres::Error> {
+    let (client, connection) = tokio_postgres::connect(url, NoTls).await?;
+    tokio::spawn(connection);
+    Ok(client)
+}
+
+pub struct Scripted {
+    pub shared: Shared,
+    pub revision: String,
+    pub database: Option<String>,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub struct State {
+    begun_by: Option<String>,
+    count: u64,
+}
+
+impl Task for Scripted {
+    const KIND: &'static str = "scripted";
+    type Args = Script;
+    type State = State;
+    type Output = String;
+
+    async fn step(&self, cx: &mut Cx, script: &Script, state: &mut State) -> Result<Step<String>> {
+        let Some(begun_by) = &state.begun_by else {
+            state.begun_by = Some(self.revision.clone());
+            cx.checkpoint_now();
+            return Ok(Step::More);
+        };
+        match script {
+            Script::Gated => {
+                cx.progress(1, 2);
+                #[allow(deprecated, reason = "tasks in flight depend on the values of this key")]
+                self.shared.log(cx.name(), cx.idempotency_key("effect"))?;
+                while !self.shared.is_open() {
+                    tokio::select! {
+                        () = cx.leaving() => return Ok(Step::More),
+                        () = sleep(PAUSE) => {}
+                    }
+                }
+                self.pass_fence(cx).await?;
+            }
+            Script::Failing if !self.shared.is_open() => return Err(Error::fatal("closed gate")),
+            Script::Retrying => return Err(Error::retry("not yet")),
+            Script::Parent => {
+                let child = cx.child::<Self>("child", Script::Gated).await?;
+                return Ok(Step::Done(cx.wait(&child).await?));
+            }
+            Script::Counting if !self.shared.is_open() => {
+                sleep(PAUSE).await;
+                state.count += 1;
+                self.shared.log(cx.name(), state.count)?;
+                return Ok(Step::More);
+            }
+            Script::Quick | Script::Failing | Script::Counting => {}
+        }
+        Ok(Step::Done(format!("{begun_by} to {}", self.revision)))
+    }
+
+    fn retry(&self) -> Retry {
+        Retry::default().delays(HOUR, HOUR)
+    }
+
+    /// Recorded results must not expire.
+    fn retention(&self) -> Option<Duration> {
+        Some(100 * 365 * 24 * HOUR)
+    }
+}
+
+impl Scripted {
+    async fn pass_fence(&self, cx: &Cx) -> Result<()> {
+        if let Some(url) = &self.database {
+            let mut client = connect(url).await?;
+            let transaction = client.transaction().await?;
+            handover_postgres::fence(&transaction, cx).await?;
+            transaction.commit().await?;
+        }
+        Ok(())
+    }
+}
+
+/// Logs the Unix second that its schedule started it for.
+pub struct Tick(pub Shared);
+
+impl Task for Tick {
+    const KIND: &'static str = "tick";
+    type Args = i64;
+    type State = ();
+    type Output = ();
+
+    async fn step(&self, _: &mut Cx, second: &i64, (): &mut ()) -> Result<Step<()>> {
+        self.0.log("tick", second)?;
+        Ok(Step::Done(()))
+    }
+}
