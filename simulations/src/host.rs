@@ -30,6 +30,7 @@ use crate::scenario::{Scenario, Setup};
 use crate::store::{Connection, Database};
 use crate::task::{Count, Errand, Newer};
 use crate::timeline::{Fenced, Missed};
+use crate::workload::{Request, Workload};
 
 /// Every node listens here, for datagrams and streams.
 const PORT: u16 = 7946;
@@ -48,6 +49,8 @@ pub(crate) enum Order {
     Output { task: String },
     /// Go on with a task whose newest state was lost.
     Resume { task: String },
+    /// Make a call for the client of the workload.
+    Request(Box<Request>),
     /// Hand everything over and exit.
     Drain,
 }
@@ -122,6 +125,7 @@ pub(crate) struct Site {
     pub(crate) holding: Holding,
     pub(crate) mode: Mode,
     pub(crate) database: Arc<Database>,
+    pub(crate) workload: Option<Arc<Workload>>,
     pub(crate) timing: Timing,
     pub(crate) voters: Vec<String>,
     pub(crate) replicas: usize,
@@ -167,7 +171,9 @@ impl Site {
         seeds: Vec<Ipv4Addr>,
         disks: Option<PathBuf>,
     ) -> Self {
+        let workload = |settings| Arc::new(Workload::new(settings, scenario, fabric.clone()));
         Self {
+            workload: scenario.workload.map(workload),
             fabric,
             observer,
             holders,
@@ -275,6 +281,9 @@ pub(crate) async fn process(site: Arc<Site>, host: String, address: Ipv4Addr) {
         }
         tokio::spawn(calls::ask(site.clone(), node.clone()));
     }
+    if let Some(workload) = &site.workload {
+        tokio::spawn(workload.clone().start_schedule(node.clone()));
+    }
     while let Some(order) = orders.recv().await {
         match order {
             Order::Run { .. } if site.planted == Some(Planted::DeafNodes) => {}
@@ -286,6 +295,11 @@ pub(crate) async fn process(site: Arc<Site>, host: String, address: Ipv4Addr) {
             }
             Order::Resume { task } => {
                 tokio::spawn(resume(node.clone(), task));
+            }
+            Order::Request(request) => {
+                if let Some(workload) = &site.workload {
+                    tokio::spawn(request.make(workload.clone(), node.clone()));
+                }
             }
             Order::Drain => {
                 tokio::spawn(drain(site.clone(), node.clone(), life.clone()));
@@ -314,6 +328,10 @@ async fn start(site: &Arc<Site>, life: &Life, address: Ipv4Addr) -> Result<Node,
         (_, Fields::Added) => node.task(Reshaped::<Added>::new(count)),
         (_, Fields::Renamed) => node.task(Reshaped::<Renamed>::new(count)),
         (_, Fields::Aliased) => node.task(Reshaped::<Aliased>::new(count)),
+    };
+    let node = match &site.workload {
+        Some(workload) => workload.equip(node, life),
+        None => node,
     };
     let node = match &site.disks {
         Some(disks) => node.data_dir(disks.join(&life.host)),

@@ -30,6 +30,7 @@ mod timeline;
 mod trace;
 mod verdict;
 mod windows;
+mod workload;
 mod world;
 
 use std::fs;

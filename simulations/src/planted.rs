@@ -39,6 +39,22 @@ pub(crate) enum Planted {
     Chatter,
     /// A task does what the order of a `select!` says, and no seed says that order: runs do not replay.
     UnseededOrder,
+    /// The workload's client enqueues without the limits.
+    LimitsDropped,
+    /// The client enqueues with the opposite priorities.
+    PrioritiesReversed,
+    /// The client enqueues without the delays.
+    DelaysDropped,
+    /// The client enqueues every job for half a minute later.
+    DelaysAdded,
+    /// The operator's commands are acknowledged, and never sent.
+    CommandsDropped,
+    /// The nodes have more slots than the model knows of.
+    ExtraSlots,
+    /// The workload's kinds have no timeouts.
+    NoTimeouts,
+    /// No process starts the schedule.
+    NoSchedule,
 }
 
 #[cfg(test)]

@@ -57,6 +57,8 @@ pub(crate) struct Scenario {
     pub(crate) disks: bool,
     #[serde(default)]
     pub(crate) tasks: Tasks,
+    /// Jobs that use all features together, in the place of `tasks`.
+    pub(crate) workload: Option<crate::workload::Settings>,
     #[serde(default)]
     pub(crate) names: Holding,
     #[serde(default)]
@@ -289,6 +291,7 @@ impl Scenario {
             self.mode != Mode::Quorum || self.voters > 0,
             "voters: in `quorum` some have to vote"
         );
+        self.workload.map_or(Ok(()), |workload| workload.check(self))?;
         let known = self.names();
         for fault in &self.faults {
             fault.check(&known)?;
@@ -484,6 +487,8 @@ mod tests {
             "[tasks]\ncount = 1\nkillers = { count = 2 }",
             "[tasks]\nsteps = [3, 5]\nkillers = { count = 1, steps = [0, 3] }",
             "[tasks]\nkillers = { count = 1, back_s = -1 }",
+            "[workload]\njobs = 1\nmax_running = 1",
+            "[tasks]\ncount = 0\n[workload]\njobs = 1\nmax_running = 0",
             "[network]\nloss = 1.0",
             "[[fault]]\nkind = 'weather'\nat = 1",
             "[[fault]]\nkind = 'weather'\nat = 1\nnetwork = { loss = 1.0 }",

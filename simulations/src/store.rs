@@ -14,8 +14,13 @@ use serde::Deserialize;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use crate::machine;
+
 /// A request that its node has given up arrives after so long.
 const LATE: Duration = Duration::from_secs(3);
+
+/// The error of a call that the wire has lost.
+pub(crate) const LOST: &str = "the connection was cut";
 
 /// The wire between each node and the store, until all is mended.
 #[derive(Clone, Copy, Debug, Deserialize)]
@@ -27,11 +32,13 @@ pub(crate) struct Wire {
     pub(crate) lost_percent: u32,
     /// Without the store, tasks run on for so many seconds.
     pub(crate) grace_s: u64,
+    /// The store keeps an ended run for this many seconds at most. The nodes ask for an hour or more.
+    pub(crate) retention_s: Option<u64>,
 }
 
 impl Default for Wire {
     fn default() -> Self {
-        Self { delay_ms: 5, lost_percent: 0, grace_s: 60 }
+        Self { delay_ms: 5, lost_percent: 0, grace_s: 60, retention_s: None }
     }
 }
 
@@ -49,11 +56,21 @@ struct State {
     away: Vec<Option<String>>,
     /// For each task, the tokens of the writes that were accepted, in order and without repeats.
     accepted: BTreeMap<String, Vec<Fence>>,
+    /// The requests about each task, and the polls of each host.
+    rates: BTreeMap<String, Rate>,
+}
+
+/// Seconds of the world's time, each with its number of requests.
+#[derive(Debug, Default)]
+struct Rate {
+    present: (u64, u32),
+    busiest: (u64, u32),
 }
 
 impl Database {
     pub(crate) fn new(wire: Wire) -> Arc<Self> {
-        let state = State { wire, away: Vec::new(), accepted: BTreeMap::new() };
+        let state =
+            State { wire, away: Vec::new(), accepted: BTreeMap::new(), rates: BTreeMap::new() };
         Arc::new(Self { records: MemoryStore::default(), state: Mutex::new(state) })
     }
 
@@ -99,8 +116,34 @@ impl Database {
         }
     }
 
-    async fn write(&self, session: &str, writes: &[Write]) -> Result<Vec<Answer>, StoreError> {
-        let answers = self.records.write(session, writes).await?;
+    /// For each task, and for the polls of each host: the second with the most requests, and their number.
+    pub(crate) fn busiest_seconds(&self) -> BTreeMap<String, (u64, u32)> {
+        self.lock().rates.iter().map(|(subject, rate)| (subject.clone(), rate.busiest)).collect()
+    }
+
+    /// Counts a request that a node sends, whether or not it arrives.
+    fn count(&self, subject: &str) {
+        let second = machine::clocks().map_or(0, |clocks| clocks.now / 1_000_000_000);
+        let mut state = self.lock();
+        let Rate { present, busiest } = state.rates.entry(subject.to_owned()).or_default();
+        *present = (second, if present.0 == second { present.1 + 1 } else { 1 });
+        if present.1 > busiest.1 {
+            *busiest = *present;
+        }
+    }
+
+    async fn write(
+        &self,
+        session: &str,
+        mut writes: Vec<Write>,
+    ) -> Result<Vec<Answer>, StoreError> {
+        let longest = self.wire().retention_s.map_or(Duration::MAX, Duration::from_secs);
+        for write in &mut writes {
+            if let Change::End { retention, .. } = &mut write.change {
+                *retention = longest.min(*retention);
+            }
+        }
+        let answers = self.records.write(session, &writes).await?;
         for (write, answer) in writes.iter().zip(&answers) {
             if let (
                 Change::Claim(_) | Change::Keep { .. },
@@ -161,25 +204,28 @@ impl Connection {
                 request.await
             })),
         }
-        Err(StoreError::new("the connection was cut"))
+        Err(StoreError::new(LOST))
     }
 }
 
 #[async_trait]
 impl Store for Connection {
     async fn write(&self, session: &str, writes: &[Write]) -> Result<Vec<Answer>, StoreError> {
+        writes.iter().for_each(|write| self.database.count(write.name.as_str()));
         let (database, session, writes) =
             (self.database.clone(), session.to_owned(), writes.to_vec());
-        self.call(async move { database.write(&session, &writes).await }).await
+        self.call(async move { database.write(&session, writes).await }).await
     }
 
     async fn poll(&self, session: &str, poll: &Poll) -> Result<Polled, StoreError> {
+        self.database.count(&format!("the poll of {}", self.host));
         let (records, session, poll) =
             (self.database.records.clone(), session.to_owned(), poll.clone());
         self.call(async move { records.poll(&session, &poll).await }).await
     }
 
     async fn read(&self, name: &Name) -> Result<Option<Record>, StoreError> {
+        self.database.count(name.as_str());
         let (records, name) = (self.database.records.clone(), name.clone());
         self.call(async move { records.read(&name).await }).await
     }

@@ -296,7 +296,12 @@ pub(crate) struct Verdict {
 }
 
 impl Verdict {
-    fn check(&mut self, what: Invariant, holds: bool, otherwise: impl FnOnce() -> String) {
+    pub(crate) fn check(
+        &mut self,
+        what: Invariant,
+        holds: bool,
+        otherwise: impl FnOnce() -> String,
+    ) {
         *self.checks.entry(what).or_default() += 1;
         if !holds {
             self.violations.push(format!("{what}: {}", otherwise()));
@@ -513,6 +518,6 @@ fn unsaved(pace: &Pace) -> Nanos {
     nanos(THROTTLE + pace.step * 2 + pace.delay * 8)
 }
 
-fn seconds(at: Nanos) -> String {
+pub(crate) fn seconds(at: Nanos) -> String {
     format!("{}.{:03}s", at / 1_000_000_000, at / 1_000_000 % 1_000)
 }

@@ -3,6 +3,7 @@
 mod attacks;
 mod faults;
 mod stalls;
+mod workload;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -248,6 +249,9 @@ impl<'a> World<'a> {
             let at = spread * u64::from(number) / u64::from(tasks.count.max(1));
             self.errands.insert(format!("task-{number:03}"), (at, errand));
         }
+        if let Some(workload) = &self.site.workload {
+            workload.plan(&mut self.rng, nanos(self.scenario.unsafe_phase()));
+        }
         for fault in self.scenario.faults.clone() {
             self.schedule(fault.at, Act::Fault(Box::new(fault.clone())), fault.jitter);
         }
@@ -267,6 +271,7 @@ impl<'a> World<'a> {
         let now = self.now;
         self.fabric.set_now(now);
         log::at(now);
+        let faults_before = self.timeline.happenings.len();
         while let Some(next) = self.agenda.first_entry()
             && next.key().0 <= now
         {
@@ -284,6 +289,7 @@ impl<'a> World<'a> {
         if self.every(LOOK_EVERY) {
             self.hand_out();
         }
+        self.drive_workload(self.timeline.happenings.len() > faults_before);
         let tick = self.tick();
         self.attack();
         for host in self.up.iter().filter(|host| !self.stalled.contains_key(*host)) {
@@ -323,7 +329,8 @@ impl<'a> World<'a> {
 
     /// Whether all running nodes know that all tasks have finished, and what they brought.
     fn all_told(&mut self) -> bool {
-        if !self.every(LOOK_EVERY) {
+        let is_busy = || self.site.workload.as_ref().is_some_and(|it| !it.is_settled());
+        if !self.every(LOOK_EVERY) || is_busy() {
             return false;
         }
         let running = self.running();
@@ -386,7 +393,7 @@ impl<'a> World<'a> {
         let running: BTreeSet<String> = self.running().into_iter().collect();
         let mut told = self.site.told();
         let traffic = self.fabric.traffic();
-        let verdict = verdict::judge(
+        let mut verdict = verdict::judge(
             &record,
             &holders,
             &verdict::Circumstances {
@@ -416,6 +423,8 @@ impl<'a> World<'a> {
                 panics: &panics::unexpected(),
             },
         );
+        let workload = self.site.workload.as_ref();
+        let scripted = workload.map_or(0, |it| it.conclude(&self.site.database, &mut verdict));
         Outcome {
             seed: self.seed,
             fingerprint,
@@ -426,7 +435,7 @@ impl<'a> World<'a> {
             node_events: std::mem::take(&mut told.events),
             refusals: std::mem::take(&mut told.refusals),
             traffic,
-            steps: record.completed(),
+            steps: record.completed() + scripted,
             repeated: record.repeated(),
             detections: self.timeline.detections(&told.missed),
             timeline: Timeline { spans: record.spans(), ..self.timeline },

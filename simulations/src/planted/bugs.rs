@@ -9,6 +9,7 @@ use std::thread;
 
 use handover::planted::Bug;
 
+use super::tests::WORKLOAD;
 use crate::scenario::Scenario;
 use crate::verdict::Invariant;
 use crate::world;
@@ -207,6 +208,9 @@ fn cases() -> Vec<Case> {
         (Bug::DeathsUncounted, Invariant::V7Processes, 3, killer.clone()),
         (Bug::AllBlamed, Invariant::V7Work, 3, killer),
         (Bug::FieldsDropped, Invariant::V7Work, 3, with(RENAMED)),
+        (Bug::KeyFromStep, Invariant::W4, 3, WORKLOAD.to_owned()),
+        (Bug::TimeoutBeforeClaim, Invariant::W6, 3, format!("mode = 'external'\n{WORKLOAD}")),
+        (Bug::TimeoutFromEnqueue, Invariant::W7, 3, WORKLOAD.to_owned()),
     ]
 }
 

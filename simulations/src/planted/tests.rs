@@ -69,6 +69,24 @@ lasts = 20
 rate = 100
 ";
 
+/// Three minutes of a workload that fills its cluster.
+pub(super) const WORKLOAD: &str = "
+about = 'all features'
+nodes = 3
+minutes = 3
+finish_minutes = 10
+replicas = 2
+[workload]
+jobs = 40
+max_running = 3
+[tasks]
+count = 0
+[network]
+tick_ms = 20
+[timing]
+gossip_interval_ms = 1000
+";
+
 /// What the run under seed 1 violates, each once.
 fn violated(text: &str, planted: Option<Planted>) -> Vec<Invariant> {
     let mut scenario = Scenario::parse("planted", text).unwrap();
@@ -139,10 +157,56 @@ fn every_invariant_notices_the_fault_that_breaks_it() {
     #[cfg(debug_assertions)]
     {
         noticed.extend(super::bugs::caught_by());
+        noticed.extend(WORKLOAD_CASES.map(|(_, invariant, _)| invariant));
         noticed.sort();
         noticed.dedup();
         assert_eq!(noticed, Invariant::ALL, "one was never put to the test");
     }
+}
+
+/// A fault in the workload's harness, an invariant that it breaks, and words of the violation.
+const WORKLOAD_CASES: [(Planted, Invariant, &str); 13] = [
+    (Planted::WrongResult, Invariant::W1, "has the output"),
+    (Planted::NoSchedule, Invariant::W1, "has not ended"),
+    (Planted::NoSchedule, Invariant::W2, "has waited for its start"),
+    (Planted::DelaysAdded, Invariant::W2, "has waited for its start"),
+    (Planted::DelaysAdded, Invariant::W5, "waits_for_time"),
+    (Planted::DelaysDropped, Invariant::W3, "starts before its time"),
+    (Planted::LimitsDropped, Invariant::W3, "whose limit is"),
+    (Planted::PrioritiesReversed, Invariant::W3, "overtook it"),
+    (Planted::ExtraSlots, Invariant::W3, "other steps"),
+    (Planted::NoTimeouts, Invariant::W7, "its step's timeout"),
+    (Planted::NoTimeouts, Invariant::W7, "its run timed out"),
+    (Planted::CommandsDropped, Invariant::W8, "begins a step after"),
+    (Planted::CommandsDropped, Invariant::W5, "is Paused"),
+];
+
+#[test]
+fn each_rule_of_the_workload_notices_the_fault_that_breaks_it() {
+    let violations = |planted, seed| {
+        let mut scenario = Scenario::parse("planted", WORKLOAD).unwrap();
+        scenario.planted = planted;
+        world::run(&scenario, seed).verdict.violations
+    };
+    thread::scope(|scope| {
+        for cases in WORKLOAD_CASES.chunk_by(|one, other| one.0 == other.0) {
+            scope.spawn(move || {
+                let mut missed = cases.to_vec();
+                for seed in 1..=3 {
+                    let Some((planted, ..)) = missed.first() else { break };
+                    let found = violations(Some(*planted), seed);
+                    missed.retain(|(_, invariant, words)| {
+                        let label = invariant.to_string();
+                        !found.iter().any(|it| it.starts_with(&label) && it.contains(words))
+                    });
+                }
+                assert!(missed.is_empty(), "not noticed: {missed:?}");
+            });
+        }
+        for seed in 1..=3 {
+            scope.spawn(move || assert_eq!(violations(None, seed), [""; 0], "seed {seed}"));
+        }
+    });
 }
 
 /// Runs the program, and returns what it prints and exits with.

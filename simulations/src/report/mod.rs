@@ -101,7 +101,7 @@ impl Report {
             about: scenario.about.clone(),
             nodes: scenario.nodes,
             minutes: scenario.minutes,
-            tasks: scenario.tasks.count,
+            tasks: scenario.workload.map_or(scenario.tasks.count, |workload| workload.jobs),
             seeds: [seeds.clone().min().unwrap_or_default(), seeds.max().unwrap_or_default()],
             runs: outcomes.len() as u64,
             simulated_s: seconds(|run| run.simulated),

@@ -74,6 +74,22 @@ pub(crate) enum Invariant {
     V7Processes,
     /// Neither such a task nor a careless release costs work.
     V7Work,
+    /// A task of a workload ends as its script says, once, or waits for a stated reason.
+    W1,
+    /// Nothing waits while its condition holds and a slot is free.
+    W2,
+    /// Limits, slots, delays and priorities hold.
+    W3,
+    /// Each effect has one key, and each key one effect.
+    W4,
+    /// `why` names the true reason.
+    W5,
+    /// A task's requests to the store in a second are bounded.
+    W6,
+    /// Timeouts come on time, and only failures cost attempts.
+    W7,
+    /// Pause, cancel and retry take effect, and no message is served twice.
+    W8,
     /// What is sent again brings nobody back.
     X2,
     /// Another cluster's nodes stay strangers.
@@ -85,7 +101,7 @@ pub(crate) enum Invariant {
 }
 
 impl Invariant {
-    pub(crate) const ALL: [Self; 35] = [
+    pub(crate) const ALL: [Self; 43] = [
         Self::L2,
         Self::L3,
         Self::L4,
@@ -117,6 +133,14 @@ impl Invariant {
         Self::V6,
         Self::V7Processes,
         Self::V7Work,
+        Self::W1,
+        Self::W2,
+        Self::W3,
+        Self::W4,
+        Self::W5,
+        Self::W6,
+        Self::W7,
+        Self::W8,
         Self::X2,
         Self::X4,
         Self::X5,
@@ -156,6 +180,14 @@ impl Invariant {
             Self::V6 => "V6 leases are bounded",
             Self::V7Processes => "V7 a task ends three processes at most",
             Self::V7Work => "V7 neighbours keep their work",
+            Self::W1 => "W1 a task ends or waits for a reason",
+            Self::W2 => "W2 nothing waits without a reason",
+            Self::W3 => "W3 limits and order hold",
+            Self::W4 => "W4 one key for each effect",
+            Self::W5 => "W5 why names the true reason",
+            Self::W6 => "W6 requests to the store are bounded",
+            Self::W7 => "W7 timeouts and attempts are right",
+            Self::W8 => "W8 commands take effect",
             Self::X2 => "X2 what is sent again revives nobody",
             Self::X4 => "X4 another cluster stays unknown",
             Self::X5 => "X5 nothing that arrives panics",
@@ -194,7 +226,15 @@ impl Invariant {
         let halves = |fault: &Fault| fault.a.len() > 1 && others(fault) > 1;
         // As long as machines are away, at least.
         let replays = |fault: &Fault| fault.ago.is_some() && fault.lasts > Some(60.0);
+        let has_workload = scenario.workload.is_some();
         match self {
+            Self::W1 | Self::W2 | Self::W3 | Self::W4 | Self::W5 | Self::W7 | Self::W8 => {
+                has_workload
+            }
+            Self::W6 => has_workload && scenario.mode == Mode::External,
+            Self::L4 | Self::V5Start | Self::X5 => true,
+            // Most others are about the tasks that count, and a workload has none.
+            _ if has_workload => false,
             Self::F6 => scenario.mode == Mode::External && (losses || moves || cuts),
             Self::S3 => scenario.nobody_missed,
             // In `lonely` who is cut off by itself may stop in time.

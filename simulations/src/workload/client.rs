@@ -1,0 +1,227 @@
+//! The service's callers and its operator: they submit jobs, send messages and commands, and ask
+//! `why`. Each request goes through a node that is drawn, and is repeated until it is answered.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use handover::{Enqueue, Node, RunError};
+use rand::rngs::SmallRng;
+use rand::seq::IteratorRandom;
+
+use super::facts::{Activity, Command, Commanded, End, Facts, Phase};
+use super::model::Model;
+use super::plan::{Intervention, Job, Queueing};
+use super::script::Scripted;
+use super::{SECOND, Workload};
+use crate::clock;
+use crate::fabric::Nanos;
+use crate::observer::Life;
+use crate::planted::Planted;
+
+/// Between two questions about the same task, in seconds.
+const ASK_EVERY: u64 = 3;
+/// The operator retries a failed task after this time, and this many times at most.
+const RETRY: (Nanos, u32) = (10 * SECOND, 3);
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// One call of the library's API.
+#[derive(Clone, Debug)]
+pub(crate) struct Request {
+    name: String,
+    job: Job,
+    call: Call,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Call {
+    Submit,
+    Command(Command),
+    Message(u64),
+    Why,
+}
+
+/// A task has one request at a time in each lane, so its commands keep their order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Lane {
+    Commands,
+    Messages,
+    Questions,
+}
+
+impl Call {
+    const fn lane(self) -> Lane {
+        match self {
+            Self::Submit | Self::Command(_) => Lane::Commands,
+            Self::Message(_) => Lane::Messages,
+            Self::Why => Lane::Questions,
+        }
+    }
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct Client {
+    in_flight: BTreeMap<(String, Lane), Life>,
+    messages: u64,
+}
+
+impl Client {
+    /// Called once a second: the requests that are due, each with the process that is to make it.
+    pub(super) fn requests(
+        &mut self,
+        model: &mut Model,
+        alive: &[Life],
+        rng: &mut SmallRng,
+    ) -> Vec<(Life, Request)> {
+        self.in_flight.retain(|_, life| alive.contains(life));
+        let mut requests = Vec::new();
+        for (number, (name, task)) in (0..).zip(&model.tasks) {
+            let phase = task.phase(model.now());
+            let is_known = task.accepted.is_some() && task.end.is_none() && phase != Phase::Planned;
+            let asks = is_known && (model.now() / SECOND + number).is_multiple_of(ASK_EVERY);
+            let is_due = |(activity, _): &(Activity, Nanos)| matches!(activity, Activity::Receiving { due: Some(due) } if *due <= model.now());
+            let message = task.open.values().any(is_due).then(|| {
+                self.messages += 1;
+                Call::Message(self.messages)
+            });
+            for call in [next_command(model, task), message, asks.then_some(Call::Why)]
+                .into_iter()
+                .flatten()
+            {
+                let key = (name.clone(), call.lane());
+                if !self.in_flight.contains_key(&key)
+                    && let Some(life) = model.ready.iter().choose(rng)
+                {
+                    self.in_flight.insert(key, life.clone());
+                    let request = Request { name: name.clone(), job: task.job.clone(), call };
+                    requests.push((life.clone(), request));
+                }
+            }
+        }
+        for (_, Request { name, call, .. }) in &requests {
+            match call {
+                Call::Command(command) => model.command_sent(name, *command),
+                Call::Submit => model.submitted(name),
+                Call::Message(_) | Call::Why => {}
+            }
+        }
+        requests
+    }
+}
+
+fn next_command(model: &Model, task: &Facts) -> Option<Call> {
+    let now = model.now();
+    let Some(accepted) = task.accepted else {
+        return (task.job.at <= now).then_some(Call::Submit);
+    };
+    let intervention = task.job.intervention.filter(|_| !task.has_intervened);
+    let command = match (task.commanded, task.end, intervention) {
+        (Some(Commanded { command, acknowledged: None }), ..) => command,
+        (Some(_), ..) => task.resumes_at().filter(|at| *at <= now).map(|_| Command::Resume)?,
+        (_, Some((End::Failed, at)), _) if task.will_be_retried() && at + RETRY.0 <= now => {
+            Command::Retry
+        }
+        (_, Some((End::Finished, _)), Some(Intervention::Resubmit)) => {
+            let is_retained = task.done.is_some_and(|at| now < at + model.cluster.retention / 2);
+            return is_retained.then_some(Call::Submit);
+        }
+        (_, None, Some(Intervention::Pause { after, .. })) if task.first_step? + after <= now => {
+            Command::Pause
+        }
+        (_, None, Some(Intervention::Cancel { after })) if accepted + after <= now => {
+            Command::Cancel
+        }
+        _ => return None,
+    };
+    Some(Call::Command(command))
+}
+
+impl Facts {
+    /// When the operator resumes a task that is paused.
+    pub(super) fn resumes_at(&self) -> Option<Nanos> {
+        let paused = self.commanded.filter(|last| last.command == Command::Pause)?.acknowledged?;
+        match self.job.intervention? {
+            Intervention::Pause { lasts, .. } => Some(paused + lasts?),
+            _ => None,
+        }
+    }
+
+    /// Whether the operator retries the task if it fails.
+    pub(super) fn will_be_retried(&self) -> bool {
+        let stays_paused = self.commanded.is_some() && self.resumes_at().is_none();
+        self.retries < RETRY.1 && !self.may_be_cancelled && !stays_paused
+    }
+}
+
+impl Request {
+    /// Makes the call, and tells the model the answer.
+    pub(crate) async fn make(self, workload: Arc<Workload>, node: Node) {
+        match self.job.has_deadline {
+            true => self.call::<true>(&workload, &node).await,
+            false => self.call::<false>(&workload, &node).await,
+        }
+        workload.client().in_flight.remove(&(self.name, self.call.lane()));
+    }
+
+    async fn call<const DEADLINE: bool>(&self, workload: &Workload, node: &Node) {
+        let name = self.name.as_str();
+        let handle = node.get::<Scripted<DEADLINE>>(name);
+        match self.call {
+            Call::Submit => {
+                let answer = self.submit::<DEADLINE>(workload, node).await;
+                tracing::debug!(target: "simulations::workload", name, queueing = ?self.job.queueing, DEADLINE, ?answer, "submitted");
+                if answer.is_ok() {
+                    workload.model().accepted(name);
+                }
+            }
+            Call::Command(command) => {
+                let answer = match command {
+                    _ if workload.plants(Planted::CommandsDropped) => Ok(()),
+                    Command::Pause => handle.pause().await,
+                    Command::Resume => handle.resume().await,
+                    Command::Cancel => handle.cancel().await,
+                    Command::Retry => handle.retry().await,
+                };
+                tracing::debug!(target: "simulations::workload", name, ?command, ?answer, "commanded");
+                workload.model().command_answered(name, command, &answer);
+            }
+            // The task reports what it receives.
+            Call::Message(message) => drop(handle.call::<u64, ()>(CALL_TIMEOUT, message).await),
+            Call::Why => {
+                let asked = workload.model().now();
+                let info = node.task(name).info().await;
+                tracing::trace!(target: "simulations::workload", name, why = ?info.as_ref().map(|it| &it.why.text), "asked");
+                let has_finished = workload.model().described(name, asked, &info);
+                if has_finished {
+                    let output = handle.output().await;
+                    workload.model().output(name, &output);
+                }
+            }
+        }
+    }
+
+    async fn submit<const DEADLINE: bool>(
+        &self,
+        workload: &Workload,
+        node: &Node,
+    ) -> Result<(), RunError> {
+        let (name, script) = (&self.name, self.job.script.clone());
+        let Some(Queueing { mut priority, mut not_before, mut limit }) = self.job.queueing else {
+            return node.run::<Scripted<DEADLINE>>(name, script).await.map(drop);
+        };
+        match workload.planted {
+            Some(Planted::LimitsDropped) => limit = None,
+            Some(Planted::PrioritiesReversed) => priority = -priority,
+            Some(Planted::DelaysDropped) => not_before = 0,
+            Some(Planted::DelaysAdded) => not_before = not_before.max(self.job.at) + 30 * SECOND,
+            _ => {}
+        }
+        let time = UNIX_EPOCH + Duration::from_millis(clock::wall_ms(not_before, 0));
+        let mut how = Enqueue::default().priority(priority).at(time);
+        if let Some((key, max)) = limit {
+            how = how.limit(key, max)?;
+        }
+        node.enqueue::<Scripted<DEADLINE>>(name, script, how).await.map(drop)
+    }
+}

@@ -1,0 +1,216 @@
+//! What is known of one task, from its own code and from the client's calls.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::plan::Job;
+use super::script::{BACKOFF, RUN_TIMEOUT};
+use crate::fabric::{Nanos, nanos};
+use crate::observer::Life;
+
+/// What an open step does.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Activity {
+    Working,
+    Hanging,
+    /// The client sends the message from `due` on.
+    Receiving {
+        due: Option<Nanos>,
+    },
+    StartingChild,
+    AwaitingChild(String),
+}
+
+/// How a step has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Exit {
+    Next,
+    Sleep(Duration),
+    RetryAfter(Duration),
+    /// A failed attempt, with attempts left.
+    Error,
+    /// A fatal error, or the last attempt.
+    Failed,
+    Done,
+    /// By a timeout, a command, or the end of the process.
+    Dropped {
+        is_last_attempt: bool,
+    },
+}
+
+impl Exit {
+    /// The longest that the next step may take to begin.
+    pub(super) const fn delay(self) -> Duration {
+        match self {
+            Self::Sleep(delay) | Self::RetryAfter(delay) => delay,
+            Self::Error | Self::Dropped { .. } => BACKOFF,
+            Self::Next | Self::Failed | Self::Done => Duration::ZERO,
+        }
+    }
+}
+
+/// An end that the library has reported.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum End {
+    Finished,
+    Failed,
+    Cancelled,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Command {
+    Pause,
+    Resume,
+    Cancel,
+    Retry,
+}
+
+/// The operator's last command, unless the task is free to run again.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Commanded {
+    pub(super) command: Command,
+    /// Until then the command may have taken effect or not.
+    pub(super) acknowledged: Option<Nanos>,
+}
+
+/// Where a task is in its life, as far as the model can tell.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// Its time to be submitted has not come.
+    Planned,
+    /// Submitted, and without a step so far.
+    Unstarted,
+    InStep(Activity),
+    /// Between two steps; the next is due at `Facts::due`.
+    Between(Exit),
+    /// A command has been sent, and not acknowledged.
+    Unknown,
+    Paused,
+    /// The run is over for this reason, and the library has yet to report that.
+    Ending(Ending),
+    Ended(End),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Ending {
+    Returned,
+    Cancelled,
+    TimedOut,
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct Facts {
+    pub(super) job: Job,
+    /// When the library accepted the job.
+    pub(super) accepted: Option<Nanos>,
+    /// Started or submitted in a fault in which the docs allow a second run, or an exceeded limit.
+    pub(super) is_exempt: bool,
+    pub(super) runs: BTreeSet<String>,
+    /// A time at which the task had surely not started.
+    pub(super) unstarted_at: Nanos,
+    pub(super) first_step: Option<Nanos>,
+    /// The open step of each copy, and since when it does that.
+    pub(super) open: BTreeMap<Life, (Activity, Nanos)>,
+    /// The last step that has ended, and where.
+    pub(super) exit: Option<(Exit, Life)>,
+    /// When the next step has to begin.
+    pub(super) due: Nanos,
+    /// The last step ended in a partition, so it may be that of the copy that lost.
+    pub(super) exit_is_doubtful: bool,
+    /// When a step last began, ended or changed its activity, or a command was sent or answered.
+    pub(super) changed: Nanos,
+    /// For each position in the script: the number of steps that began there, and when the first did.
+    pub(super) visits: BTreeMap<usize, (u32, Nanos)>,
+    /// The steps that may have cost an attempt.
+    pub(super) failures: u32,
+    /// The present step, or the last one, is a retry or has failed.
+    pub(super) is_failing: bool,
+    /// When the task's code first returned its output.
+    pub(super) done: Option<Nanos>,
+    /// When the task's code last gave the library a reason to fail the run.
+    pub(super) gave_up: Option<Nanos>,
+    pub(super) commanded: Option<Commanded>,
+    /// The operator has carried out the job's intervention, or has begun to.
+    pub(super) has_intervened: bool,
+    /// A cancel was sent to this task, or to a task that it is an attached descendant of.
+    pub(super) may_be_cancelled: bool,
+    pub(super) retries: u32,
+    pub(super) end: Option<(End, Nanos)>,
+    /// The last reason that `why` gave.
+    pub(super) reason: Option<String>,
+}
+
+impl Facts {
+    pub(super) fn phase(&self, now: Nanos) -> Phase {
+        let exit = self.exit.as_ref().map(|(exit, _)| *exit).filter(|_| self.open.is_empty());
+        match (self.end, self.commanded) {
+            (_, Some(Commanded { command: Command::Retry, .. })) => return Phase::Unknown,
+            (Some((end, _)), _) => return Phase::Ended(end),
+            _ if now < self.job.at => return Phase::Planned,
+            (_, Some(Commanded { acknowledged: None, .. })) => return Phase::Unknown,
+            (_, Some(Commanded { command: Command::Pause, .. })) => return Phase::Paused,
+            (_, Some(_)) => return Phase::Ending(Ending::Cancelled),
+            _ => {}
+        }
+        match (self.open.values().next(), exit) {
+            (_, Some(Exit::Done | Exit::Failed)) if !self.exit_is_doubtful => {
+                Phase::Ending(Ending::Returned)
+            }
+            _ if self.deadline().is_some_and(|at| at <= now) => Phase::Ending(Ending::TimedOut),
+            (Some((activity, _)), _) => Phase::InStep(activity.clone()),
+            (None, Some(exit)) => Phase::Between(exit),
+            (None, None) => Phase::Unstarted,
+        }
+    }
+
+    /// The latest time at which the run times out. A retry lifts the limit.
+    pub(super) fn deadline(&self) -> Option<Nanos> {
+        let first_step = self.first_step.filter(|_| self.job.has_deadline && self.retries == 0)?;
+        Some(first_step + nanos(RUN_TIMEOUT))
+    }
+
+    /// Whether the run can have timed out by now.
+    pub(super) fn may_have_timed_out(&self, now: Nanos) -> bool {
+        self.job.has_deadline && self.unstarted_at.max(self.job.at) + nanos(RUN_TIMEOUT) <= now
+    }
+
+    pub(super) fn limit(&self) -> Option<(&'static str, u32)> {
+        self.job.queueing.as_ref()?.limit
+    }
+
+    pub(super) fn not_before(&self) -> Nanos {
+        self.job.queueing.as_ref().map_or(0, |queueing| queueing.not_before).max(self.job.at)
+    }
+
+    /// Whether the task counts against its limit for certain.
+    pub(super) fn is_surely_under_way(&self, now: Nanos) -> bool {
+        let may_have_ended = self.done.or(self.gave_up).is_some()
+            || self.may_be_cancelled
+            || self.may_have_timed_out(now);
+        self.first_step.is_some() && !may_have_ended && !self.is_exempt
+    }
+
+    /// Whether the task may count against its limit.
+    pub(super) fn may_be_under_way(&self, now: Nanos) -> bool {
+        self.first_step.is_some() && !matches!(self.phase(now), Phase::Ended(_))
+    }
+
+    /// Whether the task may hold a slot of `max_running`. A task whose step is overdue does not
+    /// count: either it has no slot, or it stalls with one.
+    pub(super) fn may_hold_slot(&self, now: Nanos) -> bool {
+        match self.phase(now) {
+            Phase::Planned | Phase::Unstarted | Phase::Ended(_) => false,
+            Phase::InStep(Activity::AwaitingChild(_) | Activity::StartingChild) => false,
+            Phase::Paused => !self.open.is_empty(),
+            Phase::Between(_) => now <= self.due + super::SECOND,
+            Phase::InStep(_) | Phase::Unknown | Phase::Ending(_) => true,
+        }
+    }
+}
+
+/// The parent in a child's name, `PARENT~RUN/KEY`, and whether the child is cancelled with it.
+pub(super) fn parent_of(name: &str) -> Option<(&str, bool)> {
+    let (parent, rest) = name.split_at(name.rfind(['~', '+'])?);
+    Some((parent, rest.starts_with('~')))
+}

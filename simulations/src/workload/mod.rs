@@ -1,0 +1,208 @@
+//! A workload of all features together, drawn from the seed, and the model that judges it.
+//!
+//! `plan` draws jobs, `script` is their task code, and `client` submits and steers them. Both report
+//! to `model`. `README.md` says how a new feature joins.
+
+mod client;
+mod facts;
+mod health;
+mod model;
+mod plan;
+mod script;
+mod waits;
+mod why;
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use handover::{Mode, Node, NodeBuilder};
+use handover_schedule::jiff::Timestamp;
+use handover_schedule::{Missed, ScheduleError, Schedules, Times};
+use rand::rngs::SmallRng;
+use serde::Deserialize;
+use tokio::time::sleep;
+
+use self::client::Client;
+pub(crate) use self::client::Request;
+use self::facts::Facts;
+use self::model::{Cluster, Model};
+use self::plan::{Job, Queueing, Script};
+use self::script::Scripted;
+use crate::clock;
+use crate::fabric::{Fabric, Nanos, nanos};
+use crate::observer::Life;
+use crate::planted::Planted;
+use crate::scenario::{FaultKind, Scenario};
+use crate::store::Database;
+use crate::timeline::Timeline;
+use crate::verdict::{Invariant, Verdict};
+
+const SECOND: Nanos = 1_000_000_000;
+const MINUTE: Nanos = 60 * SECOND;
+/// In a calm cluster, the library has this long to do what it owes a task.
+const PATIENCE: Nanos = 10 * SECOND;
+/// In a calm cluster, every node knows of a change after this time.
+const GOSSIP: Nanos = 5 * SECOND;
+/// The most requests about one task, or polls of one node, that the store may get in one second.
+const REQUESTS_PER_SECOND: u32 = 25;
+
+/// The table `[workload]` of a scenario.
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Settings {
+    /// The number of jobs that the client submits. Children and runs of the schedule come on top.
+    pub(crate) jobs: u32,
+    /// `NodeBuilder::max_running` of each node.
+    max_running: u32,
+}
+
+impl Settings {
+    /// Refuses what the model cannot judge.
+    pub(crate) fn check(self, scenario: &Scenario) -> Result<()> {
+        ensure!(
+            self.jobs > 0 && self.max_running > 0,
+            "workload: jobs and max_running are at least 1"
+        );
+        ensure!(
+            scenario.tasks.count == 0,
+            "workload: set tasks.count = 0, the jobs need the slots"
+        );
+        for fault in &scenario.faults {
+            ensure!(
+                !matches!(fault.kind, FaultKind::Clock | FaultKind::Freeze | FaultKind::Start),
+                "workload: the model needs right clocks and a fixed set of nodes: remove the fault `{}`",
+                fault.kind.label()
+            );
+        }
+        Ok(())
+    }
+}
+
+/// What the world and all processes share of a workload.
+pub(crate) struct Workload {
+    settings: Settings,
+    fabric: Arc<Fabric>,
+    planted: Option<Planted>,
+    model: Mutex<Model>,
+    client: Mutex<Client>,
+}
+
+impl Workload {
+    pub(crate) fn new(settings: Settings, scenario: &Scenario, fabric: Arc<Fabric>) -> Self {
+        let timing = scenario.timing();
+        let model = Mutex::new(Model::new(Cluster {
+            nodes: scenario.nodes as usize,
+            max_running: settings.max_running as usize,
+            has_store: scenario.mode == Mode::External,
+            retention: nanos(timing.retention),
+            stop_grace: nanos(timing.stop_grace),
+        }));
+        Self { settings, fabric, planted: scenario.planted, model, client: Mutex::default() }
+    }
+
+    /// Draws the jobs, which arrive until `end`.
+    pub(crate) fn plan(&self, rng: &mut SmallRng, end: Nanos) {
+        let jobs = plan::draw(rng, self.settings.jobs as usize, end).into_iter().enumerate();
+        let task = |(number, job)| (format!("job-{number:03}"), Facts { job, ..Facts::default() });
+        self.model().tasks.extend(jobs.map(task));
+    }
+
+    /// Gives a node the kinds, the slots and the queue of the workload.
+    pub(crate) fn equip(self: &Arc<Self>, node: NodeBuilder, life: &Life) -> NodeBuilder {
+        let extra = if self.plants(Planted::ExtraSlots) { 100 } else { 0 };
+        let node = node
+            .task(Scripted::<false> { workload: self.clone(), life: life.clone() })
+            .task(Scripted::<true> { workload: self.clone(), life: life.clone() })
+            .task(schedules())
+            .max_running(self.settings.max_running + extra);
+        if self.model().cluster.has_store { node } else { node.queue() }
+    }
+
+    /// Starts the schedule, as every process of a service does.
+    pub(crate) async fn start_schedule(self: Arc<Self>, node: Node) {
+        while !self.plants(Planted::NoSchedule) && schedules().start(&node).await.is_err() {
+            sleep(Duration::from_secs(1)).await;
+        }
+    }
+
+    /// Tells the model of the faults. `ready` are the processes that are ready and do not drain.
+    pub(crate) fn observe(&self, timeline: &Timeline, ready: Vec<Life>) {
+        let mut model = self.model();
+        let (now, all_ready) = (model.now(), ready.len() == model.cluster.nodes);
+        model.health.update(now, timeline, all_ready);
+        model.ready = ready.into_iter().collect();
+    }
+
+    /// Called once a second. Returns the client's requests, each for one of the `alive` processes.
+    pub(crate) fn tick(&self, alive: &[Life], rng: &mut SmallRng) -> Vec<(Life, Request)> {
+        let mut model = self.model();
+        expect_scheduled_run(&mut model);
+        model.check_waits();
+        self.client().requests(&mut model, alive, rng)
+    }
+
+    /// Whether every task has ended, or waits for ever as planned.
+    pub(crate) fn is_settled(&self) -> bool {
+        let model = self.model();
+        model.is_calm_for(PATIENCE) && model.tasks.values().all(|task| model.is_settled(task))
+    }
+
+    /// Adds the model's findings to a verdict. Returns the number of steps.
+    pub(crate) fn conclude(&self, database: &Database, verdict: &mut Verdict) -> u64 {
+        let mut model = self.model();
+        model.check_settled();
+        for (subject, (second, requests)) in database.busiest_seconds() {
+            model.findings.check(Invariant::W6, &subject, requests <= REQUESTS_PER_SECOND, || {
+                format!("has sent the store {requests} requests in second {second}")
+            });
+        }
+        let found = std::mem::take(&mut model.findings.verdict);
+        for (invariant, times) in found.checks {
+            *verdict.checks.entry(invariant).or_default() += times;
+        }
+        verdict.violations.extend(found.violations);
+        model.steps
+    }
+
+    fn plants(&self, planted: Planted) -> bool {
+        self.planted == Some(planted)
+    }
+
+    /// The world's time after this duration.
+    fn after(&self, duration: Duration) -> Nanos {
+        self.fabric.now() + nanos(duration)
+    }
+
+    /// The model, at the world's time.
+    fn model(&self) -> MutexGuard<'_, Model> {
+        let mut model = self.model.lock().unwrap_or_else(PoisonError::into_inner);
+        model.findings.now = self.fabric.now();
+        model
+    }
+
+    fn client(&self) -> MutexGuard<'_, Client> {
+        self.client.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A run each minute. No fault lasts long enough for a time to count as missed.
+fn schedules() -> Schedules {
+    let build = || -> Result<Schedules, ScheduleError> {
+        let times = Times::new("* * * * *", "UTC", Missed::Once)?;
+        let times = times.missed_after(Duration::from_secs(3600));
+        Schedules::default().add::<Scripted<false>>("report", times, |_| Script::scheduled())
+    };
+    build().unwrap_or_else(|error| panic!("the workload's schedule is wrong: {error}"))
+}
+
+/// To the model, the schedule's next run is a job that is enqueued at its time.
+fn expect_scheduled_run(model: &mut Model) {
+    let at = (model.now() / MINUTE + 1) * MINUTE;
+    let Ok(time) = Timestamp::from_millisecond(clock::wall_ms(at, 0) as i64) else { return };
+    model.tasks.entry(format!("report/{time}")).or_insert_with(|| {
+        let queueing = Some(Queueing::default());
+        let job = Job { at, script: Script::scheduled(), queueing, ..Job::default() };
+        Facts { job, accepted: Some(at), ..Facts::default() }
+    });
+}

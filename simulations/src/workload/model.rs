@@ -1,0 +1,438 @@
+//! The model of what the docs promise. This file takes in events, and has the rules that a single
+//! event can break. `waits.rs` has the rules about time, and `why.rs` those for `why`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use handover::inspect::TaskInfo;
+use handover::{Cx, Error, HandleError, OutputError, TaskState};
+
+use super::facts::{Activity, Command, Commanded, End, Exit, Facts, parent_of};
+use super::health::Health;
+use super::plan::{Job, Script};
+use super::waits::Watch;
+use super::{GOSSIP, PATIENCE, SECOND};
+use crate::fabric::{Nanos, nanos};
+use crate::observer::Life;
+use crate::verdict::{Invariant, Verdict, seconds};
+
+/// The settings of the cluster that the promises depend on.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Cluster {
+    pub(super) nodes: usize,
+    pub(super) max_running: usize,
+    pub(super) has_store: bool,
+    pub(super) retention: Nanos,
+    pub(super) stop_grace: Nanos,
+}
+
+/// What the outside world remembers of a task's present action. Unlike the task's state, a crash
+/// does not roll it back.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Visit {
+    /// The number of earlier steps at this action.
+    pub(super) earlier: u32,
+    pub(super) since_first: Duration,
+    /// The operator has fixed what made the task fail.
+    pub(super) is_fixed: bool,
+}
+
+/// The verdict so far.
+#[derive(Debug, Default)]
+pub(super) struct Findings {
+    pub(super) now: Nanos,
+    pub(super) verdict: Verdict,
+    /// A task breaks each invariant once at most: the first violation is the informative one.
+    reported: BTreeSet<(Invariant, String)>,
+}
+
+impl Findings {
+    pub(super) fn check(
+        &mut self,
+        invariant: Invariant,
+        task: &str,
+        holds: bool,
+        otherwise: impl FnOnce() -> String,
+    ) {
+        let (holds, now) = (holds || !self.reported.insert((invariant, task.to_owned())), self.now);
+        self.verdict
+            .check(invariant, holds, || format!("{task} at {} {}", seconds(now), otherwise()));
+    }
+}
+
+/// See the module.
+#[derive(Debug)]
+pub(super) struct Model {
+    pub(super) cluster: Cluster,
+    pub(super) health: Health,
+    /// The processes that are ready, and do not drain.
+    pub(super) ready: BTreeSet<Life>,
+    pub(super) tasks: BTreeMap<String, Facts>,
+    pub(super) watches: BTreeMap<String, Watch>,
+    pub(super) findings: Findings,
+    pub(super) steps: u64,
+    /// The key of each effect, which is a run and a position in its script; and the reverse.
+    keys: BTreeMap<(String, usize), String>,
+    effects: BTreeMap<String, (String, usize)>,
+    messages: BTreeSet<u64>,
+}
+
+impl Model {
+    pub(super) fn new(cluster: Cluster) -> Self {
+        Self {
+            cluster,
+            health: Health::default(),
+            ready: BTreeSet::new(),
+            tasks: BTreeMap::new(),
+            watches: BTreeMap::new(),
+            findings: Findings::default(),
+            steps: 0,
+            keys: BTreeMap::new(),
+            effects: BTreeMap::new(),
+            messages: BTreeSet::new(),
+        }
+    }
+
+    pub(super) const fn now(&self) -> Nanos {
+        self.findings.now
+    }
+
+    /// Whether the cluster has been calm for this long.
+    pub(super) fn is_calm_for(&self, duration: Nanos) -> bool {
+        self.health.is_calm_since(self.now().saturating_sub(duration))
+    }
+
+    /// Whether the docs allow a second run of a new task, and a limit to be exceeded.
+    const fn is_lax(&self) -> bool {
+        self.health.store_forgets || (self.health.is_partitioned && !self.cluster.has_store)
+    }
+
+    /// The tasks with this limit key.
+    pub(super) fn with_key(&self, key: &str) -> impl Iterator<Item = &Facts> {
+        self.tasks.values().filter(move |task| task.limit().is_some_and(|(of, _)| of == key))
+    }
+
+    pub(super) fn child_started(&mut self, name: &str, script: &Script) {
+        let now = self.now();
+        let parent = parent_of(name).filter(|(_, is_attached)| *is_attached);
+        let parent = parent.and_then(|(parent, _)| self.tasks.get(parent));
+        let may_be_cancelled = parent.is_some_and(|parent| parent.may_be_cancelled);
+        self.tasks.entry(name.to_owned()).or_insert_with(|| Facts {
+            job: Job { at: now, script: script.clone(), ..Job::default() },
+            accepted: Some(now),
+            may_be_cancelled,
+            ..Facts::default()
+        });
+    }
+
+    pub(super) fn step_begins(
+        &mut self,
+        cx: &Cx,
+        life: &Life,
+        script: &Script,
+        position: usize,
+    ) -> Visit {
+        let (name, now) = (cx.name(), self.now());
+        tracing::debug!(target: "simulations::workload", name, position, attempt = cx.attempt(), action = ?script.actions.get(position), "step begins");
+        self.steps += 1;
+        if !self.tasks.contains_key(name) {
+            let is_child = parent_of(name).is_some();
+            self.findings.check(Invariant::W1, name, is_child, || "runs unasked".into());
+            self.child_started(name, script);
+        }
+        if self.tasks.get(name).is_some_and(|task| task.first_step.is_none()) {
+            self.first_step(name);
+        }
+        self.check_step(cx, life);
+        let is_lax = self.is_lax();
+        let task = self.tasks.entry(name.to_owned()).or_default();
+        task.is_exempt |= is_lax && (task.first_step.is_none() || task.accepted.is_none());
+        task.first_step.get_or_insert(now);
+        task.runs.insert(run_of(cx));
+        let has_one_run = task.runs.len() == 1 || task.is_exempt;
+        self.findings.check(Invariant::W1, name, has_one_run, || "has a second run".into());
+        task.open.insert(life.clone(), (Activity::Working, now));
+        (task.changed, task.is_failing) = (now, cx.attempt() > 1);
+        let (count, first) = task.visits.entry(position).or_insert((0, now));
+        *count += 1;
+        let since_first = Duration::from_nanos(now.saturating_sub(*first));
+        Visit { earlier: *count - 1, since_first, is_fixed: task.retries > 0 }
+    }
+
+    /// A task starts no sooner than its time and its limit allow.
+    fn first_step(&mut self, name: &str) {
+        let now = self.now();
+        let Some(task) = self.tasks.get(name) else { return };
+        let not_before = task.not_before();
+        // The clocks count in milliseconds, and nodes take turns.
+        self.findings.check(Invariant::W3, name, not_before <= now + SECOND, || {
+            format!("starts before its time, {}", seconds(not_before))
+        });
+        // A retry does not wait for the limit.
+        let is_limited = !self.is_lax() && !task.is_exempt && task.retries == 0;
+        if let Some((key, max)) = task.limit().filter(|_| is_limited) {
+            let others = self.with_key(key).filter(|other| other.is_surely_under_way(now)).count();
+            self.findings.check(Invariant::W3, name, others < max as usize, || {
+                format!("starts beside {others} tasks of {key}, whose limit is {max}")
+            });
+        }
+        self.note_overtaking(name);
+    }
+
+    /// The rules for the beginning of every step.
+    fn check_step(&mut self, cx: &Cx, life: &Life) {
+        let (name, now) = (cx.name(), self.now());
+        let Some(task) = self.tasks.get(name) else { return };
+        let is_calm = self.is_calm_for(0);
+        let is_stopped = task.commanded.is_some_and(|Commanded { acknowledged, .. }| {
+            acknowledged.is_some_and(|at| at + GOSSIP < now) && self.is_calm_for(GOSSIP)
+        });
+        // A parent takes its slot back after a wait even if that puts its node over the limit.
+        let takes_slot = |task: &&Facts| !task.job.script.has_children();
+        let beside = self.tasks.values().filter(takes_slot);
+        let beside = beside.filter(|other| other.open.contains_key(life)).count();
+        let has_slot = beside < self.cluster.max_running || !takes_slot(&task);
+        let is_retried = task.commanded.is_some_and(|it| it.command == Command::Retry);
+        let findings = &mut self.findings;
+        findings.check(Invariant::W1, name, task.end.is_none() || is_retried, || {
+            format!("runs after its end, {:?}", task.end)
+        });
+        findings.check(Invariant::L4, name, task.open.is_empty() || !is_calm, || {
+            format!("runs on {life}, and has the open steps {:?}", task.open)
+        });
+        findings.check(Invariant::W3, name, has_slot, || {
+            format!("runs on {life} beside {beside} other steps")
+        });
+        findings.check(Invariant::W7, name, cx.attempt() <= task.failures + 1, || {
+            format!("is at attempt {} after {} failures", cx.attempt(), task.failures)
+        });
+        if let Some(deadline) = task.deadline().filter(|_| !task.is_exempt) {
+            findings.check(Invariant::W7, name, now <= deadline + SECOND, || {
+                format!("begins a step, and its run timed out at {}", seconds(deadline))
+            });
+        }
+        if task.commanded.is_some() {
+            findings.check(Invariant::W8, name, !is_stopped, || {
+                format!("begins a step after {:?}", task.commanded)
+            });
+        }
+    }
+
+    pub(super) fn step_does(&mut self, name: &str, life: &Life, activity: Activity) {
+        let now = self.now();
+        let Some(task) = self.tasks.get_mut(name) else { return };
+        task.open.insert(life.clone(), (activity, now));
+        task.changed = now;
+    }
+
+    pub(super) fn step_ends(&mut self, name: &str, life: &Life, exit: Exit) {
+        tracing::debug!(target: "simulations::workload", name, ?exit, "step ends");
+        let (now, is_calm) = (self.now(), self.is_calm_for(0));
+        let Some(task) = self.tasks.get_mut(name) else { return };
+        let was_hanging = task.open.remove(life).is_some_and(|(it, _)| it == Activity::Hanging);
+        // In a fault, a step can exceed its timeout because its process or the store stalls.
+        let may_be_timeout = matches!(exit, Exit::Dropped { .. }) && (was_hanging || !is_calm);
+        let has_failed = may_be_timeout || matches!(exit, Exit::Error | Exit::Failed);
+        task.failures += u32::from(has_failed);
+        task.is_failing = has_failed || (task.is_failing && !matches!(exit, Exit::Sleep(_)));
+        match exit {
+            Exit::Done => task.done = task.done.or(Some(now)),
+            Exit::Failed => task.gave_up = Some(now),
+            Exit::Dropped { is_last_attempt: true } if may_be_timeout => task.gave_up = Some(now),
+            _ => {}
+        }
+        let due = now + nanos(exit.delay());
+        task.exit_is_doubtful = self.health.is_partitioned;
+        task.due = if task.exit_is_doubtful { task.due.max(due) } else { due };
+        (task.exit, task.changed) = (Some((exit, life.clone())), now);
+    }
+
+    /// One key for each effect, and one effect for each key.
+    pub(super) fn effect(&mut self, cx: &Cx, position: usize, key: String) {
+        let effect = (format!("{} {}", cx.name(), run_of(cx)), position);
+        let first_key = self.keys.entry(effect.clone()).or_insert_with(|| key.clone());
+        self.findings.check(Invariant::W4, cx.name(), *first_key == key, || {
+            format!("charges action {position} under {key}, and did so under {first_key}")
+        });
+        let first_effect = self.effects.entry(key).or_insert_with(|| effect.clone());
+        self.findings.check(Invariant::W4, cx.name(), *first_effect == effect, || {
+            format!("charges action {position} under the key of {first_effect:?}")
+        });
+    }
+
+    /// A message is served once at most.
+    pub(super) fn served(&mut self, name: &str, message: u64) {
+        let is_new = self.messages.insert(message);
+        self.findings
+            .check(Invariant::W8, name, is_new, || format!("gets message {message} twice"));
+    }
+
+    /// Starting a child, or waiting for one, fails only in a fault or for the child's own end.
+    pub(super) fn child_error(&mut self, name: &str, child: Option<&str>, error: &Error) {
+        let child = child.and_then(|child| self.tasks.get(child));
+        let has_cause = child.is_some_and(|it| it.gave_up.is_some() || it.may_be_cancelled);
+        let is_excused = has_cause || is_lost_request(error) || !self.is_calm_for(PATIENCE);
+        self.findings.check(Invariant::W1, name, is_excused, || format!("gets the error: {error}"));
+    }
+
+    /// An output is right, and can be read for the retention.
+    pub(super) fn output(&mut self, name: &str, output: &Result<u64, OutputError>) {
+        let Some(task) = self.tasks.get(name) else { return };
+        let is_expired = task.done.is_some_and(|at| at + self.cluster.retention <= self.now());
+        let holds = match output {
+            Ok(output) => *output == task.job.script.output() && task.done.is_some(),
+            Err(_) => is_expired || !self.is_calm_for(0),
+        };
+        self.findings.check(Invariant::W1, name, holds, || format!("has the output {output:?}"));
+    }
+
+    /// The client submits a job, for the first time or again.
+    pub(super) fn submitted(&mut self, name: &str) {
+        let is_lax = self.is_lax();
+        let Some(task) = self.tasks.get_mut(name) else { return };
+        task.is_exempt |= is_lax && task.accepted.is_none();
+        task.has_intervened |= task.accepted.is_some();
+    }
+
+    /// The library has accepted a job.
+    pub(super) fn accepted(&mut self, name: &str) {
+        let (now, is_lax) = (self.now(), self.is_lax());
+        let Some(task) = self.tasks.get_mut(name).filter(|task| task.accepted.is_none()) else {
+            return;
+        };
+        task.is_exempt |= is_lax;
+        // A failover may lose the job, so the client submits it again.
+        if !self.health.store_forgets {
+            (task.accepted, task.changed) = (Some(now), now);
+        }
+    }
+
+    /// The operator sends a command, for the first time or again.
+    pub(super) fn command_sent(&mut self, name: &str, command: Command) {
+        let now = self.now();
+        if command == Command::Cancel {
+            for (_, task) in self.tasks.iter_mut().filter(|(other, _)| is_within(other, name)) {
+                task.may_be_cancelled = true;
+            }
+        }
+        let Some(task) = self.tasks.get_mut(name) else { return };
+        let is_new = task.commanded.is_none_or(|last| last.command != command);
+        task.retries += u32::from(is_new && command == Command::Retry);
+        task.has_intervened |= command != Command::Retry;
+        (task.commanded, task.changed) = (Some(Commanded { command, acknowledged: None }), now);
+    }
+
+    /// Without a definite answer the command stays unacknowledged, and the operator sends it again.
+    pub(super) fn command_answered(
+        &mut self,
+        name: &str,
+        command: Command,
+        answer: &Result<(), HandleError>,
+    ) {
+        let (now, health, is_calm) = (self.now(), self.health, self.is_calm_for(0));
+        let Some(task) = self.tasks.get_mut(name) else { return };
+        if task.commanded.is_none_or(|last| last.command != command) {
+            return;
+        }
+        // One side of a partition cannot take back what only the other side knows.
+        let takes_back = matches!(command, Command::Resume | Command::Retry);
+        if health.store_forgets || (health.is_partitioned && (takes_back || answer.is_err())) {
+            return;
+        }
+        task.changed = now;
+        match (command, answer) {
+            (Command::Pause | Command::Cancel, Ok(())) => {
+                task.commanded = Some(Commanded { command, acknowledged: Some(now) });
+            }
+            (Command::Retry, Ok(()) | Err(HandleError::Ended)) => {
+                (task.commanded, task.end) = (None, None);
+                // The step that failed is due again, unless the task has got past it by now.
+                if let Some((exit @ Exit::Failed, _)) = &mut task.exit {
+                    *exit = Exit::Next;
+                }
+                task.exit_is_doubtful = true;
+                task.due = task.due.max(now);
+            }
+            (Command::Retry, Err(HandleError::Gone | HandleError::Unknown)) if is_calm => {
+                let failed = task.gave_up.unwrap_or(task.unstarted_at);
+                let is_expired = failed + self.cluster.retention <= now;
+                self.findings.check(Invariant::W8, name, is_expired, || {
+                    format!("cannot be retried within its retention: {answer:?}")
+                });
+                (task.commanded, task.retries) = (None, u32::MAX);
+            }
+            (_, Ok(()) | Err(HandleError::Ended | HandleError::Cancelled)) => {
+                (task.commanded, task.exit_is_doubtful) = (None, true);
+                task.due = task.due.max(now);
+            }
+            _ => {}
+        }
+    }
+
+    /// The answer to a `why` that was asked at `asked`. Returns whether the task has newly finished.
+    pub(super) fn described(
+        &mut self,
+        name: &str,
+        asked: Nanos,
+        info: &Result<TaskInfo, HandleError>,
+    ) -> bool {
+        if !self.health.is_calm_since(asked) || info.as_ref().is_err_and(is_lost_request) {
+            return false;
+        }
+        self.check_why(name, asked, info);
+        let (now, Ok(info), Some(task)) = (self.now(), info, self.tasks.get_mut(name)) else {
+            return false;
+        };
+        task.reason = Some(info.why.reason.clone());
+        let (end, invariant, has_cause) = match info.state {
+            _ if task.end.is_some() => return false,
+            TaskState::Finished => (End::Finished, Invariant::W1, task.done.is_some()),
+            TaskState::Cancelled => (End::Cancelled, Invariant::W1, task.may_be_cancelled),
+            // The node may not have heard of the retry yet.
+            TaskState::Failed if task.retries > 0 && asked < task.changed + GOSSIP => return false,
+            TaskState::Failed if info.why.text.contains("the run timed out") => {
+                (End::Failed, Invariant::W7, task.may_have_timed_out(now) && task.retries == 0)
+            }
+            TaskState::Failed => (End::Failed, Invariant::W1, task.gave_up.is_some()),
+            _ => return false,
+        };
+        self.findings.check(invariant, name, has_cause, || {
+            format!("has ended without a cause: it {}", info.why.text)
+        });
+        task.end = Some((end, now));
+        // A pause is still taken back, so that a retry finds the task free.
+        task.commanded.take_if(|last| last.command == Command::Cancel || end != End::Failed);
+        if end == End::Cancelled {
+            self.cancel_children(name);
+        }
+        end == End::Finished
+    }
+
+    /// A cancelled parent takes its attached children with it.
+    fn cancel_children(&mut self, name: &str) {
+        let now = self.now();
+        let is_child = |other: &str| parent_of(other) == Some((name, true));
+        for (_, child) in self.tasks.iter_mut().filter(|(other, _)| is_child(other)) {
+            if child.end.is_none() {
+                let cancel = Commanded { command: Command::Cancel, acknowledged: Some(now) };
+                (child.commanded, child.changed) = (Some(cancel), now);
+            }
+        }
+    }
+}
+
+/// Whether an error is that of a request to the store which the wire has lost, as it does in calm
+/// times too.
+pub(super) fn is_lost_request(error: &impl ToString) -> bool {
+    error.to_string().contains(crate::store::LOST)
+}
+
+fn run_of(cx: &Cx) -> String {
+    format!("{:?}", cx.run().uuid)
+}
+
+/// Whether a task is `ancestor`, or is cancelled with it.
+fn is_within(name: &str, ancestor: &str) -> bool {
+    name == ancestor
+        || parent_of(name).is_some_and(|(parent, attached)| attached && is_within(parent, ancestor))
+}

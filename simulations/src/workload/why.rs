@@ -1,0 +1,105 @@
+//! `why` names the true reason. The words are those of `docs/operating.md`.
+
+use handover::HandleError;
+use handover::inspect::TaskInfo;
+
+use super::facts::{Activity, Exit, Facts, Phase};
+use super::model::Model;
+use super::waits::Watch;
+use super::{GOSSIP, PATIENCE};
+use crate::fabric::Nanos;
+use crate::verdict::Invariant;
+
+/// The reasons of a task whose last attempt failed. They take precedence over what its step does.
+const FAILING: [&str; 3] = ["failing", "step_timed_out", "child_failed"];
+
+impl Model {
+    /// Judges an answer, if nothing has changed for long enough that every node knows the truth.
+    pub(super) fn check_why(
+        &mut self,
+        name: &str,
+        asked: Nanos,
+        info: &Result<TaskInfo, HandleError>,
+    ) {
+        let (Some(task), Some(watch)) = (self.tasks.get(name), self.watches.get(name)) else {
+            return;
+        };
+        let since = asked.saturating_sub(GOSSIP);
+        let is_steady = task.changed.max(task.job.at) <= since && self.is_calm_for(PATIENCE);
+        let reasons = self.true_reasons(task, watch, since).filter(|_| is_steady);
+        let Some(reasons) = reasons else { return };
+        let is_true = info.as_ref().is_ok_and(|info| reasons.contains(&info.why.reason.as_str()));
+        let phase = task.phase(self.now());
+        self.findings.check(Invariant::W5, name, is_true, || {
+            let said = info.as_ref().map(|info| (&info.why.reason, &info.why.text));
+            format!("is {phase:?}, so one of {reasons:?}, and `why` says {said:?}")
+        });
+    }
+
+    /// The reasons that were true at some time from `since` on; none if the model cannot tell.
+    fn true_reasons(&self, task: &Facts, watch: &Watch, since: Nanos) -> Option<Vec<&'static str>> {
+        let now = self.now();
+        let phase = task.phase(now);
+        let may_time_out = task.may_have_timed_out(now) && task.retries == 0;
+        let is_commanded = task.commanded.is_some();
+        if (may_time_out && phase != Phase::Paused && task.first_step.is_some())
+            || (task.may_be_cancelled && !is_commanded)
+        {
+            return None;
+        }
+        let may_be_full = watch.maybe_full >= since;
+        let mut reasons = match &phase {
+            Phase::Unstarted => return self.reasons_to_wait(task, watch, since),
+            Phase::Paused if task.done.or(task.gave_up).is_some() => return None,
+            Phase::Paused if !task.open.is_empty() => vec!["pausing"],
+            Phase::Paused if may_time_out => vec!["paused", "run_timed_out"],
+            Phase::Paused => vec!["paused"],
+            Phase::InStep(Activity::Working) => vec!["running"],
+            Phase::InStep(Activity::Hanging) => vec!["running", "step_hangs"],
+            Phase::InStep(Activity::Receiving { .. }) => vec!["waits_for_message"],
+            Phase::InStep(Activity::StartingChild) => vec!["waits_for_room"],
+            Phase::InStep(Activity::AwaitingChild(_)) => vec!["waits_for_child"],
+            Phase::Between(_) if task.exit_is_doubtful => return None,
+            Phase::Between(Exit::Sleep(_)) if now < task.due => vec!["sleeping"],
+            Phase::Between(Exit::RetryAfter(_)) if now < task.due => vec!["retry_after"],
+            Phase::Between(Exit::Error | Exit::Dropped { .. }) if now < task.due => {
+                FAILING.to_vec()
+            }
+            Phase::Between(_) if may_be_full => vec!["full", "starting", "moving"],
+            _ => return None,
+        };
+        if task.is_failing && phase != Phase::Paused {
+            reasons.extend(FAILING);
+        }
+        let has_left = task.exit.as_ref().is_some_and(|(_, life)| !self.ready.contains(life));
+        if matches!(phase, Phase::Between(_)) && has_left && may_be_full {
+            reasons.push("full");
+        }
+        Some(reasons)
+    }
+
+    /// The same for a task that has not started.
+    fn reasons_to_wait(
+        &self,
+        task: &Facts,
+        watch: &Watch,
+        since: Nanos,
+    ) -> Option<Vec<&'static str>> {
+        // `run` is refused while the cluster is full, so there is no task to ask about.
+        task.accepted.filter(|_| task.job.queueing.is_some())?;
+        let mut reasons = Vec::new();
+        if task.not_before() > since {
+            reasons.push("waits_for_time");
+        }
+        if task.not_before() <= self.now() {
+            if watch.maybe_limited >= since || task.not_before() > since && task.limit().is_some() {
+                reasons.push("waits_for_limit");
+            }
+            // How long a task may take to start with a free slot is the subject of W2.
+            if watch.maybe_unlimited >= since {
+                reasons.extend(["waits_for_room", "starting", "in_store", "waits_for_store"]);
+            }
+        }
+        Some(reasons)
+    }
+}
