@@ -103,6 +103,22 @@ impl Timeline {
         self.between(from, until).any(|fault| fault.whom == host && stalls.contains(&fault.kind))
     }
 
+    /// The hosts whose pause ended between these times, each with the last moment at which a datagram of `host` reached
+    /// its socket. The kernel keeps such datagrams during a pause, and the process answers them when it resumes.
+    pub(crate) fn buffered(&self, host: &str, from: Nanos, until: Nanos) -> Vec<(&str, Nanos)> {
+        let pauses = self.between(from, until).filter(|fault| fault.kind == FaultKind::Pause);
+        let buffered = pauses.filter_map(|pause| {
+            let resumed = pause.until.filter(|resumed| *resumed <= until)?;
+            let blocks = |fault: &&Happening| {
+                fault.kind != FaultKind::Pause
+                    && fault.unheard.iter().any(|(from, to)| from == host && *to == pause.whom)
+            };
+            let blocked = self.between(resumed, resumed).filter(blocks).map(|fault| fault.from);
+            Some((pause.whom.as_str(), blocked.fold(resumed, Nanos::min)))
+        });
+        buffered.collect()
+    }
+
     /// For how long between these a machine's own clocks did not run.
     pub(crate) fn frozen(&self, host: &str, from: Nanos, until: Nanos) -> Nanos {
         let freezes = self.between(from, until).filter(|fault| fault.kind == FaultKind::Freeze);
@@ -198,5 +214,23 @@ mod tests {
         assert_eq!(timeline.frozen("a", 0, 15 * S), 4 * S);
         assert_eq!(timeline.frozen("a", 8 * S, 21 * S), 2 * S);
         assert_eq!(timeline.frozen("a", 10 * S, 15 * S), 0);
+    }
+
+    #[test]
+    fn a_paused_host_answers_what_arrived_before_the_sender_was_partitioned() {
+        let fault = |kind, whom: &str, from, until| Happening {
+            kind,
+            whom: whom.to_owned(),
+            from,
+            until: Some(until),
+            unheard: vec![("a".to_owned(), "b".to_owned())],
+        };
+        let timeline = |stall| Timeline {
+            happenings: vec![fault(stall, "b", 10, 14), fault(FaultKind::CutOneWay, "a", 13, 30)],
+            ..Timeline::default()
+        };
+        assert_eq!(timeline(FaultKind::Pause).buffered("a", 10, 17), [("b", 13)]);
+        assert_eq!(timeline(FaultKind::Pause).buffered("a", 10, 12), []);
+        assert_eq!(timeline(FaultKind::Suspend).buffered("a", 10, 17), []);
     }
 }

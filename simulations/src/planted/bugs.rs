@@ -138,6 +138,34 @@ const KILLER: &str = "
 killers = { count = 1, steps = [10, 40], back_s = 2 }
 ";
 
+/// Of two nodes, the second to crash has all the tasks of the first.
+const TWO_CRASHES: &str = "
+about = 'two unrelated crashes'
+nodes = 2
+minutes = 2
+finish_minutes = 10
+replicas = 1
+[workload]
+jobs = 100
+max_running = 100
+[tasks]
+count = 0
+[network]
+tick_ms = 20
+[timing]
+gossip_interval_ms = 1000
+[[fault]]
+kind = 'crash'
+at = 70
+lasts = 2
+node = 'n1'
+[[fault]]
+kind = 'crash'
+at = 85
+lasts = 2
+node = 'n2'
+";
+
 /// A release that has renamed a field is rolled out, and rolled back where there is time.
 const RENAMED: &str = "
 [[fault]]
@@ -211,6 +239,7 @@ fn cases() -> Vec<Case> {
         (Bug::KeyFromStep, Invariant::W4, 3, WORKLOAD.to_owned()),
         (Bug::TimeoutBeforeClaim, Invariant::W6, 3, format!("mode = 'external'\n{WORKLOAD}")),
         (Bug::TimeoutFromEnqueue, Invariant::W7, 3, WORKLOAD.to_owned()),
+        (Bug::BystandersWait, Invariant::W2, 3, TWO_CRASHES.to_owned()),
     ]
 }
 
