@@ -86,7 +86,6 @@ pub(crate) trait CheckpointStore: fmt::Debug + Send + Sync + 'static {
 
 /// A change.
 #[derive(Clone, Debug)]
-#[expect(clippy::large_enum_variant, reason = "a write lives only until the disk has it")]
 pub(crate) enum Write {
     /// Keep a checkpoint, instead of those that its line contains. One that is known already, or
     /// contained in one that is, changes nothing.

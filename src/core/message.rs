@@ -22,6 +22,7 @@ use super::votes::{Ballot, Denial};
 /// A message from session to session. Lost with the link; every exchange is repeated or times out.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
+#[allow(clippy::large_enum_variant, reason = "a message is boxed or encoded at once")]
 pub enum Message {
     /// To a third node whose direct link is cut; one hop only.
     Relay {

@@ -32,9 +32,15 @@ pub(super) fn interruptible<T>(
     mut step: impl Future<Output = Result<T>> + Unpin,
 ) -> impl Future<Output = Result<T>> {
     let has_yielded = || STEP.with(|shared| shared.yielded.load(Ordering::Relaxed) > 0);
-    let step = poll_fn(move |cx| match step.poll_unpin(cx) {
-        Poll::Pending if has_yielded() => Poll::Ready(Err(Error::moved())),
-        polled => polled,
+    let step = poll_fn(move |cx| {
+        // Twice: the task's turn may have come after the step polled its own `Cx::leaving`.
+        for _ in 0..2 {
+            match step.poll_unpin(cx) {
+                Poll::Pending if has_yielded() => {}
+                polled => return polled,
+            }
+        }
+        Poll::Ready(Err(Error::moved()))
     });
     STEP.scope(shared, step)
 }
