@@ -34,6 +34,8 @@ let seen = { overview: null, at: -Infinity, skewMs: 0 };
 let stale = null;
 /** The token form is open: `{complaint}`. */
 let locked = null;
+/** Counts the tokens that were given up. @type {number} */
+let locks = 0;
 let spoken = { needsYou: null, at: -Infinity };
 
 function navigate() {
@@ -57,10 +59,13 @@ function focusTitle() {
 
 async function refresh() {
   const asked = route;
+  const locksBefore = locks;
   const due = performance.now() - seen.at >= (asked.view.overviewAgeMs ?? OVERVIEW_AGE_MS);
   try {
     // A refusal waits for the other answers, so that no request outlives its refresh.
     const answers = await Promise.allSettled([asked.view.load(asked), due && get('overview'), rights ?? get('rights')]);
+    // Late answers would give the next token the rights of the last one.
+    if (locks !== locksBefore) return;
     const [data, overview, granted] = answers.map(({ value }) => value);
     if (overview) seen = { overview, at: performance.now(), skewMs: overview.now_unix_ms - Date.now() };
     rights = granted ?? null;
@@ -98,6 +103,7 @@ function lock(complaint) {
   setToken(null);
   document.getElementById('dialog').close();
   locked = { complaint };
+  locks += 1;
   rights = stale = null;
   seen = { overview: null, at: -Infinity, skewMs: 0 };
   route = { ...route, data: null, memory: {} };
