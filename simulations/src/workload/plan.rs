@@ -172,7 +172,7 @@ fn script(rng: &mut SmallRng, depth: u32) -> Script {
         match rng.random_range(0..16) {
             0 | 1 => actions.push(Action::Sleep { seconds: rng.random_range(1..=40) }),
             2 | 3 => {
-                actions.extend([Action::Poll { seconds: rng.random_range(2..=15) }, charge(rng)])
+                actions.extend([Action::Poll { seconds: rng.random_range(2..=15) }, charge(rng)]);
             }
             4 | 5 => actions.push(charge(rng)),
             6 => actions.push(Action::Flaky { times: rng.random_range(1..=4) }),
