@@ -207,6 +207,8 @@ fn cases() -> Vec<Case> {
     let dark = with(CRASH).replace("'crash'", "'power-off'");
     let away = dark.replace("lasts = 10", "lasts = 40");
     let many = with(CORPSE).replace("count = 6", "count = 12");
+    // With free slots: a full cluster with a store can start runs out of order (docs/waiting.md).
+    let stored = format!("mode = 'external'\n{WORKLOAD}").replace("running = 3", "running = 40");
     let killer = format!("replicas = 2\n{BASE}{TASKS}{KILLER}");
     vec![
         (Bug::TakeoverUnheard, Invariant::S2, 3, with(CUT)),
@@ -237,7 +239,7 @@ fn cases() -> Vec<Case> {
         (Bug::AllBlamed, Invariant::V7Work, 3, killer),
         (Bug::FieldsDropped, Invariant::V7Work, 3, with(RENAMED)),
         (Bug::KeyFromStep, Invariant::W4, 3, WORKLOAD.to_owned()),
-        (Bug::TimeoutBeforeClaim, Invariant::W6, 3, format!("mode = 'external'\n{WORKLOAD}")),
+        (Bug::TimeoutBeforeClaim, Invariant::W6, 3, stored),
         (Bug::TimeoutFromEnqueue, Invariant::W7, 3, WORKLOAD.to_owned()),
         (Bug::BystandersWait, Invariant::W2, 3, TWO_CRASHES.to_owned()),
     ]
