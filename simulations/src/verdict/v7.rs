@@ -17,9 +17,10 @@ pub(super) fn judge(verdict: &mut Verdict, record: &Record, around: &Circumstanc
     let count = killers.clone().count();
     for killer in killers {
         let ended = || told.killed.iter().filter(|(_, task)| *task == killer).map(|(life, _)| life);
-        // A task gets a new trial for each other killer that ran beside its trial, which saves that killer a process.
+        // Each further poison task can crash the trial of another task, which costs one more process.
+        let more = count - 1;
         let is_within =
-            ended().count() < PROCESSES + count && told.killed.len() <= PROCESSES * count;
+            ended().count() <= PROCESSES + more && told.killed.len() <= PROCESSES * count + more;
         verdict.check(Invariant::V7Processes, is_within, || {
             let lives: Vec<String> = ended().map(ToString::to_string).collect();
             format!("{killer} ended {}, of {} processes", lives.join(", "), told.killed.len())
