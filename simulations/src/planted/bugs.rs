@@ -40,11 +40,8 @@ a = ['n1']
 lasts = 15
 ";
 
-/// Who was cut off hears one of the others before the other one.
+/// All three nodes are isolated. Two reconnect, and neither has news of the third.
 const HALF_HEALED: &str = "
-[network]
-latency_ms = [1, 240]
-loss = 0.2
 [[fault]]
 kind = 'cut'
 at = 10
@@ -54,8 +51,7 @@ lasts = 12
 [[fault]]
 kind = 'cut'
 at = 10
-a = ['n1']
-b = ['n3']
+a = ['n3']
 lasts = 30
 ";
 
@@ -138,7 +134,7 @@ const KILLER: &str = "
 killers = { count = 1, steps = [10, 40], back_s = 2 }
 ";
 
-/// Of two nodes, the second to crash has all the tasks of the first.
+/// Two nodes crash in turn. The second has all the tasks of the first by then.
 const TWO_CRASHES: &str = "
 about = 'two unrelated crashes'
 nodes = 2
@@ -207,12 +203,11 @@ fn cases() -> Vec<Case> {
     let dark = with(CRASH).replace("'crash'", "'power-off'");
     let away = dark.replace("lasts = 10", "lasts = 40");
     let many = with(CORPSE).replace("count = 6", "count = 12");
-    // With free slots: a full cluster with a store can start runs out of order (docs/waiting.md).
-    let stored = format!("mode = 'external'\n{WORKLOAD}").replace("running = 3", "running = 40");
+    let stored = format!("mode = 'external'\n{WORKLOAD}");
     let killer = format!("replicas = 2\n{BASE}{TASKS}{KILLER}");
     vec![
         (Bug::TakeoverUnheard, Invariant::S2, 3, with(CUT)),
-        (Bug::SilenceWhileIsolated, Invariant::S2, 10, with(HALF_HEALED)),
+        (Bug::SilenceWhileIsolated, Invariant::S2, 3, with(HALF_HEALED)),
         (Bug::NeverSilent, Invariant::L5, 3, dark),
         (Bug::NeverSilent, Invariant::H5, 3, away),
         (Bug::PhiAlone, Invariant::S3, 3, patient),
