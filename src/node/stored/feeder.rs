@@ -32,6 +32,9 @@ const BEAT: Duration = Duration::from_secs(1);
 const AT_ONCE: usize = 256;
 /// Every so many beats the runs that nobody holds are looked at again, in case gossip has dropped one.
 const REVIEW: u32 = 60;
+/// The same review, this many beats after a failed poll. That poll may still reach the store, and assign runs to this
+/// node that the node never learns of.
+const REVIEW_AFTER_FAILURE: u32 = 4;
 /// The first and the longest pause before a run that no node has taken is offered again.
 const AGAIN: [Duration; 2] = [Duration::from_millis(20), Duration::from_secs(1)];
 /// The cluster has so long to answer.
@@ -52,14 +55,33 @@ pub(super) struct Feeder {
 struct Placing {
     /// Each with the time since when.
     kinds: BTreeMap<Name, (Kind, Instant)>,
-    tasks: JoinSet<Name>,
+    tasks: JoinSet<(Name, Option<Placed>)>,
+}
+
+/// The result of offering a run to the cluster.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Placed {
+    /// The cluster has the run.
+    Taken,
+    /// The run has lost its slot to another task. If this node kept the run, other nodes would give
+    /// their next free slots to tasks that are behind it in the queue.
+    NoSlot,
+}
+
+impl Placing {
+    /// Forgets a run. If the run has no slot, the next poll returns it to the store, which offers it
+    /// first to any node with capacity.
+    fn finish(&mut self, (name, placed): (Name, Option<Placed>), poll: &mut Poll) {
+        self.kinds.remove(&name);
+        poll.again |= placed == Some(Placed::NoSlot);
+    }
 }
 
 /// The feeder's memory from beat to beat.
 #[derive(Default)]
 struct Beats {
     absences: Absences,
-    count: u32,
+    until_review: u32,
     /// The last beat that was answered: when it was sent, and the store's generation.
     last: Option<(Time, u64)>,
 }
@@ -78,7 +100,7 @@ impl Feeder {
         let mut has_more = true;
         loop {
             while let Some(placed) = placing.tasks.try_join_next() {
-                placing.kinds.remove(&placed.ok()?);
+                placing.finish(placed.ok()?, &mut poll);
             }
             poll.beat = Instant::now() >= next_beat;
             (poll.room, poll.kinds) = self.room(&placing).await?;
@@ -101,7 +123,10 @@ impl Feeder {
                             self.beat(&mut beats, polled.beats, heard, &mut poll).await?;
                         }
                     }
-                    Err(_) => (poll.again, next_work) = (true, None),
+                    Err(_) => {
+                        (poll.again, next_work) = (true, None);
+                        beats.until_review = REVIEW_AFTER_FAILURE;
+                    }
                 }
             }
             let is_placing = !placing.tasks.is_empty();
@@ -113,7 +138,7 @@ impl Feeder {
                     (has_more, next_work) = (true, None);
                 }
                 placed = placing.tasks.join_next(), if is_placing && has_more => {
-                    placing.kinds.remove(&placed?.ok()?);
+                    placing.finish(placed?.ok()?, &mut poll);
                 }
                 () = self.freed.notified(), if has_more => {}
                 () = changed(&mut views), if has_more && poll.room == 0 => {}
@@ -154,9 +179,8 @@ impl Feeder {
         let last = state.last.replace((sent, generation));
         let has_failed_over = last.is_some_and(|(_, before)| before != generation);
         let was_absent = last.is_some_and(|(before, _)| sent.since(before) >= BEAT * 2);
-        state.count = state.count.wrapping_add(1);
-        (next.evict, next.again) =
-            (roll.evict, has_failed_over || state.count.is_multiple_of(REVIEW));
+        state.until_review = state.until_review.checked_sub(1).unwrap_or(REVIEW - 1);
+        (next.evict, next.again) = (roll.evict, has_failed_over || state.until_review == 0);
         if has_failed_over || was_absent || roll.is_cut {
             // A task in a long step writes nothing, and would not learn that it has been given away.
             self.read(|control| control.runner.check_holds()).await?;
@@ -174,10 +198,7 @@ impl Feeder {
             Ok(spec) => {
                 placing.kinds.insert(name.clone(), (spec.kind.clone(), Instant::now()));
                 let feeder = self.clone();
-                placing.tasks.spawn(async move {
-                    feeder.place(spec).await;
-                    name
-                });
+                placing.tasks.spawn(async move { (name, feeder.place(spec).await) });
             }
             Err(why) => {
                 tracing::error!(target: "handover::store", %name, "a task of the store cannot start, and has failed: {why}");
@@ -189,27 +210,38 @@ impl Feeder {
         }
     }
 
-    /// Returns when the cluster has the run, or this node has ended.
-    async fn place(&self, spec: Spec) -> Option<()> {
-        let mut pause = AGAIN[0];
+    /// Offers a run to the cluster, with backoff. None if this node has ended.
+    async fn place(&self, spec: Spec) -> Option<Placed> {
+        let (mut pause, began) = (AGAIN[0], Instant::now());
         loop {
             match self.board.registry.get(&spec.name) {
                 Some(entry) if entry.run.uuid != spec.run.uuid => {
                     self.clear_away(entry, &spec).await;
                 }
-                Some(entry) if !entry.state.is_ended() => return Some(()),
-                Some(entry) if self.store_end(&entry, &spec.kind).await? => return Some(()),
+                Some(entry) if !entry.state.is_ended() => return Some(Placed::Taken),
+                Some(entry) if self.store_end(&entry, &spec.kind).await? => {
+                    return Some(Placed::Taken);
+                }
                 _ => {}
             }
             let run = self.request(|reply| Command::Run { spec: spec.clone(), again: true, reply });
             if let Ok(answer) = timeout(PATIENCE, run).await
                 && answer?.is_ok_and(|run| run.uuid == spec.run.uuid)
             {
-                return Some(());
+                return Some(Placed::Taken);
+            }
+            // A node with capacity keeps the run: its next poll would only fetch the run again.
+            if began.elapsed() >= BEAT && !self.has_slot_for(spec.kind.clone()).await? {
+                return Some(Placed::NoSlot);
             }
             sleep(pause).await;
             pause = (pause * 2).min(AGAIN[1]);
         }
+    }
+
+    async fn has_slot_for(&self, kind: Kind) -> Option<bool> {
+        let (_, kinds) = self.read(|control| control.machine.room_in(Mode::External)).await?;
+        Some(kinds.iter().any(|(of, slots)| *of == kind && *slots > 0))
     }
 
     /// Cancels an earlier run that stands still in the way. The store has ended it, and it writes nothing to learn of that.
