@@ -367,7 +367,7 @@ impl<T> Handle<T> {
     /// Goes on with a run that has failed, from its last kept state: after a fatal error, or when its retries had run
     /// out. It is the same run, so that [`Cx::effect_key`](crate::Cx::effect_key) gives each effect
     /// the key that it had, and its retries begin afresh. Returns when the run is about to go on, on this node if it can;
-    /// a run that somebody else has retried is left alone.
+    /// a run that another caller has retried is left alone. A retry lifts a pause from before the failure.
     ///
     /// The last state is kept for [`Timing::retention`](crate::Timing::retention), also while nodes are replaced: mend the
     /// code, deploy it, and retry. A run that failed on a node of the first release has no last state.
@@ -396,6 +396,11 @@ impl<T> Handle<T> {
                         "the task has not failed, it is {state}{colon}{note}; `resume` has it go on"
                     );
                     return Err(HandleError::Refused(text));
+                }
+                // `run` has just joined a failed run of the store, and gossip has yet to learn of the failure.
+                _ if self.node.has_failed_in_store(&name, run.uuid).await => {
+                    sleep(RETRY).await;
+                    continue;
                 }
                 // It goes on: somebody else has retried it.
                 _ => return Ok(()),

@@ -178,6 +178,14 @@ impl Node {
         }
     }
 
+    /// Whether the store has this run as failed. False without a store, or without its answer.
+    pub(in crate::node) async fn has_failed_in_store(&self, name: &Name, run: Uuid) -> bool {
+        let is_failed =
+            |it: Record| it.run == run && matches!(it.stage, Stage::Ended(End::Failed(_)));
+        self.0.store.is_some()
+            && self.record_of(name, Some(run)).await.is_ok_and(|it| it.is_some_and(is_failed))
+    }
+
     /// Whether gossip knows this run of a name, or any.
     fn knows(&self, name: &Name, run: Option<Uuid>) -> bool {
         self.registry().get(name).is_some_and(|entry| run.is_none_or(|run| entry.run.uuid == run))

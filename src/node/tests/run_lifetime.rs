@@ -1,4 +1,4 @@
-//! What a run keeps through queues, moves and restarts: its time limit and its idempotency keys.
+//! A run keeps its time limit and its idempotency keys through queues, moves and restarts.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -189,6 +189,23 @@ async fn retried_run_keeps_its_key_and_no_limit_through_a_restart_and_rerun_has_
     until_reason(&c, "export", "cancelled").await;
     c.enqueue::<Site>("export", Does::Steps, Enqueue::default().again()).await.unwrap();
     until("the next run has another key", || site.distinct_keys("export") == 2).await;
+    c.close().await;
+}
+
+#[tokio::test]
+async fn retry_right_after_run_resumes_a_failed_run_that_only_the_store_knows() {
+    let site = Site::new(true);
+    let a = site.node("a", None).await;
+    a.run::<Site>("export", Does::Steps).await.unwrap();
+    site.makes_attempts("export", 2).await;
+    a.leave().await.unwrap();
+    site.two_hours_pass();
+    let b = site.node("b", None).await;
+    until_reason(&b, "export", "run_timed_out").await;
+    b.leave().await.unwrap();
+    let c = site.node("c", None).await;
+    c.run::<Site>("export", Does::Steps).await.unwrap().retry().await.unwrap();
+    site.makes_attempts("export", 2).await;
     c.close().await;
 }
 

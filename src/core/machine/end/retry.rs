@@ -7,7 +7,7 @@ use super::local::{Caller, Local, Purpose};
 use super::recover::transfer_time;
 use super::task::Task;
 use crate::rules::branch::Header;
-use crate::rules::claim::Phase;
+use crate::rules::claim::{Phase, Want};
 use crate::rules::ids::RunId;
 use crate::rules::io::{CallError, Cause};
 use crate::rules::record::NodeState;
@@ -58,6 +58,10 @@ impl Task {
             true => Purpose::Run,
             false => Purpose::Custody,
         };
+        // A failed run accepts neither pause nor resume, so this pause is from before the failure.
+        if let Some(pause) = self.desired_of(run).filter(|desired| desired.want == Want::Pause) {
+            self.overrule(env, pause.clone(), Want::Run);
+        }
         let failed = self.claims.ended().map(|failed| failed.epoch);
         self.claim(env, spec.clone(), Cause::Unparked, purpose);
         if let Some(local) = &mut self.local {

@@ -99,14 +99,19 @@ impl Task {
             && known.want != want
             && known.want != Want::Cancel
         {
-            let (version, writer) = (known.version.saturating_add(1), env.config.me.clone());
-            let later = Desired { version, writer, want, ..known.clone() };
-            env.push(Action::PublishDesired(later.clone()));
-            self.learn_desired(env, later);
+            self.overrule(env, known.clone(), want);
         }
         if let Some(desired) = self.desired.as_deref().cloned() {
             env.send(from, Message::Desired { desired });
         }
+    }
+
+    /// Replaces a known command by a later one from this node.
+    pub(super) fn overrule(&mut self, env: &mut Env, known: Desired, want: Want) {
+        let (version, writer) = (known.version.saturating_add(1), env.config.me.clone());
+        let later = Desired { version, writer, want, ..known };
+        env.push(Action::PublishDesired(later.clone()));
+        self.learn_desired(env, later);
     }
 
     /// What a peer knows to be wanted: whoever gave that order here may go now.

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use super::rules_claims::short;
 use super::world::{Disk, Setup, Trip, World, name};
-use crate::rules::claim::{Phase, Want};
+use crate::rules::claim::{Desired, Phase, Want};
 use crate::rules::ids::SessionId;
 use crate::rules::io::{Action, CallError, Event};
+use crate::rules::message::Message;
 
 const S: Duration = Duration::from_secs(1);
 
@@ -54,6 +55,22 @@ fn a_run_whose_retries_ran_out_goes_on_from_its_last_state_when_somebody_retries
             world.run_for(S * 5);
             assert!(world.stretches.last().unwrap().from_seq + 3 >= goes_on, "seed {seed}");
         }
+    }
+}
+
+#[test]
+fn pause_that_came_too_late_for_the_last_attempt_does_not_stop_the_retry() {
+    for seed in 0..4 {
+        let (mut world, owner, others, done) = failed(seed, &Setup::default());
+        let (run, writer) = (world.owner(&owner, "a").unwrap().run, others[1].clone());
+        let desired = Desired { name: name("a"), run, version: 1, writer, want: Want::Pause };
+        for to in [&owner, &others[0]] {
+            let (from, message) = (others[1].clone(), Message::Desire { desired: desired.clone() });
+            world.give(to, Event::Message { from, message });
+        }
+        world.run_for(S);
+        let at = if seed % 2 == 0 { &owner } else { &others[0] };
+        assert_goes_on(&mut world, at, done, &format!("seed {seed}"));
     }
 }
 
