@@ -49,7 +49,10 @@ impl Model {
             let is_eligible = phase == Phase::Unstarted && self.may_start(task);
             watch.eligible = since(watch.eligible, is_eligible && task.accepted.is_some());
             watch.overtaken.take_if(|_| phase != Phase::Unstarted || !is_calm);
-            self.note_capacity(watch, task, is_free);
+            if !is_free {
+                watch.maybe_full = now;
+            }
+            self.note_limit(watch, task);
             if let Some(((invariant, what), since)) = owed.zip(watch.owed) {
                 self.findings.check(invariant, name, now < since + PATIENCE, || {
                     let (since, reason) = (seconds(since), &task.reason);
@@ -73,11 +76,8 @@ impl Model {
         }
     }
 
-    fn note_capacity(&self, watch: &mut Watch, task: &Facts, is_free: bool) {
+    pub(super) fn note_limit(&self, watch: &mut Watch, task: &Facts) {
         let now = self.now();
-        if !is_free {
-            watch.maybe_full = now;
-        }
         // A task that has left the queue has a place of its limit before its first step.
         let may_have_place =
             |it: &&Facts| it.may_be_under_way(now) || (it.end.is_none() && it.not_before() <= now);
@@ -108,7 +108,7 @@ impl Model {
         task.not_before() <= now && task.limit().is_none_or(has_place)
     }
 
-    /// What the library owes a task now, and the invariant that says so.
+    /// The progress that the library owes a task now, and the invariant that says so.
     fn owed(
         &self,
         task: &Facts,

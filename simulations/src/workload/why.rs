@@ -65,6 +65,8 @@ impl Model {
             Phase::Between(Exit::Error | Exit::Dropped { .. }) if now < task.due => {
                 FAILING.to_vec()
             }
+            // The answer may be from just before the step was due.
+            Phase::Between(_) if since < task.due => return None,
             Phase::Between(_) if may_be_full => vec!["full", "starting", "moving"],
             _ => return None,
         };
@@ -92,12 +94,17 @@ impl Model {
             reasons.push("waits_for_time");
         }
         if task.not_before() <= self.now() {
+            // The watch is a second old at most.
+            let mut watch = watch.clone();
+            self.note_limit(&mut watch, task);
             if watch.maybe_limited >= since || task.not_before() > since && task.limit().is_some() {
                 reasons.push("waits_for_limit");
             }
             // How long a task may take to start with a free slot is the subject of W2.
             if watch.maybe_unlimited >= since {
                 reasons.extend(["waits_for_room", "starting", "in_store", "waits_for_store"]);
+                // Its first step may be about to begin.
+                reasons.push("running");
             }
         }
         Some(reasons)
