@@ -1,4 +1,4 @@
-//! What releases wrote to other nodes and to disks, as files in `tests/fixtures/v1`. Every later
+//! The bytes that releases wrote to other nodes and to disks, as files in `tests/fixtures/v1`. Every later
 //! build reads these bytes, and writes the same bytes for the same values: a release shares
 //! clusters with later builds, and reads their files after a rollback.
 //!

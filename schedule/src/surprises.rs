@@ -20,9 +20,9 @@ const MONTHS: [(&str, u16); 12] = [
 /// A field of an expression, up to the weekday.
 struct Field {
     name: &'static str,
-    /// What a step counts.
+    /// The unit of a step in this field, such as minutes.
     unit: &'static str,
-    /// What a step starts again with.
+    /// The period after which the steps start again, such as the hour.
     cycle: &'static str,
     first: u16,
     len: u16,

@@ -55,7 +55,7 @@ pub struct Progress {
     pub note: String,
 }
 
-/// What `Task::run_timeout` has to know of a run. It travels with the checkpoints, because nothing
+/// The start of a run, for `Task::run_timeout`. It travels with the checkpoints, because nothing
 /// else of a run both changes after the `enqueue` and survives a restart of all nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunStart {

@@ -19,7 +19,7 @@ pub const SLOTS: usize = 16;
 /// large one, and the window is exceeded by one state at most.
 #[derive(Clone, Debug)]
 pub struct TransferWindow {
-    /// What a transfer is charged beside its state, for its messages and claims.
+    /// The bytes that a transfer is charged beside its state, for its messages and claims.
     overhead: usize,
     charged: BTreeMap<Name, usize>,
     used: usize,

@@ -1,4 +1,4 @@
-//! What the control loop tells a task's loop: orders and the permit.
+//! The control loop's signals to a task's loop: commands and the permit.
 
 use std::future::poll_fn;
 use std::pin::pin;

@@ -18,7 +18,7 @@ const RESERVATION: Duration = Duration::from_millis(10);
 /// A slot waits at most this long for an external store, which may hang.
 const STORE: Duration = Duration::from_millis(50);
 
-/// What waiting for a slot costs a task. Slots are reserved in this order.
+/// The cost to a task of waiting for a slot. Slots are reserved in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Urgency {
     /// The task may begin no further step, so the wait is part of its gap.

@@ -1,4 +1,4 @@
-//! What is known of one task, from its own code and from the client's calls.
+//! The facts about one task, from its own code and from the client's calls.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,7 +8,7 @@ use super::script::{BACKOFF, RUN_TIMEOUT};
 use crate::fabric::{Nanos, nanos};
 use crate::observer::Life;
 
-/// What an open step does.
+/// The activity of an open step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Activity {
     Working,

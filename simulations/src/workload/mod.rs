@@ -79,7 +79,7 @@ impl Settings {
     }
 }
 
-/// What the world and all processes share of a workload.
+/// The state of a workload, shared by the world and all processes.
 pub(crate) struct Workload {
     settings: Settings,
     fabric: Arc<Fabric>,

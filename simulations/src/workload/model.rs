@@ -26,7 +26,7 @@ pub(super) struct Cluster {
     pub(super) stop_grace: Nanos,
 }
 
-/// What the outside world remembers of a task's present action. Unlike the task's state, a crash
+/// The outside world's record of a task's present action. Unlike the task's state, a crash
 /// does not roll it back.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Visit {

@@ -1,4 +1,4 @@
-//! What a seed draws: jobs, their scripts, and the operator's commands.
+//! The plan that a seed draws: jobs, their scripts, and the operator's commands.
 
 use std::ops::RangeInclusive;
 
@@ -99,7 +99,7 @@ pub(super) struct Queueing {
     pub(super) limit: Option<(&'static str, u32)>,
 }
 
-/// What the operator does to a job. Failed tasks are retried in any case.
+/// The operator's action on a job. Failed tasks are retried in any case.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Intervention {
     /// Counted from the first step. Without `lasts` the task is never resumed.

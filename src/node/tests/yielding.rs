@@ -7,7 +7,7 @@ use super::*;
 use crate::error::Result;
 use crate::{Enqueue, Retry};
 
-/// What the tasks of a test have done, in order.
+/// The actions of a test's tasks, in order.
 #[derive(Clone, Default)]
 struct Log(Arc<Mutex<Vec<String>>>);
 

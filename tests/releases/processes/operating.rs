@@ -20,7 +20,7 @@ use crate::talk::Talker;
 use crate::workers::Workers;
 use crate::written;
 
-/// What a recording is made of. A replay takes its steps from the recording.
+/// The inputs of a recording. A replay takes its steps from the recording.
 ///
 /// A step is a request, with `as TOKEN` unless it has the change token, or a command. `!` marks a
 /// step that changes something and is sent once; others are repeated until the answer matches.

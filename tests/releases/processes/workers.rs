@@ -11,7 +11,7 @@ use crate::{assert_understood, written};
 
 pub const SCHEDULE: &str = "schedule/tick";
 
-/// What the workers of a cluster share.
+/// The settings that the workers of a cluster share.
 pub struct Workers {
     pub place: Place,
     /// None: the nodes keep a queue, and have data directories.

@@ -31,7 +31,7 @@ struct Options {
     /// The label of the program's revision.
     #[arg(long)]
     revision: String,
-    /// What the cluster's key is derived from.
+    /// The text from which the cluster's key is derived.
     #[arg(long)]
     secret: String,
     /// Where checkpoints are kept.

@@ -177,7 +177,7 @@ fn a_task_that_a_message_crashes_costs_three_processes() {
 /// A kill from outside comes first, so nothing tells the poison task from the other suspects beforehand.
 #[test]
 fn a_task_that_crashes_within_a_second_among_50_suspects_costs_three_processes() {
-    // Of three nodes, a sixth of all tasks is in both processes.
+    // With three nodes, a sixth of all tasks is in both processes.
     for (n, durable, all) in [(1, true, 50), (3, false, 300)] {
         for (after, percent) in [(S, 100), (S, 40), (MS * 500, 100), (MS * 10, 100)] {
             let what = format!("{n} nodes, after {after:?}, after {percent}% of the suspects");
