@@ -60,6 +60,11 @@ impl Queue {
         self.cancelled.iter().rfind(|(of, ..)| of == name).map(|(_, run, kind)| (*run, kind))
     }
 
+    /// The runs that were cancelled while they waited, oldest first.
+    pub fn cancelled_runs(&self) -> impl Iterator<Item = (&Name, Uuid)> {
+        self.cancelled.iter().map(|(name, run, _)| (name, *run))
+    }
+
     /// Whether a limit keeps a task waiting.
     pub fn is_blocked(&self, waiter: &Waiter) -> bool {
         let under_way = |key| self.under_way.get(key).map_or(0, BTreeMap::len);

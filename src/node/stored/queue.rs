@@ -13,11 +13,12 @@ use uuid::Uuid;
 
 use crate::error::Result;
 use crate::node::Node;
+use crate::node::command::Command;
 use crate::node::error::RunError;
 use crate::node::mail::PATIENCE;
 use crate::post::Request;
 use crate::registry::Entry;
-use crate::rules::claim::Spec;
+use crate::rules::claim::{Spec, Want};
 use crate::rules::ids::{Kind, Name, RunId};
 use crate::rules::queue::{Queue, Waiter};
 use crate::store::{End, Limit, Record, Stage, Waits, Work};
@@ -44,6 +45,9 @@ pub(in crate::node) struct Kept {
     /// Answered in the next step, which begins once a replica has the change. They are dropped with a state that is.
     #[serde(skip)]
     unanswered: Vec<Request<Ask>>,
+    /// When the cancelled runs were last compared with the registry.
+    #[serde(skip)]
+    cancellations_checked: Option<Instant>,
 }
 
 /// A question about a name, after a change or without one. Repeating it is harmless.
@@ -100,6 +104,7 @@ impl Task for Keeper {
             }
             if is_look {
                 changes = changes.resubscribe();
+                kept.repeat_cancellations(&node).await;
                 let Some(pause) = kept.start_due(cx, &node).await else { break };
                 (looked, next_look) = (Instant::now(), Instant::now() + pause);
             }
@@ -181,6 +186,22 @@ impl Kept {
         };
         let answer = waiting.or(started).or_else(cancelled);
         request.answer(answer);
+    }
+
+    /// Cancels the runs that the other side of a partition started while this side cancelled them.
+    async fn repeat_cancellations(&mut self, node: &Node) {
+        if self.cancellations_checked.is_some_and(|at| at.elapsed() < LOOK[1]) {
+            return;
+        }
+        self.cancellations_checked = Some(Instant::now());
+        let live = self.queue.cancelled_runs().filter_map(|(name, run)| {
+            node.registry().get(name).filter(|it| it.run.uuid == run && !it.state.is_ended())
+        });
+        for Entry { name, run, .. } in live.take(AT_ONCE).collect::<Vec<_>>() {
+            let cancel = |reply| Command::Want { name, run: Some(run), want: Want::Cancel, reply };
+            // The queue does not wait for a slow owner: the next check finds the run again.
+            let _ = timeout(LOOK[0], node.call(cancel)).await;
+        }
     }
 
     /// Starts what may start. Returns the time until the next look; none if the queue has changed, or has to move.

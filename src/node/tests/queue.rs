@@ -76,6 +76,28 @@ async fn a_limit_holds_in_the_whole_cluster() {
     tokio::join!(a.close(), b.close());
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cancelled_task_that_the_other_side_of_a_partition_started_is_cancelled_again() {
+    use crate::rules::{
+        claim::Spec,
+        ids::{Kind, Name},
+    };
+
+    let [a, b] = cluster(NodeBuilder::queue).await;
+    let later = Enqueue::default().after(Duration::from_secs(3600));
+    a.enqueue::<Count>("job", ENDLESS, later).await.unwrap();
+    let run = until_reason(&a, "job", "waits_for_time").await.run;
+    a.task("job").cancel().await.unwrap();
+    // The other side's copy of the queue would start the run in this way.
+    let (name, kind) = (Name::new("job").unwrap(), Kind::new(Count::KIND).unwrap());
+    let args = b.0.kinds.encode_args(&ENDLESS).unwrap();
+    b.place(Spec { name, run, kind, args, nodes: None }, true).await.unwrap();
+    let is_cancelled =
+        || b.registry().get("job").is_some_and(|it| it.state == TaskState::Cancelled);
+    until("the run is cancelled", is_cancelled).await;
+    tokio::join!(a.close(), b.close());
+}
+
 /// `WAITING=10000` is the figure in docs/performance.md.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_of_many_runs_once_and_an_empty_queue_is_no_loss() {
