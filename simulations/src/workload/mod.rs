@@ -198,9 +198,18 @@ fn schedules() -> Schedules {
 
 /// To the model, the schedule's next run is a job that is enqueued at its time.
 fn expect_scheduled_run(model: &mut Model) {
-    let at = (model.now() / MINUTE + 1) * MINUTE;
-    let Ok(time) = Timestamp::from_millisecond(clock::wall_ms(at, 0) as i64) else { return };
-    model.tasks.entry(format!("report/{time}")).or_insert_with(|| {
+    let name_of = |at| {
+        let time = Timestamp::from_millisecond(clock::wall_ms(at, 0) as i64).ok()?;
+        Some(format!("report/{time}"))
+    };
+    let last = model.now() / MINUTE * MINUTE;
+    let may_be_lost = model.health.store_forgets && model.now() < last + GOSSIP;
+    if let Some(task) = name_of(last).and_then(|name| model.tasks.get_mut(&name)) {
+        task.may_be_lost |= may_be_lost;
+    }
+    let at = last + MINUTE;
+    let Some(name) = name_of(at) else { return };
+    model.tasks.entry(name).or_insert_with(|| {
         let queueing = Some(Queueing::default());
         let job = Job { at, script: Script::scheduled(), queueing, ..Job::default() };
         Facts { job, accepted: Some(at), ..Facts::default() }

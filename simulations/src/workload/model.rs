@@ -379,6 +379,12 @@ impl Model {
         if !self.health.is_calm_since(asked) || info.as_ref().is_err_and(is_lost_request) {
             return false;
         }
+        let is_unknown = matches!(info, Err(HandleError::Unknown));
+        let is_lost = |task: &Facts| task.may_be_lost && task.first_step.is_none();
+        if is_unknown && self.tasks.get(name).is_some_and(is_lost) {
+            self.tasks.remove(name);
+            return false;
+        }
         self.check_why(name, asked, info);
         let (now, Ok(info), Some(task)) = (self.now(), info, self.tasks.get_mut(name)) else {
             return false;

@@ -6,7 +6,7 @@ use std::cmp::Reverse;
 use super::facts::{Activity, End, Ending, Facts, Phase};
 use super::model::Model;
 use super::script::STEP_TIMEOUT;
-use super::{GOSSIP, PATIENCE};
+use super::{GOSSIP, PATIENCE, SECOND};
 use crate::fabric::{Nanos, nanos};
 use crate::verdict::{Invariant, seconds};
 
@@ -48,7 +48,11 @@ impl Model {
             watch.owed = since(watch.owed, owed.is_some()).map(|since| since.max(task.changed));
             let is_eligible = phase == Phase::Unstarted && self.may_start(task);
             watch.eligible = since(watch.eligible, is_eligible && task.accepted.is_some());
-            watch.overtaken.take_if(|_| phase != Phase::Unstarted || !is_calm);
+            // A task that started with the overtaker may have taken the last place of the limit.
+            let was_limited = |at: Nanos| !is_eligible && now <= at + 2 * SECOND;
+            watch
+                .overtaken
+                .take_if(|(at, _)| phase != Phase::Unstarted || !is_calm || was_limited(*at));
             if !is_free {
                 watch.maybe_full = now;
             }
