@@ -9,9 +9,9 @@ use super::ids::Name;
 /// fit into a link's queue.
 pub const BYTES: usize = 16 << 20;
 
-/// How many small states are in transfer at once by default. More would add to each task's gap
-/// and move no more tasks a second: the processor is the limit.
-pub const SLOTS: usize = 16;
+/// How many small states are in transfer at once by default. With 16, a drain on two cores is a
+/// third shorter, and the longest gaps are twice as long.
+pub const SLOTS: usize = 8;
 
 /// The transfers under way, by their bytes.
 ///

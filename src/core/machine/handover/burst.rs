@@ -1,5 +1,6 @@
-//! A drain begins with an offer and a commit of every task. A task that stopped then would wait
-//! behind all those messages, so transfers are paused until the peers have answered (Rule 18).
+//! A drain begins with an offer and a commit of every task, and gossip then spreads a claim for each
+//! offer. A task that stopped meanwhile would wait behind all that work, so transfers are paused
+//! (Rule 18).
 
 use std::time::Duration;
 
@@ -7,63 +8,42 @@ use super::Env;
 use crate::rules::io::Action;
 use crate::rules::time::Time;
 
-/// A peer answers this many messages within a few milliseconds.
+/// A peer answers this many offers within a few milliseconds.
 const FEW: usize = 32;
-/// Answers that are still missing this long after the last offer or its answer may never come.
-const PATIENCE: Duration = Duration::from_millis(300);
+/// Transfers resume this long after the last offer or answer of a burst. Gossip has spread the
+/// claims by then, and answers that are still missing may never come.
+const AFTERMATH: Duration = Duration::from_millis(300);
 
-/// An estimate of what peers have yet to answer. A wrong count costs time and nothing else.
+/// An estimate of the offers that peers have yet to answer. A wrong count only costs time.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Burst {
     offers: usize,
-    /// Counted while transfers are paused.
-    checkpoints: usize,
-    /// When an offer was last sent or answered.
-    active: Time,
-    pauses: bool,
+    /// Set while transfers are paused.
+    paused_until: Option<Time>,
 }
 
 impl Env {
     pub(super) fn note_offer(&mut self) {
         self.burst.offers += 1;
-        self.burst.active = self.now.at;
-        if self.burst.offers > FEW && !std::mem::replace(&mut self.burst.pauses, true) {
-            self.push(Action::PauseTransfers(true));
-        }
+        self.prolong_burst();
     }
 
     pub(super) fn note_offer_reply(&mut self) {
-        if self.burst.offers > 0 {
-            self.burst.offers -= 1;
-            self.burst.active = self.now.at;
-        }
-        self.end_answered_burst();
-    }
-
-    pub(super) fn note_checkpoint(&mut self) {
-        self.burst.checkpoints += usize::from(self.burst.pauses);
-    }
-
-    pub(super) fn note_checkpoint_reply(&mut self) {
-        self.burst.checkpoints = self.burst.checkpoints.saturating_sub(1);
-        self.end_answered_burst();
+        self.prolong_burst();
+        self.burst.offers = self.burst.offers.saturating_sub(1);
     }
 
     pub(super) fn tick_burst(&mut self) {
-        if self.now.at.since(self.burst.active) >= PATIENCE {
-            self.end_burst();
-        }
-    }
-
-    fn end_answered_burst(&mut self) {
-        if self.burst.pauses && self.burst.offers == 0 && self.burst.checkpoints <= FEW {
-            self.end_burst();
-        }
-    }
-
-    fn end_burst(&mut self) {
-        if std::mem::take(&mut self.burst).pauses {
+        let has_ended = self.burst.paused_until.is_none_or(|until| until <= self.now.at);
+        if has_ended && std::mem::take(&mut self.burst).paused_until.is_some() {
             self.push(Action::PauseTransfers(false));
+        }
+    }
+
+    fn prolong_burst(&mut self) {
+        let until = self.now.at + AFTERMATH;
+        if self.burst.offers > FEW && self.burst.paused_until.replace(until).is_none() {
+            self.push(Action::PauseTransfers(true));
         }
     }
 }

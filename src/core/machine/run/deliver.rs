@@ -61,7 +61,6 @@ impl Task {
         let in_step = runs.map_or(Duration::ZERO, |local| env.now.at.since(local.steps.went_on));
         for (to, claim) in self.receivers_of(header) {
             let (spec, header, state) = (spec.clone(), header.clone(), state.clone());
-            env.note_checkpoint();
             env.send(&to, Message::Checkpoint { claim, spec, header, state, in_step });
         }
     }

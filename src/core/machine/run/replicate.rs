@@ -146,7 +146,6 @@ impl Task {
         result: Result<(), Rejection>,
     ) {
         env.drain_answered(from);
-        env.note_checkpoint_reply();
         let is_of = |gift: &&mut Gift| (gift.header.run, gift.header.position) == (run, position);
         for gift in self.gifts_mut().filter(is_of).filter(|_| result.is_ok()) {
             gift.copies.acknowledge(from, position);

@@ -34,13 +34,14 @@ fn assert_all_moved(world: &mut World, source: &SessionId, within: Duration) {
 }
 
 #[test]
-fn drain_of_many_tasks_pauses_transfers_until_the_offers_are_answered() {
+fn drain_of_many_tasks_pauses_transfers_until_the_offers_are_gossiped() {
     let (mut world, source, setup) = loaded(1);
     join(&mut world, "b", &setup);
     world.run_for(S * 5);
     world.drain(&source, S * 25);
+    world.run_for(MS * 250);
     assert!(world.nodes[&source].pauses_transfers);
-    world.run_for(MS * 50);
+    world.run_for(MS * 250);
     assert!(!world.nodes[&source].pauses_transfers);
     assert_all_moved(&mut world, &source, S * 2);
 }
