@@ -93,7 +93,7 @@ async fn cancelled_task_that_the_other_side_of_a_partition_started_is_cancelled_
     let args = b.0.kinds.encode_args(&ENDLESS).unwrap();
     b.place(Spec { name, run, kind, args, nodes: None }, true).await.unwrap();
     let is_cancelled =
-        || b.registry().get("job").is_some_and(|it| it.state == TaskState::Cancelled);
+        || b.get::<Count>("job").state().is_some_and(|it| it == TaskState::Cancelled);
     until("the run is cancelled", is_cancelled).await;
     tokio::join!(a.close(), b.close());
 }
