@@ -40,19 +40,18 @@ a = ['n1']
 lasts = 15
 ";
 
-/// All three nodes are isolated. Two reconnect, and neither has news of the third.
+/// For four nodes. n1 reconnects to n2 and n4, which have no newer heartbeat of n3 than n1 has.
 const HALF_HEALED: &str = "
+[[fault]]
+kind = 'cut'
+at = 9
+a = ['n3']
+lasts = 30
 [[fault]]
 kind = 'cut'
 at = 10
 a = ['n1']
-b = ['n2']
 lasts = 12
-[[fault]]
-kind = 'cut'
-at = 10
-a = ['n3']
-lasts = 30
 ";
 
 const DRAIN: &str = "
@@ -193,6 +192,7 @@ fn cases() -> Vec<Case> {
     let with = |faults: &str| format!("{BASE}{TASKS}{faults}");
     let brief = |faults: &str| with(faults).replace("[150, 250]", "[100, 120]");
     let patient = with(CUT).replace("silence_floor_ms = 5000", "silence_floor_ms = 10000");
+    let half_healed = with(HALF_HEALED).replace("nodes = 3", "nodes = 4");
     let at_once = with("").replace("arrive_s = 2", "arrive_s = 1\ncallers = 2");
     let long = with(DRAIN).replace("[150, 250]", "[5, 5]\nstep_ms = 9000");
     let quorum = |text: &str| {
@@ -207,7 +207,7 @@ fn cases() -> Vec<Case> {
     let killer = format!("replicas = 2\n{BASE}{TASKS}{KILLER}");
     vec![
         (Bug::TakeoverUnheard, Invariant::S2, 3, with(CUT)),
-        (Bug::SilenceWhileIsolated, Invariant::S2, 3, with(HALF_HEALED)),
+        (Bug::SilenceWhileIsolated, Invariant::S2, 3, half_healed),
         (Bug::NeverSilent, Invariant::L5, 3, dark),
         (Bug::NeverSilent, Invariant::H5, 3, away),
         (Bug::PhiAlone, Invariant::S3, 3, patient),
