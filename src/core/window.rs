@@ -9,9 +9,9 @@ use super::ids::Name;
 /// fit into a link's queue.
 pub const BYTES: usize = 16 << 20;
 
-/// How many small states are in transfer at once by default. With 16, a drain on two cores is a
-/// third shorter, and the longest gaps are twice as long.
-pub const SLOTS: usize = 8;
+/// How many small states are in transfer at once by default. Fewer shorten the longest gaps,
+/// but make tasks queue whose steps end at the same moment.
+pub const SLOTS: usize = 16;
 
 /// The transfers under way, by their bytes.
 ///

@@ -349,7 +349,7 @@ impl NodeBuilder {
         self
     }
 
-    /// How many tasks with small states are handed over at once; at least 1. Default: 8.
+    /// How many tasks with small states are handed over at once; at least 1. Default: 16.
     ///
     /// Transfers are bounded by bytes: one begins while less than 16 MiB are in transfer, and each
     /// counts as its state plus 16 MiB divided by `slots`. A task works on until its turn comes.
