@@ -76,7 +76,7 @@
 //! step that another node has begun again; and after a crash the steps since the last replicated
 //! checkpoint run again. Give effects on the outside a position, [`Cx::effect_key`], or
 //! [`Cx::fence`]. How long each of these windows is stands, as formulas, in section 2.3 of
-//! `docs/protocol.md`.
+//! `docs/internals/protocol.md`.
 //!
 //! # Where to look
 //!

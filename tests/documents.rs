@@ -26,7 +26,7 @@ const FOLDERS: [&str; 11] = [
 /// A file name with one of these endings belongs to this repository, with or without a folder.
 const EXTENSIONS: [&str; 3] = ["md", "rs", "toml"];
 
-/// The numbers that docs/protocol.md defines, in the form in which they are cited: `Rule 12`, `L4`, `section 2.3`.
+/// The numbers that docs/internals/protocol.md defines, in the form in which they are cited: `Rule 12`, `L4`, `section 2.3`.
 struct Numbers(BTreeSet<String>);
 
 impl Numbers {
@@ -244,7 +244,7 @@ fn files() -> Vec<PathBuf> {
 }
 
 fn protocol() -> String {
-    fs::read_to_string(Path::new(ROOT).join("docs/protocol.md")).unwrap()
+    fs::read_to_string(Path::new(ROOT).join("docs/internals/protocol.md")).unwrap()
 }
 
 /// Where a rule is kept: the first file that its paragraph names, and the function, if it names one.
@@ -307,7 +307,8 @@ fn one(line: usize, reference: &str) -> Vec<(usize, String)> {
 
 #[test]
 fn a_link_that_leads_nowhere_is_found() {
-    let page = "[a](protocol.md), [b](https://example.org/gone.md)\n\n[`c`](gone.md#there)";
+    let page =
+        "[a](internals/protocol.md), [b](https://example.org/gone.md)\n\n[`c`](gone.md#there)";
     assert_eq!(dead("docs/page.md", page), one(3, "gone.md"));
     assert_eq!(dead("docs/page.md", "[a]: ../gone.svg"), one(1, "../gone.svg"));
     assert_eq!(dead("docs/page.md", "`[a](shown)`\n```\n[a](gone.md)\n```"), []);
@@ -315,8 +316,9 @@ fn a_link_that_leads_nowhere_is_found() {
 
 #[test]
 fn an_anchor_without_a_heading_is_found() {
-    let page = "[a](protocol.md#23-the-eight-cases) [b](protocol.md#the-ninth-case)";
-    assert_eq!(dead("docs/page.md", page), one(1, "protocol.md#the-ninth-case"));
+    let page =
+        "[a](internals/protocol.md#23-the-eight-cases) [b](internals/protocol.md#the-ninth-case)";
+    assert_eq!(dead("docs/page.md", page), one(1, "internals/protocol.md#the-ninth-case"));
 }
 
 #[test]

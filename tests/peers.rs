@@ -1,5 +1,5 @@
 //! What the test suites of other registries hold them to, in clusters whose network does nothing wrong. The rest is
-//! tested elsewhere: docs/peers.md says where.
+//! tested elsewhere: docs/internals/peers.md says where.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 

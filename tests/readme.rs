@@ -7,9 +7,9 @@
 mod snippets;
 
 const README: &str = include_str!("../README.md");
-const DEPLOYING: &str = include_str!("../docs/deploying.md");
-const NAMES: &str = include_str!("../docs/names.md");
-const OBSERVABILITY: &str = include_str!("../docs/observability.md");
+const DEPLOYING: &str = include_str!("../docs/operations/deploying.md");
+const NAMES: &str = include_str!("../docs/guides/names.md");
+const OBSERVABILITY: &str = include_str!("../docs/operations/observability.md");
 const QUICKSTART: &str = include_str!("../examples/quickstart.rs");
 const SERVICE: &str = include_str!("../examples/service.rs");
 const SNIPPETS: &str = include_str!("fixtures/snippets.rs");
@@ -136,7 +136,7 @@ fn every_event_is_described() {
         assert!(variants.len() > 5, "{variants:?}");
         variants.sort_unstable();
         listed.sort_unstable();
-        assert_eq!(listed, variants, "{name} in docs/observability.md");
+        assert_eq!(listed, variants, "{name} in docs/operations/observability.md");
     }
 }
 
@@ -179,7 +179,8 @@ fn every_metric_is_described_once() {
 /// What looks like the name of a test in a page about what is tested is one, and so is a scenario.
 #[test]
 fn every_test_that_is_named_exists() {
-    let pages = [include_str!("../simulations/README.md"), include_str!("../docs/peers.md")];
+    let pages =
+        [include_str!("../simulations/README.md"), include_str!("../docs/internals/peers.md")];
     let quoted = pages.iter().flat_map(|page| page.split('`').skip(1).step_by(2));
     let named: std::collections::BTreeSet<&str> =
         quoted.filter(|text| text.matches('_').count() > 3 && !text.contains('/')).collect();

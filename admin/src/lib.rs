@@ -1,5 +1,5 @@
 //! An axum router to see and steer a [handover] cluster: JSON, a stream of events, Prometheus text, probes and a page. Any node
-//! answers for the whole cluster. `docs/operating.md` lists the routes; the program `handover` talks to them.
+//! answers for the whole cluster. `docs/operations/operating.md` lists the routes; the program `handover` talks to them.
 //!
 //! ```no_run
 //! # async fn example(node: handover::Node) -> handover::Result<()> {

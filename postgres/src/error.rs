@@ -71,7 +71,7 @@ pub(crate) fn explain(error: &tokio_postgres::Error) -> String {
         };
     };
     let advice = match *refusal.code() {
-        SqlState::INSUFFICIENT_PRIVILEGE => "; grant the rights that docs/postgres.md lists",
+        SqlState::INSUFFICIENT_PRIVILEGE => "; grant the rights that docs/guides/postgres.md lists",
         SqlState::INVALID_SCHEMA_NAME => "; `Postgres::connect` makes the schema",
         SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE | SqlState::READ_ONLY_SQL_TRANSACTION => {
             "; connect to the primary, not to a standby"

@@ -1,5 +1,5 @@
 //! Postgres as the store of a [handover] cluster: the database decides who runs a task, keeps its state, and queues what
-//! waits. `docs/postgres.md` in the repository says what is promised, and how to operate it.
+//! waits. `docs/guides/postgres.md` in the repository says what is promised, and how to operate it.
 //!
 //! ```no_run
 //! # async fn example() -> handover::Result<()> {

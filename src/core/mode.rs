@@ -30,11 +30,11 @@ pub enum Mode {
     /// the other by [`Node::may_next_start`](crate::Node::may_next_start).
     Lonely,
     /// Goes on as long as a majority of the [voters](crate::NodeBuilder::voters) hears it, and begins nothing
-    /// without their votes. No task runs twice, under the assumptions in `docs/protocol.md`, 2.3; where no
+    /// without their votes. No task runs twice, under the assumptions in `docs/internals/protocol.md`, 2.3; where no
     /// majority is left, none runs.
     Quorum,
     /// A [store](crate::NodeBuilder::store) outside of the cluster decides who has a task, and keeps its state. Tasks
-    /// outlive all nodes, and the store refuses each write of a copy that has lost its task. See `docs/postgres.md`.
+    /// outlive all nodes, and the store refuses each write of a copy that has lost its task. See `docs/guides/postgres.md`.
     External,
     /// One that this build does not know: what is held in it is seen, and not taken over (Rule 11).
     Unknown,

@@ -8,7 +8,7 @@ use super::mode::Mode;
 
 pub use self::bounds::Pace;
 
-/// The durations a node lives by. Symbols as in `docs/protocol.md`. All nodes of a cluster should
+/// The durations a node lives by. Symbols as in `docs/internals/protocol.md`. All nodes of a cluster should
 /// have the same; a taker goes by the silence floor that the owner of a task has published.
 ///
 /// ```

@@ -71,7 +71,7 @@ impl later::Public for Verdict {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Obstacle {
-    /// One word for programs, such as `no_taker`. `docs/operating.md` lists them.
+    /// One word for programs, such as `no_taker`. `docs/operations/operating.md` lists them.
     pub reason: String,
     /// How bad it is.
     #[serde(deserialize_with = "later::known")]

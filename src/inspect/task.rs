@@ -74,7 +74,7 @@ pub struct Activity {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Why {
-    /// One word for programs, such as `failing`. `docs/operating.md` lists them; later releases add more.
+    /// One word for programs, such as `failing`. `docs/operations/operating.md` lists them; later releases add more.
     pub reason: String,
     /// One sentence without its subject: "fails for 4 min: connection refused; 13 of 30 attempts, next in 41 s".
     pub text: String,

@@ -1,4 +1,4 @@
-//! The promises of a configuration, in sentences and seconds: `docs/guarantees.md` with the node's own figures.
+//! The promises of a configuration, in sentences and seconds: `docs/reference/guarantees.md` with the node's own figures.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ use crate::rules::machine::OnLostState;
 use crate::rules::mode::{Mode, Voters};
 use crate::rules::timing::{Pace, Timing};
 
-// The parts of the grace period that no setting changes: "Grace period" in `docs/deploying.md`.
+// The parts of the grace period that no setting changes: "Grace period" in `docs/operations/deploying.md`.
 const GOODBYE: Duration = Duration::from_secs(1);
 const BUSY_DISK: Duration = Duration::from_secs(10);
 

@@ -60,7 +60,7 @@ async fn a_closed_pipe_is_quiet_and_a_full_disk_is_not() {
     }
 }
 
-/// Each figure stands in `docs/duplicate-windows.md`, `docs/guarantees.md` or `docs/deploying.md`.
+/// Each figure stands in `docs/duplicate-windows.md`, `docs/reference/guarantees.md` or `docs/operations/deploying.md`.
 #[tokio::test]
 async fn explain_gives_the_figures_of_the_documentation() {
     let explain = async |args: &[&str]| handover(&[&["explain"], args].concat()).exits(0).await;

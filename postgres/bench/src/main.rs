@@ -1,4 +1,4 @@
-//! The figures of "With Postgres" in docs/performance.md. The role must be allowed to make and drop databases called `bench_*`.
+//! The figures of "With Postgres" in docs/reference/performance.md. The role must be allowed to make and drop databases called `bench_*`.
 //!
 //! ```text
 //! cd postgres/bench; SERVER=postgres://postgres@127.0.0.1:5432 cargo run --release -- [queues] [checkpoint] [gaps]

@@ -78,7 +78,7 @@ async fn the_documented_rights_suffice_and_their_lack_is_named() {
     let refused = Postgres::connect(&url).await.unwrap_err().to_string();
     assert!(refused.contains("permission denied") && refused.contains("grant"), "{refused}");
     server.store().await;
-    let manual = include_str!("../../../docs/postgres.md");
+    let manual = include_str!("../../../docs/guides/postgres.md");
     server
         .execute(&manual.lines().filter(|line| line.starts_with("grant ")).collect::<String>())
         .await;
@@ -261,7 +261,7 @@ async fn nodes_that_poll_at_once_keep_a_limit() {
     }
 }
 
-/// `BACKLOG=1000000` is the figure in docs/performance.md.
+/// `BACKLOG=1000000` is the figure in docs/reference/performance.md.
 #[tokio::test]
 async fn a_backlog_that_cannot_start_does_not_slow_a_poll_down() {
     let Some(server) = Server::new().await else { return };

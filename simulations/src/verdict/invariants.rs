@@ -1,4 +1,4 @@
-//! The invariants, by the identifiers of `docs/protocol.md`.
+//! The invariants, by the identifiers of `docs/internals/protocol.md`.
 
 use std::fmt;
 

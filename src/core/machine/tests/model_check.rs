@@ -1,4 +1,4 @@
-//! The machine under a model checker (docs/protocol.md, "What was explored"): every path of three nodes and one
+//! The machine under a model checker (docs/internals/protocol.md, "What was explored"): every path of three nodes and one
 //! task, with a number of faults at any moments.
 
 use std::collections::BTreeSet;

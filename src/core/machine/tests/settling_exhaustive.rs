@@ -118,11 +118,11 @@ fn assert_exactly_one_in_each(cases: Vec<Case>) -> usize {
 
 /// The documents say how much was explored: at least so many states.
 pub(super) fn assert_as_documented(explored: usize, documented: &str) {
-    let protocol = include_str!("../../../../docs/protocol.md");
+    let protocol = include_str!("../../../../docs/internals/protocol.md");
     let documented_there = protocol.contains(&format!("| {documented} |"));
-    assert!(documented_there, "say in docs/protocol.md: {explored} states");
+    assert!(documented_there, "say in docs/internals/protocol.md: {explored} states");
     let least: usize = documented.replace(',', "").parse().unwrap();
-    assert!(explored >= least, "docs/protocol.md promises {least}, not {explored}");
+    assert!(explored >= least, "docs/internals/protocol.md promises {least}, not {explored}");
 }
 
 #[test]

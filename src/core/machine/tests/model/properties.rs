@@ -124,7 +124,7 @@ impl Cluster {
     }
 }
 
-/// By their identifiers in docs/protocol.md, section 3.
+/// By their identifiers in docs/internals/protocol.md, section 3.
 pub(super) fn all() -> Vec<Property<Bound>> {
     vec![
         Property::always("L1", |_, cluster: &Cluster| !cluster.is_settled() || cluster.agrees()),
