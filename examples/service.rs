@@ -18,7 +18,7 @@ struct Count;
 impl Task for Count {
     const KIND: &'static str = "count";
     type Args = u64;
-    type State = u64; // the checkpoint: wherever the task goes, this goes along
+    type State = u64; // checkpointed, and moved to the next node with the task
     type Output = u64;
 
     async fn step(&self, cx: &mut Cx, up_to: &u64, at: &mut u64) -> Result<Step<u64>> {
@@ -32,7 +32,7 @@ impl Task for Count {
 type Answer = (StatusCode, String);
 
 async fn start(State(node): State<Node>, Path((id, n)): Path<(String, u64)>) -> Answer {
-    let task = node.run::<Count>(format!("count/{id}"), n).await; // the name makes it one task
+    let task = node.run::<Count>(format!("count/{id}"), n).await; // one task per name
     match task {
         Ok(_) => (StatusCode::ACCEPTED, String::new()),
         Err(error) => (StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
@@ -47,7 +47,7 @@ async fn ready(State(node): State<Node>) -> StatusCode {
     if node.is_ready() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }
 }
 
-/// For a platform that starts or replaces one node after another.
+/// The readiness probe for a platform that starts or replaces nodes one at a time.
 async fn next(State(node): State<Node>) -> StatusCode {
     if node.may_next_start() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }
 }
@@ -58,9 +58,9 @@ fn setting(name: &str) -> Result<String> {
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let told = signal::term_or_int(); // from now on, also while the node starts
+    let told = signal::term_or_int(); // first, to catch a signal that arrives during startup
     let (http, gossip) = (TcpListener::bind(setting("HTTP")?).await?, setting("GOSSIP")?);
-    let id = var("NODE").unwrap_or_else(|_| gossip.clone()); // the same after a restart
+    let id = var("NODE").unwrap_or_else(|_| gossip.clone()); // must not change on restart
     let mut node = Node::builder("sheep").node_id(id).listen(gossip).task(Count);
     if let Ok(secret) = var("CLUSTER_KEY") {
         node = node.key(Key::from_secret(&secret)?); // the same on every node
@@ -78,8 +78,8 @@ async fn main() -> Result<()> {
         .with_state(node.clone());
     let server = axum::serve(http, app);
     let server = tokio::spawn(server.with_graceful_shutdown(node.stop_accepting()).into_future());
-    let report = node.drain_on(told).await; // tasks move; HTTP still serves
-    let _ = tokio::time::timeout(Duration::from_secs(10), server).await; // until nobody sends more
+    let report = node.drain_on(told).await; // hands the tasks over while HTTP still serves
+    let _ = tokio::time::timeout(Duration::from_secs(10), server).await; // open requests finish
     node.leave().await.unwrap_or_else(|error| eprintln!("{error}"));
-    std::process::exit(report.code().into()) // also ends closures that do not return
+    std::process::exit(report.code().into()) // also ends blocking closures that never return
 }

@@ -1,12 +1,12 @@
-# Three replicas of examples/service.rs. Draw the key first:
+# Three replicas of examples/service.rs. Generate the cluster key first:
 #   kubectl create secret generic sheep --from-literal=cluster-key="$(openssl rand -base64 32)"
 apiVersion: v1
 kind: Service
 metadata:
   name: sheep-nodes
 spec:
-  clusterIP: None                  # DNS names every pod
-  publishNotReadyAddresses: true   # without this, pods that start together are alone first
+  clusterIP: None                  # headless: DNS returns the address of every pod
+  publishNotReadyAddresses: true   # otherwise pods that start together first form separate clusters
   selector: {app: sheep}
   ports:
   - {name: gossip, port: 7946, protocol: UDP}
@@ -28,7 +28,7 @@ metadata:
 spec:
   replicas: 3
   strategy:
-    rollingUpdate: {maxSurge: 1, maxUnavailable: 0}   # a new pod joins before an old one stops
+    rollingUpdate: {maxSurge: 1, maxUnavailable: 0}   # a new pod joins before an old pod stops
   selector:
     matchLabels: {app: sheep}
   template:
@@ -49,12 +49,12 @@ spec:
         - {name: http, containerPort: 8080}
         - {name: gossip, containerPort: 7946, protocol: UDP}
         - {name: links, containerPort: 7946, protocol: TCP}
-        readinessProbe:   # old pods stop only when new ones have joined
+        readinessProbe:   # an old pod stops only after a new pod has joined the cluster
           httpGet: {path: /ready, port: http}
           periodSeconds: 2
 ---
 apiVersion: policy/v1
-kind: PodDisruptionBudget   # `kubectl drain` and upgrades of the cluster stop one pod after another
+kind: PodDisruptionBudget   # makes `kubectl drain` and Kubernetes upgrades evict one pod at a time
 metadata:
   name: sheep
 spec:

@@ -1,12 +1,13 @@
-# Three replicas of examples/service.rs in the mode `quorum`: no task runs twice. Draw the key first:
+# Three replicas of examples/service.rs in the mode `quorum`, in which no task runs twice.
+# Generate the cluster key first:
 #   kubectl create secret generic sheep --from-literal=cluster-key="$(openssl rand -base64 32)"
 apiVersion: v1
 kind: Service
 metadata:
   name: sheep-nodes
 spec:
-  clusterIP: None                  # DNS names every pod
-  publishNotReadyAddresses: true   # the first pod looks here for those that are to come
+  clusterIP: None                  # headless: DNS returns the address of every pod
+  publishNotReadyAddresses: true   # pods must find each other before they are ready
   selector: {app: sheep}
   ports:
   - {name: gossip, port: 7946, protocol: UDP}
@@ -49,12 +50,12 @@ spec:
         - {name: http, containerPort: 8080}
         - {name: gossip, containerPort: 7946, protocol: UDP}
         - {name: links, containerPort: 7946, protocol: TCP}
-        readinessProbe:   # answers once the next voter may start, or restart: 15 s after this one has started
+        readinessProbe:   # succeeds when the next voter may start or restart: 15 s after this pod started
           httpGet: {path: /next, port: http}
           periodSeconds: 2
 ---
 apiVersion: policy/v1
-kind: PodDisruptionBudget   # `kubectl drain` and upgrades of the cluster stop one pod after another
+kind: PodDisruptionBudget   # makes `kubectl drain` and Kubernetes upgrades evict one pod at a time
 metadata:
   name: sheep
 spec:
