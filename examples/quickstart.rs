@@ -1,8 +1,8 @@
-//! A count that outlives the process that began it.
+//! A counter that continues on another node when its process stops.
 //!
 //! ```text
-//! cargo run --example quickstart                      # prints its address, and counts
-//! cargo run --example quickstart -- 127.0.0.1:PORT    # joins it; then press Ctrl-C in the first terminal
+//! cargo run --example quickstart                      # prints its address, then counts
+//! cargo run --example quickstart -- 127.0.0.1:PORT    # joins; press Ctrl-C in the first node
 //! ```
 
 use handover::{Cx, Node, Result, Step, Task, signal};
@@ -13,7 +13,7 @@ struct Count;
 impl Task for Count {
     const KIND: &'static str = "count";
     type Args = u64;
-    type State = u64; // the checkpoint: it goes wherever the task goes
+    type State = u64; // the checkpoint, which moves with the task
     type Output = u64;
 
     async fn step(&self, _: &mut Cx, up_to: &u64, n: &mut u64) -> Result<Step<u64>> {
@@ -26,7 +26,7 @@ impl Task for Count {
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let id = process::id().to_string(); // for several on one machine; by default the host's name
+    let id = process::id().to_string(); // the default id is the host name
     let mut node = Node::builder("demo").node_id(id).task(Count);
     if let Some(seed) = env::args().nth(1) {
         node = node.seeds(seed.parse::<SocketAddr>()?); // any node of the cluster
@@ -34,7 +34,7 @@ async fn main() -> Result<()> {
     let node = node.start().await?;
     println!("listening on {}", node.address());
     node.wait_ready().await?; // the first node waits 5 s for others
-    node.run::<Count>("sheep", 1000).await?; // starts the task, or joins the run that goes on
+    node.run::<Count>("sheep", 1000).await?; // starts the task unless it already exists
     let report = node.drain_on(signal::term_or_int()).await; // Ctrl-C: tasks move to other nodes
     println!("{} moved", report.moved);
     Ok(node.leave().await?)

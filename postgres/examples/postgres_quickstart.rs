@@ -28,13 +28,13 @@ impl Task for Count {
 async fn main() -> Result<()> {
     tracing_subscriber::fmt().with_writer(std::io::stderr).init();
     let url = env::var("DATABASE_URL").map_err(|_| handover::Error::fatal("set DATABASE_URL"))?;
-    let store = Postgres::connect(&url).await?; // makes the schema `handover`
+    let store = Postgres::connect(&url).await?; // creates the schema `handover`
     let node = Node::builder("demo").store(store).task(Count).start().await?;
     let (mut db, connection) = tokio_postgres::connect(&url, tokio_postgres::NoTls).await?;
     tokio::spawn(connection);
-    let tx = db.transaction().await?; // with your own rows: all of it, or nothing
+    let tx = db.transaction().await?; // the task commits together with your own rows
     handover_postgres::start::<Count>(&tx, "sheep", &1000).await?;
     tx.commit().await?;
-    node.drain_on(signal::term_or_int()).await; // Ctrl-C or kill -9: the next start goes on
+    node.drain_on(signal::term_or_int()).await; // the task resumes at the next start
     Ok(node.leave().await?)
 }

@@ -90,7 +90,7 @@ enum Command {
         #[arg(long)]
         trace: bool,
     },
-    /// Makes the tables of `docs/duplicate-windows.md` anew, from the formulas and from `docs/measured`.
+    /// Generates the tables of `docs/duplicate-windows.md` and `docs/internals/measurements.md`.
     Windows,
     /// Runs what a report is about again, and says what has changed; fails if something takes longer now.
     Compare {
@@ -205,11 +205,7 @@ fn obey(command: Command, out: &mut impl Write) -> Result<bool> {
             Ok(well)
         }
         Command::Windows => {
-            let path = windows::page();
-            let page = fs::read_to_string(&path)
-                .with_context(|| format!("cannot read {}", path.display()))?;
-            fs::write(&path, windows::Figures::load()?.renew(&page)?)
-                .with_context(|| format!("cannot write {}", path.display()))?;
+            windows::Figures::load()?.write_pages()?;
             Ok(true)
         }
         Command::Compare { baseline, tolerance, jobs } => {

@@ -1,4 +1,5 @@
-//! The tables of `docs/duplicate-windows.md`: what the formulas say for the default timing, beside what was measured.
+//! Generates the tables of two pages: the bounds for the default timing in
+//! `docs/duplicate-windows.md`, and the measured windows in `docs/internals/measurements.md`.
 
 mod situations;
 
@@ -34,7 +35,7 @@ struct Milliseconds {
     bound: Option<f64>,
 }
 
-/// What the page quotes.
+/// The measurements that the pages quote.
 pub(crate) struct Figures {
     simulated: Vec<Report>,
     real: Vec<Real>,
@@ -44,36 +45,51 @@ fn docs() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs")
 }
 
-pub(crate) fn page() -> PathBuf {
-    docs().join("duplicate-windows.md")
+fn read(path: &Path) -> Result<String> {
+    fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
 }
 
 impl Figures {
-    /// Those that are kept beside the page.
+    /// Reads the measurements in `docs/measured`.
     pub(crate) fn load() -> Result<Self> {
         let real = docs().join("measured/kernels.json");
-        let text =
-            fs::read_to_string(&real).with_context(|| format!("cannot read {}", real.display()))?;
+        let text = read(&real)?;
         let real = serde_json::from_str(&text).with_context(|| format!("in {}", real.display()))?;
         Ok(Self { simulated: report::load(&docs().join("measured/simulations.json"))?, real })
     }
 
-    /// The page with its tables made anew.
-    pub(crate) fn renew(&self, page: &str) -> Result<String> {
-        let page = replace(page, "what happens", &what_happens())?;
-        replace(&page, "what was measured", &self.what_was_measured())
+    /// Generates the tables again, and writes them into their pages.
+    pub(crate) fn write_pages(&self) -> Result<()> {
+        for (path, page) in self.pages()? {
+            fs::write(&path, page).with_context(|| format!("cannot write {}", path.display()))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the path of each page, and its text with freshly generated tables.
+    fn pages(&self) -> Result<[(PathBuf, String); 2]> {
+        let page = |file: &str, mark: &str, table: String| -> Result<(PathBuf, String)> {
+            let path = docs().join(file);
+            let text = replace(&read(&path)?, mark, &table)?;
+            Ok((path, text))
+        };
+        Ok([
+            page("duplicate-windows.md", "what happens", what_happens())?,
+            page("internals/measurements.md", "what was measured", self.what_was_measured())?,
+        ])
     }
 
     fn what_was_measured(&self) -> String {
-        let mut table =
-            String::from("| | mode | | simulated | real processes |\n|---|---|---|---|---|\n");
+        let mut table = String::from(
+            "| event | mode | measure | simulated | real processes |\n|---|---|---|---|---|\n",
+        );
         for situation in ALL {
             for measured in situation.measured {
                 let Measured { mode, figure, simulated, real } = measured;
                 let what = match figure {
-                    Figure::Twice => "ran twice",
-                    Figure::AfterHeal => "ran twice after the heal",
-                    Figure::Nowhere => "ran nowhere",
+                    Figure::Twice => "duplicate window",
+                    Figure::AfterHeal => "duplicate window after the heal",
+                    Figure::Nowhere => "gap",
                 };
                 let simulated = simulated.and_then(|name| self.simulated(name, *figure));
                 let real = real.and_then(|name| self.real(name, *figure));
@@ -96,8 +112,10 @@ impl Figures {
             .fold(0.0, f64::max);
         let _ = writeln!(
             table,
-            "\nThe closest came to {:.0} % of its bound in simulation, most of which is the cut itself, and to {:.0} % with real processes, the half second \
-            included. Copies that ran on after a heal took at most {:.0} % of their own bound.",
+            "\nIn simulation, duplicate windows reached at most {:.0} % of their bound; \
+            most of that time is the partition itself.\n\
+            With real processes, they reached at most {:.0} % of a bound that includes the extra half second.\n\
+            After a partition healed, the remaining window reached at most {:.0} % of its own bound.",
             simulated * 100.0,
             parts * 100.0,
             healed * 100.0
@@ -144,17 +162,17 @@ fn spread(scenario: &str, of: Milliseconds) -> String {
 fn what_happens() -> String {
     let mut text = String::new();
     for (mode, about) in [
-        (Mode::Available, "The default. Every node that hears another one goes on."),
-        (Mode::Lonely, "As `available`, but a node that nobody hears stops. Only what differs:"),
+        (Mode::Available, "This is the default mode."),
+        (Mode::Lonely, "The table lists only the differences from `available`."),
         (
             Mode::Quorum,
-            "A node runs only what a majority of the voters has given it. Differences from `available`:",
+            "The failure timeout T is 15 s in this mode. The table lists only the differences from `available`.",
         ),
     ] {
         let (timing, pace) = (Timing::of_mode(mode), Pace::default());
         let _ = writeln!(
             text,
-            "### `{mode}`\n\n{about}\n\n| | what happens | runs twice | runs nowhere |\n|---|---|---|---|"
+            "### `{mode}`\n\n{about}\n\n| event | what happens | duplicate window | gap |\n|---|---|---|---|"
         );
         for situation in ALL {
             let Some(outcome) = situation.outcome(mode) else { continue };
@@ -203,8 +221,9 @@ mod tests {
     /// If not: `cargo run --profile checked -p simulations -- windows`.
     #[test]
     fn the_page_says_what_the_formulas_and_the_measurements_say() {
-        let page = fs::read_to_string(page()).unwrap();
-        assert_eq!(Figures::load().unwrap().renew(&page).unwrap(), page);
+        for (path, generated) in Figures::load().unwrap().pages().unwrap() {
+            assert_eq!(generated, read(&path).unwrap(), "{}", path.display());
+        }
     }
 
     #[test]

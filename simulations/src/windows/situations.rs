@@ -60,22 +60,22 @@ impl Situation {
     }
 }
 
-/// How long a cut or a pause lasts in the numbers.
+/// The length of the partition that the page's figures assume.
 const P: Duration = Duration::from_secs(60);
 
 const CUT: Window =
     Window::For("P + H + S - (T - 3 g)", |timing, pace| timing.overlap_of_cut(P, pace));
 const REFUSED: Window = Window::For("P + H + S", |timing, pace| timing.overlap_of_starts(P, pace));
 const HEAL: Window = Window::For("H + S", Timing::overlap_after_heal);
-const UNHEARD: Window = Window::For("F + S + ε - (T - 3 g), or none", Timing::overlap_unheard);
-const DEAF: Window = Window::For("P + H + S - `alone_after`, or none", |timing, pace| {
+const UNHEARD: Window = Window::For("F + S + ε - (T - 3 g), if positive", Timing::overlap_unheard);
+const DEAF: Window = Window::For("P + H + S - `alone_after`, if positive", |timing, pace| {
     timing.overlap_of_starts(P, pace).saturating_sub(timing.alone_after)
 });
 const FENCED: Window = Window::For("F + S + ε", Timing::fenced_within);
 const STEP: Window = Window::For("S", Timing::stop_within);
-const SILENCE: Window = Window::For("T + 5 g + K + σ", Timing::gap_of_silence);
-const BRAKE: Window = Window::For("4 T + 5 g + K + σ", Timing::gap_of_many);
-const AS_LONG: Window = Window::Depends("as long as it lasts");
+const SILENCE: Window = Window::For("takeover time", Timing::gap_of_silence);
+const BRAKE: Window = Window::For("takeover time + 3 T", Timing::gap_of_many);
+const AS_LONG: Window = Window::Depends("while both processes run");
 
 const fn costs_nothing(what: &'static str) -> Outcome {
     Outcome { what, twice: Window::None, nowhere: Window::None }
@@ -105,7 +105,7 @@ const fn nowhere(mode: Mode, simulated: Option<&'static str>) -> Measured {
 pub(super) const ALL: &[Situation] = &[
     Situation {
         name: "A node joins",
-        available: costs_nothing("Nothing moves. It takes part in what starts from then on."),
+        available: costs_nothing("No task moves. The node can receive tasks that start later."),
         lonely: None,
         quorum: None,
         measured: &[available(Figure::Twice, Some("join-storm"), None)],
@@ -113,13 +113,13 @@ pub(super) const ALL: &[Situation] = &[
     Situation {
         name: "SIGTERM",
         available: Outcome {
-            what: "Each task goes to another node between two steps, with its state. A task that is not handed over when the process is killed waits until that process has been silent for T.",
+            what: "The node hands each task over between two steps. If the process is killed first, its remaining tasks wait for the failure timeout.",
             twice: Window::None,
-            nowhere: Window::Depends("copy of the state + 1.5 round trips + σ"),
+            nowhere: Window::Depends("state transfer + 1.5 round trips + σ"),
         },
         lonely: None,
         quorum: Some(Outcome {
-            what: "The same while a majority of the voters votes. One that was restarted votes again after T: where the next one stops earlier than that, tasks stand still.",
+            what: "Handovers need a majority of the voters. A restarted voter does not vote for one failure timeout, so tasks stall if the next voter stops sooner.",
             twice: Window::None,
             nowhere: Window::Depends("as in `available`, or T"),
         }),
@@ -133,17 +133,17 @@ pub(super) const ALL: &[Situation] = &[
     Situation {
         name: "SIGKILL",
         available: Outcome {
-            what: "The kernel refuses connections in its name; two others see that and take over.",
+            what: "The kernel refuses connections to the dead process. Two peers see the refusal, and takeover begins.",
             twice: Window::None,
-            nowhere: Window::Depends("t_kd + σ"),
+            nowhere: Window::Depends("tens of milliseconds + σ"),
         },
         lonely: Some(Outcome {
-            what: "A refused connection may be a firewall's, and it may run on unheard: it is waited for until it has been silent for T.",
+            what: "The peers wait for the failure timeout, because a refused connection may come from a firewall.",
             twice: Window::None,
             nowhere: SILENCE,
         }),
         quorum: Some(Outcome {
-            what: "A refused connection may be a firewall's: its voters wait until it has been silent for T.",
+            what: "The voters wait for the failure timeout, as in `lonely`.",
             twice: Window::None,
             nowhere: SILENCE,
         }),
@@ -154,19 +154,19 @@ pub(super) const ALL: &[Situation] = &[
         ],
     },
     Situation {
-        name: "A machine loses its power",
+        name: "A machine loses power",
         available: Outcome {
-            what: "Nothing refuses in its name. It is given up after T; where only one node is left, after `alone_after`.",
+            what: "The node is declared dead after the failure timeout. A single surviving node waits for `alone_after` (60 s) instead.",
             twice: Window::None,
             nowhere: SILENCE,
         },
         lonely: Some(Outcome {
-            what: "It is given up after T. Where only one node is left, that stops as well.",
+            what: "If only one node survives, that node stops its tasks too.",
             twice: Window::None,
             nowhere: SILENCE,
         }),
         quorum: Some(Outcome {
-            what: "It is given up after T. Where no majority of the voters is left, nothing runs.",
+            what: "If no majority of the voters survives, no task runs.",
             twice: Window::None,
             nowhere: SILENCE,
         }),
@@ -177,17 +177,17 @@ pub(super) const ALL: &[Situation] = &[
         ],
     },
     Situation {
-        name: "Most machines are lost at once, as with a zone",
+        name: "Most machines fail at once",
         available: Outcome {
-            what: "More than half of all nodes, and at least three, fall silent: that looks like a fault of the network, so takeover pauses for 3 T before it goes on. A task whose copies were all lost is parked until a machine that has one is back, or somebody resumes it: keep as many (`replicas`) as machines may be lost together.",
+            what: "Losing more than half of the nodes (at least three) looks like a network fault, so takeover waits three more failure timeouts. A task that [lost all replicas](reference/guarantees.md#when-state-can-be-lost) is parked until a replica returns or an operator resumes the task.",
             twice: Window::None,
             nowhere: BRAKE,
         },
         lonely: None,
         quorum: Some(Outcome {
-            what: "The same, where a majority of the voters is left. Without one nothing runs.",
+            what: "Tasks resume only if a majority of the voters survives.",
             twice: Window::None,
-            nowhere: Window::Depends("4 T + 5 g + K + σ, or until a majority is back"),
+            nowhere: Window::Depends("takeover time + 3 T, or until a majority is back"),
         }),
         measured: &[
             available(Figure::Nowhere, Some("zone"), None),
@@ -195,16 +195,15 @@ pub(super) const ALL: &[Situation] = &[
         ],
     },
     Situation {
-        name: "The network is cut in two",
+        name: "The network splits in two",
         available: Outcome {
-            what: "Both sides run everything whose state they have, from when they miss each other until they meet again; a side that misses more than half of all nodes, and at least three, begins with that 3 T later. A task without a copy on a side is parked there as lost, and goes on on the other. A new task that is asked for on both sides runs on both from then on, however short the cut.",
+            what: "Each side declares the other dead, runs every task whose state it has, and parks the rest. A side that lost more than half of all nodes (at least three) waits three more failure timeouts. A new task that is started on both sides runs twice immediately.",
             twice: CUT,
             nowhere: Window::None,
         },
         lonely: None,
         quorum: Some(Outcome {
-            what: "The side without a majority of the voters stops, and after that the other one goes on with its tasks, but for those \
-            whose state it has no copy of: they wait until a node that has one is back. It takes 3 T more where it misses more than half of all nodes, and at least three. Without any majority nothing runs.",
+            what: "The side without a majority of the voters stops its tasks. The majority side then resumes the tasks whose state it has; other tasks wait for a replica to return. If that side lost more than half of all nodes (at least three), it waits three more failure timeouts.",
             twice: Window::None,
             nowhere: SILENCE,
         }),
@@ -216,18 +215,22 @@ pub(super) const ALL: &[Situation] = &[
         ],
     },
     Situation {
-        name: "A firewall cuts the network, and refuses what it stops",
+        name: "A firewall rejects connections",
         available: Outcome {
-            what: "As when all processes on the other side had died: each side goes on with everything at once, however short the cut. Where that can happen, switch `known_dead` off: then it is a cut as any other, and a process that dies is waited for until it has been silent for T.",
+            what: "Each side assumes that the other side's processes have died, and takes over immediately. `known_dead(false)` prevents this, but a killed process is then noticed only after the failure timeout.",
             twice: REFUSED,
             nowhere: Window::None,
         },
         lonely: Some(Outcome {
-            what: "As any other cut: a refusal proves nothing.",
+            what: "The nodes treat the rejections as an ordinary partition.",
             twice: CUT,
             nowhere: Window::None,
         }),
-        quorum: Some(Outcome { what: "As any other cut.", twice: Window::None, nowhere: SILENCE }),
+        quorum: Some(Outcome {
+            what: "The nodes treat the rejections as an ordinary partition.",
+            twice: Window::None,
+            nowhere: SILENCE,
+        }),
         measured: &[
             available(Figure::Twice, Some("refused"), Some("refused")),
             available(Figure::Twice, Some("refused-waited"), None),
@@ -236,19 +239,19 @@ pub(super) const ALL: &[Situation] = &[
         ],
     },
     Situation {
-        name: "One node is cut off, or nothing that it sends arrives",
+        name: "One node is isolated, or cannot send",
         available: Outcome {
-            what: "The others take its tasks after T. It runs them on, and hears of that only when it is echoed again.",
+            what: "The peers take over after the failure timeout. The isolated node keeps running its tasks until the network recovers.",
             twice: CUT,
             nowhere: Window::None,
         },
         lonely: Some(Outcome {
-            what: "Nobody echoes it: it stops its tasks after F.",
+            what: "No peer acknowledges the node's heartbeats, so the node self-fences.",
             twice: UNHEARD,
             nowhere: SILENCE,
         }),
         quorum: Some(Outcome {
-            what: "Its voters do not echo it: it stops its tasks after F.",
+            what: "The voters do not acknowledge the node's heartbeats, so the node self-fences.",
             twice: Window::None,
             nowhere: SILENCE,
         }),
@@ -260,18 +263,22 @@ pub(super) const ALL: &[Situation] = &[
         ],
     },
     Situation {
-        name: "Nothing arrives at one node",
+        name: "One node cannot receive",
         available: Outcome {
-            what: "Everybody hears it, so nobody takes its tasks. It takes none either, for nobody echoes it; but after `alone_after` it goes on by itself, with every task whose state it has (after T, where its data directory says that there never was a third node).",
+            what: "The peers still get the node's heartbeats, so they do not take over. After `alone_after`, the node starts every task whose state it has ([sooner with two nodes](reference/guarantees.md#two-nodes)).",
             twice: DEAF,
             nowhere: Window::None,
         },
         lonely: Some(Outcome {
-            what: "Nobody echoes it: it stops its tasks after F, and says so. The others take them.",
+            what: "The node self-fences and notifies its peers, which take over.",
             twice: UNHEARD,
             nowhere: SILENCE,
         }),
-        quorum: Some(Outcome { what: "As in `lonely`.", twice: Window::None, nowhere: SILENCE }),
+        quorum: Some(Outcome {
+            what: "The node self-fences, as in `lonely`.",
+            twice: Window::None,
+            nowhere: SILENCE,
+        }),
         measured: &[
             available(Figure::Twice, Some("deaf"), Some("deaf")),
             available(Figure::Twice, Some("long-deaf"), None),
@@ -280,10 +287,8 @@ pub(super) const ALL: &[Situation] = &[
         ],
     },
     Situation {
-        name: "The link between two nodes is cut",
-        available: costs_nothing(
-            "Others hear both, and pass on what the two must say to each other.",
-        ),
+        name: "The link between two nodes fails",
+        available: costs_nothing("Other nodes relay messages between the two nodes."),
         lonely: None,
         quorum: None,
         measured: &[available(Figure::Twice, Some("single-link"), Some("single-link"))],
@@ -291,15 +296,15 @@ pub(super) const ALL: &[Situation] = &[
     Situation {
         name: "A link flaps",
         available: costs_nothing(
-            "For less than T - 4 g at a time: nobody is missed. Longer, as when it is cut off.",
+            "Outages shorter than T - 4 g (8 s) have no effect. A longer outage isolates the node.",
         ),
         lonely: Some(Outcome {
-            what: "For less than F - F/10 at a time: nothing. Longer, as when it is cut off.",
+            what: "Outages shorter than 0.9 F (4.5 s) have no effect. A longer outage isolates the node.",
             twice: Window::None,
             nowhere: SILENCE,
         }),
         quorum: Some(Outcome {
-            what: "As in `lonely`. Where links go on flapping, whoever is about to take over may be cut off in its turn: then it takes that long again.",
+            what: "Short outages have no effect, as in `lonely`. Continued flapping can also isolate the node that is about to take over, which restarts the wait.",
             twice: Window::None,
             nowhere: SILENCE,
         }),
@@ -311,19 +316,19 @@ pub(super) const ALL: &[Situation] = &[
         ],
     },
     Situation {
-        name: "A process stands still (SIGSTOP, a stalled host)",
+        name: "A process stalls (SIGSTOP)",
         available: Outcome {
-            what: "For less than T - 3 g: nothing. For longer, others go on; when it wakes up it ends the step that it was in, and begins none.",
+            what: "Stalls shorter than T - 3 g (8.5 s) have no effect. After a longer stall the peers take over, and the woken process only finishes its current step.",
             twice: STEP,
             nowhere: SILENCE,
         },
         lonely: Some(Outcome {
-            what: "For less than F - F/10, which is how often it is echoed: nothing. For longer, it finds when it wakes up that nobody has heard it, and stops its tasks; others take them.",
+            what: "Stalls shorter than 0.9 F (4.5 s) have no effect. After a longer stall the process self-fences when it wakes.",
             twice: Window::None,
             nowhere: SILENCE,
         }),
         quorum: Some(Outcome {
-            what: "For less than F - F/10: nothing. When it wakes up nothing of a step runs before its right to run has been looked at. A blocking closure cannot be held: the token is for that.",
+            what: "Stalls shorter than 0.9 F (4.5 s) have no effect. The woken process checks that it still owns a task before the task's step continues. A closure in `Cx::blocking` continues unchecked, and needs the fencing token.",
             twice: Window::None,
             nowhere: SILENCE,
         }),
@@ -337,24 +342,32 @@ pub(super) const ALL: &[Situation] = &[
     Situation {
         name: "A host is suspended",
         available: Outcome {
-            what: "As if its processes had stood still: deadlines are kept by a clock that counts the time.",
+            what: "A suspended host behaves like a stalled process, because the node's clock includes the suspended time.",
             twice: STEP,
             nowhere: SILENCE,
         },
-        lonely: Some(Outcome { what: "The same.", twice: Window::None, nowhere: SILENCE }),
-        quorum: Some(Outcome { what: "The same.", twice: Window::None, nowhere: SILENCE }),
+        lonely: Some(Outcome {
+            what: "A suspended host behaves like a stalled process.",
+            twice: Window::None,
+            nowhere: SILENCE,
+        }),
+        quorum: Some(Outcome {
+            what: "A suspended host behaves like a stalled process.",
+            twice: Window::None,
+            nowhere: SILENCE,
+        }),
         measured: &[available(Figure::Twice, Some("suspended"), None)],
     },
     Situation {
-        name: "A virtual machine is paused, and its clocks with it",
+        name: "A virtual machine is paused with its clocks",
         available: Outcome {
-            what: "It cannot know, and goes on until its peers tell it.",
+            what: "The node cannot detect the pause, and runs its tasks until a peer reports the takeover.",
             twice: HEAL,
             nowhere: SILENCE,
         },
         lonely: None,
         quorum: Some(Outcome {
-            what: "It goes on until its peers tell it, mostly within H, or until F has passed. No timer helps here; only the token does.",
+            what: "The node runs its tasks until a peer reports the takeover, or until it self-fences. Only the fencing token protects this window.",
             twice: FENCED,
             nowhere: SILENCE,
         }),
@@ -365,17 +378,17 @@ pub(super) const ALL: &[Situation] = &[
         ],
     },
     Situation {
-        name: "All nodes start again",
+        name: "All nodes restart",
         available: Outcome {
-            what: "What their data directories hold is settled once all are back, or `boot_wait` has passed, and goes on.",
+            what: "Tasks resume from the data directories once all nodes are back, or after `boot_wait`.",
             twice: Window::None,
-            nowhere: Window::Depends("the longest start + `boot_wait` + σ"),
+            nowhere: Window::Depends("slowest startup + `boot_wait` + σ"),
         },
         lonely: None,
         quorum: Some(Outcome {
-            what: "The same, once a majority is up. Voters that have just started do not vote for T.",
+            what: "Tasks resume once a majority of the voters has been up for one failure timeout.",
             twice: Window::None,
-            nowhere: Window::Depends("the longest start + T + σ"),
+            nowhere: Window::Depends("slowest startup + T + σ"),
         }),
         measured: &[
             available(Figure::Twice, Some("mass-restart"), None),
@@ -384,27 +397,29 @@ pub(super) const ALL: &[Situation] = &[
         ],
     },
     Situation {
-        name: "Two processes are given one node id",
+        name: "Two processes share a node id",
         available: costs_nothing(
-            "Both are members, each as a session of its own, and both warn. A task runs on one of them.",
+            "Both processes join the cluster and log a warning. Each task runs on only one of them.",
         ),
         lonely: None,
         quorum: Some(Outcome {
-            what: "A voter that runs twice can vote twice: the promise is void, and both warn.",
+            what: "A duplicated voter can vote twice, which voids the guarantee. Both processes log a warning.",
             twice: AS_LONG,
             nowhere: Window::None,
         }),
         measured: &[available(Figure::Twice, Some("same-id"), None)],
     },
     Situation {
-        name: "Two sides of a cut meet again",
+        name: "A partition heals",
         available: Outcome {
-            what: "The order of claims says on every node alike who goes on. The other one stops at the end of its step, and what it did is reconciled.",
+            what: "All nodes pick the same copy to continue. The other copy stops after its current step, and the two states are reconciled.",
             twice: HEAL,
             nowhere: Window::None,
         },
         lonely: None,
-        quorum: Some(costs_nothing("There are no two copies that could meet.")),
+        quorum: Some(costs_nothing(
+            "Only one copy of each task was running, so there is nothing to reconcile.",
+        )),
         measured: &[
             available(Figure::AfterHeal, Some("split-heal"), Some("halves")),
             available(Figure::AfterHeal, Some("told"), None),
