@@ -109,21 +109,20 @@ pub(crate) mod key;
 pub(crate) mod link;
 pub(crate) mod net;
 mod node;
-#[doc(hidden)]
-pub mod planted;
 mod post;
 mod rate;
 mod registry;
 #[cfg(test)]
 mod released;
-// Its folder's name would hide the `core` of the standard library.
-#[path = "core/mod.rs"]
-pub(crate) mod rules;
 pub mod signal;
 pub mod store;
 mod task;
 #[cfg(test)]
 mod test_log;
+
+pub(crate) use handover_core as rules;
+#[doc(hidden)]
+pub use handover_core::planted;
 
 pub use self::checkpoint::directory::DirectoryError;
 pub use self::clock::{Clock, SharedClock, SystemClock};

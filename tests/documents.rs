@@ -9,12 +9,13 @@ use std::path::{Path, PathBuf};
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
 /// Folders with pages and sources. A path that begins with one of them belongs to this repository.
-const FOLDERS: [&str; 11] = [
+const FOLDERS: [&str; 12] = [
     ".cargo",
     ".ci",
     "admin",
     "benches",
     "cli",
+    "core",
     "docs",
     "examples",
     "postgres",
@@ -253,7 +254,7 @@ fn keepers(protocol: &str) -> Vec<(String, String, Option<String>)> {
     for rule in protocol.split("\n### Rule ").skip(1) {
         let kept = rule.split("\nKept by ").nth(1).unwrap_or_default();
         let named: Vec<&str> = kept.split('`').skip(1).step_by(2).take(2).collect();
-        let file = named.iter().find(|name| name.starts_with("src/")).unwrap_or(&"");
+        let file = named.iter().find(|name| name.contains("src/")).unwrap_or(&"");
         let function = named.iter().take_while(|name| *name != file).next();
         let function = function.and_then(|path| path.split_once("::")).map(|(_, name)| name.into());
         keepers.push((number(rule).to_owned(), (*file).to_owned(), function));
@@ -335,7 +336,7 @@ fn a_file_that_is_gone_is_found() {
     // Joined here, or the test would find a dead reference in this file.
     let source =
         ["use a; //", "see gone.md\n//! `tests/documents.rs`\nlet b = \"gone.md\";"].join(" ");
-    assert_eq!(dead("src/core/source.rs", &source), one(1, "gone.md"));
+    assert_eq!(dead("core/src/source.rs", &source), one(1, "gone.md"));
 }
 
 #[test]

@@ -46,11 +46,14 @@ fn a_reader_of_the_readme_is_soon_done() {
 #[test]
 fn the_timing_and_the_names_of_the_pages_are_those_of_the_documentation() {
     for (page, source) in [
-        (DEPLOYING, include_str!("../src/core/timing.rs")),
+        (DEPLOYING, include_str!("../src/node/builder.rs")),
         (NAMES, include_str!("../src/node/names.rs")),
     ] {
-        let documented: Vec<&str> =
-            source.lines().filter_map(|l| l.strip_prefix("/// ")).map(str::trim).collect();
+        let documented: Vec<&str> = source
+            .lines()
+            .filter_map(|l| l.trim_start().strip_prefix("/// "))
+            .map(str::trim)
+            .collect();
         let shown = blocks(page).into_iter().filter(|block| is_in(&documented, block));
         assert_eq!(shown.count(), 1, "{documented:#?}");
     }
@@ -185,7 +188,8 @@ fn every_test_that_is_named_exists() {
     let named: std::collections::BTreeSet<&str> =
         quoted.filter(|text| text.matches('_').count() > 3 && !text.contains('/')).collect();
     assert!(named.len() > 50, "{named:?}");
-    let sources: String = ["src", "tests", "simulations"].into_iter().flat_map(sources).collect();
+    let sources: String =
+        ["core", "src", "tests", "simulations"].into_iter().flat_map(sources).collect();
     let missing = named.iter().filter(|name| !sources.contains(&format!("fn {name}(")));
     assert_eq!(missing.collect::<Vec<_>>(), Vec::<&&str>::new());
     for scenario in pages[1].split("scenario `").skip(1).filter_map(|rest| rest.split('`').next()) {

@@ -57,7 +57,7 @@ impl Absences {
     }
 }
 
-#[cfg(all(test, core_tests))]
+#[cfg(test)]
 mod tests {
     use super::*;
 

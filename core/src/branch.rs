@@ -353,6 +353,5 @@ impl Branches {
     }
 }
 
-#[cfg(all(test, core_tests))]
-#[path = "branch_tests.rs"]
+#[cfg(test)]
 mod tests;

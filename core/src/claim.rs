@@ -21,7 +21,6 @@ use crate::planted::{Bug, planted};
 /// The claimant's state with the name. A state that only a later build knows is read as `Running`: it has the name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
-#[non_exhaustive]
 pub enum Phase {
     /// Asking every live peer before it starts (Rule 13).
     Claimed,
@@ -473,7 +472,6 @@ impl Spec {
 /// What the user wants of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(remote = "Self")]
-#[non_exhaustive]
 pub enum Want {
     /// Run it.
     #[default]

@@ -55,7 +55,7 @@ pub fn parent_of(name: &Name) -> Option<(Parent, Bond)> {
     })
 }
 
-#[cfg(all(test, core_tests))]
+#[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, clippy::expect_used)]
 

@@ -62,6 +62,11 @@ fn checked(text: &str, what: &'static str, limit: usize) -> Result<SmolStr, Inva
     }
 }
 
+/// Checks the name of a cluster by the rules for a node id.
+pub fn check_cluster(cluster: &str) -> Result<(), InvalidName> {
+    checked(cluster, "cluster", NodeId::MAX_LEN).map(drop)
+}
+
 /// What all identifiers that are texts have in common; each has a field `text`.
 macro_rules! text_id {
     ($name:ident, $what:literal, $limit:literal) => {
@@ -157,7 +162,8 @@ impl Name {
     }
 
     /// The 64-bit XXH3 of the text. Not secret: names that collide can be made.
-    pub(crate) const fn digest(&self) -> u64 {
+    #[doc(hidden)]
+    pub const fn digest(&self) -> u64 {
         self.digest
     }
 }
@@ -251,7 +257,8 @@ fn pair<S: Serializer>(
 
 impl SessionId {
     /// Of a node's process.
-    pub(crate) const fn new(node: NodeId, nonce: Uuid) -> Self {
+    #[doc(hidden)]
+    pub const fn new(node: NodeId, nonce: Uuid) -> Self {
         Self { node, nonce }
     }
 }
@@ -310,13 +317,15 @@ pub struct RunId {
 
 impl RunId {
     /// When the run was asked for, by its uuid (version 7), in Unix milliseconds.
-    pub(crate) fn started_unix_ms(self) -> Option<u64> {
+    #[doc(hidden)]
+    pub fn started_unix_ms(self) -> Option<u64> {
         let (seconds, nanos) = self.uuid.get_timestamp()?.to_unix();
         Some(seconds * 1000 + u64::from(nanos) / 1_000_000)
     }
 
     /// Whether another job has the name by now, and not this one under a higher number.
-    pub(crate) fn is_replaced_by(self, now: Self) -> bool {
+    #[doc(hidden)]
+    pub fn is_replaced_by(self, now: Self) -> bool {
         self < now && self.uuid != now.uuid
     }
 }

@@ -15,15 +15,16 @@ use serde::forward_to_deserialize_any;
 
 /// Makes an enum, or a tuple struct, one that later builds may extend. A variant that is not known is read as `$unknown`,
 /// which has no value or a text.
+#[macro_export]
 macro_rules! grows {
     ($type:ty) => {
-        crate::rules::later::grows!($type, "");
+        $crate::later::grows!($type, "");
     };
     ($type:ty, $unknown:literal) => {
         impl<'de> serde::Deserialize<'de> for $type {
             fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
                 let unknown = $unknown;
-                Self::deserialize(crate::rules::later::Growing { deserializer, unknown })
+                Self::deserialize($crate::later::Growing { deserializer, unknown })
             }
         }
 
@@ -34,7 +35,7 @@ macro_rules! grows {
         }
     };
 }
-pub(crate) use grows;
+pub use grows;
 
 /// An enum that users read as well, in whatever format: its `Deserialize` stays the plain one, which takes numbers for
 /// names and knows no other variants. Where nodes say it, [`known`] reads it.

@@ -11,7 +11,7 @@ use uuid::Uuid;
 
 use super::branch::Ancestor;
 use super::claim::{Claim, Desired, Phase, Want};
-use super::deaths_tests::deaths;
+use super::deaths::tests::deaths;
 use super::ids::{Name, NodeId, RunId, SessionId};
 use super::lease::Epoch;
 use super::mode::Terms;

@@ -17,7 +17,8 @@ pub struct Epoch(pub u64);
 impl Epoch {
     /// The one above.
     #[must_use]
-    pub(crate) const fn next(self) -> Self {
+    #[doc(hidden)]
+    pub const fn next(self) -> Self {
         Self(self.0.saturating_add(1))
     }
 }
@@ -54,6 +55,7 @@ impl Fence {
     /// Whether a store whose high-water mark is `high` accepts this token.
     ///
     /// ```
+    /// # extern crate handover_core as handover;
     /// use handover::{Epoch, Fence};
     /// let high = Fence { epoch: Epoch(4), session: "a#1".into() };
     /// let rival = Fence { epoch: Epoch(4), session: "b#2".into() };
@@ -70,7 +72,8 @@ impl Fence {
 }
 
 impl Fence {
-    pub(crate) fn of(epoch: Epoch, session: &SessionId) -> Self {
+    #[doc(hidden)]
+    pub fn of(epoch: Epoch, session: &SessionId) -> Self {
         Self { epoch, session: format!("{}/{}", session.node, session.nonce) }
     }
 }

@@ -1,20 +1,20 @@
-//! The rules. Pure: no I/O, no async, no clock, no randomness; events come in, actions go out.
-
-// A library of its own inside the crate: its items are `pub`, and the root chooses what users see.
-#![allow(unreachable_pub)]
+//! The decisions of `handover`: who runs which task, and what nodes say to
+//! each other.
+//!
+//! The crate is pure. It has no I/O, async code, clock or randomness: events go into
+//! [`machine::Machine`], and actions come out. Only `handover` depends on it, at exactly the same
+//! version, and only the items that `handover` re-exports are stable.
+#![forbid(unsafe_code)]
 
 pub mod absence;
 pub mod branch;
 pub mod claim;
 pub mod claims;
-pub mod deaths;
-#[cfg(all(test, core_tests))]
-mod deaths_tests;
 pub mod family;
 pub mod ids;
 pub mod io;
 pub mod later;
-#[cfg(all(test, core_tests))]
+#[cfg(test)]
 mod laws;
 pub mod lease;
 pub mod limits;
@@ -25,6 +25,7 @@ pub mod mode;
 pub mod names;
 pub mod nodes;
 pub mod placement;
+pub mod planted;
 pub mod published;
 pub mod queue;
 pub mod reason;
@@ -33,7 +34,11 @@ pub mod record;
 pub mod stored;
 pub mod time;
 pub mod timing;
-#[cfg(all(test, core_tests))]
+#[cfg(test)]
 pub mod view;
 pub mod votes;
 pub mod window;
+
+pub use machine::deaths;
+// Under the names that `handover` gives them, so that examples and links here read as users write.
+pub use self::{lease::Epoch, lease::Fence, mode::Mode, timing::Pace, timing::Timing};

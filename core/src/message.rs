@@ -21,7 +21,6 @@ use super::votes::{Ballot, Denial};
 
 /// A message from session to session. Lost with the link; every exchange is repeated or times out.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
 #[allow(clippy::large_enum_variant, reason = "a message is boxed or encoded at once")]
 pub enum Message {
     /// To a third node whose direct link is cut; one hop only.
@@ -311,7 +310,6 @@ pub enum Message {
 
 /// Why a message makes no sense, whoever sends it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Unfit {
     /// What it says is for its writer alone to say, over a link of its own.
     #[error("a message of this kind is never relayed")]
@@ -520,7 +518,6 @@ grows!(Verdict, "Later");
 /// Why a node does not take a task. Gossiped capability is never trusted alone: the receiver checks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(remote = "Self")]
-#[non_exhaustive]
 pub enum Refusal {
     /// It does not register the kind, or cannot read the state's version.
     #[error("the node cannot run this kind of task, or cannot read its state's version")]
@@ -559,7 +556,6 @@ grows!(Refusal, "Later");
 /// Why a replica did not keep a checkpoint.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
-#[non_exhaustive]
 pub enum Rejection {
     /// The name has gone to a higher epoch: also tells a zombie owner (Rule 20).
     Superseded(Box<Claim>),

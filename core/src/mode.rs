@@ -12,8 +12,8 @@ use super::ids::NodeId;
 
 /// What a node does when it cannot tell a dead peer from a cut: it goes on, at the price of duplicates,
 /// or it stops, at the price of standing still. Chosen for a node with
-/// [`NodeBuilder::mode`](crate::NodeBuilder::mode), and for a kind of tasks with
-/// [`Task::mode`](crate::Task::mode); the same on all nodes.
+/// `NodeBuilder::mode`, and for a kind of tasks with
+/// `Task::mode`; the same on all nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum Mode {
@@ -27,13 +27,13 @@ pub enum Mode {
     /// rest of the cluster for longer than it takes to stop them; two halves that each hear themselves still do.
     /// For three nodes and more: of two, each stops when the other is lost. A node that is given seeds takes part once
     /// another one does, however long that takes: let the first two start together, or, as in a StatefulSet, one after
-    /// the other by [`Node::may_next_start`](crate::Node::may_next_start).
+    /// the other by `Node::may_next_start`.
     Lonely,
-    /// Goes on as long as a majority of the [voters](crate::NodeBuilder::voters) hears it, and begins nothing
+    /// Goes on as long as a majority of the voters (`NodeBuilder::voters`) hears it, and begins nothing
     /// without their votes. No task runs twice, under the assumptions in `docs/internals/protocol.md`, 2.3; where no
     /// majority is left, none runs.
     Quorum,
-    /// A [store](crate::NodeBuilder::store) outside of the cluster decides who has a task, and keeps its state. Tasks
+    /// A store (`NodeBuilder::store`) outside of the cluster decides who has a task, and keeps its state. Tasks
     /// outlive all nodes, and the store refuses each write of a copy that has lost its task. See `docs/guides/postgres.md`.
     External,
     /// One that this build does not know: what is held in it is seen, and not taken over (Rule 11).
@@ -174,7 +174,7 @@ impl FromIterator<NodeId> for Voters {
     }
 }
 
-#[cfg(all(test, core_tests))]
+#[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
 

@@ -84,7 +84,8 @@ impl Nodes {
     }
 
     /// For people: "with the label gpu, other than a".
-    pub(crate) fn describe(&self) -> String {
+    #[doc(hidden)]
+    pub fn describe(&self) -> String {
         fn part<T: ToString>(lead: &str, items: &[T], between: &str) -> Option<String> {
             let items: Vec<String> = items.iter().map(T::to_string).collect();
             (!items.is_empty()).then(|| format!("{lead} {}", items.join(between)))
@@ -131,7 +132,7 @@ fn add<T: PartialEq>(to: &mut Vec<T>, new: T) -> Result<(), InvalidNodes> {
     Ok(())
 }
 
-#[cfg(all(test, core_tests))]
+#[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
 

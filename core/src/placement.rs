@@ -208,7 +208,7 @@ fn least_loaded<'c, 'a>(name: &Name, among: &'c [Candidate<'a>]) -> Option<&'c C
     among.iter().min_by_key(|c| (c.fill(), Reverse(weight(name, c.node())), c.session))
 }
 
-#[cfg(all(test, core_tests))]
+#[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -218,7 +218,7 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
-    use crate::rules::ids::{Kind, RunId};
+    use crate::ids::{Kind, RunId};
 
     fn name(i: usize) -> Name {
         Name::new(format!("job/{i}")).unwrap()

@@ -86,18 +86,18 @@ mod switch {
         PLANTED.set(bug);
     }
 
-    pub(crate) fn planted(bug: Bug) -> bool {
+    /// Whether this thread has planted the bug.
+    pub fn planted(bug: Bug) -> bool {
         PLANTED.get() == Some(bug)
     }
 }
 
 #[cfg(debug_assertions)]
-pub use switch::plant;
-#[cfg(debug_assertions)]
-pub(crate) use switch::planted;
+pub use switch::{plant, planted};
 
+/// A release build plants no bugs.
 #[cfg(not(debug_assertions))]
-pub(crate) const fn planted(_: Bug) -> bool {
+pub const fn planted(_: Bug) -> bool {
     false
 }
 

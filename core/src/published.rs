@@ -156,7 +156,7 @@ impl Published {
     }
 
     /// How much is kept: sessions with claims, sessions' releases.
-    #[cfg(all(test, core_tests))]
+    #[cfg(test)]
     pub fn sizes(&self) -> [usize; 2] {
         [self.by_session.len(), self.released.len()]
     }

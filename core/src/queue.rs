@@ -161,12 +161,12 @@ impl Queue {
     }
 }
 
-#[cfg(all(test, core_tests))]
+#[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::*;
-    use crate::rules::ids::RunId;
+    use crate::ids::RunId;
 
     const RUN: Uuid = Uuid::max();
 

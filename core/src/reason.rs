@@ -39,7 +39,8 @@ impl StartReason {
     }
 
     /// For people.
-    pub(crate) const fn why(self) -> &'static str {
+    #[doc(hidden)]
+    pub const fn why(self) -> &'static str {
         match self {
             Self::Died => "the process that had the task has ended",
             Self::Silent => {

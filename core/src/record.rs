@@ -44,7 +44,8 @@ impl later::Public for NodeState {
 
 impl NodeState {
     /// The code in a datagram's header.
-    pub(crate) const fn code(self) -> u8 {
+    #[doc(hidden)]
+    pub const fn code(self) -> u8 {
         match self {
             Self::Joining => 0,
             Self::Up => 1,
@@ -57,7 +58,8 @@ impl NodeState {
     }
 
     /// The state of a code; none for one this build does not know.
-    pub(crate) const fn from_code(code: u8) -> Option<Self> {
+    #[doc(hidden)]
+    pub const fn from_code(code: u8) -> Option<Self> {
         Some(match code {
             0 => Self::Joining,
             1 => Self::Up,
@@ -71,7 +73,8 @@ impl NodeState {
     }
 
     /// A sealed datagram in this state is no news: the session's leases are running out (Rule 4).
-    pub(crate) const fn is_fenced(self) -> bool {
+    #[doc(hidden)]
+    pub const fn is_fenced(self) -> bool {
         matches!(self, Self::Fencing | Self::Fenced)
     }
 }

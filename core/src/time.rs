@@ -34,7 +34,8 @@ impl Time {
     }
 
     /// The point `by` before this one. What a disk tells of can be older than the clock, which starts with its machine.
-    pub(crate) const fn back(self, by: Duration) -> Self {
+    #[doc(hidden)]
+    pub const fn back(self, by: Duration) -> Self {
         Self(self.0.saturating_sub(signed(by.as_micros())))
     }
 }

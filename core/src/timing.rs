@@ -10,20 +10,7 @@ pub use self::bounds::Pace;
 
 /// The durations a node lives by. Symbols as in `docs/internals/protocol.md`. All nodes of a cluster should
 /// have the same; a taker goes by the silence floor that the owner of a task has published.
-///
-/// ```
-/// use handover::{Node, Timing};
-/// use std::time::Duration;
-///
-/// let mut timing = Timing::default();
-/// timing.gossip_interval = Duration::from_millis(250);
-/// timing.silence_floor = Duration::from_secs(4); // taken over after 4 s of silence instead of 10
-/// timing.alone_after = Duration::from_secs(30); // one of two nodes, cut off, goes on after 30 s
-/// timing.stop_grace = Duration::from_secs(2); // to end a step when its task is paused or cancelled
-/// timing.check()?; // `start` does the same, and refuses what cannot hold
-/// let node = Node::builder("shop").timing(timing);
-/// # Ok::<(), handover::InvalidTiming>(())
-/// ```
+/// `NodeBuilder::timing` has an example.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct Timing {
@@ -129,7 +116,7 @@ pub enum InvalidTiming {
 }
 
 impl Timing {
-    /// The preset of a mode. What [`NodeBuilder::mode`](crate::NodeBuilder::mode) uses unless other durations are
+    /// The preset of a mode. What `NodeBuilder::mode` uses unless other durations are
     /// given; [`Timing::default`] but for [`Mode::Quorum`], where peers wait longer (T = 15 s) than a node that is
     /// cut off takes to stop (S = 5 s).
     #[must_use]
@@ -164,13 +151,15 @@ impl Timing {
     }
 
     /// R_eta: by when gossip has reached everyone, at up to 20 % loss. 4 g.
-    pub(crate) fn convergence(&self) -> Duration {
+    #[doc(hidden)]
+    pub fn convergence(&self) -> Duration {
         self.gossip_interval.saturating_mul(4)
     }
 
     /// For how long gossip tells others of a session that has died. By then its tasks are taken over or in custody,
     /// also where a node had to wait until it acted alone (Rules 7 and 24).
-    pub(crate) fn told_of_dead(&self) -> Duration {
+    #[doc(hidden)]
+    pub fn told_of_dead(&self) -> Duration {
         self.alone_after.saturating_mul(2).min(self.dead_node_grace / 2)
     }
 
@@ -309,7 +298,7 @@ fn order(
     Err(InvalidTiming::Order { lesser, lesser_is, greater, greater_is, why })
 }
 
-#[cfg(all(test, core_tests))]
+#[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
 

@@ -394,8 +394,8 @@ impl Facts<'_> {
         let (node, me) = (&self.entry.node, self.me);
         let lead = match gone {
             Some(Gone::Dead | Gone::Superseded) => format!("runs nowhere: {node} has died"),
-            Some(Gone::Silent) => format!("may still run on {node}, which is silent"),
             Some(Gone::Left) => format!("runs nowhere: {node} has left"),
+            Some(_) => format!("may still run on {node}, which is silent"),
             None => format!("runs nowhere: {node} has stopped it"),
         };
         match bar {

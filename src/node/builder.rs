@@ -15,7 +15,7 @@ use super::seeds::Seeds;
 use crate::clock::{SharedClock, SystemClock};
 use crate::key::{Key, Keyring};
 use crate::net::{Network, NetworkLimits, SystemNetwork};
-use crate::rules::ids::{InvalidName, Label, NodeId};
+use crate::rules::ids::{Label, NodeId};
 use crate::rules::limits;
 use crate::rules::machine::OnLostState;
 use crate::rules::mode::{Mode, Voters};
@@ -249,6 +249,20 @@ impl NodeBuilder {
     }
 
     /// The durations the node lives by; all nodes should have the same. Default: [`Timing::of_mode`].
+    ///
+    /// ```
+    /// use handover::{Node, Timing};
+    /// use std::time::Duration;
+    ///
+    /// let mut timing = Timing::default();
+    /// timing.gossip_interval = Duration::from_millis(250);
+    /// timing.silence_floor = Duration::from_secs(4); // taken over after 4 s of silence instead of 10
+    /// timing.alone_after = Duration::from_secs(30); // one of two nodes, cut off, goes on after 30 s
+    /// timing.stop_grace = Duration::from_secs(2); // to end a step when its task is paused or cancelled
+    /// timing.check()?; // `start` does the same, and refuses what cannot hold
+    /// let node = Node::builder("shop").timing(timing);
+    /// # Ok::<(), handover::InvalidTiming>(())
+    /// ```
     pub fn timing(mut self, timing: Timing) -> Self {
         self.0.timing = Some(timing);
         self
@@ -459,7 +473,7 @@ impl Settings {
         if let Some(error) = self.bad_task.take() {
             return Err(error.into());
         }
-        check_cluster(&self.cluster)?;
+        crate::rules::ids::check_cluster(&self.cluster)?;
         let node_id = match &self.node_id {
             Some(id) => NodeId::new(id)?,
             None => host_name()?,
@@ -527,18 +541,6 @@ fn check_mode(mode: Mode, voters: &Voters, has_store: bool) -> Result<(), StartE
             Err(StartError::Mode { mode, why: "nobody decides: give the node its `store`" })
         }
         _ => Err(StartError::Mode { mode, why: "this build does not keep what it promises" }),
-    }
-}
-
-/// The same rules as for the other names.
-fn check_cluster(cluster: &str) -> Result<(), InvalidName> {
-    match NodeId::new(cluster) {
-        Ok(_) => Ok(()),
-        Err(InvalidName::Empty { .. }) => Err(InvalidName::Empty { what: "cluster" }),
-        Err(InvalidName::TooLong { len, limit, .. }) => {
-            Err(InvalidName::TooLong { what: "cluster", len, limit })
-        }
-        Err(InvalidName::Control { at, .. }) => Err(InvalidName::Control { what: "cluster", at }),
     }
 }
 

@@ -296,11 +296,9 @@ impl Promises {
             ),
         };
         let lost = match self.on_lost_state {
-            OnLostState::Park => {
-                "is parked until a node that has its state returns, or somebody resumes it"
-            }
-            OnLostState::Restart => "begins again at its initial state",
-            OnLostState::UseOlder => "goes on from the best older state that is left",
+            OnLostState::Restart => "restarts from its initial state",
+            OnLostState::UseOlder => "resumes from the best older state that is left",
+            _ => "is parked until a node that has its state returns, or the operator resumes it",
         };
         format!("{kept} A task whose copies are all gone {lost}.")
     }

@@ -188,21 +188,8 @@ pub(crate) fn describe() {
     );
 }
 
-pub(crate) const fn reason(cause: Cause) -> &'static str {
-    match cause {
-        Cause::Start => "start",
-        Cause::Drain => "drain",
-        Cause::Moved => "moved",
-        Cause::Rollback => "rollback",
-        Cause::Crash => "crash",
-        Cause::Released => "released",
-        Cause::Boot => "boot",
-        Cause::Unparked => "unparked",
-    }
-}
-
 pub(crate) fn moved_here(cause: Cause, from_rev: String, to_rev: String, arrival: Arrival) {
-    let reason = reason(cause);
+    let reason = cause.label();
     counter!("handover_moves_total", "reason" => reason, "from_rev" => from_rev, "to_rev" => to_rev)
         .increment(1);
     if arrival.again {

@@ -226,8 +226,8 @@ impl Control {
             }
             // If it is heard again after all, it is dialled again.
             Gone::Dead => self.unwant(&peer),
-            // Perhaps only cut off: its address goes on being tried until gossip forgets it.
-            Gone::Silent => {}
+            // A silent peer may only be partitioned: gossip tries its address until it forgets it.
+            _ => {}
         }
         self.peers.gone(&peer, why);
         if listed {
@@ -250,7 +250,7 @@ impl Control {
         if cause == Cause::Crash {
             tracing::info!(target: "handover::takeover", %name, %epoch, from = before, why, "taken over");
         } else {
-            tracing::info!(target: "handover::move", %name, %epoch, from = before, reason = metrics::reason(cause), why, "started");
+            tracing::info!(target: "handover::move", %name, %epoch, from = before, reason = cause.label(), why, "started");
         }
         if let Some(reason) = reason {
             metrics::start_reason(reason);
@@ -296,7 +296,7 @@ impl Control {
 
     /// One is what a deploy looks like; several in a row are a step that never ends.
     fn on_step_cut(&mut self, cut: CutStep) -> NodeEvent {
-        let CutStep { name, step, lost, times } = cut.clone();
+        let CutStep { name, step, lost, times, .. } = cut.clone();
         if times < CUT_TOO_OFTEN {
             tracing::info!(target: "handover::drain", %name, step, ?lost, times, "a step was cut off: it is done again");
         } else {

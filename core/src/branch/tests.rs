@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use uuid::Uuid;
 
 use super::*;
-use crate::rules::ids::NodeId;
+use crate::ids::NodeId;
 
 fn writer(n: u8) -> SessionId {
     SessionId::new(NodeId::new(format!("n{n}")).unwrap(), Uuid::from_u128(u128::from(n)))

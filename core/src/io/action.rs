@@ -5,15 +5,15 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{CallError, Notice};
-use crate::rules::branch::{Ancestor, Header, Position};
-use crate::rules::claim::{Claim, Desired, Spec};
-use crate::rules::ids::{Kind, Name, RunId, SessionId};
-use crate::rules::lease::{Epoch, Lease};
-use crate::rules::message::Message;
-use crate::rules::mode::Mode;
-use crate::rules::record::{Load, NodeState};
-use crate::rules::stored::{StoredDeaths, StoredEnd};
-use crate::rules::time::Time;
+use crate::branch::{Ancestor, Header, Position};
+use crate::claim::{Claim, Desired, Spec};
+use crate::ids::{Kind, Name, RunId, SessionId};
+use crate::lease::{Epoch, Lease};
+use crate::message::Message;
+use crate::mode::Mode;
+use crate::record::{Load, NodeState};
+use crate::stored::{StoredDeaths, StoredEnd};
+use crate::time::Time;
 
 /// Something to do.
 // Lives in a queue for microseconds: a box would cost more than the bytes.

@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::rules::branch::Header;
-use crate::rules::claim::{Claim, Desired, Spec, Want};
-use crate::rules::ids::{Name, NodeId, RunId, SessionId};
-use crate::rules::lease::Epoch;
-use crate::rules::message::Message;
-use crate::rules::placement::Rebalancing;
-use crate::rules::reconcile::Side;
-use crate::rules::record::{Load, NodeRecord, NodeState};
-use crate::rules::time::Time;
+use crate::branch::Header;
+use crate::claim::{Claim, Desired, Spec, Want};
+use crate::ids::{Name, NodeId, RunId, SessionId};
+use crate::lease::Epoch;
+use crate::message::Message;
+use crate::placement::Rebalancing;
+use crate::reconcile::Side;
+use crate::record::{Load, NodeRecord, NodeState};
+use crate::time::Time;
 
 /// Something that happened.
 #[allow(

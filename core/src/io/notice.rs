@@ -4,19 +4,18 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::rules::claim::Phase;
-use crate::rules::ids::{Kind, Name, NodeId, SessionId};
-use crate::rules::later;
-use crate::rules::lease::Epoch;
-use crate::rules::message::Refusal;
-use crate::rules::mode::Mode;
-use crate::rules::reason::StartReason;
-use crate::rules::record::NodeState;
-use crate::rules::time::Time;
+use crate::claim::Phase;
+use crate::ids::{Kind, Name, NodeId, SessionId};
+use crate::later;
+use crate::lease::Epoch;
+use crate::message::Refusal;
+use crate::mode::Mode;
+use crate::reason::StartReason;
+use crate::record::NodeState;
+use crate::time::Time;
 
 /// Something a user wants to know.
 #[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
 pub enum Notice {
     /// My own state changed.
     State(NodeState),
@@ -193,6 +192,23 @@ pub enum Cause {
     Unparked,
 }
 
+impl Cause {
+    /// The value of the label `reason` in metrics and logs.
+    #[doc(hidden)]
+    pub const fn label(self) -> &'static str {
+        match self {
+            Self::Start => "start",
+            Self::Drain => "drain",
+            Self::Moved => "moved",
+            Self::Rollback => "rollback",
+            Self::Crash => "crash",
+            Self::Released => "released",
+            Self::Boot => "boot",
+            Self::Unparked => "unparked",
+        }
+    }
+}
+
 impl later::Public for Cause {
     const UNKNOWN: &'static str = "moved";
 }
@@ -219,7 +235,6 @@ impl later::Public for Gone {
 
 /// Why `run`, `pause`, `resume` or `cancel` failed.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
-#[non_exhaustive]
 pub enum CallError {
     /// No node that can run it took it. Nothing was started.
     #[error("no node took the task: {0}; start a node that registers its kind, or try again")]

@@ -6,20 +6,20 @@ use std::time::Duration;
 use super::doing::Doing;
 use super::task::Task;
 use super::{Env, Machine, TICK};
-use crate::rules::claim::{Claim, Phase};
-use crate::rules::ids::{Name, SessionId};
-use crate::rules::io::Action;
-use crate::rules::limits;
-use crate::rules::members::Peer;
-use crate::rules::message::Message;
-use crate::rules::time::Time;
+use crate::claim::{Claim, Phase};
+use crate::ids::{Name, SessionId};
+use crate::io::Action;
+use crate::limits;
+use crate::members::Peer;
+use crate::message::Message;
+use crate::time::Time;
 
 /// Names of [`Agenda::vacant`] or [`Agenda::later`] that are looked at in one `handle`.
 const PORTION: usize = 64;
 
 /// Names and times only: the work to be done follows from the task itself.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Agenda {
+pub(crate) struct Agenda {
     /// Before `handle` returns.
     pub dirty: BTreeSet<Name>,
     /// The session that had them is gone. In portions, so that the first tasks go on while the last are still being claimed.
@@ -147,7 +147,7 @@ impl Task {
 
 impl Machine {
     /// Looks at every name something was learned about, and sends what was gathered.
-    pub(super) fn finish(&mut self) {
+    pub(crate) fn finish(&mut self) {
         self.look_at_dirty();
         while std::mem::take(&mut self.env.trials.due) {
             self.next_trial();
@@ -185,7 +185,7 @@ impl Machine {
         }
     }
 
-    pub(super) fn ring(&mut self) {
+    pub(crate) fn ring(&mut self) {
         if let Some((at, latest)) = self.env.agenda.review {
             self.review(at, latest);
         }
@@ -215,25 +215,25 @@ impl Machine {
 
 impl Env {
     /// Looks at every name a session has claimed.
-    pub(super) fn touch_all_of(&mut self, session: &SessionId) {
+    pub(crate) fn touch_all_of(&mut self, session: &SessionId) {
         self.agenda.dirty.extend(self.known.claims.names_of(session));
     }
 
     /// A session is gone: looks at every name that it has claimed, some at once.
-    pub(super) fn touch_vacant(&mut self, session: &SessionId) {
+    pub(crate) fn touch_vacant(&mut self, session: &SessionId) {
         self.agenda.vacant.extend(self.known.claims.names_of(session));
         self.touch_some();
     }
 
     /// A session's state has changed: what it held is looked at, and what waits for a node.
-    pub(super) fn on_state(&mut self, of: &SessionId) {
+    pub(crate) fn on_state(&mut self, of: &SessionId) {
         self.touch_all_of(of);
         self.review_later();
     }
 
     /// Rings at `at` for a name, or earlier if it already would: whoever waits rings anew whenever
     /// it is looked at too early.
-    pub(super) fn alarm(&mut self, name: &Name, at: Time) {
+    pub(crate) fn alarm(&mut self, name: &Name, at: Time) {
         match self.agenda.alarm_of.get(name) {
             Some(set) if *set <= at => {}
             set => {
@@ -246,19 +246,19 @@ impl Env {
         }
     }
 
-    pub(super) fn alarm_in(&mut self, name: &Name, after: Duration) {
+    pub(crate) fn alarm_in(&mut self, name: &Name, after: Duration) {
         self.alarm(name, self.now.at + after);
     }
 
     /// Who is there has changed. What runs or is kept here is not in a hurry, and there is much of it:
     /// names that nobody runs now come first.
-    pub(super) fn review_later(&mut self) {
+    pub(crate) fn review_later(&mut self) {
         let now = self.now.at;
         self.agenda.review.get_or_insert((now + TICK, now + self.config.timing.convergence()));
     }
 
     /// Looks at the next names of those that are looked at in portions.
-    pub(super) fn touch_some(&mut self) {
+    pub(crate) fn touch_some(&mut self) {
         let Agenda { vacant, later, dirty, .. } = &mut self.agenda;
         let next = std::iter::from_fn(|| vacant.pop_first().or_else(|| later.pop_first()));
         dirty.extend(next.take(PORTION));

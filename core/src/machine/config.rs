@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::rules::ids::{Kind, SessionId};
-use crate::rules::mode::{Mode, Terms, Voters};
-use crate::rules::placement::{Rebalancing, Strategy};
-use crate::rules::record::NodeRecord;
-use crate::rules::stored::StoredRun;
-use crate::rules::timing::Timing;
+use crate::ids::{Kind, SessionId};
+use crate::mode::{Mode, Terms, Voters};
+use crate::placement::{Rebalancing, Strategy};
+use crate::record::NodeRecord;
+use crate::stored::StoredRun;
+use crate::timing::Timing;
 
 /// What a taker does when no state at or above the floor can be found (Rule 20).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

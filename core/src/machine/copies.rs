@@ -6,19 +6,19 @@
 use litemap::LiteMap;
 
 use super::Env;
-use crate::rules::branch::Position;
-use crate::rules::ids::{Name, SessionId};
-use crate::rules::lease::Epoch;
-use crate::rules::members::Peer;
-use crate::rules::placement;
-use crate::rules::time::Time;
+use crate::branch::Position;
+use crate::ids::{Name, SessionId};
+use crate::lease::Epoch;
+use crate::members::Peer;
+use crate::placement;
+use crate::time::Time;
 
 /// The position of an end: it comes after every checkpoint of its run.
-pub(super) const END: Position = Position { epoch: Epoch(u64::MAX), seq: u64::MAX };
+pub(crate) const END: Position = Position { epoch: Epoch(u64::MAX), seq: u64::MAX };
 
 /// See the module.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Copies {
+pub(crate) struct Copies {
     /// The peers that are to have a copy.
     pub to: Vec<SessionId>,
     /// The position that their answers are awaited for.
@@ -31,7 +31,7 @@ pub(super) struct Copies {
 
 impl Copies {
     /// Copies that nobody has yet.
-    pub(super) fn new(
+    pub(crate) fn new(
         to: impl IntoIterator<Item = SessionId>,
         awaited: Position,
         sent: Time,
@@ -40,45 +40,45 @@ impl Copies {
     }
 
     /// Waits for a position from now on.
-    pub(super) const fn expect(&mut self, awaited: Position, now: Time) {
+    pub(crate) const fn expect(&mut self, awaited: Position, now: Time) {
         (self.awaited, self.sent) = (awaited, now);
     }
 
-    pub(super) fn acknowledge(&mut self, by: &SessionId, position: Position) {
+    pub(crate) fn acknowledge(&mut self, by: &SessionId, position: Position) {
         let newest = self.acked.entry(by.clone()).or_default();
         *newest = (*newest).max(position);
     }
 
     /// A peer may have lost its copy. Returns whether it had one.
-    pub(super) fn forget(&mut self, peer: &SessionId) -> bool {
+    pub(crate) fn forget(&mut self, peer: &SessionId) -> bool {
         self.acked.remove(peer).is_some()
     }
 
-    pub(super) fn forget_all(&mut self) {
+    pub(crate) fn forget_all(&mut self) {
         self.acked.clear();
     }
 
     /// Whether a peer has acknowledged a position, or one after it.
-    pub(super) fn has(&self, peer: &SessionId, position: Position) -> bool {
+    pub(crate) fn has(&self, peer: &SessionId, position: Position) -> bool {
         self.acked.get(peer).is_some_and(|held| *held >= position)
     }
 
     /// The peers that have acknowledged a position, or one after it.
-    pub(super) fn holders(&self, position: Position) -> impl Iterator<Item = &SessionId> {
+    pub(crate) fn holders(&self, position: Position) -> impl Iterator<Item = &SessionId> {
         self.acked.iter().filter(move |(_, held)| **held >= position).map(|(peer, _)| peer)
     }
 
     /// The peers in `to` that have not acknowledged a position.
-    pub(super) fn lacking(&self, position: Position) -> impl Iterator<Item = &SessionId> {
+    pub(crate) fn lacking(&self, position: Position) -> impl Iterator<Item = &SessionId> {
         self.to.iter().filter(move |to| !self.has(to, position))
     }
 
     /// The peers that [lack](Self::lacking) the awaited position.
-    pub(super) fn silent(&self) -> impl Iterator<Item = &SessionId> {
+    pub(crate) fn silent(&self) -> impl Iterator<Item = &SessionId> {
         self.lacking(self.awaited)
     }
 
-    pub(super) fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.silent().next().is_none()
     }
 }
@@ -86,7 +86,7 @@ impl Copies {
 impl Env {
     /// The peers that pass a test, in the order in which they get copies of a name: its rendezvous order, and last those that a
     /// draining node has doubts about.
-    pub(super) fn keepers_for(
+    pub(crate) fn keepers_for(
         &self,
         name: &Name,
         may: impl Fn(&SessionId, &Peer) -> bool,
@@ -98,7 +98,7 @@ impl Env {
     }
 
     /// Whether a peer is there to stay: one that drains takes its copies with it.
-    pub(super) fn stays(&self, session: &SessionId) -> bool {
+    pub(crate) fn stays(&self, session: &SessionId) -> bool {
         self.members.get(session).is_some_and(Peer::keeps)
     }
 }

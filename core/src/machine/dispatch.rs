@@ -1,14 +1,14 @@
 //! Which rule an event or a message is for.
 
-use super::incoming::OfferTerms;
+use super::handover::incoming::OfferTerms;
 use super::{Env, Machine};
-use crate::rules::ids::SessionId;
-use crate::rules::io::{Action, Event, Gone, Notice};
-use crate::rules::message::Message;
-use crate::rules::placement::Placed;
+use crate::ids::SessionId;
+use crate::io::{Action, Event, Gone, Notice};
+use crate::message::Message;
+use crate::placement::Placed;
 
 impl Machine {
-    pub(super) fn dispatch(&mut self, event: Event) {
+    pub(crate) fn dispatch(&mut self, event: Event) {
         if self.env.is_from_the_grave(&event) {
             return;
         }

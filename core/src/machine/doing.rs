@@ -4,22 +4,22 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
+use super::begin::voting::Voting;
+use super::conflict::reconcile::Reconciling;
 use super::copies::Copies;
 use super::phases::{Accepted, Decided, Holds, Last, Open, Sealed, Still, Subset};
-use super::reconcile::Reconciling;
-use super::voting::Voting;
-use crate::rules::branch::Header;
-use crate::rules::claim::Phase;
-use crate::rules::ids::SessionId;
-use crate::rules::message::Past;
-use crate::rules::time::Time;
+use crate::branch::Header;
+use crate::claim::Phase;
+use crate::ids::SessionId;
+use crate::message::Past;
+use crate::time::Time;
 
 /// The state of a task on this node.
 ///
 /// Others see a coarser phase, which lags on purpose: a task that is being sealed still says `Running`, since nobody
 /// else may have it before the decision. A state that goes on saying an earlier phase carries that phase.
 #[derive(Clone, Debug)]
-pub(super) enum Doing {
+pub(crate) enum Doing {
     /// Asking every live peer (Rule 13).
     Settling(Settling),
     /// Settled; looking for its state (Rule 20).
@@ -73,12 +73,12 @@ pub(super) enum Doing {
 
 impl Doing {
     /// This node's part has just ended.
-    pub(super) const fn over(phase: Last) -> Self {
+    pub(crate) const fn over(phase: Last) -> Self {
         Self::Over { phase, dominated: None }
     }
 
     /// The phase that the claim says in this state.
-    pub(super) fn phase(&self) -> &Phase {
+    pub(crate) fn phase(&self) -> &Phase {
         match self {
             Self::Settling(_) => &Phase::Claimed,
             Self::Running | Self::Stopping(_) => &Phase::Running,
@@ -96,14 +96,14 @@ impl Doing {
     }
 
     /// The phase, for a next state that goes on saying it. None if that state may not follow this one, which is a bug.
-    pub(super) fn same_phase<S: Subset>(&self) -> Option<S> {
+    pub(crate) fn same_phase<S: Subset>(&self) -> Option<S> {
         let same = S::of(self.phase());
         debug_assert!(same.is_some(), "{self:?} is not {}", std::any::type_name::<S>());
         same
     }
 
     /// Its loop has ended, and it is on its way to somebody else, or over.
-    pub(super) const fn has_stopped(&self) -> bool {
+    pub(crate) const fn has_stopped(&self) -> bool {
         matches!(
             self,
             Self::Sealing { .. }
@@ -117,7 +117,7 @@ impl Doing {
 
 /// Why a loop was told to stop.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Why {
+pub(crate) enum Why {
     /// To hand it over.
     Transfer,
     /// To let anybody take it.
@@ -135,7 +135,7 @@ pub(super) enum Why {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Settling {
+pub(crate) struct Settling {
     pub asked: BTreeSet<SessionId>,
     pub waiting: BTreeSet<SessionId>,
     /// One of them has answered, and so knows the spec.
@@ -146,7 +146,7 @@ pub(super) struct Settling {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Finding {
+pub(crate) struct Finding {
     pub phase: Holds,
     pub waiting: BTreeSet<SessionId>,
     pub found: Vec<(SessionId, Header)>,

@@ -5,19 +5,20 @@ use std::collections::{BTreeMap, VecDeque};
 use super::config::MachineConfig;
 use super::local::Local;
 use super::{
-    agenda, balance, boot, burst, children, drain, evidence, fence, holding, knowledge, publish,
-    standstill, takeover, trials, versions, voting,
+    agenda, begin::boot, begin::voting, fence, fence::standstill, handover::balance,
+    handover::burst, handover::drain, holding, knowledge, publish, quarantine::trials,
+    run::children, run::versions, takeover, takeover::evidence,
 };
-use crate::rules::ids::{RunId, SessionId};
-use crate::rules::io::{Action, CallError, Now};
-use crate::rules::limits;
-use crate::rules::members::Members;
-use crate::rules::message::Question;
+use crate::ids::{RunId, SessionId};
+use crate::io::{Action, CallError, Now};
+use crate::limits;
+use crate::members::Members;
+use crate::message::Question;
 
 /// See the module.
 #[derive(Debug)]
-#[cfg_attr(all(test, core_tests), derive(Clone))]
-pub(super) struct Env {
+#[cfg_attr(test, derive(Clone))]
+pub(crate) struct Env {
     pub config: MachineConfig,
     pub now: Now,
     pub members: Members,
@@ -50,8 +51,8 @@ pub(super) struct Env {
 
 /// Decisions, sent when all that follows from an event is known.
 #[derive(Debug, Default)]
-#[cfg_attr(all(test, core_tests), derive(Clone))]
-pub(super) struct Outbox {
+#[cfg_attr(test, derive(Clone))]
+pub(crate) struct Outbox {
     pub actions: VecDeque<Action>,
     /// Results of calls: whoever has been answered looks the name up.
     pub replies: Vec<(u64, Result<RunId, CallError>)>,
@@ -61,13 +62,13 @@ pub(super) struct Outbox {
 
 impl Outbox {
     /// Asks a peer about this node's claim (Rule 13).
-    pub(super) fn ask(&mut self, to: SessionId, local: &Local) {
+    pub(crate) fn ask(&mut self, to: SessionId, local: &Local) {
         self.asks.entry(to).or_default().push(local.question());
     }
 }
 
 impl Env {
-    pub(super) fn new(now: Now, mut config: MachineConfig) -> Self {
+    pub(crate) fn new(now: Now, mut config: MachineConfig) -> Self {
         config.replicas = config.replicas.min(limits::OF_ONE);
         let modes = config.modes();
         // Where all that runs here stops when it is not heard, a refusal is no death (Rule 5).

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::rules::ids::Kind;
+use crate::ids::Kind;
 
 /// They ascend; what a header says of them is how others learn that a claim has stopped (Rule 2).
 #[derive(Clone, Debug)]
-pub(super) struct Numbers {
+pub(crate) struct Numbers {
     pub next: u64,
     pub holding: Holding,
     /// The latest that hold nothing any more.
@@ -21,7 +21,7 @@ impl Default for Numbers {
 
 /// The numbers that hold a name.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Holding {
+pub(crate) struct Holding {
     /// With their kinds, and whether they run, or are about to.
     by_number: BTreeMap<u64, (Kind, bool)>,
     running: usize,
@@ -32,7 +32,7 @@ pub(super) struct Holding {
 
 impl Holding {
     /// What is only kept takes no room from what runs.
-    pub(super) fn insert(&mut self, number: u64, kind: &Kind, runs: bool) {
+    pub(crate) fn insert(&mut self, number: u64, kind: &Kind, runs: bool) {
         let before = self.by_number.insert(number, (kind.clone(), runs));
         let ran = before.is_some_and(|(_, ran)| ran);
         if runs && !ran {
@@ -52,21 +52,21 @@ impl Holding {
 
     /// Another session is to have the name. Until it knows, this claim does not count as released: what a
     /// header says of it would overtake the decision.
-    pub(super) fn decide(&mut self, number: u64) {
+    pub(crate) fn decide(&mut self, number: u64) {
         self.remove(number);
         self.decided.insert(number);
     }
 
     /// The run has ended and nobody else has its end: until somebody does, the claim does not count as released
     /// either, or what has been done would be done again.
-    pub(super) fn end(&mut self, number: u64) {
+    pub(crate) fn end(&mut self, number: u64) {
         if self.remove(number) {
             self.decided.insert(number);
         }
     }
 
     /// Whether the claim held its name until now.
-    pub(super) fn remove(&mut self, number: u64) -> bool {
+    pub(crate) fn remove(&mut self, number: u64) -> bool {
         let decided = self.decided.remove(&number);
         let Some((kind, runs)) = self.by_number.remove(&number) else { return decided };
         if runs {
@@ -76,22 +76,22 @@ impl Holding {
     }
 
     /// The lowest number: all claims below it have stopped.
-    pub(super) fn first(&self) -> Option<u64> {
+    pub(crate) fn first(&self) -> Option<u64> {
         let held = self.by_number.keys().next();
         held.into_iter().chain(self.decided.first()).min().copied()
     }
 
-    #[cfg(all(test, core_tests))]
-    pub(super) fn len(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn len(&self) -> usize {
         self.by_number.len()
     }
 
     /// How many run, or are about to.
-    pub(super) const fn running(&self) -> usize {
+    pub(crate) const fn running(&self) -> usize {
         self.running
     }
 
-    pub(super) fn of(&self, kind: &Kind) -> usize {
+    pub(crate) fn of(&self, kind: &Kind) -> usize {
         self.of_kind.get(kind).copied().unwrap_or_default()
     }
 }

@@ -6,15 +6,15 @@ use super::doing::{Doing, Why};
 use super::local::Local;
 use super::task::Task;
 use super::{Env, Machine, Needs};
-use crate::rules::claim::{Phase, Spec, Want};
-use crate::rules::ids::{Kind, Name, NodeId, RunId, SessionId};
-use crate::rules::io::Gone;
-use crate::rules::message::Refusal;
-use crate::rules::mode::Mode;
-use crate::rules::nodes::Nodes;
-use crate::rules::placement::Candidate;
-use crate::rules::record::NodeState;
-use crate::rules::time::Time;
+use crate::claim::{Phase, Spec, Want};
+use crate::ids::{Kind, Name, NodeId, RunId, SessionId};
+use crate::io::Gone;
+use crate::message::Refusal;
+use crate::mode::Mode;
+use crate::nodes::Nodes;
+use crate::placement::Candidate;
+use crate::record::NodeState;
+use crate::time::Time;
 
 /// See the module.
 #[derive(Clone, Debug, PartialEq)]

@@ -2,14 +2,14 @@
 
 use super::task::Task;
 use super::{Env, MAX_OTHER_SPECS};
-use crate::rules::claim::{Claim, Phase, Spec};
-use crate::rules::ids::{RunId, SessionId};
-use crate::rules::io::Notice;
-use crate::rules::published::Published;
+use crate::claim::{Claim, Phase, Spec};
+use crate::ids::{RunId, SessionId};
+use crate::io::Notice;
+use crate::published::Published;
 
 /// See the module.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Known {
+pub(crate) struct Known {
     /// Which session claims which names.
     pub claims: Published,
     /// How many names count as known, against [`super::MachineConfig::max_names`].
@@ -24,7 +24,7 @@ pub(super) struct Known {
 
 impl Task {
     /// Takes another session's claim in, however it came.
-    pub(super) fn learn_claim(&mut self, env: &mut Env, claim: Claim) {
+    pub(crate) fn learn_claim(&mut self, env: &mut Env, claim: Claim) {
         if claim.session == env.config.me {
             return;
         }
@@ -34,7 +34,7 @@ impl Task {
 
     /// Adds a claim to the view, within bounds. A session first heard of this way is silent from
     /// now on (Rule 4).
-    pub(super) fn merge(&mut self, env: &mut Env, claim: Claim) {
+    pub(crate) fn merge(&mut self, env: &mut Env, claim: Claim) {
         let name = claim.name.clone();
         if !self.admits(env) {
             return;
@@ -51,7 +51,7 @@ impl Task {
 
     /// Whether a name is known, or one more can be: checked before anything of it is kept. When there
     /// is no room a person is told, once.
-    pub(super) fn admits(&mut self, env: &mut Env) -> bool {
+    pub(crate) fn admits(&mut self, env: &mut Env) -> bool {
         let limit = env.config.max_names;
         let known = !self.claims.is_empty() || self.local.is_some();
         if known || env.known.names < limit {
@@ -68,7 +68,7 @@ impl Task {
     }
 
     /// Drops a session's claim. What stepped back was nobody's, and once nobody speaks of it a call must not join it.
-    pub(super) fn drop_claim(&mut self, env: &mut Env, session: &SessionId) {
+    pub(crate) fn drop_claim(&mut self, env: &mut Env, session: &SessionId) {
         let Some(dropped) = env.known.claims.remove(&mut self.claims, session) else { return };
         env.agenda.dirty.insert(self.name.clone());
         // Whoever publishes an end knows how old it is: who heard of it late forgets it with that one.
@@ -101,7 +101,7 @@ impl Task {
         }
     }
 
-    pub(super) fn learn(&mut self, env: &mut Env, spec: Spec) {
+    pub(crate) fn learn(&mut self, env: &mut Env, spec: Spec) {
         let newer = match self.spec.as_ref() {
             Some(known) => spec.run > known.run,
             None => self.is_known() || env.known.remembered < env.config.max_names,
@@ -115,7 +115,7 @@ impl Task {
     }
 
     /// Makes a spec the name's, and keeps the one of another run that it replaces.
-    pub(super) fn set_spec(&mut self, spec: Spec) {
+    pub(crate) fn set_spec(&mut self, spec: Spec) {
         let run = spec.run;
         if let Some(old) = self.spec.replace(spec)
             && old.run != run
@@ -137,7 +137,7 @@ impl Task {
 
     /// The run of a name that matters here, whatever others are spoken of: the one this node has in
     /// hand, or whose claim stands, or that its disk offers.
-    pub(super) fn standing_run(&self) -> Option<RunId> {
+    pub(crate) fn standing_run(&self) -> Option<RunId> {
         let mine = self.mine();
         mine.map(|local| local.draft.run)
             .or_else(|| self.claims.standing().map(|claim| claim.run))
@@ -146,7 +146,7 @@ impl Task {
     }
 
     /// The spec of one run of a name, whichever others are known.
-    pub(super) fn spec_of(&self, run: RunId) -> Option<&Spec> {
+    pub(crate) fn spec_of(&self, run: RunId) -> Option<&Spec> {
         let newest = self.spec.as_ref().filter(|spec| spec.run == run);
         newest.or_else(|| self.other_specs.get(&run))
     }

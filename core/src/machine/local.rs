@@ -7,20 +7,20 @@ use litemap::LiteMap;
 
 use super::doing::{Doing, Why};
 use super::phases::Still;
-use super::replicate::Replicas;
-use crate::rules::branch::{Ancestor, Branches, Header, Position, higher};
-use crate::rules::claim::{Claim, Phase, Spec};
-use crate::rules::deaths::SUSPECTS;
-use crate::rules::ids::{NodeId, SessionId};
-use crate::rules::io::Cause;
-use crate::rules::lease::Epoch;
-use crate::rules::message::Question;
-use crate::rules::time::Time;
-use crate::rules::votes::Votes;
+use super::run::replicate::Replicas;
+use crate::branch::{Ancestor, Branches, Header, Position, higher};
+use crate::claim::{Claim, Phase, Spec};
+use crate::deaths::SUSPECTS;
+use crate::ids::{NodeId, SessionId};
+use crate::io::Cause;
+use crate::lease::Epoch;
+use crate::message::Question;
+use crate::time::Time;
+use crate::votes::Votes;
 
 /// My claim of a name, and what this node is doing about it.
 #[derive(Clone, Debug)]
-pub(super) struct Local {
+pub(crate) struct Local {
     /// The next claim that this node publishes, except for its phase, which follows from `doing`.
     pub draft: Claim<()>,
     /// The claimed run's spec. [`Task::spec`](super::task::Task::spec) may be that of a newer run.
@@ -51,7 +51,7 @@ pub(super) struct Local {
 
 /// How the task came to this node, and what for. It stays the same when a claim steps over another one.
 #[derive(Clone, Debug)]
-pub(super) struct Arrival {
+pub(crate) struct Arrival {
     pub cause: Cause,
     pub purpose: Purpose,
     /// The session that had it before.
@@ -65,14 +65,14 @@ pub(super) struct Arrival {
 }
 
 impl Arrival {
-    pub const fn new(cause: Cause, purpose: Purpose) -> Self {
+    pub(crate) const fn new(cause: Cause, purpose: Purpose) -> Self {
         Self { cause, purpose, from: None, freed: None, keep: None, resumed: None }
     }
 }
 
 /// The meaning of a user's `resume`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Resumed {
+pub(crate) enum Resumed {
     FromState,
     /// Its state was found to be lost: it does without, if that is still so.
     WithoutState,
@@ -80,7 +80,7 @@ pub(super) enum Resumed {
 
 /// The task's loop on this node.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Steps {
+pub(crate) struct Steps {
     /// The epoch that the loop began under, if one has; the claim may have been re-minted since.
     pub began: Option<Epoch>,
     /// When it began.
@@ -107,7 +107,7 @@ pub(super) struct Steps {
 
 /// What a settled claim is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Purpose {
+pub(crate) enum Purpose {
     /// To run it.
     Run,
     /// To keep it for others (Rule 24).
@@ -120,7 +120,7 @@ pub(super) enum Purpose {
 
 /// What the claim before mine said of the state.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Prior {
+pub(crate) struct Prior {
     pub replicas: Vec<NodeId>,
     /// The peers that have said that they hold a checkpoint of it.
     pub holders: LiteMap<SessionId, HeldThere>,
@@ -135,7 +135,7 @@ pub(super) struct Prior {
 
 /// The newest checkpoint that a peer has said to hold.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct HeldThere {
+pub(crate) struct HeldThere {
     pub position: Position,
     /// Its mark, if the peer holds no other one.
     pub only: Option<u64>,
@@ -143,14 +143,14 @@ pub(super) struct HeldThere {
 
 impl HeldThere {
     /// Whether it is this checkpoint, and the peer holds no other.
-    pub(super) fn is(&self, header: &Header) -> bool {
+    pub(crate) fn is(&self, header: &Header) -> bool {
         (self.position, self.only) == (header.position, Some(header.mark()))
     }
 }
 
 /// A task that is kept, or is to be, since it cannot run here.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Parking {
+pub(crate) struct Parking {
     /// Since when it is kept.
     pub since: Option<Time>,
     /// It is, since its state was not to be had.
@@ -162,7 +162,7 @@ pub(super) struct Parking {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Hand {
+pub(crate) struct Hand {
     pub to: SessionId,
     pub epoch: Epoch,
     pub accepted: bool,
@@ -172,7 +172,7 @@ pub(super) struct Hand {
 
 /// Who waits for `run` to return.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Caller {
+pub(crate) enum Caller {
     /// A call on this node.
     Here(u64),
     /// A call on another node.
@@ -181,7 +181,7 @@ pub(super) enum Caller {
 
 impl Local {
     /// A claim with nothing behind it yet.
-    pub fn new(draft: Claim<()>, spec: Spec, doing: Doing, arrival: Arrival) -> Self {
+    pub(crate) fn new(draft: Claim<()>, spec: Spec, doing: Doing, arrival: Arrival) -> Self {
         Self {
             draft,
             spec,
@@ -201,17 +201,17 @@ impl Local {
         }
     }
 
-    pub fn phase(&self) -> &Phase {
+    pub(crate) fn phase(&self) -> &Phase {
         self.doing.phase()
     }
 
     /// The claim that this node would publish now.
-    pub fn claim(&self) -> Claim {
+    pub(crate) fn claim(&self) -> Claim {
         self.draft.clone().with_phase(self.phase().clone())
     }
 
     /// Whether it may be started, for those who are to be asked.
-    pub fn question(&self) -> Question {
+    pub(crate) fn question(&self) -> Question {
         let taken = self.arrival.cause == Cause::Crash;
         Question {
             claim: self.claim(),
@@ -222,7 +222,7 @@ impl Local {
     }
 
     /// Looks for the state, from now on, where this node's own commits went: `prior` is of the time before them.
-    pub fn renew_prior(&mut self, latest: &Header) {
+    pub(crate) fn renew_prior(&mut self, latest: &Header) {
         self.prior.replicas.clone_from(&self.draft.replicas);
         self.prior.floor.clone_from(&self.draft.floor);
         self.prior.checkpointed |= self.draft.checkpointed;
@@ -238,7 +238,7 @@ impl Local {
     }
 
     /// The peers whose answers are waited for.
-    pub fn waiting(&mut self) -> Option<&mut BTreeSet<SessionId>> {
+    pub(crate) fn waiting(&mut self) -> Option<&mut BTreeSet<SessionId>> {
         match &mut self.doing {
             Doing::Settling(settling) => Some(&mut settling.waiting),
             Doing::Finding(finding) => Some(&mut finding.waiting),
@@ -246,49 +246,49 @@ impl Local {
         }
     }
 
-    pub const fn is_settling(&self) -> bool {
+    pub(crate) const fn is_settling(&self) -> bool {
         matches!(self.doing, Doing::Settling(_))
     }
 
     /// Whether only this node's record of it is left.
-    pub const fn is_over(&self) -> bool {
+    pub(crate) const fn is_over(&self) -> bool {
         matches!(self.doing, Doing::Over { .. })
     }
 
     /// Whether code of the task may be running now.
-    pub fn runs(&self) -> bool {
+    pub(crate) fn runs(&self) -> bool {
         matches!(self.doing, Doing::Running | Doing::Stopping(_))
     }
 
     /// Whether its claim says that it waits for a node that can run it, or for its trial.
-    pub fn is_parked(&self) -> bool {
+    pub(crate) fn is_parked(&self) -> bool {
         *self.phase() == Phase::Parked { until_resumed: false }
     }
 
     /// Whether the task is held back, or was and waits for its new trial (Rule 28).
-    pub fn owes_trial(&self) -> bool {
+    pub(crate) fn owes_trial(&self) -> bool {
         *self.phase() == Phase::Quarantined || self.is_parked() && self.draft.deaths.is_reopened()
     }
 
     /// Makes a suspect of a task that is held back: its new trial then follows it to any node, and through a restart.
-    pub fn reopen(&mut self) {
+    pub(crate) fn reopen(&mut self) {
         self.draft.reprieve();
         self.draft.strikes = SUSPECTS;
     }
 
     /// Says in its claim whether it is on trial (Rule 28).
-    pub fn set_on_trial(&mut self, on_trial: bool) {
+    pub(crate) fn set_on_trial(&mut self, on_trial: bool) {
         self.draft.deaths = std::mem::take(&mut self.draft.deaths).tried(on_trial);
     }
 
     /// Whether an event under this epoch is of the loop that runs, or ran, it now: a re-mint can
     /// overtake it.
-    pub fn is_of_loop(&self, epoch: Epoch) -> bool {
+    pub(crate) fn is_of_loop(&self, epoch: Epoch) -> bool {
         self.runs() && self.steps.began <= Some(epoch) && epoch <= self.draft.epoch
     }
 
     /// Checks the invariants between two events that the types do not keep.
-    pub fn check(&self) -> Result<(), &'static str> {
+    pub(crate) fn check(&self) -> Result<(), &'static str> {
         let may_be_offered = matches!(
             self.doing,
             Doing::Kept(_)
@@ -306,7 +306,7 @@ impl Local {
     }
 
     /// Whether this node has claimed it by itself, and has not begun to run it.
-    pub const fn is_claiming(&self) -> bool {
+    pub(crate) const fn is_claiming(&self) -> bool {
         matches!(
             self.doing,
             Doing::Settling(_) | Doing::Finding(_) | Doing::Fetching { .. } | Doing::Voting(_)
@@ -314,37 +314,37 @@ impl Local {
     }
 
     /// On its way to running here.
-    pub const fn is_starting(&self) -> bool {
+    pub(crate) const fn is_starting(&self) -> bool {
         self.is_claiming() || matches!(self.doing, Doing::Incoming { .. })
     }
 
     /// Whether its loop runs and is to go on, here or after a handover.
-    pub const fn goes_on(&self) -> bool {
+    pub(crate) const fn goes_on(&self) -> bool {
         matches!(self.doing, Doing::Running | Doing::Stopping(Why::Transfer))
     }
 
     /// Whether it is kept here, and offered to nobody.
-    pub const fn lies_here(&self) -> bool {
+    pub(crate) const fn lies_here(&self) -> bool {
         matches!(self.doing, Doing::Kept(_)) && self.hand.is_none()
     }
 
     /// Whether it is only kept here, until somebody resumes it.
-    pub fn waits_for_resume(&self) -> bool {
+    pub(crate) fn waits_for_resume(&self) -> bool {
         matches!(self.doing, Doing::Kept(_)) && self.phase().waits_for_resume()
     }
 
     /// Whether it is offered to this session.
-    pub fn is_offered_to(&self, session: &SessionId) -> bool {
+    pub(crate) fn is_offered_to(&self, session: &SessionId) -> bool {
         self.hand.as_ref().is_some_and(|hand| hand.to == *session)
     }
 
     /// The target that has accepted it.
-    pub fn target(&self) -> Option<&SessionId> {
+    pub(crate) fn target(&self) -> Option<&SessionId> {
         self.hand.as_ref().filter(|hand| hand.accepted).map(|hand| &hand.to)
     }
 
     /// The version of the state in its newest commit.
-    pub fn version(&self) -> Option<u32> {
+    pub(crate) fn version(&self) -> Option<u32> {
         self.latest.as_ref().map(|header| header.state_version)
     }
 }

@@ -19,131 +19,29 @@ mod status;
 mod task;
 mod tasks;
 
-// The rules, in the order in which things happen to a task. All are methods of the same three types, so the folders are for
-// readers alone: to the compiler each file is a module of this one.
-
-// A run begins or goes on here: `start` finds its node, `settle` and `answer` agree on that, `recover` finds its state and starts
-// its loop, after `voting` in `quorum`; `boot` and `found` after a restart.
-#[path = "begin/answer.rs"]
-mod answer;
-#[path = "begin/boot.rs"]
-mod boot;
-#[path = "begin/found.rs"]
-mod found;
-#[path = "begin/recover.rs"]
-mod recover;
-#[path = "begin/settle.rs"]
-mod settle;
-#[path = "begin/start.rs"]
-mod start;
-#[path = "begin/voting.rs"]
-mod voting;
-
-// It runs: `replicate`, `keep` and `deliver` for each commit; `desire`, `children`. Every start asks `parked` whether the task is to be
-// kept instead. The rest is for a task that cannot go on here.
-#[path = "run/children.rs"]
-mod children;
-#[path = "run/deliver.rs"]
-mod deliver;
-#[path = "run/desire.rs"]
-mod desire;
-#[path = "run/elsewhere.rs"]
-mod elsewhere;
-#[path = "run/keep.rs"]
-mod keep;
-#[path = "run/needs.rs"]
-mod needs;
-#[path = "run/parked.rs"]
-mod parked;
-#[path = "run/replicate.rs"]
-mod replicate;
-#[path = "run/unread.rs"]
-mod unread;
-#[path = "run/versions.rs"]
-mod versions;
-
-// It goes to another node: `drain` or `balance`, `transfer` at the source, `incoming` at the target, `parting`, `relief`.
-// `rehearsal` is the dry run of a drain.
-#[path = "handover/balance.rs"]
-mod balance;
-#[path = "handover/burst.rs"]
-mod burst;
-#[path = "handover/cut.rs"]
-mod cut;
-#[path = "handover/drain.rs"]
-mod drain;
-#[path = "handover/incoming.rs"]
-mod incoming;
-#[path = "handover/parting.rs"]
-mod parting;
-#[path = "handover/rehearsal.rs"]
-mod rehearsal;
-#[path = "handover/relief.rs"]
-mod relief;
-#[path = "handover/transfer.rs"]
-mod transfer;
-
-// Its node is gone: `evidence`, `takeover`; `blame`, `trials` and `acquittal` if it may have ended the process.
-#[path = "takeover/acquittal.rs"]
-mod acquittal;
-#[path = "takeover/blame.rs"]
-mod blame;
-#[path = "takeover/evidence.rs"]
-mod evidence;
-#[path = "takeover/goodbyes.rs"]
-mod goodbyes;
-#[path = "takeover/hearsay.rs"]
-mod hearsay;
-#[path = "takeover/isolation_limit.rs"]
-mod isolation_limit;
-#[path = "takeover/overlap.rs"]
-mod overlap;
-#[path = "takeover/reason.rs"]
-mod reason;
-#[path = "takeover/takeover.rs"]
-mod takeover;
-#[path = "takeover/trials.rs"]
-mod trials;
-#[path = "takeover/waits.rs"]
-mod waits;
-
-// Two copies meet: `conflict`, then `reconcile`.
-#[path = "conflict/conflict.rs"]
+// The rules, by what happens to a task. Each folder adds methods to `Machine`, `Task` and `Env`.
+mod begin;
 mod conflict;
-#[path = "conflict/reconcile.rs"]
-mod reconcile;
-
-// It ends: `end`, `outputs`, `cleanup`; or `retry`.
-#[path = "end/cleanup.rs"]
-mod cleanup;
-#[path = "end/end.rs"]
 mod end;
-#[path = "end/outputs.rs"]
-mod outputs;
-#[path = "end/retry.rs"]
-mod retry;
-
-// Nobody hears this node, or it stood still.
-#[path = "fence/fence.rs"]
 mod fence;
-#[path = "fence/isolation.rs"]
-mod isolation;
-#[path = "fence/standstill.rs"]
-mod standstill;
+mod handover;
+mod quarantine;
+mod run;
+mod takeover;
 
-#[cfg(all(test, core_tests))]
+#[cfg(test)]
 mod tests;
 
 use std::time::Duration;
 
 pub use config::{MachineConfig, OnLostState};
-#[cfg(test)]
-pub use drain::GOODBYE;
 use env::Env;
+pub use handover::drain::GOODBYE;
+pub use handover::rehearsal::{Depth, Rehearsal};
 pub use holdup::{Bar, Holdup, Lack, Stopping};
 use local::Local;
-pub use needs::Needs;
-pub use rehearsal::{Depth, Rehearsal};
+pub use quarantine::deaths;
+pub use run::needs::Needs;
 pub use status::Own;
 use task::Task;
 use tasks::Tasks;
@@ -159,7 +57,7 @@ use super::time::Time;
 
 /// See the module.
 #[derive(Debug)]
-#[cfg_attr(all(test, core_tests), derive(Clone))]
+#[cfg_attr(test, derive(Clone))]
 pub struct Machine {
     /// All that belongs to no single task.
     env: Env,
@@ -303,7 +201,7 @@ impl Machine {
 
 impl Env {
     /// Who is linked to this node and, as it has said (Rule 2), to a session that no link leads to from here.
-    pub fn relay_to(&self, session: &SessionId) -> Option<&SessionId> {
+    pub(crate) fn relay_to(&self, session: &SessionId) -> Option<&SessionId> {
         let peer = self.members.get(session).filter(|peer| !peer.linked)?;
         let (via, _) = peer.via.as_ref()?;
         self.is_linked(via).then_some(via)
@@ -349,7 +247,7 @@ impl Env {
     }
 
     /// Whether this node's code reads a version of a kind's state.
-    pub(super) fn reads(&self, kind: &Kind, version: u32) -> bool {
+    pub(crate) fn reads(&self, kind: &Kind, version: u32) -> bool {
         self.config.record.kinds.get(kind).is_some_and(|versions| versions.reads(version))
     }
 

@@ -2,12 +2,12 @@
 
 use std::ops::Deref;
 
-use crate::rules::claim::Phase;
-use crate::rules::ids::SessionId;
-use crate::rules::lease::Epoch;
+use crate::claim::Phase;
+use crate::ids::SessionId;
+use crate::lease::Epoch;
 
 /// Some of the phases. The field is private, so that no other phase gets in.
-pub(super) trait Subset: Sized {
+pub(crate) trait Subset: Sized {
     /// None if the phase is not among them.
     fn of(phase: &Phase) -> Option<Self>;
 }
@@ -16,7 +16,7 @@ macro_rules! subset {
     ($(#[$doc:meta])* $name:ident: |$phase:ident| $test:expr) => {
         $(#[$doc])*
         #[derive(Clone, Debug)]
-        pub(super) struct $name(Phase);
+        pub(crate) struct $name(Phase);
 
         impl Subset for $name {
             fn of($phase: &Phase) -> Option<Self> {
@@ -70,36 +70,36 @@ subset! {
 }
 
 impl Holds {
-    pub const RECOVERING: Self = Self(Phase::Recovering);
+    pub(crate) const RECOVERING: Self = Self(Phase::Recovering);
 }
 
 impl Accepted {
-    pub const fn new(from: SessionId) -> Self {
+    pub(crate) const fn new(from: SessionId) -> Self {
         Self(Phase::Incoming { from })
     }
 }
 
 impl Still {
-    pub const PAUSED: Self = Self(Phase::Paused);
-    pub const QUARANTINED: Self = Self(Phase::Quarantined);
+    pub(crate) const PAUSED: Self = Self(Phase::Paused);
+    pub(crate) const QUARANTINED: Self = Self(Phase::Quarantined);
 
-    pub const fn parked(until_resumed: bool) -> Self {
+    pub(crate) const fn parked(until_resumed: bool) -> Self {
         Self(Phase::Parked { until_resumed })
     }
 
     /// The phase, if the next owner is to keep the task in it.
-    pub fn until_resumed(phase: &Phase) -> Option<Self> {
+    pub(crate) fn until_resumed(phase: &Phase) -> Option<Self> {
         Self::of(phase).filter(|still| still.waits_for_resume())
     }
 }
 
 impl Decided {
-    pub const fn new(to: SessionId, epoch: Epoch) -> Self {
+    pub(crate) const fn new(to: SessionId, epoch: Epoch) -> Self {
         Self(Phase::Transferred { to, epoch })
     }
 }
 
 impl Last {
-    pub const RELEASED: Self = Self(Phase::Released);
-    pub const SUPERSEDED: Self = Self(Phase::Superseded);
+    pub(crate) const RELEASED: Self = Self(Phase::Released);
+    pub(crate) const SUPERSEDED: Self = Self(Phase::Superseded);
 }

@@ -6,21 +6,21 @@ use super::doing::Doing;
 use super::phases::Last;
 use super::task::Task;
 use super::{Env, Machine};
-use crate::rules::claim::{Claim, Phase};
-use crate::rules::ids::SessionId;
-use crate::rules::io::{Action, Notice};
-use crate::rules::limits;
-use crate::rules::message::Message;
-use crate::rules::placement::Placed;
-use crate::rules::record::{Load, NodeState};
-use crate::rules::votes::Votes;
+use crate::claim::{Claim, Phase};
+use crate::ids::SessionId;
+use crate::io::{Action, Notice};
+use crate::limits;
+use crate::message::Message;
+use crate::placement::Placed;
+use crate::record::{Load, NodeState};
+use crate::votes::Votes;
 
 /// Bound on the list of single releases in the header.
 const MAX_RELEASED: usize = 32;
 
 /// See the module.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Said {
+pub(crate) struct Said {
     pub state: NodeState,
     /// Since when this node has had its revision, as far as it knows itself.
     pub since_ms: u64,
@@ -33,7 +33,7 @@ pub(super) struct Said {
 }
 
 impl Said {
-    pub(super) fn new(since_ms: u64) -> Self {
+    pub(crate) fn new(since_ms: u64) -> Self {
         Self { since_ms, ..Self::default() }
     }
 }
@@ -41,7 +41,7 @@ impl Said {
 /// Tells a claim from any other: whoever writes one counts its changes, and a release can be counted
 /// here before it is written.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Shown {
+pub(crate) struct Shown {
     session: SessionId,
     number: u64,
     version: u32,
@@ -61,7 +61,7 @@ impl Shown {
 
 impl Task {
     /// Publishes my claim of a name as the task has it now.
-    pub(super) fn publish(&mut self, env: &mut Env) {
+    pub(crate) fn publish(&mut self, env: &mut Env) {
         let Some(local) = &mut self.local else { return };
         local.draft.version = local.draft.version.saturating_add(1);
         let (claim, ran) = (local.claim(), env.numbers.holding.running());
@@ -88,13 +88,13 @@ impl Task {
     }
 
     /// Ends this node's part in the task: only its record is left, and others act on that alone.
-    pub(super) fn close(&mut self, env: &mut Env, phase: Last) {
+    pub(crate) fn close(&mut self, env: &mut Env, phase: Last) {
         self.edit(|local| local.doing = Doing::over(phase));
         self.publish(env);
     }
 
     /// Keeps what lookups answer from.
-    pub(super) fn show(&mut self, env: &mut Env) {
+    pub(crate) fn show(&mut self, env: &mut Env) {
         let owner = self.claims.holder();
         if owner.is_some_and(|owner| self.is_contested(env, owner) || self.is_undecided(env, owner))
         {
@@ -125,14 +125,14 @@ impl Task {
 
 impl Machine {
     /// Tells every peer that is linked.
-    pub(super) fn tell_state(&mut self) {
+    pub(crate) fn tell_state(&mut self) {
         let peers = self.env.members.iter().filter(|(_, peer)| peer.linked);
         for peer in peers.map(|(session, _)| session.clone()).collect::<Vec<_>>() {
             self.tell_state_to(peer);
         }
     }
 
-    pub(super) fn tell_state_to(&mut self, to: SessionId) {
+    pub(crate) fn tell_state_to(&mut self, to: SessionId) {
         let (state, version) = (self.env.said.state, self.env.said.version);
         let unstoppable =
             self.tasks.locals().filter(|local| local.steps.unstoppable && local.runs());
@@ -144,7 +144,7 @@ impl Machine {
         self.env.push(Action::Send { to, message });
     }
 
-    pub(super) fn set_state(&mut self, state: NodeState) {
+    pub(crate) fn set_state(&mut self, state: NodeState) {
         if self.env.said.state == state {
             return;
         }
@@ -158,7 +158,7 @@ impl Machine {
 
 impl Env {
     /// The header says so until its watermark does: what was said of the claim before may arrive late.
-    pub(super) fn note_released(&mut self, number: u64) {
+    pub(crate) fn note_released(&mut self, number: u64) {
         self.numbers.released.push_back(number);
         if self.numbers.released.len() > MAX_RELEASED {
             self.numbers.released.pop_front();
@@ -166,7 +166,7 @@ impl Env {
     }
 
     /// The state, watermark and releases that every datagram carries (Rule 2).
-    pub(super) fn publish_header(&mut self) {
+    pub(crate) fn publish_header(&mut self) {
         let watermark = self.numbers.holding.first().unwrap_or(self.numbers.next).saturating_sub(1);
         self.numbers.released.retain(|number| *number > watermark);
         let header =

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use super::task::Task;
 use super::{Env, Machine, MachineConfig, Needs};
-use crate::rules::branch::RunStart;
-use crate::rules::claim::{Claim, Spec};
-use crate::rules::ids::{Kind, Name, RunId, SessionId};
-use crate::rules::io::{Cause, Gone};
-use crate::rules::members::{Members, Peer};
-use crate::rules::mode::Mode;
-use crate::rules::record::{NodeRecord, NodeState};
+use crate::branch::RunStart;
+use crate::claim::{Claim, Spec};
+use crate::ids::{Kind, Name, RunId, SessionId};
+use crate::io::{Cause, Gone};
+use crate::members::{Members, Peer};
+use crate::mode::Mode;
+use crate::record::{NodeRecord, NodeState};
 
 /// A task of which this node publishes a claim.
 #[derive(Clone, Copy, Debug)]

@@ -7,26 +7,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use litemap::LiteMap;
 
 use super::Env;
-use super::blame::Blame;
+use super::begin::found::Found;
+use super::begin::start::Calls;
 use super::conflict::Owed;
-use super::deliver::Gift;
-use super::found::Found;
-use super::keep::Written;
+use super::end::outputs::End;
 use super::local::Local;
-use super::outputs::End;
 use super::publish::Shown;
-use super::start::Calls;
+use super::quarantine::blame::Blame;
+use super::run::deliver::Gift;
+use super::run::keep::Written;
+use crate::branch::{Branches, Header, Position};
+use crate::claim::{Claim, Desired, Spec};
+use crate::claims::Claims;
+use crate::ids::{Name, RunId, SessionId};
 use crate::planted::{Bug, planted};
-use crate::rules::branch::{Branches, Header, Position};
-use crate::rules::claim::{Claim, Desired, Spec};
-use crate::rules::claims::Claims;
-use crate::rules::ids::{Name, RunId, SessionId};
-use crate::rules::time::Time;
+use crate::time::Time;
 
 /// See the module.
 #[derive(Debug)]
-#[cfg_attr(all(test, core_tests), derive(Clone))]
-pub(super) struct Task {
+#[cfg_attr(test, derive(Clone))]
+pub(crate) struct Task {
     pub name: Name,
     /// All sessions' claims, this node's included.
     pub claims: Claims,
@@ -78,7 +78,7 @@ pub(super) struct Task {
 }
 
 impl Task {
-    pub(super) fn new(name: Name) -> Self {
+    pub(crate) fn new(name: Name) -> Self {
         Self {
             name,
             claims: Claims::default(),
@@ -109,52 +109,52 @@ impl Task {
     }
 
     /// This node's part in the task, unless that is over.
-    pub(super) fn mine(&self) -> Option<&Local> {
+    pub(crate) fn mine(&self) -> Option<&Local> {
         self.local.as_deref().filter(|local| !local.is_over())
     }
 
     /// Changes this node's part in the task, if it has one.
-    pub(super) fn edit(&mut self, change: impl FnOnce(&mut Local)) {
+    pub(crate) fn edit(&mut self, change: impl FnOnce(&mut Local)) {
         if let Some(local) = &mut self.local {
             change(local);
         }
     }
 
-    pub(super) fn best_held(&self, run: RunId) -> Option<Position> {
+    pub(crate) fn best_held(&self, run: RunId) -> Option<Position> {
         self.held.get(&run)?.best().map(|header| header.position)
     }
 
     /// The checkpoints of a run that are held here.
-    pub(super) fn checkpoints(&self, run: RunId) -> impl Iterator<Item = &Header> {
+    pub(crate) fn checkpoints(&self, run: RunId) -> impl Iterator<Item = &Header> {
         self.held.get(&run).into_iter().flat_map(Branches::iter)
     }
 
-    pub(super) fn holds(&self, header: &Header) -> bool {
+    pub(crate) fn holds(&self, header: &Header) -> bool {
         self.checkpoints(header.run).any(|held| held == header)
     }
 
     /// The version of the state in the best checkpoint of a run that is held here.
-    pub(super) fn held_version(&self, run: RunId) -> Option<u32> {
+    pub(crate) fn held_version(&self, run: RunId) -> Option<u32> {
         Some(self.held.get(&run)?.best()?.state_version)
     }
 
     /// Whether it counts as known, against [`super::MachineConfig::max_names`].
-    pub(super) fn is_known(&self) -> bool {
+    pub(crate) fn is_known(&self) -> bool {
         !self.claims.is_empty() || self.has_copies()
     }
 
     /// Whether anybody claims it, or this node holds something of it. Otherwise only its epoch, spec and order are left.
-    pub(super) fn is_in_use(&self) -> bool {
+    pub(crate) fn is_in_use(&self) -> bool {
         self.is_known() || self.local.is_some() || self.found.is_some()
     }
 
     /// Whether this node has something of it that others may rely on.
-    pub(super) fn has_copies(&self) -> bool {
+    pub(crate) fn has_copies(&self) -> bool {
         !self.held.is_empty() || self.end.is_some()
     }
 
     /// Checks the invariants between two events.
-    pub(super) fn check(&self, env: &Env) -> Result<(), &'static str> {
+    pub(crate) fn check(&self, env: &Env) -> Result<(), &'static str> {
         let (local, published) = (self.local.as_deref(), self.claims.get(&env.config.me));
         let said = |claim: &Claim| (claim.number, claim.version, claim.epoch, claim.phase.clone());
         let to_say = |local: &Local| {
@@ -192,7 +192,7 @@ impl Task {
     }
 
     /// Frees what is empty: a set or a map keeps its room, and every node has a record of every task.
-    pub(super) fn shrink(&mut self) {
+    pub(crate) fn shrink(&mut self) {
         self.calls.take_if(|calls| calls.is_empty());
         if self.askers.is_empty() {
             self.askers = BTreeSet::new();
@@ -203,7 +203,7 @@ impl Task {
     }
 
     /// Whether there is nothing to remember.
-    pub(super) fn is_blank(&self) -> bool {
+    pub(crate) fn is_blank(&self) -> bool {
         !self.is_in_use()
             && self.claims.epoch().is_none()
             && self.spec.is_none()

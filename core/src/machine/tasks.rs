@@ -6,19 +6,19 @@ use std::ops::Bound;
 use super::Env;
 use super::local::Local;
 use super::task::Task;
-use crate::rules::ids::Name;
+use crate::ids::Name;
 
 /// See the module.
 #[derive(Debug, Default)]
-#[cfg_attr(all(test, core_tests), derive(Clone))]
-pub(super) struct Tasks {
+#[cfg_attr(test, derive(Clone))]
+pub(crate) struct Tasks {
     /// Boxed: a tree moves its values about.
     by_name: BTreeMap<Name, Box<Task>>,
 }
 
 impl Tasks {
     /// Has something done with one task. The task is known from then on if that leaves anything to remember.
-    pub(super) fn on<R>(
+    pub(crate) fn on<R>(
         &mut self,
         env: &mut Env,
         name: &Name,
@@ -47,7 +47,7 @@ impl Tasks {
     }
 
     /// The same with each task of which anything is known, in the order of their names.
-    pub(super) fn each(&mut self, env: &mut Env, mut act: impl FnMut(&mut Task, &mut Env)) {
+    pub(crate) fn each(&mut self, env: &mut Env, mut act: impl FnMut(&mut Task, &mut Env)) {
         self.by_name.retain(|name, task| {
             act_on(task, env, &mut act);
             if task.is_blank() {
@@ -58,17 +58,17 @@ impl Tasks {
         env.known.remembered = self.by_name.len();
     }
 
-    pub(super) fn get(&self, name: &Name) -> Option<&Task> {
+    pub(crate) fn get(&self, name: &Name) -> Option<&Task> {
         self.by_name.get(name).map(|task| &**task)
     }
 
-    pub(super) fn range(&self, range: (Bound<&Name>, Bound<&Name>)) -> impl Iterator<Item = &Task> {
+    pub(crate) fn range(&self, range: (Bound<&Name>, Bound<&Name>)) -> impl Iterator<Item = &Task> {
         self.by_name.range::<Name, _>(range).map(|(_, task)| &**task)
     }
 
     /// The first task that passes a test: from a name on, and then from the beginning. A search that is repeated goes on where
     /// it ended, and so passes each task about once.
-    pub(super) fn find_from(
+    pub(crate) fn find_from(
         &self,
         from: Option<&Name>,
         test: impl Fn(&Task) -> bool,
@@ -78,27 +78,27 @@ impl Tasks {
         rest.chain(before).find(|task| test(task)).map(|task| task.name.clone())
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Task> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Task> {
         self.by_name.values().map(|task| &**task)
     }
 
     /// This node's part in a task.
-    pub(super) fn local(&self, name: &Name) -> Option<&Local> {
+    pub(crate) fn local(&self, name: &Name) -> Option<&Local> {
         self.get(name)?.local.as_deref()
     }
 
     /// The tasks that this node has to do with.
-    pub(super) fn locals(&self) -> impl Iterator<Item = &Local> {
+    pub(crate) fn locals(&self) -> impl Iterator<Item = &Local> {
         self.iter().filter_map(|task| task.local.as_deref())
     }
 
     /// The names of those that pass a test.
-    pub(super) fn local_names(&self, test: impl Fn(&Local) -> bool) -> Vec<Name> {
+    pub(crate) fn local_names(&self, test: impl Fn(&Local) -> bool) -> Vec<Name> {
         self.locals().filter(|local| test(local)).map(|local| local.draft.name.clone()).collect()
     }
 
     /// The names that anybody claims.
-    pub(super) fn claimed(&self) -> impl Iterator<Item = &Name> {
+    pub(crate) fn claimed(&self) -> impl Iterator<Item = &Name> {
         self.iter().filter(|task| !task.claims.is_empty()).map(|task| &task.name)
     }
 }

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use crate::rules::ids::{Name, SessionId};
-use crate::rules::io::Gone;
-use crate::rules::lease::Epoch;
-use crate::rules::placement::Placed;
-use crate::rules::record::{Load, NodeRecord, NodeState};
-use crate::rules::time::Time;
-use crate::rules::votes::Echoes;
+use crate::ids::{Name, SessionId};
+use crate::io::Gone;
+use crate::lease::Epoch;
+use crate::placement::Placed;
+use crate::record::{Load, NodeRecord, NodeState};
+use crate::time::Time;
+use crate::votes::Echoes;
 
 /// What is known of one session other than mine.
 #[derive(Clone, Debug)]

@@ -7,8 +7,8 @@ use super::io::{Action, Consent, Refusal};
 use super::message::{Message, batch};
 use super::record::{Meta, Reach};
 use super::registrar::Registrar;
-use crate::rules::ids::{Name, SessionId};
-use crate::rules::time::Time;
+use crate::ids::{Name, SessionId};
+use crate::time::Time;
 
 /// See the module.
 #[derive(Debug, Default)]
@@ -284,7 +284,7 @@ impl Asking {
         Self { next: at, ..Self::default() }
     }
 
-    #[cfg(all(test, core_tests))]
+    #[cfg(test)]
     pub(super) fn sizes(&self) -> [(&'static str, usize); 6] {
         let Self { gathered, asks, next: _, pending, calls, promised, ends } = self;
         [

@@ -10,7 +10,7 @@ use dashmap::{DashMap, Entry};
 use foldhash::quality::RandomState;
 
 use super::record::{Holder, Record};
-use crate::rules::ids::{Name, SessionId};
+use crate::ids::{Name, SessionId};
 
 /// Fixed, so that a replayed run is the same; many, so that readers on many cores seldom meet.
 const SHARDS: usize = 64;
@@ -111,13 +111,13 @@ impl Book {
     }
 
     /// How many are listed, also of holders that are gone.
-    #[cfg(all(test, core_tests))]
+    #[cfg(test)]
     pub(super) fn size(&self) -> usize {
         self.names.len()
     }
 
     /// How many groups there are, and names that others stand for here.
-    #[cfg(all(test, core_tests))]
+    #[cfg(test)]
     pub(super) fn beside(&self) -> usize {
         self.groups.len() + self.contested.len()
     }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::message::Message;
 use super::record::{Meta, Record};
-use crate::rules::ids::{Name, SessionId};
-use crate::rules::io::Gone;
+use crate::ids::{Name, SessionId};
+use crate::io::Gone;
 
 /// How long things take.
 #[derive(Clone, Copy, Debug)]

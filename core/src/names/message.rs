@@ -8,9 +8,9 @@ use std::iter::Peekable;
 use serde::{Deserialize, Serialize};
 
 use super::record::{Meta, Record};
-use crate::rules::ids::{Name, SessionId};
-use crate::rules::later::grows;
-use crate::rules::limits;
+use crate::ids::{Name, SessionId};
+use crate::later::grows;
+use crate::limits;
 
 /// Names in one message.
 pub const LISTED: usize = 4096;
@@ -19,7 +19,6 @@ const MAX_BYTES: usize = 256 << 10;
 
 /// A message from session to session. Lost with the link; every exchange is repeated.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Message {
     /// "Of that session's table I have everything up to here": it, or somebody else, sends what follows.
     #[serde(rename = "h")]

@@ -13,7 +13,7 @@ mod record;
 mod registrar;
 mod rivals;
 mod table;
-#[cfg(all(test, core_tests))]
+#[cfg(test)]
 mod tests;
 
 use serde::{Deserialize, Serialize};
@@ -24,7 +24,6 @@ use super::later::grows;
 /// Which names are meant: those in one scope have nothing to do with those in another.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(remote = "Self")]
-#[non_exhaustive]
 pub enum Scope {
     /// The registry of all nodes.
     #[serde(rename = "a")]
@@ -42,7 +41,6 @@ grows!(Scope, "j");
 
 pub use book::{Book, MEMBER};
 pub use io::{Action, Change, Consent, Event, Refusal, Rounds, Why};
-#[cfg(test)]
 pub use message::Held;
 pub use message::{Change as Written, LISTED, Message};
 pub use record::{Meta, Reach, Record};

@@ -7,10 +7,10 @@ use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering as Memory};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use smallvec::SmallVec;
 
-use crate::rules::ids::{Name, SessionId};
-use crate::rules::lease::Epoch;
-use crate::rules::limits;
-use crate::rules::time::Time;
+use crate::ids::{Name, SessionId};
+use crate::lease::Epoch;
+use crate::limits;
+use crate::time::Time;
 
 /// A session that holds names. All its records share it: what becomes of it is known of all of them at
 /// once, however many there are.

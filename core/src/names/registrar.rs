@@ -13,11 +13,11 @@ use super::message::{Change as Written, Held, Message};
 use super::record::{Holder, Meta, Reach, Record};
 use super::rivals::{Contest, Resolver, Rivals};
 use super::table::{Next, Table};
-use crate::rules::ids::{Name, SessionId};
-use crate::rules::io::Gone;
-use crate::rules::lease::Epoch;
-use crate::rules::limits;
-use crate::rules::time::Time;
+use crate::ids::{Name, SessionId};
+use crate::io::Gone;
+use crate::lease::Epoch;
+use crate::limits;
+use crate::time::Time;
 
 /// Records of who is gone that are removed in one turn.
 const SWEPT: usize = 8192;
@@ -562,13 +562,13 @@ impl Registrar {
     }
 
     /// How many records are kept here.
-    #[cfg(all(test, core_tests))]
+    #[cfg(test)]
     pub fn known(&self) -> usize {
         self.mine.len() + self.peers.values().map(|peer| peer.table.len()).sum::<usize>()
     }
 
     /// The size of everything that is kept beside what is held.
-    #[cfg(all(test, core_tests))]
+    #[cfg(test)]
     pub(super) fn sizes(&self) -> Vec<(&'static str, usize)> {
         // Whoever adds something says here how it is bounded.
         let Self {

@@ -8,9 +8,9 @@ use super::io::{Action, Change, Why};
 use super::message::{Message, batch};
 use super::record::{Holder, Reach, Record};
 use super::registrar::Registrar;
-use crate::rules::ids::{Name, SessionId};
-use crate::rules::lease::Epoch;
-use crate::rules::time::Time;
+use crate::ids::{Name, SessionId};
+use crate::lease::Epoch;
+use crate::time::Time;
 
 impl Registrar {
     /// Somebody holds a name, or says something else of it.

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use super::message::{Change, Held, batch};
 use super::record::{Meta, Record};
-use crate::rules::ids::Name;
-use crate::rules::lease::Epoch;
+use crate::ids::Name;
+use crate::lease::Epoch;
 
 /// Names that a session has let go of are remembered for those who have not heard of it, up to so many or as many as it
 /// holds: who is further behind gets everything anew, which takes less time than as many others need to go.
@@ -63,7 +63,7 @@ impl Table {
         self.held.len()
     }
 
-    #[cfg(all(test, core_tests))]
+    #[cfg(test)]
     pub(super) fn dropped(&self) -> usize {
         self.dropped.len()
     }

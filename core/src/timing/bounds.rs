@@ -7,6 +7,7 @@ use super::Timing;
 /// What of a task and its network enters the formulas besides [`Timing`].
 ///
 /// ```
+/// # extern crate handover_core as handover;
 /// use handover::{Pace, Timing};
 /// use std::time::Duration;
 ///
@@ -122,10 +123,10 @@ impl Timing {
     }
 }
 
-#[cfg(all(test, core_tests))]
+#[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rules::mode::Mode;
+    use crate::mode::Mode;
 
     const S: Duration = Duration::from_secs(1);
 

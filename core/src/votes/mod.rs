@@ -8,7 +8,7 @@
 //! a name at once.
 
 mod support;
-#[cfg(all(test, core_tests))]
+#[cfg(test)]
 mod tests;
 mod voter;
 

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use litemap::LiteMap;
 
-use crate::rules::ids::SessionId;
-use crate::rules::lease::Epoch;
-use crate::rules::time::Time;
+use crate::ids::SessionId;
+use crate::lease::Epoch;
+use crate::time::Time;
 
 /// What a session has echoed of mine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -12,9 +12,9 @@ use uuid::Uuid;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::*;
-use crate::rules::ids::{Name, NodeId, SessionId};
-use crate::rules::lease::Epoch;
-use crate::rules::time::Time;
+use crate::ids::{Name, NodeId, SessionId};
+use crate::lease::Epoch;
+use crate::time::Time;
 
 const TICK: Duration = Duration::from_secs(1);
 const VOTERS: usize = 3;

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::ids::{Name, SessionId};
+use crate::later::grows;
+use crate::lease::Epoch;
+use crate::limits;
 use crate::planted::{Bug, planted};
-use crate::rules::ids::{Name, SessionId};
-use crate::rules::later::grows;
-use crate::rules::lease::Epoch;
-use crate::rules::limits;
-use crate::rules::time::Time;
+use crate::time::Time;
 
 /// "Vote for me": what a session asks a voter for.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -180,17 +180,17 @@ impl Voter {
     }
 
     /// How many names have been given.
-    #[cfg(all(test, core_tests))]
+    #[cfg(test)]
     pub fn len(&self) -> usize {
         self.given.len()
     }
 
-    #[cfg(all(test, core_tests))]
+    #[cfg(test)]
     pub(super) const fn names(&self) -> &BTreeMap<Name, Given> {
         &self.given
     }
 
-    #[cfg(all(test, core_tests))]
+    #[cfg(test)]
     pub(super) const fn born(&self) -> Time {
         self.born
     }

@@ -42,12 +42,10 @@ async fn engine(number: u16, timing: &Timing, network: &ChannelTransport) -> Chi
 async fn nodes_that_gossip_rarely_do_not_suspect_each_other_for_ever() {
     for seconds in [16, 30, 120] {
         let interval = Duration::from_secs(seconds);
-        let timing = Timing {
-            gossip_interval: interval,
-            alone_after: interval * 10,
-            dead_node_grace: interval * 100,
-            ..Timing::default()
-        };
+        let mut timing = Timing::default();
+        timing.gossip_interval = interval;
+        timing.alone_after = interval * 10;
+        timing.dead_node_grace = interval * 100;
         let network = ChannelTransport::with_mtu(MAX_MESSAGE);
         let first = engine(1, &timing, &network).await;
         tokio::time::sleep(interval / 2).await;

@@ -136,11 +136,10 @@ struct Node {
 }
 
 fn timing() -> Timing {
-    Timing {
-        gossip_interval: Duration::from_millis(50),
-        silence_floor: Duration::from_secs(1),
-        ..Timing::default()
-    }
+    let mut timing = Timing::default();
+    timing.gossip_interval = Duration::from_millis(50);
+    timing.silence_floor = Duration::from_secs(1);
+    timing
 }
 
 fn session(number: u16) -> SessionId {

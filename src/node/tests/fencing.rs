@@ -68,7 +68,11 @@ impl Network for Cable {
 /// Three nodes of a mode, and what cuts each of them off.
 async fn three(mode: Mode) -> ([Cable; 3], Vec<Node>) {
     log();
-    let quick = || Timing { fence_after: Duration::from_secs(2), ..timing() };
+    let quick = || {
+        let mut timing = timing();
+        timing.fence_after = Duration::from_secs(2);
+        timing
+    };
     let of_mode = |id: &str, seeds: Seeds, cable: &Cable| {
         let node = builder(id, seeds, Arc::new(AtomicBool::new(false))).timing(quick());
         node.mode(mode).network(Arc::new(cable.clone()))

@@ -384,7 +384,8 @@ fn every_enum_that_nodes_send_each_other_says_how_unknown_variants_are_read() {
     // These are in a query of a user, or in what is read from a stopped node's directory: no node sends them to another.
     let unsent = ["Sort", "AtStart"];
     let mut found = 0;
-    for source in sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src")) {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    for source in ["src", "core/src"].iter().flat_map(|folder| sources(&root.join(folder))) {
         let source = source.split("mod tests {").next().unwrap();
         for (at, _) in source.match_indices("enum ") {
             let line = source[..at].rsplit('\n').next().unwrap();

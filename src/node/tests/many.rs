@@ -176,11 +176,12 @@ async fn thousands_of_names_at_once_are_all_started_told_of_and_handed_over() {
     let may_end = Arc::new(AtomicBool::new(false));
     let patient = |id: &str, seeds: Seeds| {
         builder(id, seeds, may_end.clone())
-            .timing(Timing {
-                silence_floor: SOON,
-                alone_after: SOON,
-                dead_node_grace: LONG,
-                ..Timing::default()
+            .timing({
+                let mut timing = Timing::default();
+                timing.silence_floor = SOON;
+                timing.alone_after = SOON;
+                timing.dead_node_grace = LONG;
+                timing
             })
             .checkpoint_every(Duration::from_secs(1), 1 << 20)
             .call_timeout(LONG)

@@ -125,23 +125,23 @@ impl Task for Asked {
 }
 
 fn timing() -> Timing {
-    Timing {
-        gossip_interval: Duration::from_millis(100),
-        // Generous, for busy machines: tests that need a quick takeover bring the evidence.
-        silence_floor: Duration::from_secs(4),
-        takeover_delay: Duration::from_millis(100),
-        stop_grace: Duration::from_secs(1),
-        fence_after: Duration::from_secs(5),
-        alone_after: Duration::from_secs(5),
-        solo_after: Duration::from_millis(200),
-        boot_wait: Duration::from_secs(1),
-        state_wait: Duration::from_secs(1),
-        retention: Duration::from_secs(60),
-        tombstone_retention: Duration::from_secs(120),
-        dead_node_grace: Duration::from_secs(30),
-        address_book: Duration::from_secs(60),
-        finalize_after: Duration::from_secs(600),
-    }
+    let mut timing = Timing::default();
+    timing.gossip_interval = Duration::from_millis(100);
+    // Generous, for busy machines: tests that need a quick takeover bring the evidence.
+    timing.silence_floor = Duration::from_secs(4);
+    timing.takeover_delay = Duration::from_millis(100);
+    timing.stop_grace = Duration::from_secs(1);
+    timing.fence_after = Duration::from_secs(5);
+    timing.alone_after = Duration::from_secs(5);
+    timing.solo_after = Duration::from_millis(200);
+    timing.boot_wait = Duration::from_secs(1);
+    timing.state_wait = Duration::from_secs(1);
+    timing.retention = Duration::from_secs(60);
+    timing.tombstone_retention = Duration::from_secs(120);
+    timing.dead_node_grace = Duration::from_secs(30);
+    timing.address_book = Duration::from_secs(60);
+    timing.finalize_after = Duration::from_secs(600);
+    timing
 }
 
 fn builder(id: &str, seeds: Seeds, may_end: Arc<AtomicBool>) -> NodeBuilder {

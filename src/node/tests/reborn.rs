@@ -25,7 +25,11 @@ async fn a_call_of_a_restarted_front_end_joins_what_the_restarted_worker_finds()
     log();
     let directory = tempfile::tempdir().unwrap();
     let boot_wait = Duration::from_secs(4);
-    let timing = || Timing { boot_wait, ..timing() };
+    let timing = || {
+        let mut timing = timing();
+        timing.boot_wait = boot_wait;
+        timing
+    };
     let may_end = Arc::new(AtomicBool::new(false));
     let args = CountTo { end: 20, pause_ms: 10 };
     let mut runs = Vec::new();

@@ -213,10 +213,9 @@ async fn voters_that_are_started_one_after_another_all_come_up() {
 }
 
 fn voters() -> Timing {
-    Timing {
-        silence_floor: Duration::from_secs(3),
-        fence_after: Duration::from_secs(1),
-        stop_grace: Duration::from_millis(500),
-        ..timing()
-    }
+    let mut timing = timing();
+    timing.silence_floor = Duration::from_secs(3);
+    timing.fence_after = Duration::from_secs(1);
+    timing.stop_grace = Duration::from_millis(500);
+    timing
 }

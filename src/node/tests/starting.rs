@@ -39,7 +39,11 @@ async fn a_node_that_others_could_reach_wants_a_key() {
 #[tokio::test]
 async fn a_node_of_another_key_or_cluster_is_told_of_on_both_sides() {
     let key = Key::new([1; 32]);
-    let quick = || Timing { silence_floor: Duration::from_secs(1), ..timing() };
+    let quick = || {
+        let mut timing = timing();
+        timing.silence_floor = Duration::from_secs(1);
+        timing
+    };
     let same = cluster_name();
     for (mine, cluster, theirs, why) in [
         (Some(key.clone()), same.as_str(), Some(Key::new([2; 32])), "the same keys"),
@@ -90,7 +94,8 @@ async fn settings_that_cannot_hold_are_refused_with_the_reason() {
         refused(plain().listen("nowhere")).await,
         StartError::InvalidAddress { what: "listen", .. }
     ));
-    let hasty = Timing { silence_floor: Duration::from_millis(1), ..timing() };
+    let mut hasty = timing();
+    hasty.silence_floor = Duration::from_millis(1);
     assert!(matches!(refused(plain().timing(hasty)).await, StartError::Timing(_)));
     let deaf = NetworkLimits { stranger_datagrams: 0, ..NetworkLimits::default() };
     assert!(matches!(refused(plain().network_limits(deaf)).await, StartError::Limit(_)));

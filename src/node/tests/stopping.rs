@@ -117,7 +117,11 @@ async fn a_step_over_the_budget_is_an_obstacle_and_one_that_waits_for_a_message_
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_voter_may_stop_only_while_a_majority_stays_that_votes() {
-    let quick = || Timing { fence_after: Duration::from_millis(1900), ..timing() };
+    let quick = || {
+        let mut timing = timing();
+        timing.fence_after = Duration::from_millis(1900);
+        timing
+    };
     let [a, b, c] =
         cluster(|node| node.mode(Mode::Quorum).voters(["a", "b", "c"]).timing(quick())).await;
     let first = a.can_stop("c").await.unwrap();

@@ -54,7 +54,8 @@ async fn a_peer_that_datagrams_reach_and_streams_do_not_is_told_of_on_both_sides
     log();
     let firewall = Firewall::default();
     let behind = |id: &str, seeds: Seeds| {
-        let quick = Timing { silence_floor: Duration::from_secs(1), ..timing() };
+        let mut quick = timing();
+        quick.silence_floor = Duration::from_secs(1);
         builder(id, seeds, Arc::default()).timing(quick).network(Arc::new(firewall.clone()))
     };
     let a = behind("a", Seeds::None).start().await.unwrap();
@@ -75,7 +76,11 @@ async fn a_peer_that_datagrams_reach_and_streams_do_not_is_told_of_on_both_sides
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wrong_address_is_told_of_by_those_who_cannot_reach_it() {
     log();
-    let quick = || Timing { silence_floor: Duration::from_secs(1), ..timing() };
+    let quick = || {
+        let mut timing = timing();
+        timing.silence_floor = Duration::from_secs(1);
+        timing
+    };
     // A port that nobody answers at.
     let nobody = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let wrong = nobody.local_addr().unwrap();

@@ -43,7 +43,11 @@ async fn start_with(
     let (sender, receiver) = mpsc::channel();
     let seeds = seed.map_or(Seeds::None, |seed| seed.address().into());
     let node = builder(id, seeds, Arc::default())
-        .timing(Timing { stop_grace, ..timing() })
+        .timing({
+            let mut timing = timing();
+            timing.stop_grace = stop_grace;
+            timing
+        })
         .drain_budget(Duration::from_millis(500))
         .task(Blocks(Arc::new(Mutex::new(receiver))))
         .start()
@@ -161,12 +165,10 @@ async fn code_goes_on(breaks: impl FnOnce(Node, &Cable) -> Option<Node>) {
     log();
     let (cable, ended) = (Cable::default(), Arc::<AtomicBool>::default());
     let voter = |id: &str, seeds: Seeds| {
-        let timing = Timing {
-            silence_floor: Duration::from_secs(3),
-            fence_after: Duration::from_secs(1),
-            stop_grace: Duration::from_millis(500),
-            ..timing()
-        };
+        let mut timing = timing();
+        timing.silence_floor = Duration::from_secs(3);
+        timing.fence_after = Duration::from_secs(1);
+        timing.stop_grace = Duration::from_millis(500);
         let node = builder(id, seeds, Arc::default()).timing(timing);
         node.mode(Mode::Quorum).voters(["a", "b", "c"])
     };

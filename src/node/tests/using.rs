@@ -351,7 +351,8 @@ async fn the_status_is_json() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_output_that_is_kept_no_longer_is_gone_on_every_node_and_the_name_is_free() {
-    let brief = Timing { retention: Duration::from_secs(2), ..timing() };
+    let mut brief = timing();
+    brief.retention = Duration::from_secs(2);
     let mut nodes: Vec<Node> = Vec::new();
     for id in ["a", "b", "c"] {
         let seeds = nodes.first().map_or(Seeds::None, |first| first.address().into());

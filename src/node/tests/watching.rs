@@ -137,13 +137,11 @@ async fn a_watch_tells_what_a_parked_task_waits_for_and_when_it_runs_again() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_tells_when_nothing_is_left_of_a_name() {
-    let brief = Timing {
-        silence_floor: Duration::from_millis(800),
-        dead_node_grace: Duration::from_millis(3200),
-        retention: Duration::from_millis(200),
-        tombstone_retention: Duration::from_millis(6400),
-        ..timing()
-    };
+    let mut brief = timing();
+    brief.silence_floor = Duration::from_millis(800);
+    brief.dead_node_grace = Duration::from_millis(3200);
+    brief.retention = Duration::from_millis(200);
+    brief.tombstone_retention = Duration::from_millis(6400);
     let may_end = Arc::new(AtomicBool::new(true));
     let node = builder("a", Seeds::None, may_end).timing(brief.clone()).start().await.unwrap();
     timeout(SOON, node.wait_ready()).await.unwrap().unwrap();

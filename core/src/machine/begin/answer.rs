@@ -2,15 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use super::doing::Doing;
-use super::task::Task;
-use super::{Env, Machine};
+use crate::branch::{Branches, Header};
+use crate::claim::{Claim, Phase};
+use crate::ids::SessionId;
+use crate::limits;
+use crate::machine::doing::Doing;
+use crate::machine::task::Task;
+use crate::machine::{Env, Machine};
+use crate::message::{Answer, Message, Question, Verdict};
 use crate::planted::{Bug, planted};
-use crate::rules::branch::{Branches, Header};
-use crate::rules::claim::{Claim, Phase};
-use crate::rules::ids::SessionId;
-use crate::rules::limits;
-use crate::rules::message::{Answer, Message, Question, Verdict};
 
 impl Task {
     fn answer(&mut self, env: &mut Env, question: Question) -> Answer {
@@ -124,7 +124,7 @@ impl Task {
 }
 
 impl Machine {
-    pub(super) fn on_ask(&mut self, from: &SessionId, asks: Vec<Question>) {
+    pub(crate) fn on_ask(&mut self, from: &SessionId, asks: Vec<Question>) {
         // A session speaks for its own claims alone.
         let is_sound = |Question { claim, spec, .. }: &Question| {
             claim.session == *from && spec.name == claim.name && spec.run == claim.run

@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::{Env, Machine};
-use crate::rules::ids::{NodeId, SessionId};
-use crate::rules::io::Gone;
-use crate::rules::message::Past;
-use crate::rules::record::NodeState;
-use crate::rules::time::Time;
+use crate::ids::{NodeId, SessionId};
+use crate::io::Gone;
+use crate::machine::{Env, Machine};
+use crate::message::Past;
+use crate::record::NodeState;
+use crate::time::Time;
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Boot {
+pub(crate) struct Boot {
     /// It is to take nothing when it is up.
     cordoned: bool,
     /// Nodes of the persisted member list that have not been heard.
@@ -24,35 +24,35 @@ pub(super) struct Boot {
 
 impl Boot {
     /// Since when this node knows what its peers know.
-    pub(super) const fn up_since(&self) -> Option<Time> {
+    pub(crate) const fn up_since(&self) -> Option<Time> {
         self.up_since
     }
 
     /// Nodes that were there before this process and have not been heard, and since when they are missed.
-    pub(super) fn missing(&self) -> impl Iterator<Item = (NodeId, Time)> {
+    pub(crate) fn missing(&self) -> impl Iterator<Item = (NodeId, Time)> {
         let since = self.up_since.unwrap_or_default();
         self.missing.iter().map(move |node| (node.clone(), since))
     }
 
-    #[cfg(all(test, core_tests))]
-    pub(super) fn len(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn len(&self) -> usize {
         self.missing.len()
     }
 
     /// What a node is told that is not up yet.
-    pub(super) const fn cordon(&mut self, on: bool) {
+    pub(crate) const fn cordon(&mut self, on: bool) {
         self.cordoned = on;
     }
 
     /// A node that is told to stop before it is up settles what it has found as it is.
-    pub(super) fn cut_short(&mut self, now: Time) {
+    pub(crate) fn cut_short(&mut self, now: Time) {
         if self.up_since.is_none() {
             (self.up_since, self.heard_at) = (Some(now), now);
         }
     }
 
     /// What this node can tell of the names that there were before it was up.
-    pub(super) fn past(&self, now: Time, patience: Duration) -> Past {
+    pub(crate) fn past(&self, now: Time, patience: Duration) -> Past {
         let is_new = self.up_since.is_none_or(|up| now.since(up) < patience);
         match self.missing.is_empty() {
             _ if !is_new => Past::Known,
@@ -63,7 +63,7 @@ impl Boot {
 }
 
 impl Machine {
-    pub(super) fn load_boot(&mut self) {
+    pub(crate) fn load_boot(&mut self) {
         let me = &self.env.config.me;
         let (own, others): (Vec<_>, Vec<_>) =
             self.env.config.members.iter().cloned().partition(|session| session.node == me.node);
@@ -86,7 +86,7 @@ impl Machine {
     }
 
     /// Joining: when does this node know enough to be up?
-    pub(super) fn tick_join(&mut self) {
+    pub(crate) fn tick_join(&mut self) {
         if self.env.said.state != NodeState::Joining {
             return;
         }
@@ -124,7 +124,7 @@ impl Machine {
     }
 
     /// Settles what was found on disk, once everybody who may know better has been heard.
-    pub(super) fn tick_boot(&mut self) {
+    pub(crate) fn tick_boot(&mut self) {
         let Some(up_since) = self.env.boot.up_since else { return };
         let now = self.env.now.at;
         if !self.env.boot.missing.is_empty() {
@@ -163,7 +163,7 @@ impl Machine {
 
 impl Env {
     /// Whether what was found here is to be given away now, whoever may still come.
-    pub(super) fn is_out_of_time(&self) -> bool {
+    pub(crate) fn is_out_of_time(&self) -> bool {
         self.said.state == NodeState::Draining && !self.has_time_to_drain()
     }
 }

@@ -3,25 +3,25 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::local::Purpose;
-use super::outputs::End;
-use super::task::Task;
-use super::{Env, Machine};
+use crate::branch::{Branches, Header, Position};
+use crate::claim::{Claim, Phase, Spec};
+use crate::ids::{NodeId, RunId, SessionId};
+use crate::io::{Action, Cause};
+use crate::limits;
+use crate::machine::end::outputs::End;
+use crate::machine::local::Purpose;
+use crate::machine::task::Task;
+use crate::machine::{Env, Machine};
+use crate::message::Message;
+use crate::placement;
 use crate::planted::{Bug, planted};
-use crate::rules::branch::{Branches, Header, Position};
-use crate::rules::claim::{Claim, Phase, Spec};
-use crate::rules::ids::{NodeId, RunId, SessionId};
-use crate::rules::io::{Action, Cause};
-use crate::rules::limits;
-use crate::rules::message::Message;
-use crate::rules::placement;
-use crate::rules::record::{NodeState, Versions};
-use crate::rules::stored::{StoredEnd, StoredRun};
-use crate::rules::time::Time;
+use crate::record::{NodeState, Versions};
+use crate::stored::{StoredEnd, StoredRun};
+use crate::time::Time;
 
 /// A run that lies on a disk and that nobody has claimed yet.
 #[derive(Clone, Debug)]
-pub(super) struct Found {
+pub(crate) struct Found {
     pub spec: Spec,
     place: Place,
     /// The peers that have a run of the name on their disks, each with its best checkpoint.
@@ -41,12 +41,12 @@ impl Found {
         matches!(self.place, Place::Here { .. })
     }
 
-    pub(super) const fn is_damaged(&self) -> bool {
+    pub(crate) const fn is_damaged(&self) -> bool {
         matches!(self.place, Place::Here { damaged: true })
     }
 
     /// The nodes that have said that they have a checkpoint of a run.
-    pub(super) fn holders(&self, run: RunId) -> Vec<NodeId> {
+    pub(crate) fn holders(&self, run: RunId) -> Vec<NodeId> {
         let have = self.finders.iter().filter(|(_, (of, best))| *of == run && best.is_some());
         have.map(|(session, _)| session.node.clone()).take(limits::OF_ONE).collect()
     }
@@ -54,7 +54,7 @@ impl Found {
 
 impl Task {
     /// Takes in what the disk has of one run.
-    pub(super) fn load(&mut self, env: &mut Env, stored: StoredRun) {
+    pub(crate) fn load(&mut self, env: &mut Env, stored: StoredRun) {
         let run = stored.spec.run;
         // A failure is compared like a live claim (Rule 9): there was one above it.
         let is_revoked = |claim: &Claim| {
@@ -100,7 +100,7 @@ impl Task {
     }
 
     /// The whole disk is read: lookups learn of the run, unless the disk has its end, or a later one's.
-    pub(super) fn show_found(&mut self, env: &mut Env) {
+    pub(crate) fn show_found(&mut self, env: &mut Env) {
         let Some(run) = self.found_run() else { return };
         if self.end.as_deref().is_some_and(|end| end.claim.run >= run) {
             return self.drop_found(env);
@@ -110,7 +110,7 @@ impl Task {
     }
 
     /// A peer has a run on its disk. This node claims the run if the peer does not.
-    pub(super) fn on_found_elsewhere(
+    pub(crate) fn on_found_elsewhere(
         &mut self,
         env: &mut Env,
         from: &SessionId,
@@ -127,7 +127,7 @@ impl Task {
     }
 
     /// A peer lists a run that it has found. It competes for the name only if the name was found here too.
-    pub(super) fn on_found(
+    pub(crate) fn on_found(
         &mut self,
         env: &mut Env,
         from: &SessionId,
@@ -158,7 +158,7 @@ impl Task {
     }
 
     /// Claims a run that was found, once it is this node's turn. [`Machine::tick_boot`] calls this, `since` the node has been up.
-    pub(super) fn claim_found(&mut self, env: &mut Env, since: Time) {
+    pub(crate) fn claim_found(&mut self, env: &mut Env, since: Time) {
         let Some(found) = self.found.as_deref() else { return };
         if self.has_gone_on(&found.spec) || self.mine().is_some() {
             // Somebody has it, or it is free under the ordinary rules: the files are a replica now.
@@ -214,11 +214,11 @@ impl Task {
     }
 
     /// The run that was found here or by others, if it goes before any new run of the name.
-    pub(super) fn found_first(&self) -> Option<&Spec> {
+    pub(crate) fn found_first(&self) -> Option<&Spec> {
         Some(&self.found.as_ref()?.spec).filter(|spec| !self.has_gone_on(spec))
     }
 
-    pub(super) fn found_run(&self) -> Option<RunId> {
+    pub(crate) fn found_run(&self) -> Option<RunId> {
         Some(self.found.as_ref()?.spec.run)
     }
 }
@@ -230,14 +230,14 @@ impl Machine {
 
     /// Whether a name on this node's disk is not settled, and there are others who could have it: it does not go with
     /// the disk.
-    pub(super) fn has_finds(&self) -> bool {
+    pub(crate) fn has_finds(&self) -> bool {
         let is_here = |task: &&Task| task.found.as_deref().is_some_and(Found::is_here);
         self.with_found_runs().filter(is_here).any(|task| task.found_first().is_some())
             && self.env.members.live().next().is_some()
     }
 
     /// Tells a peer what was found here.
-    pub(super) fn found_to(&mut self, peer: &SessionId) {
+    pub(crate) fn found_to(&mut self, peer: &SessionId) {
         let listed =
             |task: &Task| task.found_run().map(|run| (task.name.clone(), run, task.best_held(run)));
         let offers: Vec<_> = self.with_found_runs().filter_map(listed).collect();

@@ -5,33 +5,33 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::doing::{Doing, Finding};
-use super::keep::writing;
-use super::local::{HeldThere, Local, Prior, Purpose, Resumed};
-use super::phases::{Holds, Still};
-use super::task::Task;
-use super::{Env, OnLostState};
-use crate::rules::branch::{Branches, Header, Position};
-use crate::rules::claim::Phase;
-use crate::rules::deaths::Standing;
-use crate::rules::ids::{RunId, SessionId};
-use crate::rules::io::{self, Action, Notice};
-use crate::rules::message::Message;
-use crate::rules::mode::Mode;
-use crate::rules::timing::Timing;
+use crate::branch::{Branches, Header, Position};
+use crate::claim::Phase;
+use crate::deaths::Standing;
+use crate::ids::{RunId, SessionId};
+use crate::io::{self, Action, Notice};
+use crate::machine::doing::{Doing, Finding};
+use crate::machine::local::{HeldThere, Local, Prior, Purpose, Resumed};
+use crate::machine::phases::{Holds, Still};
+use crate::machine::run::keep::writing;
+use crate::machine::task::Task;
+use crate::machine::{Env, OnLostState};
+use crate::message::Message;
+use crate::mode::Mode;
+use crate::timing::Timing;
 
 /// Between two questions to peers that had no answer.
-pub(super) const ASK_AGAIN: Duration = Duration::from_secs(1);
+pub(crate) const ASK_AGAIN: Duration = Duration::from_secs(1);
 
 /// How long a checkpoint may be on its way from a peer that lives, others before it: a link that is
 /// slower than a mebibyte per second is of no use.
-pub(super) fn transfer_time(len: u64) -> Duration {
+pub(crate) fn transfer_time(len: u64) -> Duration {
     ASK_AGAIN * 2 + Duration::from_secs(len >> 20)
 }
 
 impl Task {
     /// The name is mine: from where does it go on?
-    pub(super) fn recover(&mut self, env: &mut Env) {
+    pub(crate) fn recover(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         let own = self.held.get(&local.draft.run);
         // A run that somebody held before may have been acknowledged after its claim was last seen:
@@ -81,12 +81,12 @@ impl Task {
         self.look_finding(env);
     }
 
-    pub(super) fn on_find_state(&mut self, env: &mut Env, from: &SessionId, run: RunId) {
+    pub(crate) fn on_find_state(&mut self, env: &mut Env, from: &SessionId, run: RunId) {
         let headers = self.checkpoints(run).cloned().collect();
         env.send(from, Message::States { name: self.name.clone(), run, headers });
     }
 
-    pub(super) fn on_states(
+    pub(crate) fn on_states(
         &mut self,
         env: &mut Env,
         from: &SessionId,
@@ -108,7 +108,7 @@ impl Task {
     }
 
     /// Have all answered who could? Is the best at or above the floor?
-    pub(super) fn look_finding(&mut self, env: &mut Env) {
+    pub(crate) fn look_finding(&mut self, env: &mut Env) {
         if self.yields_before_it_starts(env) {
             return;
         }
@@ -245,7 +245,7 @@ impl Task {
     }
 
     /// Gets one checkpoint's bytes, from here or from who has it.
-    pub(super) fn fetch(&mut self, env: &mut Env, header: Header) {
+    pub(crate) fn fetch(&mut self, env: &mut Env, header: Header) {
         let here = self.holds(&header);
         let Some(local) = &mut self.local else { return };
         let Some(phase) = local.doing.same_phase() else { return };
@@ -285,7 +285,7 @@ impl Task {
         }
     }
 
-    pub(super) fn on_get_state(
+    pub(crate) fn on_get_state(
         &mut self,
         env: &mut Env,
         from: &SessionId,
@@ -311,7 +311,7 @@ impl Task {
 
     /// A checkpoint could not be read, and is still there for all that is known: peers look elsewhere when
     /// their patience ends, and what waits for it here asks again.
-    pub(super) fn on_load_failed(&mut self, env: &mut Env, header: &Header) {
+    pub(crate) fn on_load_failed(&mut self, env: &mut Env, header: &Header) {
         self.take_readers(header);
         let due = env.now.at + ASK_AGAIN;
         let doing = self.local.as_deref_mut().map(|local| &mut local.doing);
@@ -324,7 +324,7 @@ impl Task {
     }
 
     /// A checkpoint's bytes have come from the store.
-    pub(super) fn on_loaded(&mut self, env: &mut Env, header: Header, state: Option<Bytes>) {
+    pub(crate) fn on_loaded(&mut self, env: &mut Env, header: Header, state: Option<Bytes>) {
         for reader in self.take_readers(&header) {
             let message = Message::StateData { header: header.clone(), state: state.clone() };
             env.send(&reader, message);
@@ -342,7 +342,7 @@ impl Task {
     }
 
     /// The bytes a taker waits for, from the store or from a peer.
-    pub(super) fn on_state_data(&mut self, env: &mut Env, header: Header, state: Option<Bytes>) {
+    pub(crate) fn on_state_data(&mut self, env: &mut Env, header: Header, state: Option<Bytes>) {
         let Some(local) = &self.local else { return };
         let Doing::Fetching { header: wanted, .. } = &local.doing else { return };
         if **wanted != header {
@@ -382,7 +382,7 @@ impl Task {
     }
 
     /// A fetch that nobody answered.
-    pub(super) fn look_fetching(&mut self, env: &mut Env) {
+    pub(crate) fn look_fetching(&mut self, env: &mut Env) {
         if self.yields_before_it_starts(env) {
             return;
         }
@@ -404,7 +404,7 @@ impl Task {
     }
 
     /// Runs it: the claim says so first (L6).
-    pub(super) fn start(&mut self, env: &mut Env, from: io::Origin) {
+    pub(crate) fn start(&mut self, env: &mut Env, from: io::Origin) {
         let header = from.header().cloned();
         let Some(local) = &self.local else { return };
         // Others may know of later owners than I did when I claimed it: what is written from now on must

@@ -3,24 +3,24 @@
 
 use std::collections::BTreeSet;
 
-use super::doing::{Doing, Settling};
-use super::local::{Arrival, HeldThere, Local, Prior, Purpose};
-use super::phases::{Last, Still};
 use super::start::same_kind;
-use super::task::Task;
-use super::{Env, MAX_BURIED, Machine, TICK};
+use crate::branch::{Position, higher};
+use crate::claim::{Claim, Phase, Spec};
+use crate::ids::{RunId, SessionId};
+use crate::io::{Action, CallError, Cause};
+use crate::lease::Epoch;
+use crate::limits;
+use crate::machine::doing::{Doing, Settling};
+use crate::machine::local::{Arrival, HeldThere, Local, Prior, Purpose};
+use crate::machine::phases::{Last, Still};
+use crate::machine::task::Task;
+use crate::machine::{Env, MAX_BURIED, Machine, TICK};
+use crate::message::{Answer, Past, Verdict};
 use crate::planted::{Bug, planted};
-use crate::rules::branch::{Position, higher};
-use crate::rules::claim::{Claim, Phase, Spec};
-use crate::rules::ids::{RunId, SessionId};
-use crate::rules::io::{Action, CallError, Cause};
-use crate::rules::lease::Epoch;
-use crate::rules::limits;
-use crate::rules::message::{Answer, Past, Verdict};
 
 impl Task {
     /// Publishes a claim above everything seen of the name and asks about it.
-    pub(super) fn claim(&mut self, env: &mut Env, spec: Spec, cause: Cause, purpose: Purpose) {
+    pub(crate) fn claim(&mut self, env: &mut Env, spec: Spec, cause: Cause, purpose: Purpose) {
         let top = self.claims.top_of(spec.run);
         let mut prior = self.prior(spec.run, top);
         let (arrival, strikes, deaths);
@@ -82,14 +82,14 @@ impl Task {
     }
 
     /// Claims the run that this node has once more, under a new epoch: one epoch never starts twice.
-    pub(super) fn claim_again(&mut self, env: &mut Env, cause: Cause, purpose: Purpose) {
+    pub(crate) fn claim_again(&mut self, env: &mut Env, cause: Cause, purpose: Purpose) {
         if let Some(local) = &self.local {
             self.claim(env, local.spec.clone(), cause, purpose);
         }
     }
 
     /// Puts a new claim in the place of this node's last one, and publishes it. Callers go on waiting.
-    pub(super) fn replace_local(&mut self, env: &mut Env, mut local: Local) {
+    pub(crate) fn replace_local(&mut self, env: &mut Env, mut local: Local) {
         if let Some(old) = self.local.take() {
             env.numbers.holding.remove(old.draft.number);
             local.callers.extend(old.callers);
@@ -120,7 +120,7 @@ impl Task {
     /// An epoch above every one seen; where no claim of the name is known, also above what a forgotten
     /// past can have reached (Rule 10): a checkpoint does not tell how often the name changed hands
     /// after it.
-    pub(super) fn next_epoch(&self, env: &Env) -> Epoch {
+    pub(crate) fn next_epoch(&self, env: &Env) -> Epoch {
         // Of what is held here too: no checkpoint is kept but its epoch is seen.
         let above = self.claims.epoch().map_or(Epoch(1), Epoch::next);
         match self.claims.top() {
@@ -201,7 +201,7 @@ impl Task {
     }
 
     /// `run` returns once a peer knows the spec, where one lives: until then it is asked again.
-    pub(super) fn look_callers(&mut self, env: &mut Env) {
+    pub(crate) fn look_callers(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         if local.callers.is_empty() {
             return;
@@ -213,7 +213,7 @@ impl Task {
         env.alarm_in(&self.name, env.config.timing.convergence());
     }
 
-    pub(super) fn on_answer(&mut self, env: &mut Env, from: &SessionId, answer: Answer) {
+    pub(crate) fn on_answer(&mut self, env: &mut Env, from: &SessionId, answer: Answer) {
         let name = answer.name;
         for claim in answer.known {
             if claim.name == name {
@@ -319,7 +319,7 @@ impl Task {
     }
 
     /// Steps back for a claim that holds the name, and lets `run` return that run.
-    pub(super) fn withdraw(&mut self, env: &mut Env, holder: Claim) {
+    pub(crate) fn withdraw(&mut self, env: &mut Env, holder: Claim) {
         let (run, won) = (holder.run, holder.has_won() || holder.session == env.config.me);
         if holder.session != env.config.me {
             self.learn_claim(env, holder);
@@ -343,7 +343,7 @@ impl Task {
     }
 
     /// A settling task: is it settled, or has something better turned up?
-    pub(super) fn look_settling(&mut self, env: &mut Env) {
+    pub(crate) fn look_settling(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         let Doing::Settling(settling) = &local.doing else { return };
         let mine = local.claim();
@@ -388,7 +388,7 @@ impl Task {
     }
 
     /// Waits for answers as long again.
-    pub(super) fn wait_to_be_heard(&mut self, env: &mut Env) {
+    pub(crate) fn wait_to_be_heard(&mut self, env: &mut Env) {
         let until = env.now.at + env.config.timing.convergence();
         match self.local.as_deref_mut().map(|local| &mut local.doing) {
             Some(Doing::Settling(settling)) => settling.until = until,
@@ -401,7 +401,7 @@ impl Task {
     }
 
     /// A claim of a live session, or an end, that a claimant must step back for.
-    pub(super) fn better_than(&self, env: &Env, mine: &Claim) -> Option<Claim> {
+    pub(crate) fn better_than(&self, env: &Env, mine: &Claim) -> Option<Claim> {
         self.claims
             .iter()
             .filter(|other| other.session != mine.session)
@@ -415,7 +415,7 @@ impl Task {
 
     /// Steps back for a claim above this one's that has begun, as that of an owner that has met it and runs on, or for
     /// an end: what has not started is in nobody's way.
-    pub(super) fn yields_before_it_starts(&mut self, env: &mut Env) -> bool {
+    pub(crate) fn yields_before_it_starts(&mut self, env: &mut Env) -> bool {
         let local = self.local.as_deref();
         let better = local.and_then(|local| self.better_than(env, &local.claim()));
         let better = better.filter(|other| other.phase.is_terminal() || other.phase.has_begun());
@@ -450,7 +450,7 @@ impl Task {
 impl Machine {
     /// Asks a peer again whose link has come up; and one that was given up when it should have been asked, and is
     /// back, whether it still has what is about to be taken over.
-    pub(super) fn ask_again(&mut self, session: &SessionId) {
+    pub(crate) fn ask_again(&mut self, session: &SessionId) {
         let is_live = self.env.members.live().any(|live| live == session);
         self.each(|task, env| {
             let Some(local) = task.local.as_deref() else { return };
@@ -464,7 +464,7 @@ impl Machine {
     }
 
     /// This node stood still, and answers lie unread: whoever was asked has as long again.
-    pub(super) fn wait_anew(&mut self) {
+    pub(crate) fn wait_anew(&mut self) {
         self.each(|task, env| {
             let waiting = task.local.as_deref_mut().and_then(Local::waiting);
             if waiting.is_some_and(|waiting| !waiting.is_empty()) {
@@ -475,7 +475,7 @@ impl Machine {
 }
 
 impl Env {
-    pub(super) fn take_number(&mut self) -> u64 {
+    pub(crate) fn take_number(&mut self) -> u64 {
         let number = self.numbers.next;
         self.numbers.next += 1;
         number
@@ -483,13 +483,13 @@ impl Env {
 
     /// Whether a name that others have had is not to be taken on for lack of answers: nobody hears this node, which
     /// may be cut off from who has the name by now (S2).
-    pub(super) fn is_unheard(&self, local: &Local) -> bool {
+    pub(crate) fn is_unheard(&self, local: &Local) -> bool {
         is_takeover(local.arrival.cause)
             && !self.members.may_settle_unanswered(self.now.at, local.draft.terms.mode)
     }
 
     /// A claim of a session that is gone or buried holds nothing.
-    pub(super) fn is_void(&self, claim: &Claim) -> bool {
+    pub(crate) fn is_void(&self, claim: &Claim) -> bool {
         claim.session != self.config.me
             && (self.members.is_gone(&claim.session) || self.is_buried(&claim.session))
     }

@@ -4,21 +4,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::desire::Order;
-use super::local::{Caller, Purpose};
-use super::task::Task;
-use super::{Env, Machine};
-use crate::rules::claim::{Claim, Phase, Spec};
-use crate::rules::ids::{Kind, RunId, SessionId};
-use crate::rules::io::{CallError, Cause};
-use crate::rules::message::{Message, Refusal};
-use crate::rules::placement::Candidate;
-use crate::rules::record::{Load, NodeState, Versions};
-use crate::rules::time::Time;
+use crate::claim::{Claim, Phase, Spec};
+use crate::ids::{Kind, RunId, SessionId};
+use crate::io::{CallError, Cause};
+use crate::machine::local::{Caller, Purpose};
+use crate::machine::run::desire::Order;
+use crate::machine::task::Task;
+use crate::machine::{Env, Machine};
+use crate::message::{Message, Refusal};
+use crate::placement::Candidate;
+use crate::record::{Load, NodeState, Versions};
+use crate::time::Time;
 
 /// The calls of users that wait for something other than this node's own claim of the task.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Calls {
+pub(crate) struct Calls {
     /// Starts that another node was asked for, by the number that its answer will carry.
     placing: BTreeMap<u64, Placing>,
     /// Callers that wait until another node's claim is settled.
@@ -28,7 +28,7 @@ pub(super) struct Calls {
 }
 
 impl Calls {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.placing.is_empty() && self.following.is_none() && self.orders.is_empty()
     }
 }
@@ -57,12 +57,12 @@ struct Placing {
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// Only a call for the same kind of task joins a run.
-pub(super) fn same_kind(asked: &Kind, of: &Kind) -> Result<(), CallError> {
+pub(crate) fn same_kind(asked: &Kind, of: &Kind) -> Result<(), CallError> {
     if asked == of { Ok(()) } else { Err(CallError::OtherKind(of.clone())) }
 }
 
 impl Task {
-    pub(super) fn on_run(&mut self, env: &mut Env, call: u64, spec: Spec, again: bool) {
+    pub(crate) fn on_run(&mut self, env: &mut Env, call: u64, spec: Spec, again: bool) {
         let caller = Caller::Here(call);
         if env.said.state == NodeState::Joining || env.said.state.is_fenced() {
             return env.reply_to(caller, Err(CallError::NotReady));
@@ -149,7 +149,7 @@ impl Task {
     }
 
     /// Has anything come of the claim that callers wait for?
-    pub(super) fn look_following(&mut self, env: &mut Env) {
+    pub(crate) fn look_following(&mut self, env: &mut Env) {
         let Some(following) = self.calls.as_ref().and_then(|calls| calls.following.as_ref()) else {
             return;
         };
@@ -187,7 +187,7 @@ impl Task {
     }
 
     /// Waits for what comes of a claim.
-    pub(super) fn follow(
+    pub(crate) fn follow(
         &mut self,
         env: &mut Env,
         mut spec: Spec,
@@ -204,7 +204,7 @@ impl Task {
     }
 
     /// Finds a node for a new run.
-    pub(super) fn place(&mut self, env: &mut Env, spec: Spec, callers: Vec<Caller>) {
+    pub(crate) fn place(&mut self, env: &mut Env, spec: Spec, callers: Vec<Caller>) {
         let id = env.agenda.next_start;
         env.agenda.next_start += 1;
         let (tried, until) = (BTreeSet::new(), env.now.at);
@@ -267,7 +267,7 @@ impl Task {
     }
 
     /// Why this node may not take a task.
-    pub(super) fn why_not_here(&self, env: &Env, spec: &Spec, version: Option<u32>) -> Refusal {
+    pub(crate) fn why_not_here(&self, env: &Env, spec: &Spec, version: Option<u32>) -> Refusal {
         if env.said.state == NodeState::Up && env.is_full_for(spec) {
             return Refusal::Full;
         }
@@ -276,7 +276,7 @@ impl Task {
     }
 
     /// The node to start or to receive a task, other than those tried.
-    pub(super) fn choose(
+    pub(crate) fn choose(
         &mut self,
         env: &mut Env,
         spec: &Spec,
@@ -294,7 +294,7 @@ impl Task {
     }
 
     /// The nodes that could, other than those tried.
-    pub(super) fn candidates<'a>(
+    pub(crate) fn candidates<'a>(
         &self,
         env: &'a Env,
         spec: &Spec,
@@ -323,7 +323,7 @@ impl Task {
         candidates
     }
 
-    pub(super) fn on_start(&mut self, env: &mut Env, from: &SessionId, call: u64, spec: Spec) {
+    pub(crate) fn on_start(&mut self, env: &mut Env, from: &SessionId, call: u64, spec: Spec) {
         self.begin(env, spec, vec![Caller::There(from.clone(), call)]);
     }
 
@@ -378,13 +378,13 @@ impl Task {
     }
 
     /// Lets everybody who waits for `run` of a name go on.
-    pub(super) fn answer_callers(&mut self, env: &mut Env, result: Result<RunId, CallError>) {
+    pub(crate) fn answer_callers(&mut self, env: &mut Env, result: Result<RunId, CallError>) {
         self.edit(|local| env.reply_to_all(std::mem::take(&mut local.callers), result));
     }
 }
 
 impl Machine {
-    pub(super) fn on_start_reply(
+    pub(crate) fn on_start_reply(
         &mut self,
         from: &SessionId,
         id: u64,
@@ -396,11 +396,11 @@ impl Machine {
     }
 
     /// A target is gone or cut off: the next one is asked. Two claims of one run settle.
-    pub(super) fn starts_lost(&mut self, session: &SessionId) {
+    pub(crate) fn starts_lost(&mut self, session: &SessionId) {
         self.give_up_starts(|placing| placing.target.as_ref() == Some(session));
     }
 
-    pub(super) fn starts_tick(&mut self) {
+    pub(crate) fn starts_tick(&mut self) {
         let now = self.env.now.at;
         self.give_up_starts(|placing| now >= placing.until);
     }
@@ -414,7 +414,7 @@ impl Machine {
 
 impl Env {
     /// Why there is no node to start a task on.
-    pub(super) fn why_nobody(&self, spec: &Spec, version: Option<u32>) -> Refusal {
+    pub(crate) fn why_nobody(&self, spec: &Spec, version: Option<u32>) -> Refusal {
         let suits = |session, record| {
             Candidate { session, record, load: Load::default() }.can_run(spec, version)
         };
@@ -448,11 +448,11 @@ impl Env {
         }
     }
 
-    pub(super) fn reply_to_all(&mut self, callers: Vec<Caller>, result: Result<RunId, CallError>) {
+    pub(crate) fn reply_to_all(&mut self, callers: Vec<Caller>, result: Result<RunId, CallError>) {
         callers.into_iter().for_each(|caller| self.reply_to(caller, result.clone()));
     }
 
-    pub(super) fn reply_to(&mut self, caller: Caller, result: Result<RunId, CallError>) {
+    pub(crate) fn reply_to(&mut self, caller: Caller, result: Result<RunId, CallError>) {
         match caller {
             Caller::Here(call) => self.out.replies.push((call, result)),
             Caller::There(session, call) => {

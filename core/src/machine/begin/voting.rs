@@ -6,26 +6,26 @@ use std::time::Duration;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::doing::Doing;
-use super::fence::is_defended;
-use super::local::Local;
-use super::phases::{Holds, Last};
-use super::task::Task;
-use super::{Env, Machine};
-use crate::rules::claim::{Claim, Phase};
-use crate::rules::ids::{Name, SessionId};
-use crate::rules::io;
-use crate::rules::lease::Epoch;
-use crate::rules::limits;
-use crate::rules::message::{Message, Vote};
-use crate::rules::mode::Mode;
-use crate::rules::record::NodeState;
-use crate::rules::time::Time;
-use crate::rules::votes::{Ballot, Denial, Echoes, Seen, Voter};
+use crate::claim::{Claim, Phase};
+use crate::ids::{Name, SessionId};
+use crate::io;
+use crate::lease::Epoch;
+use crate::limits;
+use crate::machine::doing::Doing;
+use crate::machine::fence::is_defended;
+use crate::machine::local::Local;
+use crate::machine::phases::{Holds, Last};
+use crate::machine::task::Task;
+use crate::machine::{Env, Machine};
+use crate::message::{Message, Vote};
+use crate::mode::Mode;
+use crate::record::NodeState;
+use crate::time::Time;
+use crate::votes::{Ballot, Denial, Echoes, Seen, Voter};
 
 /// A task that is ready to run, but for votes, or for the disk.
 #[derive(Clone, Debug)]
-pub(super) struct Voting {
+pub(crate) struct Voting {
     pub phase: Holds,
     from: io::Origin,
     /// When to let others try.
@@ -34,7 +34,7 @@ pub(super) struct Voting {
 
 /// This node as a voter, and what it has to say to others that are.
 #[derive(Clone, Debug)]
-pub(super) struct Ballots {
+pub(crate) struct Ballots {
     voter: Voter,
     /// Sent with what else is decided in one `handle`.
     out: BTreeMap<SessionId, ToVoter>,
@@ -52,24 +52,24 @@ const PATIENCE: Duration = Duration::from_secs(2);
 
 impl Ballots {
     /// See [`Voter::begins`].
-    pub(super) fn begins(&self) -> Time {
+    pub(crate) fn begins(&self) -> Time {
         self.voter.begins()
     }
 
-    pub(super) const fn new(now: Time, floor: Duration, max_names: usize) -> Self {
+    pub(crate) const fn new(now: Time, floor: Duration, max_names: usize) -> Self {
         let voter = Voter::new(now, floor, max_names);
         Self { voter, out: BTreeMap::new() }
     }
 
-    #[cfg(all(test, core_tests))]
-    pub(super) fn len(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn len(&self) -> usize {
         self.voter.len() + self.out.len()
     }
 }
 
 impl Task {
     /// Everything else about a task is settled: it starts once it has the votes.
-    pub(super) fn ask_for_votes(&mut self, env: &mut Env, from: io::Origin) {
+    pub(crate) fn ask_for_votes(&mut self, env: &mut Env, from: io::Origin) {
         let until = env.now.at + PATIENCE;
         // `run` has returned, votes can take long, and no checkpoint has brought the run to a disk.
         let is_new = from.header().is_none();
@@ -82,7 +82,7 @@ impl Task {
         self.look_voting(env);
     }
 
-    pub(super) fn look_voting(&mut self, env: &mut Env) {
+    pub(crate) fn look_voting(&mut self, env: &mut Env) {
         if self.yields_before_it_starts(env) {
             return;
         }
@@ -195,7 +195,7 @@ impl Task {
         Vote { name, epoch: ballot.epoch, sent: ballot.sent, result }
     }
 
-    pub(super) fn on_vote(&mut self, env: &mut Env, from: &SessionId, vote: Vote) {
+    pub(crate) fn on_vote(&mut self, env: &mut Env, from: &SessionId, vote: Vote) {
         let Vote { name, epoch, sent, result } = vote;
         let has_it = |local: &&mut Local| local.phase().is_held();
         let Some(local) = self.local.as_deref_mut().filter(has_it) else {
@@ -231,14 +231,14 @@ impl Task {
 
 impl Machine {
     /// To whom this node has given a name, as a voter.
-    #[cfg(all(test, core_tests))]
-    pub(super) fn voted_for(&self, name: &Name) -> Option<&SessionId> {
+    #[cfg(test)]
+    pub(crate) fn voted_for(&self, name: &Name) -> Option<&SessionId> {
         self.env.ballots.voter.given(name).map(|(to, _)| to)
     }
 
     /// What runs here asks those voters as well that have not given it the name, or whose echoes were missing: others
     /// may be lost next.
-    pub(super) fn tick_votes(&mut self) {
+    pub(crate) fn tick_votes(&mut self) {
         if self.env.config.voters.is_empty() {
             return;
         }
@@ -253,7 +253,7 @@ impl Machine {
         });
     }
 
-    pub(super) fn on_ballots(
+    pub(crate) fn on_ballots(
         &mut self,
         from: &SessionId,
         ballots: Vec<Ballot>,
@@ -274,7 +274,7 @@ impl Machine {
 
 impl Env {
     /// Whether a task may run here as far as the voters are concerned.
-    pub(super) fn has_votes(&self, local: &Local) -> bool {
+    pub(crate) fn has_votes(&self, local: &Local) -> bool {
         let heard = || self.heard_by_voters(local);
         local.draft.terms.mode != Mode::Quorum
             || heard().is_some_and(|at| self.now.at.since(at) < self.config.timing.fence_after)
@@ -282,7 +282,7 @@ impl Env {
 
     /// s* of a claim in `quorum`: when the newest datagram was sent that a majority has echoed of those that have given
     /// it the name. None as long as no majority has.
-    pub(super) fn heard_by_voters(&self, local: &Local) -> Option<Time> {
+    pub(crate) fn heard_by_voters(&self, local: &Local) -> Option<Time> {
         local.votes.evidence(self.config.voters.quorum(), |voter| self.echoes_of(voter))
     }
 
@@ -295,7 +295,7 @@ impl Env {
     }
 
     /// The voters that are there, this node among them if it is one.
-    pub(super) fn voters(&self) -> Vec<SessionId> {
+    pub(crate) fn voters(&self) -> Vec<SessionId> {
         let voters = &self.config.voters;
         let digest = voters.digest();
         let others = self.members.iter().filter(|(session, peer)| {
@@ -309,7 +309,7 @@ impl Env {
     }
 
     /// A claim of mine does not hold its name any more: its voters may give it to others at once.
-    pub(super) fn tell_voters(&mut self, claim: &Claim, asked: impl Iterator<Item = SessionId>) {
+    pub(crate) fn tell_voters(&mut self, claim: &Claim, asked: impl Iterator<Item = SessionId>) {
         for voter in asked {
             if voter == self.config.me {
                 self.ballots.voter.stopped(&claim.name, &voter, claim.epoch);
@@ -321,7 +321,7 @@ impl Env {
     }
 
     /// Sends what was gathered.
-    pub(super) fn send_ballots(&mut self) {
+    pub(crate) fn send_ballots(&mut self) {
         for (to, mut out) in std::mem::take(&mut self.ballots.out) {
             let ToVoter { ballots, stopped } = &mut out;
             while !(ballots.is_empty() && stopped.is_empty()) {
@@ -346,7 +346,7 @@ impl Env {
 
 /// When there was news of a session last (Rule 4); of this one there always is.
 fn news(
-    members: &crate::rules::members::Members,
+    members: &crate::members::Members,
     me: &SessionId,
     now: Time,
     of: &SessionId,

@@ -1,20 +1,22 @@
 //! Two live claims meet: who stops, and when (Rules 9 and 21).
 
+pub(crate) mod reconcile;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::deliver::Gift;
-use super::doing::{Doing, Why};
-use super::local::Local;
-use super::phases::Last;
-use super::recover::transfer_time;
-use super::task::Task;
-use super::{Env, Machine};
+use crate::claim::{Claim, Phase};
+use crate::ids::{Name, SessionId};
+use crate::io::{Action, Cause, Notice};
+use crate::machine::begin::recover::transfer_time;
+use crate::machine::doing::{Doing, Why};
+use crate::machine::local::Local;
+use crate::machine::phases::Last;
+use crate::machine::run::deliver::Gift;
+use crate::machine::task::Task;
+use crate::machine::{Env, Machine};
 use crate::planted::{Bug, planted};
-use crate::rules::claim::{Claim, Phase};
-use crate::rules::ids::{Name, SessionId};
-use crate::rules::io::{Action, Cause, Notice};
-use crate::rules::time::Time;
+use crate::time::Time;
 
 /// What another session's claim means for a task that runs here.
 enum Verdict {
@@ -32,7 +34,7 @@ enum Verdict {
 
 /// The branch of a run that this node ran and lost, and the winner that is to have it (Rule 21).
 #[derive(Clone, Debug)]
-pub(super) struct Owed {
+pub(crate) struct Owed {
     pub gift: Gift,
     /// The claim under which it was written, released.
     pub claim: Claim,
@@ -42,7 +44,7 @@ pub(super) struct Owed {
 
 /// The conflicts with one session.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Rivalry {
+pub(crate) struct Rivalry {
     /// Over which names; those settled since may linger.
     names: BTreeSet<Name>,
     /// When it was last asked for proof of life.
@@ -58,7 +60,7 @@ const MOST_DOUBLED: u32 = 5;
 
 impl Task {
     /// Compares the claim under which a task runs here with all others of the name.
-    pub(super) fn look_conflict(&mut self, env: &mut Env) {
+    pub(crate) fn look_conflict(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         if !matches!(local.doing, Doing::Running | Doing::Stopping(Why::Transfer) | Doing::Kept(_))
         {
@@ -133,7 +135,7 @@ impl Task {
 
     /// Claims the name anew above everything seen, without stopping. Above the highest epoch there is
     /// nothing: there the order of sessions stands, or two would step over each other for ever.
-    pub(super) fn remint(&mut self, env: &mut Env) {
+    pub(crate) fn remint(&mut self, env: &mut Env) {
         let epoch = self.next_epoch(env);
         if self.local.as_deref().is_none_or(|local| local.draft.epoch >= epoch) {
             return;
@@ -187,7 +189,7 @@ impl Task {
     }
 
     /// The loser has stopped: its branch is kept here and at the winner.
-    pub(super) fn yielded(&mut self, env: &mut Env, to: &SessionId) {
+    pub(crate) fn yielded(&mut self, env: &mut Env, to: &SessionId) {
         let Some(local) = &mut self.local else { return };
         let (branch, state) = (local.latest.clone(), local.bytes.take());
         self.close(env, Last::RELEASED);
@@ -203,7 +205,7 @@ impl Task {
 
     /// A loser's branch: it goes to the next winner too, and stays until the run has ended or a
     /// winner's checkpoint contains it (Rule 21).
-    pub(super) fn look_owed(&mut self, env: &mut Env) {
+    pub(crate) fn look_owed(&mut self, env: &mut Env) {
         let Some(Owed { gift, .. }) = self.owed.as_deref() else { return };
         let (run, here) = (gift.header.run, self.holds(&gift.header));
         match self.claims.owner().filter(|owner| owner.run == run) {
@@ -243,7 +245,7 @@ impl Task {
     }
 
     /// Whether the winner of a conflict has yet to get what was done of a task here.
-    pub(super) fn owes(&self, env: &Env) -> bool {
+    pub(crate) fn owes(&self, env: &Env) -> bool {
         // Nobody listens to who was superseded.
         let heard = !env.said.state.is_fenced();
         let owed = self.owed.as_ref().filter(|_| heard);
@@ -253,7 +255,7 @@ impl Task {
 
 impl Machine {
     /// Something was heard of a session: does it prove that a rival lives?
-    pub(super) fn conflict_evidence(&mut self, session: &SessionId) {
+    pub(crate) fn conflict_evidence(&mut self, session: &SessionId) {
         let Some(rivalry) = self.env.evidence.rivalries.get(session) else { return };
         let is_rival = |name: &Name| {
             self.tasks.local(name).is_some_and(|task| task.rivals.contains_key(session))
@@ -310,7 +312,7 @@ impl Env {
     }
 
     /// Whether a higher run is the same job, begun where nobody heard of this one, and nobody lives who has it.
-    pub(super) fn is_outlived_by(&self, dead: &Claim, mine: &Claim) -> bool {
+    pub(crate) fn is_outlived_by(&self, dead: &Claim, mine: &Claim) -> bool {
         let held = match &dead.phase {
             Phase::Transferred { to, .. } => !self.members.live().any(|live| live == to),
             phase => phase.is_held(),

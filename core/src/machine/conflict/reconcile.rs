@@ -5,24 +5,24 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::Env;
-use super::doing::{Doing, Why};
-use super::keep::writing;
-use super::local::Local;
-use super::phases::Still;
-use super::recover::transfer_time;
-use super::task::Task;
-use crate::rules::branch::{Header, Position};
-use crate::rules::claim::{Claim, Desired};
-use crate::rules::ids::{RunId, SessionId};
-use crate::rules::io::{self, Action, Notice};
-use crate::rules::lease::Epoch;
-use crate::rules::reconcile::{Choice, Side, lineage_of, reconcile};
-use crate::rules::time::Time;
+use crate::branch::{Header, Position};
+use crate::claim::{Claim, Desired};
+use crate::ids::{RunId, SessionId};
+use crate::io::{self, Action, Notice};
+use crate::lease::Epoch;
+use crate::machine::Env;
+use crate::machine::begin::recover::transfer_time;
+use crate::machine::doing::{Doing, Why};
+use crate::machine::local::Local;
+use crate::machine::phases::Still;
+use crate::machine::run::keep::writing;
+use crate::machine::task::Task;
+use crate::reconcile::{Choice, Side, lineage_of, reconcile};
+use crate::time::Time;
 
 /// See the module.
 #[derive(Clone, Debug)]
-pub(super) struct Reconciling {
+pub(crate) struct Reconciling {
     pub phase: Still,
     /// The winner's own, if it has committed anything, then the others.
     wanted: Vec<Header>,
@@ -44,7 +44,7 @@ impl Reconciling {
 impl Task {
     /// Checkpoints of a task that runs here which its own line does not contain, and whose writers no
     /// longer go on: it is stopped to take them in. So it is to go on as a run above a dead node's.
-    pub(super) fn look_branches(&mut self, env: &mut Env) {
+    pub(crate) fn look_branches(&mut self, env: &mut Env) {
         let Some(from) = self.forked else { return };
         let local = self.mine();
         let Some(local) = local else {
@@ -103,7 +103,7 @@ impl Task {
     }
 
     /// A branch of a task that runs here may have come that is not of its line.
-    pub(super) fn note_branches(&mut self, env: &mut Env) {
+    pub(crate) fn note_branches(&mut self, env: &mut Env) {
         let Some(local) = self.local.as_deref().filter(|local| {
             matches!(local.doing, Doing::Running | Doing::Stopping(_) | Doing::Reconciling(_))
         }) else {
@@ -128,7 +128,7 @@ impl Task {
     }
 
     /// The newest of each branch held here that a task's own line does not contain.
-    pub(super) fn strays(&self) -> Vec<Header> {
+    pub(crate) fn strays(&self) -> Vec<Header> {
         let Some(local) = &self.local else { return Vec::new() };
         let all: Vec<&Header> = self.besides(local).collect();
         let newest = |h: &Header| !all.iter().any(|other| *other != h && other.descends_from(h));
@@ -144,7 +144,7 @@ impl Task {
     }
 
     /// It has stopped for that: the states are read.
-    pub(super) fn gather_branches(&mut self, env: &mut Env) {
+    pub(crate) fn gather_branches(&mut self, env: &mut Env) {
         let mut strays = self.strays();
         strays.retain(|stray| env.reads(&stray.kind, stray.state_version));
         let Some(local) = &mut self.local else { return };
@@ -167,7 +167,7 @@ impl Task {
     }
 
     /// One of them is here, or cannot be had.
-    pub(super) fn branch_loaded(&mut self, env: &mut Env, header: &Header, state: Option<&Bytes>) {
+    pub(crate) fn branch_loaded(&mut self, env: &mut Env, header: &Header, state: Option<&Bytes>) {
         let Some(local) = &mut self.local else { return };
         let Doing::Reconciling(reconciling) = &mut local.doing else { return };
         if !reconciling.wanted.contains(header) || reconciling.asked {
@@ -195,7 +195,7 @@ impl Task {
         env.push(Action::Reconcile { spec, epoch, branches });
     }
 
-    pub(super) fn look_reconciling(&mut self, env: &mut Env) {
+    pub(crate) fn look_reconciling(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         let Doing::Reconciling(reconciling) = &local.doing else { return };
         if env.now.at < reconciling.until {
@@ -207,7 +207,7 @@ impl Task {
     }
 
     /// The code has chosen.
-    pub(super) fn on_reconciled(&mut self, env: &mut Env, epoch: Epoch, chosen: Option<Side>) {
+    pub(crate) fn on_reconciled(&mut self, env: &mut Env, epoch: Epoch, chosen: Option<Side>) {
         let Some(local) = self.local.as_deref().filter(|local| local.draft.epoch == epoch) else {
             return;
         };
@@ -298,7 +298,7 @@ impl Task {
     /// Both sides of a cut have begun the same job, and the node of the higher run has died: the copy that lives goes on,
     /// or has ended, as a run above that one, wherever that is heard of (Rule 8). What has ended need not know that the
     /// other node has died: it has heard no proof of its life.
-    pub(super) fn outlive(&mut self, env: &mut Env, ended: bool) {
+    pub(crate) fn outlive(&mut self, env: &mut Env, ended: bool) {
         let Some(mine) = self.local.as_deref().map(Local::claim) else { return };
         let higher = |c: &&Claim| c.run > mine.run && c.has_won() && c.session != mine.session;
         let dead: Vec<bool> = (self.claims.iter().filter(higher))
@@ -345,7 +345,7 @@ impl Task {
     }
 
     /// What was reconciled is in other hands: those that lost keep their branches no longer.
-    pub(super) fn tell_reconciled(&mut self, env: &mut Env, header: &Header) {
+    pub(crate) fn tell_reconciled(&mut self, env: &mut Env, header: &Header) {
         let losers = self.reconciled.take().unwrap_or_default();
         // A replica has it, or is getting it, in place of its branch.
         let replicas = self.local.as_deref().map(|local| local.replicas.copies.to.clone());

@@ -2,24 +2,24 @@
 
 use std::time::Duration;
 
-use super::Env;
-use super::blame::Blame;
-use super::copies::Copies;
-use super::doing::Doing;
-use super::local::{Arrival, Local, Purpose};
 use super::outputs::End;
-use super::phases::{Last, Subset};
-use super::task::Task;
-use crate::rules::branch::{Branches, Header};
-use crate::rules::claim::{Claim, Phase, Spec};
-use crate::rules::ids::RunId;
-use crate::rules::io::{Action, Cause, Notice};
-use crate::rules::record::{NodeRecord, NodeState};
+use crate::branch::{Branches, Header};
+use crate::claim::{Claim, Phase, Spec};
+use crate::ids::RunId;
+use crate::io::{Action, Cause, Notice};
+use crate::machine::Env;
+use crate::machine::copies::Copies;
+use crate::machine::doing::Doing;
+use crate::machine::local::{Arrival, Local, Purpose};
+use crate::machine::phases::{Last, Subset};
+use crate::machine::quarantine::blame::Blame;
+use crate::machine::task::Task;
+use crate::record::{NodeRecord, NodeState};
 
 impl Task {
     /// For how long the end of a run is kept whole: while its parent lives (Rule 29), or else as its kind says. A node that
     /// does not run the kind keeps copies for those that do, and so for the longest time that one of them names.
-    pub(super) fn retention(&self, env: &Env) -> Duration {
+    pub(crate) fn retention(&self, env: &Env) -> Duration {
         if env.has_living_parent(&self.name) {
             return NodeRecord::MAX_RETENTION;
         }
@@ -34,7 +34,7 @@ impl Task {
     }
 
     /// An end whose writer is gone: who holds it publishes it on, else the name's home does.
-    pub(super) fn look_end(&mut self, env: &mut Env) {
+    pub(crate) fn look_end(&mut self, env: &mut Env) {
         self.outlive_failures(env);
         if env.said.state == NodeState::Joining {
             return;
@@ -128,7 +128,7 @@ impl Task {
 
     /// The end, kept here, of what somebody claims. One whose time is over speaks for copies of its own run alone: where
     /// it is forgotten the numbers of runs have begun anew.
-    pub(super) fn kept_end(&self, env: &Env, claim: &Claim) -> Option<&Claim> {
+    pub(crate) fn kept_end(&self, env: &Env, claim: &Claim) -> Option<&Claim> {
         let End { claim: end, at, .. } = self.end.as_deref()?;
         let memory = self.retention(env) + env.config.timing.tombstone_retention;
         let over = env.now.at.since(*at) >= memory;
@@ -137,7 +137,7 @@ impl Task {
 
     /// Makes an end the one of its name. Those of older runs are of no use any more: the store is to forget
     /// them.
-    pub(super) fn set_end(&mut self, env: &mut Env, mut end: End) {
+    pub(crate) fn set_end(&mut self, env: &mut Env, mut end: End) {
         match self.end.take() {
             Some(old) if old.claim.run == end.claim.run => {
                 (end.copies, end.told) = (old.copies, old.told);
@@ -149,18 +149,18 @@ impl Task {
     }
 
     /// Forgets the end that is held here.
-    pub(super) fn drop_end(&mut self, env: &mut Env) {
+    pub(crate) fn drop_end(&mut self, env: &mut Env) {
         self.end = None;
         env.agenda.copies_due.remove(&self.name);
     }
 
     /// The store is to forget all that it has of a run.
-    pub(super) fn discard(&mut self, env: &mut Env, run: RunId) {
+    pub(crate) fn discard(&mut self, env: &mut Env, run: RunId) {
         env.push(Action::Discard { name: self.name.clone(), run, headers: Vec::new() });
     }
 
     /// A failure that a live claim of its run has risen above is no end (Rule 9).
-    pub(super) fn is_revoked(&self, env: &Env, end: &Claim) -> bool {
+    pub(crate) fn is_revoked(&self, env: &Env, end: &Claim) -> bool {
         let lives = |claim: &Claim| claim.phase.is_held() && !env.is_void(claim);
         let above = |claim: &Claim| claim.run == end.run && claim.beats(end) && lives(claim);
         end.phase == Phase::Failed && (self.is_outdone(end) || self.claims.iter().any(above))
@@ -176,7 +176,7 @@ impl Task {
     }
 
     /// Whether the run of a failure goes on elsewhere: whoever runs it steps over the failure as soon as it hears of it.
-    pub(super) fn is_contested(&self, env: &Env, end: &Claim) -> bool {
+    pub(crate) fn is_contested(&self, env: &Env, end: &Claim) -> bool {
         let lives = |claim: &Claim| {
             claim.session != end.session
                 && claim.run == end.run
@@ -203,7 +203,7 @@ impl Task {
     }
 
     /// Forgets a failure that is no end, whatever this node's own record of the name says.
-    pub(super) fn revoke_failure(&mut self, env: &mut Env) {
+    pub(crate) fn revoke_failure(&mut self, env: &mut Env) {
         let is_revoked = |end: &&End| self.is_revoked(env, &end.claim);
         let Some(run) = self.end.as_deref().filter(is_revoked).map(|end| end.claim.run) else {
             return;
@@ -221,14 +221,14 @@ impl Task {
 
     /// Forgets the checkpoints of a run that has ended, and of those before it. The end replaces
     /// those of its own run in the store.
-    pub(super) fn forget_runs(&mut self, env: &mut Env, ended: RunId) {
+    pub(crate) fn forget_runs(&mut self, env: &mut Env, ended: RunId) {
         let older: Vec<RunId> = self.held.keys().copied().filter(|run| *run < ended).collect();
         self.held.retain(|run, _| *run > ended);
         older.into_iter().for_each(|run| self.discard(env, run));
     }
 
     /// Removes records that have served their time (Rule 12).
-    pub(super) fn look_cleanup(&mut self, env: &mut Env) {
+    pub(crate) fn look_cleanup(&mut self, env: &mut Env) {
         self.clean_own(env);
         self.clean_end(env);
         self.clean_held(env);
@@ -387,7 +387,7 @@ impl Task {
 
     /// A name of which nothing is left but what it once was: its highest epoch, its spec, what was
     /// wanted of it. Remembered as long as a tombstone, so that nothing grows for ever.
-    pub(super) fn look_idle(&mut self, env: &mut Env) {
+    pub(crate) fn look_idle(&mut self, env: &mut Env) {
         let remembered = self.claims.epoch().is_some()
             || self.spec.is_some()
             || self.desired.is_some()
@@ -405,7 +405,7 @@ impl Task {
     }
 
     /// Forgets everything about a name.
-    pub(super) fn forget(&mut self, env: &mut Env) {
+    pub(crate) fn forget(&mut self, env: &mut Env) {
         if let Some(local) = self.local.take() {
             env.numbers.holding.remove(local.draft.number);
             env.push(Action::Retract(self.name.clone()));

@@ -1,30 +1,34 @@
 //! A task stops or ends; its record is replicated before anybody is told (Rules 12 and 15).
 
+pub(crate) mod cleanup;
+pub(crate) mod outputs;
+pub(crate) mod retry;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::Env;
-use super::copies::{Copies, END};
-use super::doing::{Doing, Why};
-use super::local::Local;
-use super::outputs::End;
-use super::phases::{Last, Still, Subset};
-use super::task::Task;
+use self::outputs::End;
+use crate::branch::Header;
+use crate::claim::{Claim, Phase, Spec, Want};
+use crate::ids::{RunId, SessionId};
+use crate::io::{Action, CallError, Cause, Notice, Outcome, Stop, Stuck};
+use crate::lease::Epoch;
+use crate::limits;
+use crate::machine::Env;
+use crate::machine::copies::{Copies, END};
+use crate::machine::doing::{Doing, Why};
+use crate::machine::local::Local;
+use crate::machine::phases::{Last, Still, Subset};
+use crate::machine::task::Task;
+use crate::message::Message;
 use crate::planted::{Bug, planted};
-use crate::rules::branch::Header;
-use crate::rules::claim::{Claim, Phase, Spec, Want};
-use crate::rules::ids::{RunId, SessionId};
-use crate::rules::io::{Action, CallError, Cause, Notice, Outcome, Stop, Stuck};
-use crate::rules::lease::Epoch;
-use crate::rules::limits;
-use crate::rules::message::Message;
-use crate::rules::stored::StoredEnd;
+use crate::stored::StoredEnd;
 
 impl Task {
     /// Tells a loop to stop; what does not run is dealt with at once.
-    pub(super) fn stop_for(&mut self, env: &mut Env, why: Why, grace: Duration) {
+    pub(crate) fn stop_for(&mut self, env: &mut Env, why: Why, grace: Duration) {
         let Some(local) = &mut self.local else { return };
         match &mut local.doing {
             Doing::Running => {
@@ -60,7 +64,7 @@ impl Task {
         }
     }
 
-    pub(super) fn on_stopped(
+    pub(crate) fn on_stopped(
         &mut self,
         env: &mut Env,
         epoch: Epoch,
@@ -107,7 +111,7 @@ impl Task {
         }
     }
 
-    pub(super) fn on_unstoppable(&mut self, env: &mut Env, epoch: Epoch) {
+    pub(crate) fn on_unstoppable(&mut self, env: &mut Env, epoch: Epoch) {
         let Some(local) = &mut self.local else { return };
         // Told when a drain gives up on it, and again by its loop.
         if local.is_of_loop(epoch) && !local.steps.unstoppable {
@@ -125,7 +129,7 @@ impl Task {
         }
     }
 
-    pub(super) fn on_ended(
+    pub(crate) fn on_ended(
         &mut self,
         env: &mut Env,
         epoch: Epoch,
@@ -152,7 +156,7 @@ impl Task {
         self.end(env, phase, output, note);
     }
 
-    pub(super) fn on_stuck(
+    pub(crate) fn on_stuck(
         &mut self,
         env: &mut Env,
         epoch: Epoch,
@@ -203,7 +207,7 @@ impl Task {
     }
 
     /// Ends a run here: stored and replicated first, published and told then.
-    pub(super) fn end(&mut self, env: &mut Env, phase: Phase, output: Option<Bytes>, note: String) {
+    pub(crate) fn end(&mut self, env: &mut Env, phase: Phase, output: Option<Bytes>, note: String) {
         self.withdraw_offer(env);
         // Or another node's run would go on to do the same again. What has failed here may not fail there (Rule 9).
         if phase != Phase::Failed {
@@ -230,12 +234,12 @@ impl Task {
     }
 
     /// Whether its run has ended here, and the end is not published yet.
-    pub(super) fn is_ending(&self) -> bool {
+    pub(crate) fn is_ending(&self) -> bool {
         self.local.as_deref().is_some_and(|local| matches!(local.doing, Doing::Ending { .. }))
     }
 
     /// An end that is being replicated: is it where it must be?
-    pub(super) fn look_ending(&mut self, env: &mut Env) {
+    pub(crate) fn look_ending(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         let Doing::Ending { copies, widened, .. } = &local.doing else { return };
         let stored = self.end.as_deref().is_some_and(|end| end.stored);
@@ -269,7 +273,7 @@ impl Task {
     }
 
     /// Keeps the end that is known of a name, with when it was.
-    pub(super) fn store_end(
+    pub(crate) fn store_end(
         &mut self,
         env: &mut Env,
         spec: Spec,
@@ -331,7 +335,7 @@ impl Task {
         true
     }
 
-    pub(super) fn on_stored_end(
+    pub(crate) fn on_stored_end(
         &mut self,
         env: &mut Env,
         run: RunId,
@@ -352,7 +356,7 @@ impl Task {
         }
     }
 
-    pub(super) fn on_ended_reply(&mut self, env: &mut Env, from: &SessionId, run: RunId) {
+    pub(crate) fn on_ended_reply(&mut self, env: &mut Env, from: &SessionId, run: RunId) {
         let ending = |local: &&mut Local| {
             matches!(local.doing, Doing::Ending { .. }) && local.draft.run == run
         };
@@ -372,7 +376,7 @@ impl Task {
     }
 
     /// A replica is told of an end.
-    pub(super) fn on_ended_elsewhere(
+    pub(crate) fn on_ended_elsewhere(
         &mut self,
         env: &mut Env,
         from: &SessionId,
@@ -424,7 +428,7 @@ impl Task {
     }
 
     /// Whether a terminal record is still to be read.
-    pub(super) fn is_retained(&self, env: &Env) -> bool {
+    pub(crate) fn is_retained(&self, env: &Env) -> bool {
         // Whoever holds the record knows its age, and says when it is over.
         let ended = self.claims.ended();
         // That of an earlier run is older.
@@ -436,7 +440,7 @@ impl Task {
     }
 
     /// Another run of the name has won, or this run has ended elsewhere: nothing of it goes on.
-    pub(super) fn lost(&mut self, env: &mut Env) {
+    pub(crate) fn lost(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         let (run, reborn) = (local.draft.run, local.arrival.cause == Cause::Boot);
         self.close(env, Last::SUPERSEDED);
@@ -450,7 +454,7 @@ impl Task {
     }
 
     /// What the user wants of the newest run of a name.
-    pub(super) fn wanted(&self) -> Want {
+    pub(crate) fn wanted(&self) -> Want {
         let run = self.local.as_deref().map(|local| local.draft.run);
         self.desired
             .as_deref()

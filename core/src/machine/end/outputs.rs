@@ -5,20 +5,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::copies::{Copies, END};
-use super::task::Task;
-use super::{Env, Machine};
-use crate::rules::claim::{Claim, Spec};
-use crate::rules::ids::{Name, NodeId, RunId, SessionId};
-use crate::rules::io::Action;
-use crate::rules::limits;
-use crate::rules::message::Message;
-use crate::rules::record::NodeState;
-use crate::rules::time::Time;
+use crate::claim::{Claim, Spec};
+use crate::ids::{Name, NodeId, RunId, SessionId};
+use crate::io::Action;
+use crate::limits;
+use crate::machine::copies::{Copies, END};
+use crate::machine::task::Task;
+use crate::machine::{Env, Machine};
+use crate::message::Message;
+use crate::record::NodeState;
+use crate::time::Time;
 
 /// The end of a run, as it is held here.
 #[derive(Clone, Debug)]
-pub(super) struct End {
+pub(crate) struct End {
     pub claim: Claim,
     /// When it came.
     pub at: Time,
@@ -33,7 +33,7 @@ pub(super) struct End {
 }
 
 impl End {
-    pub(super) const fn new(claim: Claim, at: Time, bare: bool) -> Self {
+    pub(crate) const fn new(claim: Claim, at: Time, bare: bool) -> Self {
         Self { claim, at, stored: false, bare, copies: None, told: None }
     }
 }
@@ -43,7 +43,7 @@ const AT_ONCE: usize = 64;
 
 impl Task {
     /// This node publishes an end from now on, of which these peers hold a copy.
-    pub(super) fn answer_for_end(&mut self, env: &mut Env, copies: Copies) {
+    pub(crate) fn answer_for_end(&mut self, env: &mut Env, copies: Copies) {
         if let Some(end) = self.end.as_deref_mut() {
             end.copies = Some(copies);
             env.agenda.copies_due.insert(self.name.clone());
@@ -51,7 +51,7 @@ impl Task {
     }
 
     /// The peers that are known to hold the end that this node publishes; none if it does not.
-    pub(super) fn end_copies(&self) -> Option<&Copies> {
+    pub(crate) fn end_copies(&self) -> Option<&Copies> {
         self.end.as_deref()?.copies.as_ref()
     }
 
@@ -73,14 +73,14 @@ impl Task {
     }
 
     /// Is every copy where it should be?
-    pub(super) fn look_copies(&mut self, env: &mut Env) {
+    pub(crate) fn look_copies(&mut self, env: &mut Env) {
         if self.copied_run(env).is_some() && !self.lacking(env).is_empty() {
             env.agenda.copies_due.insert(self.name.clone());
         }
     }
 
     /// The run whose end is held here whole and can still be read.
-    pub(super) fn copied_run(&self, env: &Env) -> Option<RunId> {
+    pub(crate) fn copied_run(&self, env: &Env) -> Option<RunId> {
         let end = self.end.as_deref()?;
         let young = env.now.at.since(end.at) < self.retention(env);
         let mine = self.local.as_deref();
@@ -100,7 +100,7 @@ impl Task {
 
     /// The one that publishes the end that is held here, and does not know of this copy: it may only
     /// have heard of the end, and is the one that is asked for what it brought.
-    pub(super) fn unaware(&self, env: &Env) -> Option<SessionId> {
+    pub(crate) fn unaware(&self, env: &Env) -> Option<SessionId> {
         let (run, end, me) = (self.copied_run(env)?, self.end.as_deref()?, &env.config.me);
         let ends = self.claims.iter().filter(|claim| claim.run == run && !env.is_void(claim));
         let publisher = ends.filter(|c| c.phase.is_terminal()).max_by(|a, b| a.order(b))?;
@@ -111,7 +111,7 @@ impl Task {
     }
 
     /// What an end brought has been read; nothing where the task brought nothing.
-    pub(super) fn on_loaded_end(&mut self, env: &mut Env, run: RunId, output: Option<Bytes>) {
+    pub(crate) fn on_loaded_end(&mut self, env: &mut Env, run: RunId, output: Option<Bytes>) {
         if self.copied_run(env) != Some(run) {
             return;
         }
@@ -123,7 +123,7 @@ impl Task {
     }
 
     /// A peer holds a copy: whoever looks for the output learns where it is.
-    pub(super) fn copied(&mut self, env: &mut Env, from: &SessionId, run: RunId) {
+    pub(crate) fn copied(&mut self, env: &mut Env, from: &SessionId, run: RunId) {
         let is_unaware = self.unaware(env).as_ref() == Some(from);
         let Some(end) = self.end.as_deref_mut().filter(|end| end.claim.run == run) else { return };
         if is_unaware {
@@ -145,7 +145,7 @@ impl Task {
 
 impl Machine {
     /// Somebody may be there now who can hold what too few do.
-    pub(super) fn review_copies(&mut self) {
+    pub(crate) fn review_copies(&mut self) {
         let is_short = |copies: &Copies| self.env.missing_copies(copies) > 0;
         let few = self.tasks.iter().filter(|task| task.end_copies().is_some_and(is_short));
         let few: Vec<Name> = few.map(|task| task.name.clone()).collect();
@@ -153,7 +153,7 @@ impl Machine {
     }
 
     /// Goes on with the ends that want a copy, a few at a time.
-    pub(super) fn tick_copies(&mut self) {
+    pub(crate) fn tick_copies(&mut self) {
         if !matches!(self.env.said.state, NodeState::Up | NodeState::Cordoned | NodeState::Draining)
         {
             return;
@@ -177,7 +177,7 @@ impl Env {
 
     /// Gives a peer an end with what it brought. The last state of a failed run can be longer than an output, which
     /// nobody may send: it has a field of its own.
-    pub(super) fn send_end(
+    pub(crate) fn send_end(
         &mut self,
         to: &SessionId,
         claim: &Claim,

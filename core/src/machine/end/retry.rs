@@ -2,20 +2,20 @@
 
 use bytes::Bytes;
 
-use super::Env;
-use super::local::{Caller, Local, Purpose};
-use super::recover::transfer_time;
-use super::task::Task;
-use crate::rules::branch::Header;
-use crate::rules::claim::{Phase, Want};
-use crate::rules::ids::RunId;
-use crate::rules::io::{CallError, Cause};
-use crate::rules::record::NodeState;
+use crate::branch::Header;
+use crate::claim::{Phase, Want};
+use crate::ids::RunId;
+use crate::io::{CallError, Cause};
+use crate::machine::Env;
+use crate::machine::begin::recover::transfer_time;
+use crate::machine::local::{Caller, Local, Purpose};
+use crate::machine::task::Task;
+use crate::record::NodeState;
 
 impl Task {
     /// Claims the run above its failure, which is no end from then on (Rule 9), and keeps its last state here. The run
     /// goes on here, or where it is offered if this node cannot take it.
-    pub(super) fn on_retry(
+    pub(crate) fn on_retry(
         &mut self,
         env: &mut Env,
         call: u64,
@@ -85,7 +85,7 @@ impl Task {
 
 impl Env {
     /// Whether a retry that settles still waits for a replica to have its state: the first step may end this process.
-    pub(super) fn awaits_copy(&self, local: &Local) -> bool {
+    pub(crate) fn awaits_copy(&self, local: &Local) -> bool {
         local.latest.as_ref().is_some_and(|last| {
             let waited = self.now.at.since(local.replicas.copies.sent);
             self.holders(local) == 0

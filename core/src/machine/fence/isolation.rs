@@ -2,16 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use super::Env;
-use crate::rules::ids::SessionId;
-use crate::rules::io::Notice;
-use crate::rules::members::Peer;
-use crate::rules::record::NodeState;
-use crate::rules::time::Time;
+use crate::ids::SessionId;
+use crate::io::Notice;
+use crate::machine::Env;
+use crate::members::Peer;
+use crate::record::NodeState;
+use crate::time::Time;
 
 /// See the module.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Isolation {
+pub(crate) struct Isolation {
     /// When there was last nobody who could have heard this node, or it stood still itself.
     excused: Time,
     /// Those that do not answer, while nobody does.
@@ -19,15 +19,15 @@ pub(super) struct Isolation {
 }
 
 impl Isolation {
-    #[cfg(all(test, core_tests))]
-    pub(super) fn len(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn len(&self) -> usize {
         self.missed.len()
     }
 }
 
 impl Env {
     /// Says so when nobody has echoed this node for F, and when that is over. `last` is when the clock was last looked at.
-    pub(super) fn tick_isolation(&mut self, last: Time) {
+    pub(crate) fn tick_isolation(&mut self, last: Time) {
         let timing = &self.config.timing;
         // Echoes come with gossip.
         let (now, window) = (self.now.at, timing.fence_after.max(timing.gossip_interval * 4));

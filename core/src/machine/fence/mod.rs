@@ -1,24 +1,27 @@
 //! Fencing: a node that is not heard stops what it runs in the modes `lonely` and `quorum`, says so, and takes
 //! nothing in them until it is heard again (Rules 3, 7 and 15 to 17).
 
+pub(crate) mod isolation;
+pub(crate) mod standstill;
+
 use std::collections::BTreeSet;
 
-use super::doing::{Doing, Why};
-use super::local::Local;
-use super::task::Task;
-use super::{Env, Machine};
+use crate::claim::Claim;
+use crate::ids::SessionId;
+use crate::io::{Action, Notice};
+use crate::machine::doing::{Doing, Why};
+use crate::machine::local::Local;
+use crate::machine::task::Task;
+use crate::machine::{Env, Machine};
+use crate::mode::Mode;
 use crate::planted::{Bug, planted};
-use crate::rules::claim::Claim;
-use crate::rules::ids::SessionId;
-use crate::rules::io::{Action, Notice};
-use crate::rules::mode::Mode;
-use crate::rules::record::NodeState;
-use crate::rules::time::Time;
-use crate::rules::timing::Timing;
+use crate::record::NodeState;
+use crate::time::Time;
+use crate::timing::Timing;
 
 /// Who hears this node, and what follows.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Fencing {
+pub(crate) struct Fencing {
     /// The modes in which tasks can run here.
     modes: BTreeSet<Mode>,
     /// Those whose tasks have been stopped.
@@ -44,7 +47,7 @@ const ASKS: u32 = 10;
 const WITNESSES: usize = 3;
 
 impl Fencing {
-    pub(super) fn new(modes: BTreeSet<Mode>) -> Self {
+    pub(crate) fn new(modes: BTreeSet<Mode>) -> Self {
         Self { modes, ..Self::default() }
     }
 
@@ -53,22 +56,22 @@ impl Fencing {
     }
 
     /// Whether this node runs and takes nothing of a mode now.
-    pub(super) fn is_fenced(&self, mode: Mode) -> bool {
+    pub(crate) fn is_fenced(&self, mode: Mode) -> bool {
         self.fenced.contains(&mode)
     }
 
     /// What this node will be once it is heard again.
-    pub(super) fn cordon(&mut self, on: bool) {
+    pub(crate) fn cordon(&mut self, on: bool) {
         self.before = if on { NodeState::Cordoned } else { NodeState::Up };
     }
 
     /// Until when nothing is taken over.
-    pub(super) fn informed(&self) -> Time {
+    pub(crate) fn informed(&self) -> Time {
         self.informed
     }
 
     /// Whether a node goes on, or begins, where nobody hears it: not if all that it can run is to stop then.
-    pub(super) fn goes_on_alone(&self) -> bool {
+    pub(crate) fn goes_on_alone(&self) -> bool {
         self.modes.iter().any(|mode| !mode.fences())
     }
 }
@@ -101,14 +104,14 @@ impl Task {
     }
 
     /// What has come to run or to rest here since: a fenced node holds nothing (F4).
-    pub(super) fn look_fenced(&mut self, env: &mut Env) {
+    pub(crate) fn look_fenced(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         let heard = env.claim_evidence(local);
         self.fence_task(env, heard);
     }
 
     /// Whether this build keeps what the mode of an owner promises, and so may take over from it (Rule 11).
-    pub(super) fn keeps_promise(&self, env: &Env, owner: &Claim) -> bool {
+    pub(crate) fn keeps_promise(&self, env: &Env, owner: &Claim) -> bool {
         let own = || self.spec_of(owner.run).map(|spec| env.config.mode_of(&spec.kind));
         // Who does not run the kind can only keep it for those who do (Rule 24).
         let runs = || {
@@ -132,7 +135,7 @@ impl Machine {
     }
 
     /// Before anything else is decided after a gap: is this node still heard? (F5)
-    pub(super) fn tick_fence(&mut self, last: Time) {
+    pub(crate) fn tick_fence(&mut self, last: Time) {
         if self.env.fencing.replaced {
             return self.end_process();
         }
@@ -159,7 +162,7 @@ impl Machine {
     }
 
     /// From when on no code of tasks in such a mode is to run, unless this node is heard again (Rule 17).
-    pub(super) fn fence_at(&self, mode: Mode) -> Time {
+    pub(crate) fn fence_at(&self, mode: Mode) -> Time {
         let never = Time::from_micros(u64::MAX);
         if !self.env.fencing.may_fence() || !self.env.fencing.modes.contains(&mode) {
             return never;
@@ -172,7 +175,7 @@ impl Machine {
     }
 
     /// Stops everything and says so: this session has lost its right to run (Rule 6).
-    pub(super) fn fence(&mut self, why: &str) {
+    pub(crate) fn fence(&mut self, why: &str) {
         if std::mem::replace(&mut self.env.fencing.replaced, true) {
             return;
         }
@@ -283,7 +286,7 @@ impl Env {
     }
 
     /// Whether a task is to stop, or not to begin, because this node is not heard.
-    pub(super) fn is_fenced_off(&self, local: &Local) -> bool {
+    pub(crate) fn is_fenced_off(&self, local: &Local) -> bool {
         self.fencing.is_fenced(local.draft.terms.mode)
     }
 
@@ -332,7 +335,7 @@ impl Env {
 
     /// From when on a claim may be taken whose node has said that it is fenced, and lives (Rule 16): by then it has
     /// stopped. In `quorum` that is for the voters to say.
-    pub(super) fn fence_ends(&self, claim: &Claim) -> Option<Time> {
+    pub(crate) fn fence_ends(&self, claim: &Claim) -> Option<Time> {
         let terms = &claim.terms;
         let since = self.members.get(&claim.session)?.fenced?;
         let over = since + terms.fence_after + terms.stop_grace + Timing::LAG;
@@ -345,6 +348,6 @@ fn runs_in_quorum(local: &Local) -> bool {
 }
 
 /// Whether a task runs here in `quorum` and has not been told to stop.
-pub(super) fn is_defended(local: &Local) -> bool {
+pub(crate) fn is_defended(local: &Local) -> bool {
     runs_in_quorum(local) && local.goes_on()
 }

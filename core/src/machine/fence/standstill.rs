@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::Machine;
-use super::local::Local;
-use crate::rules::ids::Name;
-use crate::rules::io::Notice;
-use crate::rules::time::Time;
+use crate::ids::Name;
+use crate::io::Notice;
+use crate::machine::Machine;
+use crate::machine::local::Local;
+use crate::time::Time;
 
 /// Whether this process runs as it should.
 #[derive(Clone, Debug)]
-pub(super) struct Pulse {
+pub(crate) struct Pulse {
     pub started: Time,
     /// When the clock was last looked at.
     pub ticked: Time,
@@ -21,14 +21,14 @@ pub(super) struct Pulse {
 }
 
 impl Pulse {
-    pub(super) const fn new(now: Time) -> Self {
+    pub(crate) const fn new(now: Time) -> Self {
         Self { started: now, ticked: now, blocked_by: None, standstill: None }
     }
 }
 
 /// A standstill that has not been told yet: what others did meanwhile is heard of later.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Standstill {
+pub(crate) struct Standstill {
     lasted: Duration,
     /// The tasks that ran here.
     ran: BTreeSet<Name>,
@@ -37,7 +37,7 @@ pub(super) struct Standstill {
 
 impl Machine {
     /// `last` is when this process last looked at the clock.
-    pub(super) fn tick_standstill(&mut self, last: Time) {
+    pub(crate) fn tick_standstill(&mut self, last: Time) {
         let now = self.env.now.at;
         let gap = now.since(last);
         if gap > self.env.config.timing.visible_gap() {

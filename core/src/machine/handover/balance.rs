@@ -4,18 +4,18 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::doing::Doing;
-use super::local::{Caller, Local};
-use super::task::Task;
-use super::{Env, Machine};
-use crate::rules::claim::Spec;
-use crate::rules::ids::{Name, NodeId, RunId, SessionId};
-use crate::rules::io::CallError;
-use crate::rules::members::Peer;
-use crate::rules::message::{Message, Refusal};
-use crate::rules::placement::{Candidate, Placed, Rebalancing};
-use crate::rules::record::{Load, NodeState};
-use crate::rules::time::Time;
+use crate::claim::Spec;
+use crate::ids::{Name, NodeId, RunId, SessionId};
+use crate::io::CallError;
+use crate::machine::doing::Doing;
+use crate::machine::local::{Caller, Local};
+use crate::machine::task::Task;
+use crate::machine::{Env, Machine};
+use crate::members::Peer;
+use crate::message::{Message, Refusal};
+use crate::placement::{Candidate, Placed, Rebalancing};
+use crate::record::{Load, NodeState};
+use crate::time::Time;
 
 /// Between two looks at who has how much to do: loads are gossiped.
 const EVERY: Duration = Duration::from_secs(1);
@@ -23,7 +23,7 @@ const EVERY: Duration = Duration::from_secs(1);
 const AT_ONCE: usize = 256;
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Balance {
+pub(crate) struct Balance {
     looked: Time,
     /// Until this node has no more to do than others, or nobody takes anything of it.
     once: Option<Rebalancing>,
@@ -39,7 +39,7 @@ pub(super) struct Balance {
 
 impl Task {
     /// Somebody wants a task to run on a node. The answer says whether that is tried.
-    pub(super) fn on_move(&mut self, env: &mut Env, call: u64, run: Option<RunId>, node: &NodeId) {
+    pub(crate) fn on_move(&mut self, env: &mut Env, call: u64, run: Option<RunId>, node: &NodeId) {
         let result = self.move_to(env, run, node);
         env.reply_to(Caller::Here(call), result);
     }
@@ -81,7 +81,7 @@ impl Task {
     }
 
     /// A peer's user wants it. Nobody is told how it went: whoever asked sees where the task runs.
-    pub(super) fn on_move_asked(&mut self, env: &mut Env, run: RunId, to: SessionId) {
+    pub(crate) fn on_move_asked(&mut self, env: &mut Env, run: RunId, to: SessionId) {
         if self.local.as_deref().is_some_and(|local| local.draft.run == run) {
             let _ = self.give(env, to);
         }
@@ -109,7 +109,7 @@ impl Task {
     }
 
     /// Why a node would not take a task, as far as is known here.
-    pub(super) fn refuses(
+    pub(crate) fn refuses(
         &self,
         env: &Env,
         session: &SessionId,
@@ -152,7 +152,7 @@ impl Task {
 }
 
 impl Machine {
-    pub(super) fn tick_balance(&mut self) {
+    pub(crate) fn tick_balance(&mut self) {
         let now = self.env.now.at;
         let Some(how) = self.env.balance.once.or(self.env.config.rebalancing) else { return };
         if now.since(self.env.balance.looked) < EVERY {
@@ -203,7 +203,7 @@ impl Machine {
 
 impl Env {
     /// Gives away what this node has more than others, once.
-    pub(super) fn on_rebalance(&mut self, how: Rebalancing) {
+    pub(crate) fn on_rebalance(&mut self, how: Rebalancing) {
         let until = self.now.at + how.min_stay + self.config.timing.convergence();
         self.balance = Balance { once: Some(how), until, ..Balance::default() };
     }

@@ -4,9 +4,9 @@
 
 use std::time::Duration;
 
-use super::Env;
-use crate::rules::io::Action;
-use crate::rules::time::Time;
+use crate::io::Action;
+use crate::machine::Env;
+use crate::time::Time;
 
 /// A peer answers this many offers within a few milliseconds.
 const FEW: usize = 32;
@@ -16,24 +16,24 @@ const AFTERMATH: Duration = Duration::from_millis(300);
 
 /// An estimate of the offers that peers have yet to answer. A wrong count only costs time.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Burst {
+pub(crate) struct Burst {
     offers: usize,
     /// Set while transfers are paused.
     paused_until: Option<Time>,
 }
 
 impl Env {
-    pub(super) fn note_offer(&mut self) {
+    pub(crate) fn note_offer(&mut self) {
         self.burst.offers += 1;
         self.prolong_burst();
     }
 
-    pub(super) fn note_offer_reply(&mut self) {
+    pub(crate) fn note_offer_reply(&mut self) {
         self.prolong_burst();
         self.burst.offers = self.burst.offers.saturating_sub(1);
     }
 
-    pub(super) fn tick_burst(&mut self) {
+    pub(crate) fn tick_burst(&mut self) {
         let has_ended = self.burst.paused_until.is_none_or(|until| until <= self.now.at);
         if has_ended && std::mem::take(&mut self.burst).paused_until.is_some() {
             self.push(Action::PauseTransfers(false));

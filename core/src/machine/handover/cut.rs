@@ -2,19 +2,19 @@
 
 use std::time::Duration;
 
-use super::local::Local;
-use super::task::Task;
-use super::{Env, Machine};
-use crate::rules::claim::Cut;
-use crate::rules::ids::{RunId, SessionId};
-use crate::rules::io::{CutStep, Notice};
-use crate::rules::lease::Epoch;
-use crate::rules::limits;
-use crate::rules::message::{Answer, Message};
+use crate::claim::Cut;
+use crate::ids::{RunId, SessionId};
+use crate::io::{CutStep, Notice};
+use crate::lease::Epoch;
+use crate::limits;
+use crate::machine::local::Local;
+use crate::machine::task::Task;
+use crate::machine::{Env, Machine};
+use crate::message::{Answer, Message};
 
 impl Task {
     /// A step was dropped, and so much work with it. Its claim says so before anybody else can have the task.
-    pub(super) fn cut_off(&mut self, env: &mut Env, lost: Duration) {
+    pub(crate) fn cut_off(&mut self, env: &mut Env, lost: Duration) {
         let Some(local) = self.local.as_deref_mut().filter(|_| env.drain.is_some()) else { return };
         let kept = local.latest.as_ref().map_or(0, |latest| latest.position.seq);
         let step = kept.saturating_add(1);
@@ -27,14 +27,14 @@ impl Task {
     }
 
     /// The last step of a run that a drain has cut off, by all claims that are known and by the disk.
-    pub(super) fn last_cut(&self, run: RunId) -> Option<Cut> {
+    pub(crate) fn last_cut(&self, run: RunId) -> Option<Cut> {
         let stored = self.blame.cut.as_deref().filter(|(of, _)| *of == run).map(|(_, cut)| *cut);
         let claims = self.claims.iter().filter(|claim| claim.run == run);
         claims.filter_map(|claim| claim.cut).chain(stored).max()
     }
 
     /// That a claim has stopped can be heard before what it said last: whoever has taken the task by then catches up.
-    pub(super) fn look_cut(&mut self, env: &mut Env) {
+    pub(crate) fn look_cut(&mut self, env: &mut Env) {
         let Some(local) = self.local.as_deref().filter(|local| local.phase().has_begun()) else {
             return;
         };
@@ -49,7 +49,7 @@ impl Task {
 
 impl Machine {
     /// Claims that say which steps this node has cut off, for peers that gossip has not reached yet: it ends with the goodbye.
-    pub(super) fn tell_cut_steps(&mut self, to: &SessionId) {
+    pub(crate) fn tell_cut_steps(&mut self, to: &SessionId) {
         let cut = self
             .tasks
             .locals()

@@ -3,22 +3,22 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::doing::{Doing, Why};
-use super::local::Local;
-use super::phases::Last;
 use super::relief::Relief;
-use super::task::Task;
-use super::{Env, Machine};
-use crate::rules::deaths::STOPPED;
-use crate::rules::ids::{Name, SessionId};
-use crate::rules::io::{Action, Gone, Notice};
-use crate::rules::members::Peer;
-use crate::rules::message::{Message, Refusal};
-use crate::rules::record::{NodeRecord, NodeState};
-use crate::rules::time::Time;
+use crate::deaths::STOPPED;
+use crate::ids::{Name, SessionId};
+use crate::io::{Action, Gone, Notice};
+use crate::machine::doing::{Doing, Why};
+use crate::machine::local::Local;
+use crate::machine::phases::Last;
+use crate::machine::task::Task;
+use crate::machine::{Env, Machine};
+use crate::members::Peer;
+use crate::message::{Message, Refusal};
+use crate::record::{NodeRecord, NodeState};
+use crate::time::Time;
 
 #[derive(Clone, Debug)]
-pub(super) struct Drain {
+pub(crate) struct Drain {
     began: Time,
     deadline: Time,
     /// Until then, tasks of kinds that are to be finished here may end by themselves.
@@ -33,16 +33,16 @@ pub(super) struct Drain {
     /// A name of which others still relied on a copy kept here when last looked at.
     relied_on: Option<Name>,
     /// When a node of another revision has last taken a task from here.
-    pub(super) tried_by_others: Option<Time>,
+    pub(crate) tried_by_others: Option<Time>,
     /// Peers that have answered since it began.
     answered: BTreeSet<SessionId>,
     /// Have not answered in time: they may be dead without being known to be.
-    pub(super) silent: BTreeSet<SessionId>,
-    pub(super) relief: Relief,
+    pub(crate) silent: BTreeSet<SessionId>,
+    pub(crate) relief: Relief,
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Goodbye {
+pub(crate) struct Goodbye {
     told: usize,
     waiting: BTreeSet<SessionId>,
     until: Time,
@@ -60,24 +60,24 @@ pub const GOODBYE: Duration = Duration::from_secs(1);
 
 impl Drain {
     /// Whether a step that is told to stop later still has its time to end.
-    pub fn has_time(&self, now: Time) -> bool {
+    pub(crate) fn has_time(&self, now: Time) -> bool {
         !self.is_hurried() && now < self.finish_until
     }
 
     /// How long it has lasted.
-    pub fn lasts(&self, now: Time) -> Duration {
+    pub(crate) fn lasts(&self, now: Time) -> Duration {
         now.since(self.began)
     }
 
     /// Whether nothing is waited for any more: so it was told, or the budget is spent.
-    pub fn is_hurried(&self) -> bool {
+    pub(crate) fn is_hurried(&self) -> bool {
         self.hurried.is_some()
     }
 }
 
 impl Task {
     /// Begins to move one name; also whatever comes to rest here while the node drains.
-    pub(super) fn drain_one(&mut self, env: &mut Env) {
+    pub(crate) fn drain_one(&mut self, env: &mut Env) {
         let grace = env.last_grace();
         let Some(local) = &self.local else { return };
         match &local.doing {
@@ -141,7 +141,7 @@ impl Task {
             if matches!(why, Why::Transfer | Why::Reconcile) {
                 *why = Why::Release;
             }
-            let how = crate::rules::io::Stop::Boundary { grace: LAST_GRACE };
+            let how = crate::io::Stop::Boundary { grace: LAST_GRACE };
             env.push(Action::Stop { name: self.name.clone(), how });
         } else {
             self.stop_for(env, Why::Release, LAST_GRACE);
@@ -162,7 +162,7 @@ impl Task {
 }
 
 impl Machine {
-    pub(super) fn on_cordon(&mut self, on: bool) {
+    pub(crate) fn on_cordon(&mut self, on: bool) {
         match (self.env.said.state, on) {
             (NodeState::Up, true) => {
                 self.set_state(NodeState::Cordoned);
@@ -183,7 +183,7 @@ impl Machine {
         }
     }
 
-    pub(super) fn on_drain(&mut self, deadline: Time) {
+    pub(crate) fn on_drain(&mut self, deadline: Time) {
         if self.env.drain.is_some() {
             return;
         }
@@ -231,7 +231,7 @@ impl Machine {
 
     /// Stops waiting for step boundaries: what runs is told to stop now, what has stopped is
     /// released.
-    pub(super) fn on_drain_now(&mut self) {
+    pub(crate) fn on_drain_now(&mut self) {
         let now = self.env.now.at;
         let Some(drain) = &mut self.env.drain else { return };
         if drain.is_hurried() {
@@ -241,7 +241,7 @@ impl Machine {
         self.each(|task, env| task.hurry(env));
     }
 
-    pub(super) fn tick_drain(&mut self) {
+    pub(crate) fn tick_drain(&mut self) {
         let now = self.env.now.at;
         if let Some(drain) = self.env.drain.as_mut().filter(|drain| drain.lasts(now) >= STOPPED)
             && !std::mem::replace(&mut drain.spares, true)
@@ -270,7 +270,7 @@ impl Machine {
     }
 
     /// Has the drain come to its end?
-    pub(super) fn drain_progress(&mut self) {
+    pub(crate) fn drain_progress(&mut self) {
         let Some(drain) = &self.env.drain else { return };
         if drain.told {
             return;
@@ -312,7 +312,7 @@ impl Machine {
     }
 
     /// Explicit leave, acknowledged: a deploy never enters failure detection.
-    pub(super) fn on_leave(&mut self) {
+    pub(crate) fn on_leave(&mut self) {
         if self.env.leave.is_some() {
             return;
         }
@@ -350,20 +350,20 @@ impl Machine {
 
 impl Env {
     /// How long a step may take to its end where nobody else can go on with its task: the budget is its own.
-    pub(super) fn last_grace(&self) -> Duration {
+    pub(crate) fn last_grace(&self) -> Duration {
         let left = self.drain.as_ref().map(|drain| drain.deadline.since(self.now.at));
         left.unwrap_or_default().max(self.config.timing.stop_grace)
     }
 
     /// Whether a task that runs here is to end here, rather than to move, as long as there is time.
-    pub(super) fn finishes_here(&self, local: &Local) -> bool {
+    pub(crate) fn finishes_here(&self, local: &Local) -> bool {
         matches!(local.doing, Doing::Running)
             && self.config.finish_here.contains(&local.spec.kind)
             && self.has_time_to_drain()
     }
 
     /// Whether this node drains, and what is stopped later still has the time to move.
-    pub(super) fn has_time_to_drain(&self) -> bool {
+    pub(crate) fn has_time_to_drain(&self) -> bool {
         self.drain.as_ref().is_some_and(|drain| drain.has_time(self.now.at))
     }
 
@@ -385,7 +385,7 @@ impl Env {
     }
 
     /// Whether others drain as well, and their replacements, if there are any, may not have been heard of yet.
-    pub(super) fn expects_joiners(&self) -> bool {
+    pub(crate) fn expects_joiners(&self) -> bool {
         let patience = self.config.timing.convergence();
         self.drain.as_ref().is_some_and(|drain| {
             let drains = |peer: &Peer| match peer.gone {
@@ -413,12 +413,12 @@ impl Env {
     }
 
     /// How long an answer is waited for that should come within `wait`.
-    pub(super) fn patience(&self, wait: Duration) -> Duration {
+    pub(crate) fn patience(&self, wait: Duration) -> Duration {
         let hurried = self.drain.as_ref().is_some_and(Drain::is_hurried);
         if hurried { wait.min(LAST_WAIT) } else { wait }
     }
 
-    pub(super) fn drain_answered(&mut self, from: &SessionId) {
+    pub(crate) fn drain_answered(&mut self, from: &SessionId) {
         if let Some(drain) = &mut self.drain {
             drain.silent.remove(from);
             drain.answered.insert(from.clone());
@@ -427,7 +427,7 @@ impl Env {
 
     /// Whether a peer may be given what others are to keep. For a node that drains, one that is joining will do:
     /// there may be nobody else when it goes.
-    pub(super) fn may_keep(&self, peer: &Peer) -> bool {
+    pub(crate) fn may_keep(&self, peer: &Peer) -> bool {
         peer.keeps() || (self.drain.is_some() && peer.joins() && peer.linked)
     }
 
@@ -440,7 +440,7 @@ impl Env {
 
     /// Tells which peers may be given what is to outlast this node's process. Where there are too few, one that is joining
     /// has its copies by the time it is ready: a platform may stop this node then.
-    pub(super) fn outlasting(&self) -> impl Fn(&Peer) -> bool {
+    pub(crate) fn outlasting(&self) -> impl Fn(&Peer) -> bool {
         let keepers = self.members.iter().filter(|(_, peer)| self.may_keep(peer)).count();
         let few = keepers < self.config.replicas;
         let keeps = move |peer: &Peer| self.may_keep(peer) || (few && peer.linked && peer.joins());
@@ -465,33 +465,33 @@ impl Env {
 
     /// Whether a peer is known to have lived after this node began to drain: what it acknowledged before, it may
     /// have taken with it. Always, while this node does not drain.
-    pub(super) fn is_answered_by(&self, peer: &SessionId) -> bool {
+    pub(crate) fn is_answered_by(&self, peer: &SessionId) -> bool {
         self.drain.as_ref().is_none_or(|drain| {
             drain.answered.contains(peer) || self.members.has_echoed_since(peer, drain.began)
         })
     }
 
     /// Whether a peer may be dead for all that this node has heard while it drains.
-    pub(super) fn is_doubted(&self, peer: &SessionId) -> bool {
+    pub(crate) fn is_doubted(&self, peer: &SessionId) -> bool {
         self.drain.as_ref().is_some_and(|drain| {
             drain.silent.contains(peer) || !self.members.is_heard(self.now.at, peer)
         })
     }
 
     /// Whether a decided task has a target that is there to take it.
-    pub(super) fn is_given(&self, local: &Local) -> bool {
+    pub(crate) fn is_given(&self, local: &Local) -> bool {
         local.target().is_some_and(|to| !self.members.is_gone(to))
     }
 
     /// Who has not acknowledged the goodbye may have had it from another one, whose word is not enough.
-    pub(super) fn leave_again(&mut self, peer: &SessionId) {
+    pub(crate) fn leave_again(&mut self, peer: &SessionId) {
         let waits = |goodbye: &Goodbye| !goodbye.done && goodbye.waiting.contains(peer);
         if self.leave.as_ref().is_some_and(waits) {
             self.send(peer, Message::Leave);
         }
     }
 
-    pub(super) fn on_leave_heard(&mut self, from: &SessionId) {
+    pub(crate) fn on_leave_heard(&mut self, from: &SessionId) {
         if let Some(goodbye) = &mut self.leave {
             goodbye.waiting.remove(from);
         }

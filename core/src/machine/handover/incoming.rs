@@ -1,25 +1,25 @@
 //! Handing one name over, at the target (Rule 18): an offer is refused or accepted, and what was accepted
 //! is this node's once its source has decided so, or is gone.
 
-use super::Env;
-use super::doing::Doing;
-use super::local::{Arrival, Local, Prior, Purpose};
-use super::phases::{Accepted, Last, Still};
-use super::task::Task;
 use super::transfer::RESEND;
+use crate::branch::Header;
+use crate::claim::{Claim, Desired, Phase, Spec};
+use crate::ids::{RunId, SessionId};
+use crate::io::{self, Cause, Notice};
+use crate::lease::Epoch;
+use crate::machine::Env;
+use crate::machine::doing::Doing;
+use crate::machine::local::{Arrival, Local, Prior, Purpose};
+use crate::machine::phases::{Accepted, Last, Still};
+use crate::machine::task::Task;
+use crate::message::{Message, Refusal};
+use crate::mode::Mode;
 use crate::planted::{Bug, planted};
-use crate::rules::branch::Header;
-use crate::rules::claim::{Claim, Desired, Phase, Spec};
-use crate::rules::ids::{RunId, SessionId};
-use crate::rules::io::{self, Cause, Notice};
-use crate::rules::lease::Epoch;
-use crate::rules::message::{Message, Refusal};
-use crate::rules::mode::Mode;
-use crate::rules::record::NodeState;
+use crate::record::NodeState;
 
 /// What an offer is about, beside the claim and the spec.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct OfferTerms {
+pub(crate) struct OfferTerms {
     /// The epoch the target would have.
     pub epoch: Epoch,
     /// Nothing runs at the source.
@@ -30,7 +30,7 @@ pub(super) struct OfferTerms {
 }
 
 impl Task {
-    pub(super) fn on_offer(
+    pub(crate) fn on_offer(
         &mut self,
         env: &mut Env,
         from: &SessionId,
@@ -58,7 +58,7 @@ impl Task {
         self.answer_offer(env, from, epoch, result);
     }
 
-    pub(super) fn answer_offer(
+    pub(crate) fn answer_offer(
         &self,
         env: &mut Env,
         to: &SessionId,
@@ -160,13 +160,13 @@ impl Task {
         self.learn(env, spec);
     }
 
-    pub(super) fn on_withdraw(&mut self, env: &mut Env, from: &SessionId, epoch: Epoch) {
+    pub(crate) fn on_withdraw(&mut self, env: &mut Env, from: &SessionId, epoch: Epoch) {
         if self.accepted(from, epoch) == Some(false) {
             self.close(env, Last::RELEASED);
         }
     }
 
-    pub(super) fn on_transferred(
+    pub(crate) fn on_transferred(
         &mut self,
         env: &mut Env,
         from: &SessionId,
@@ -232,7 +232,7 @@ impl Task {
     }
 
     /// A name that was accepted: the source has gone, or its decision is visible by gossip.
-    pub(super) fn look_incoming(&mut self, env: &mut Env) {
+    pub(crate) fn look_incoming(&mut self, env: &mut Env) {
         let Some(local) = &mut self.local else { return };
         let Doing::Incoming { transferred: transferred @ false, said, .. } = &mut local.doing
         else {

@@ -2,16 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use super::Env;
-use super::doing::Doing;
 use super::drain::Drain;
-use super::local::{Local, Purpose};
-use super::phases::{Still, Subset};
-use super::recover::transfer_time;
-use super::task::Task;
-use crate::rules::ids::{Name, SessionId};
-use crate::rules::io::Cause;
-use crate::rules::time::Time;
+use crate::ids::{Name, SessionId};
+use crate::io::Cause;
+use crate::machine::Env;
+use crate::machine::begin::recover::transfer_time;
+use crate::machine::doing::Doing;
+use crate::machine::local::{Local, Purpose};
+use crate::machine::phases::{Still, Subset};
+use crate::machine::task::Task;
+use crate::time::Time;
 
 /// How often it is looked whether a replica has shown that it lives, in a gossip interval.
 const LOOKS: u32 = 4;
@@ -19,7 +19,7 @@ const LOOKS: u32 = 4;
 impl Task {
     /// Stopped, or not started yet, to be released: its last commit goes to a replica first, where
     /// there is one. It is in no hurry otherwise than the drain is.
-    pub(super) fn part(&mut self, env: &mut Env) {
+    pub(crate) fn part(&mut self, env: &mut Env) {
         // Whoever does not hear this node takes nothing from it, and its time to stop is running out.
         if self.local.as_deref().is_some_and(|local| env.is_fenced_off(local)) {
             return self.release(env);
@@ -88,7 +88,7 @@ impl Task {
     }
 
     /// A replica has answered: is the last commit in other hands, or will nobody have it?
-    pub(super) fn parted(&mut self, env: &mut Env) {
+    pub(crate) fn parted(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         let refused = || local.replicas.willing() == 0;
         if matches!(local.doing, Doing::Parting { .. }) && (env.holders(local) > 0 || refused()) {
@@ -96,7 +96,7 @@ impl Task {
         }
     }
 
-    pub(super) fn look_parting(&mut self, env: &mut Env) {
+    pub(crate) fn look_parting(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         let Doing::Parting { until, .. } = local.doing else { return };
         if env.holders(local) > 0 {
@@ -132,7 +132,7 @@ impl Env {
     }
 
     /// How many peers that stay hold the newest commit of a task, for all that is known here.
-    pub(super) fn holders(&self, local: &Local) -> usize {
+    pub(crate) fn holders(&self, local: &Local) -> usize {
         let outlasts = self.outlasting();
         let stays = |session: &SessionId| self.members.get(session).is_some_and(&outlasts);
         match &local.latest {

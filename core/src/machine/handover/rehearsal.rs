@@ -2,17 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use super::holdup::Lack;
-use super::task::Task;
-use super::{Env, Machine};
-use crate::rules::claim::{Phase, Spec};
-use crate::rules::ids::{Kind, Name, NodeId, SessionId};
-use crate::rules::io::Gone;
-use crate::rules::members::Peer;
-use crate::rules::message::Refusal;
-use crate::rules::mode::Mode;
-use crate::rules::placement::Candidate;
-use crate::rules::record::NodeState;
+use crate::claim::{Phase, Spec};
+use crate::ids::{Kind, Name, NodeId, SessionId};
+use crate::io::Gone;
+use crate::machine::holdup::Lack;
+use crate::machine::task::Task;
+use crate::machine::{Env, Machine};
+use crate::members::Peer;
+use crate::message::Refusal;
+use crate::mode::Mode;
+use crate::placement::Candidate;
+use crate::record::NodeState;
 
 /// The outcome of a drain that began now.
 #[derive(Clone, Debug, Default)]

@@ -7,24 +7,24 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::time::Duration;
 
-use super::copies::{Copies, END};
-use super::deliver::Gift;
-use super::local::Purpose;
-use super::recover::transfer_time;
-use super::task::Task;
-use super::{Env, Machine};
-use crate::rules::branch::{Header, Position};
-use crate::rules::claim::{Claim, Phase};
-use crate::rules::ids::{Name, RunId, SessionId};
-use crate::rules::io::{Action, Cause, Gone};
-use crate::rules::members::Peer;
-use crate::rules::message::Rejection;
-use crate::rules::record::NodeState;
-use crate::rules::time::Time;
+use crate::branch::{Header, Position};
+use crate::claim::{Claim, Phase};
+use crate::ids::{Name, RunId, SessionId};
+use crate::io::{Action, Cause, Gone};
+use crate::machine::begin::recover::transfer_time;
+use crate::machine::copies::{Copies, END};
+use crate::machine::local::Purpose;
+use crate::machine::run::deliver::Gift;
+use crate::machine::task::Task;
+use crate::machine::{Env, Machine};
+use crate::members::Peer;
+use crate::message::Rejection;
+use crate::record::NodeState;
+use crate::time::Time;
 
 /// The copies that a draining node gives to others by itself.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Relief {
+pub(crate) struct Relief {
     /// Since when their owners are waited for.
     since: Option<Time>,
     /// The tasks whose [`Task::relief`] is on its way.
@@ -43,7 +43,7 @@ const PASS: Duration = Duration::from_millis(400);
 
 impl Task {
     /// Whether too few other nodes would keep a copy without this one.
-    pub(super) fn is_relied_on(&self, env: &Env) -> bool {
+    pub(crate) fn is_relied_on(&self, env: &Env) -> bool {
         let Some(owner) = self.claims.owner().filter(|_| self.has_copies()) else { return false };
         let (replicas, keepers) = (env.config.replicas, env.keepers());
         if replicas == 0 || keepers == 0 {
@@ -111,7 +111,7 @@ impl Task {
 
     /// Keeps a name that nobody else has until another node has its state, by the way of all that a drain
     /// finds here: then it is this node that has released it, and that answers for it.
-    pub(super) fn take_up(&mut self, env: &mut Env) {
+    pub(crate) fn take_up(&mut self, env: &mut Env) {
         let owner = self.claims.owner();
         let Some(spec) = owner.and_then(|owner| self.spec_of(owner.run)).cloned() else { return };
         let local = self.local.as_deref();
@@ -122,7 +122,7 @@ impl Task {
     }
 
     /// The same of a name that has been released.
-    pub(super) fn take_up_released(&mut self, env: &mut Env) {
+    pub(crate) fn take_up_released(&mut self, env: &mut Env) {
         if self.claims.owner().is_some_and(|owner| owner.phase == Phase::Released) {
             self.take_up(env);
         }
@@ -182,7 +182,7 @@ impl Task {
     }
 
     /// How a copy that was given away has fared.
-    pub(super) fn relief_answered(
+    pub(crate) fn relief_answered(
         &mut self,
         env: &mut Env,
         from: &SessionId,
@@ -209,7 +209,7 @@ impl Task {
 impl Machine {
     /// Names that nobody has any more, where nobody stays who could: this node is the last that knows of them. Not those
     /// whose last node knew that when it released them, nor those that a replica which is still there answers for.
-    pub(super) fn orphans(&self) -> Vec<Name> {
+    pub(crate) fn orphans(&self) -> Vec<Name> {
         if self.env.keepers() > 0 {
             return Vec::new();
         }
@@ -232,7 +232,7 @@ impl Machine {
 
     /// Gives away what others still rely on, once their owners have had the time to see to it: also while
     /// what runs here has not gone yet, which may take the whole budget.
-    pub(super) fn tick_relief(&mut self) {
+    pub(crate) fn tick_relief(&mut self) {
         let now = self.env.now.at;
         let patience = self.env.config.timing.convergence();
         let Some(drain) = &mut self.env.drain else { return };
@@ -256,7 +256,7 @@ impl Machine {
     }
 
     /// Goes on with the pass over what is held, as far as there is room.
-    pub(super) fn give_on(&mut self) {
+    pub(crate) fn give_on(&mut self) {
         while let Some(relief) = self.env.drain.as_ref().map(|drain| &drain.relief)
             && let Some(from) = &relief.pass
             && relief.giving.len() < AT_ONCE
@@ -310,7 +310,7 @@ impl Env {
     }
 
     /// How many peers there are that copies can be given to, or will be while there is time to wait for it.
-    pub(super) fn keepers(&self) -> usize {
+    pub(crate) fn keepers(&self) -> usize {
         let has_time = self.has_time_to_drain();
         let keeps = |peer: &Peer| self.may_keep(peer) || (has_time && peer.joins());
         let known = self.members.iter().filter(|(_, peer)| keeps(peer)).count();

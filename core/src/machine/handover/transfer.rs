@@ -6,32 +6,32 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::Env;
-use super::doing::{Doing, Why};
 use super::drain::Drain;
-use super::local::{Hand, Local, Purpose};
-use super::phases::{Decided, Holds, Last, Subset};
-use super::recover::transfer_time;
-use super::task::Task;
+use crate::branch::Position;
+use crate::claim::{Claim, Phase, Want};
+use crate::deaths::Standing;
+use crate::ids::SessionId;
+use crate::io::{Action, Cause, Notice, Stop};
+use crate::lease::Epoch;
+use crate::limits;
+use crate::machine::Env;
+use crate::machine::begin::recover::transfer_time;
+use crate::machine::doing::{Doing, Why};
+use crate::machine::local::{Hand, Local, Purpose};
+use crate::machine::phases::{Decided, Holds, Last, Subset};
+use crate::machine::task::Task;
+use crate::members::Peer;
+use crate::message::{Message, Refusal};
+use crate::placement::Candidate;
 use crate::planted::{Bug, planted};
-use crate::rules::branch::Position;
-use crate::rules::claim::{Claim, Phase, Want};
-use crate::rules::deaths::Standing;
-use crate::rules::ids::SessionId;
-use crate::rules::io::{Action, Cause, Notice, Stop};
-use crate::rules::lease::Epoch;
-use crate::rules::limits;
-use crate::rules::members::Peer;
-use crate::rules::message::{Message, Refusal};
-use crate::rules::placement::Candidate;
 
 /// After twice this long without an answer an offer goes to the next node, or is repeated if there is none;
 /// a decision is told again after this long.
-pub(super) const RESEND: Duration = Duration::from_millis(500);
+pub(crate) const RESEND: Duration = Duration::from_millis(500);
 
 impl Task {
     /// Offers a name to the best node that was not tried yet. False if there is none.
-    pub(super) fn offer(&mut self, env: &mut Env) -> bool {
+    pub(crate) fn offer(&mut self, env: &mut Env) -> bool {
         let Some(local) = &self.local else { return false };
         let mut tried = local.hand.as_ref().map(|hand| hand.tried.clone()).unwrap_or_default();
         tried.insert(env.config.me.clone());
@@ -43,7 +43,7 @@ impl Task {
     }
 
     /// Offers it to this node. False if there is no epoch left for that.
-    pub(super) fn offer_to(
+    pub(crate) fn offer_to(
         &mut self,
         env: &mut Env,
         to: SessionId,
@@ -95,7 +95,7 @@ impl Task {
     }
 
     /// Takes an open offer back.
-    pub(super) fn withdraw_offer(&mut self, env: &mut Env) {
+    pub(crate) fn withdraw_offer(&mut self, env: &mut Env) {
         let Some(local) = &mut self.local else { return };
         let decided = matches!(local.doing, Doing::Moving { .. });
         if decided && local.hand.as_ref().is_some_and(|hand| hand.accepted) {
@@ -109,7 +109,7 @@ impl Task {
         }
     }
 
-    pub(super) fn on_offer_reply(
+    pub(crate) fn on_offer_reply(
         &mut self,
         env: &mut Env,
         from: &SessionId,
@@ -159,7 +159,7 @@ impl Task {
     }
 
     /// The target will not have it: the next one, or none.
-    pub(super) fn offer_failed(&mut self, env: &mut Env) {
+    pub(crate) fn offer_failed(&mut self, env: &mut Env) {
         let Some(local) = &mut self.local else { return };
         match &local.doing {
             Doing::Sealing { phase, .. } => {
@@ -180,7 +180,7 @@ impl Task {
     }
 
     /// Nobody takes it. A node that drains releases it at its next boundary; another keeps it.
-    pub(super) fn unplaced(&mut self, env: &mut Env) {
+    pub(crate) fn unplaced(&mut self, env: &mut Env) {
         let (draining, expects) = (env.drain.is_some(), self.expects_taker(env));
         let Some(local) = &mut self.local else { return };
         local.hand = None;
@@ -205,7 +205,7 @@ impl Task {
 
     /// Whether a node that is joining, or is about to be heard, may take what this one drains, and there is time to
     /// wait for that: where a whole service is replaced at once there is nobody else. It is looked for again.
-    pub(super) fn expects_taker(&mut self, env: &mut Env) -> bool {
+    pub(crate) fn expects_taker(&mut self, env: &mut Env) -> bool {
         let Some(local) = &self.local else { return false };
         let version = local.version();
         let joins = |(session, peer): (&SessionId, &Peer)| {
@@ -227,7 +227,7 @@ impl Task {
     }
 
     /// Stopped: the target gets the sealed state, unless it has it already.
-    pub(super) fn seal(&mut self, env: &mut Env) {
+    pub(crate) fn seal(&mut self, env: &mut Env) {
         let now = env.now.at;
         let Some(local) = &mut self.local else { return };
         let Some(hand) = local.hand.as_ref().filter(|hand| hand.accepted) else {
@@ -252,7 +252,7 @@ impl Task {
     }
 
     /// A replica acknowledged: is it the sealed state at the target?
-    pub(super) fn sealed_at(&mut self, env: &mut Env, from: &SessionId, position: Position) {
+    pub(crate) fn sealed_at(&mut self, env: &mut Env, from: &SessionId, position: Position) {
         let Some(local) = &self.local else { return };
         let Doing::Sealing { .. } = local.doing else { return };
         let sealed = local.latest.as_ref().is_some_and(|latest| latest.position == position);
@@ -262,7 +262,7 @@ impl Task {
     }
 
     /// A peer's store has failed. As a target it would wait for what it cannot keep.
-    pub(super) fn seal_refused(&mut self, env: &mut Env, from: &SessionId) {
+    pub(crate) fn seal_refused(&mut self, env: &mut Env, from: &SessionId) {
         let is_sealing = |local: &Local| matches!(local.doing, Doing::Sealing { .. });
         if self.local.as_deref().is_some_and(|local| is_sealing(local) && local.is_offered_to(from))
         {
@@ -300,7 +300,7 @@ impl Task {
     }
 
     /// A link has come up: the decision may have been lost with the last one.
-    pub(super) fn tell_target_again(&mut self, env: &mut Env, session: &SessionId) {
+    pub(crate) fn tell_target_again(&mut self, env: &mut Env, session: &SessionId) {
         if self.local.as_deref().and_then(Local::target) == Some(session) {
             self.tell_target(env);
         }
@@ -323,7 +323,7 @@ impl Task {
         env.alarm_in(&self.name, RESEND);
     }
 
-    pub(super) fn on_taken(&mut self, env: &mut Env, from: &SessionId, epoch: Epoch) {
+    pub(crate) fn on_taken(&mut self, env: &mut Env, from: &SessionId, epoch: Epoch) {
         let Some(local) = &mut self.local else { return };
         let mine = local.hand.as_ref().is_some_and(|h| h.to == *from && h.epoch == epoch);
         if mine && matches!(local.doing, Doing::Moving { .. }) {
@@ -348,7 +348,7 @@ impl Task {
     }
 
     /// A handover under way: has it stalled, or has the target gone?
-    pub(super) fn look_hand(&mut self, env: &mut Env) {
+    pub(crate) fn look_hand(&mut self, env: &mut Env) {
         let now = env.now.at;
         let Some(local) = &self.local else { return };
         let Some(hand) = &local.hand else { return };
@@ -452,7 +452,7 @@ impl Task {
     }
 
     /// Writes `Released`: stopped, and anybody may take it at once.
-    pub(super) fn release(&mut self, env: &mut Env) {
+    pub(crate) fn release(&mut self, env: &mut Env) {
         self.withdraw_offer(env);
         if env.drain.is_some()
             && let Some(local) = &mut self.local

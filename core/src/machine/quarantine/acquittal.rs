@@ -1,18 +1,18 @@
 //! Consequences for other tasks once a task is held back (Rule 28): suspects go on without a trial, and a task that was
 //! held back in its place is tried again.
 
-use super::local::Local;
-use super::phases::Still;
-use super::task::Task;
-use super::{Env, Machine};
-use crate::rules::claim::Phase;
-use crate::rules::deaths::{Deaths, SUSPECTS};
-use crate::rules::io::Notice;
-use crate::rules::time::Time;
+use crate::claim::Phase;
+use crate::deaths::{Deaths, SUSPECTS};
+use crate::io::Notice;
+use crate::machine::local::Local;
+use crate::machine::phases::Still;
+use crate::machine::task::Task;
+use crate::machine::{Env, Machine};
+use crate::time::Time;
 
 impl Machine {
     /// Compares the deaths of the tasks that are kept here with those of the tasks that are held back anywhere.
-    pub(super) fn acquit(&mut self) {
+    pub(crate) fn acquit(&mut self) {
         let found = self.found_killers();
         for name in self.env.trials.held_back.clone().into_keys() {
             self.on(&name, |task, env| task.try_again(env, &found));

@@ -2,27 +2,27 @@
 
 use std::time::Duration;
 
-use super::Env;
-use super::doing::Doing;
-use super::local::Local;
-use super::recover::transfer_time;
-use super::task::Task;
 use super::trials::is_in_hand;
+use crate::branch::{Branches, Header};
+use crate::claim::{Claim, Cut, Phase};
+use crate::deaths::{Death, Deaths, STOPPED, SUSPECTS, process, revision};
+use crate::ids::{Name, RunId, SessionId};
+use crate::io::{Cause, Gone};
+use crate::machine::Env;
+use crate::machine::begin::recover::transfer_time;
+use crate::machine::doing::Doing;
+use crate::machine::local::Local;
+use crate::machine::task::Task;
+use crate::members::Peer;
+use crate::message::Testimony;
 use crate::planted::{Bug, planted};
-use crate::rules::branch::{Branches, Header};
-use crate::rules::claim::{Claim, Cut, Phase};
-use crate::rules::deaths::{Death, Deaths, STOPPED, SUSPECTS, process, revision};
-use crate::rules::ids::{Name, RunId, SessionId};
-use crate::rules::io::{Cause, Gone};
-use crate::rules::members::Peer;
-use crate::rules::message::Testimony;
-use crate::rules::record::NodeRecord;
-use crate::rules::stored::{Running, StoredDeaths, StoredRun};
-use crate::rules::time::Time;
+use crate::record::NodeRecord;
+use crate::stored::{Running, StoredDeaths, StoredRun};
+use crate::time::Time;
 
 /// The part of a task's record that deaths are counted by.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Blame {
+pub(crate) struct Blame {
     /// When its owner on another node began, or last committed, as far as heard here.
     pub heard: Option<Time>,
     /// When the trial of a suspect that waits here must have ended.
@@ -35,7 +35,7 @@ pub(super) struct Blame {
 
 impl Task {
     /// The count and the record of deaths for the next claim of a run: by its highest claim, or by the disk where there is none.
-    pub(super) fn deaths_so_far(&self, env: &Env, run: RunId, cause: Cause) -> (u8, Deaths) {
+    pub(crate) fn deaths_so_far(&self, env: &Env, run: RunId, cause: Cause) -> (u8, Deaths) {
         if let Some(top) = self.claims.top_of(run) {
             return self.deaths_after(env, top, cause);
         }
@@ -44,7 +44,7 @@ impl Task {
     }
 
     /// How many processes have died with a run, and what is known of them, for the next claim above `top`.
-    pub(super) fn deaths_after(&self, env: &Env, top: &Claim, cause: Cause) -> (u8, Deaths) {
+    pub(crate) fn deaths_after(&self, env: &Env, top: &Claim, cause: Cause) -> (u8, Deaths) {
         // The source of an undecided handover had the task in hand until it died.
         let source = match &top.phase {
             Phase::Incoming { from } if top.session == env.config.me => self.claims.get(from),
@@ -82,7 +82,7 @@ impl Task {
 
     /// This node's count of the deaths, for a claimant that knows them only from gossip. Gossip does not say how long a step
     /// ran, and lacks the last moments of a process.
-    pub(super) fn testimony(&self, env: &Env, asker: &Claim) -> Option<Testimony> {
+    pub(crate) fn testimony(&self, env: &Env, asker: &Claim) -> Option<Testimony> {
         let top = self.claims.top_of(asker.run)?;
         let gone = env.members.get(&top.session)?.gone;
         let has_left = matches!(gone, Some((Gone::Left, _)));
@@ -93,7 +93,7 @@ impl Task {
 
     /// Whether the process that died with a task was of a revision under which the task had not got through a step: a
     /// deploy may have broken it.
-    pub(super) fn is_untried(&self, local: &Local) -> bool {
+    pub(crate) fn is_untried(&self, local: &Local) -> bool {
         let died = local.draft.deaths.last_revision().filter(|_| local.draft.strikes > 0);
         let held = self.held.get(&local.draft.run).into_iter().flat_map(Branches::iter);
         let mut writers =
@@ -102,7 +102,7 @@ impl Task {
     }
 
     /// The deaths on the disk of a run that nobody has begun again since all nodes were restarted.
-    pub(super) fn deaths_on_disk(&self, run: RunId) -> Deaths {
+    pub(crate) fn deaths_on_disk(&self, run: RunId) -> Deaths {
         let begun = |claim: &Claim| claim.run == run && claim.phase.has_begun();
         let stored = self.blame.stored.as_deref().filter(|(of, _)| *of == run);
         let stored = stored.filter(|_| !self.claims.iter().any(begun));
@@ -110,7 +110,7 @@ impl Task {
     }
 
     /// Takes in what the disk tells of the deaths of a run, that of the process before this one among them.
-    pub(super) fn load_deaths(&mut self, env: &Env, run: &StoredRun, on_trial: Option<&Name>) {
+    pub(crate) fn load_deaths(&mut self, env: &Env, run: &StoredRun, on_trial: Option<&Name>) {
         if let Some(cut) = run.deaths.cut.filter(|_| run.end.is_none()) {
             self.blame.cut = Some(Box::new((run.spec.run, cut)));
         }
@@ -150,12 +150,12 @@ impl Task {
     }
 
     /// Whether this node was up when the owner began, or last committed.
-    pub(super) fn has_witnessed(&self, env: &Env) -> bool {
+    pub(crate) fn has_witnessed(&self, env: &Env) -> bool {
         self.blame.heard.zip(env.boot.up_since()).is_some_and(|(heard, up)| heard > up)
     }
 
     /// The disk knows of a task, or does not take it.
-    pub(super) fn noted(&mut self, env: &mut Env) {
+    pub(crate) fn noted(&mut self, env: &mut Env) {
         let waits = |local: &&mut Local| matches!(local.doing, Doing::Voting(_));
         if let Some(local) = self.local.as_deref_mut().filter(waits) {
             local.steps.noted = true;
@@ -166,7 +166,7 @@ impl Task {
 
     /// Clears the deaths of a task that ended a step after them and was handed over. A task that serves messages in one
     /// long step never commits otherwise, and would collect the crashes of months.
-    pub(super) fn forgive_after_handover(&mut self) {
+    pub(crate) fn forgive_after_handover(&mut self) {
         let Some(local) = self.local.as_deref_mut() else { return };
         let Some(state) = local.latest.as_ref() else { return };
         let is_handed_over =
@@ -188,14 +188,14 @@ impl Env {
     }
 
     /// The task that was on trial when the process before this one died.
-    pub(super) fn died_on_trial(&self, runs: &[StoredRun]) -> Option<Name> {
+    pub(crate) fn died_on_trial(&self, runs: &[StoredRun]) -> Option<Name> {
         let tried =
             |run: &&StoredRun| run.deaths.known.is_on_trial() && self.died_with(run).is_some();
         runs.iter().find(tried).map(|run| run.spec.name.clone())
     }
 
     /// The record of a task's deaths for the next process of this node.
-    pub(super) fn deaths_to_store(&self, local: &Local) -> StoredDeaths {
+    pub(crate) fn deaths_to_store(&self, local: &Local) -> StoredDeaths {
         let is_stopped =
             self.drain.as_ref().is_some_and(|drain| drain.lasts(self.now.at) >= STOPPED);
         let runs = local.runs() || matches!(local.doing, Doing::Voting(_));
@@ -215,12 +215,12 @@ impl Env {
     }
 
     /// After how long a commit of so many bytes shows that a task does not end its process.
-    pub(super) fn proof(&self, local: &Local, len: u64) -> Duration {
+    pub(crate) fn proof(&self, local: &Local, len: u64) -> Duration {
         local.draft.deaths.proof(transfer_time(len), revision(&self.config.record.revision))
     }
 
     /// Whether a task may start as far as the disk is concerned: if this process dies at once, somebody is to know why.
-    pub(super) fn is_noted(&self, local: &Local) -> bool {
+    pub(crate) fn is_noted(&self, local: &Local) -> bool {
         let known_elsewhere = local.draft.strikes == 0 && self.others_there() > 0;
         !self.config.durable || local.steps.noted || known_elsewhere
     }
@@ -248,7 +248,7 @@ impl Env {
     }
 
     /// When a session that is gone was last there, for all that is known.
-    pub(super) fn died_at(&self, session: &SessionId) -> Option<Time> {
+    pub(crate) fn died_at(&self, session: &SessionId) -> Option<Time> {
         let peer = self.members.get(session)?;
         match peer.gone? {
             (Gone::Silent, _) => Some(peer.news),
@@ -257,7 +257,7 @@ impl Env {
     }
 
     /// Whether a session ended without a goodbye, for all that is known here.
-    pub(super) fn has_died(&self, session: &SessionId) -> bool {
+    pub(crate) fn has_died(&self, session: &SessionId) -> bool {
         let gone = self.members.get(session).and_then(|peer| peer.gone);
         matches!(gone, Some((Gone::Dead | Gone::Silent, _)))
     }
@@ -266,7 +266,7 @@ impl Env {
         self.record_of(session).map_or(0, |record| revision(&record.revision))
     }
 
-    pub(super) fn record_of(&self, session: &SessionId) -> Option<&NodeRecord> {
+    pub(crate) fn record_of(&self, session: &SessionId) -> Option<&NodeRecord> {
         let known = self.members.get(session).and_then(|peer| peer.record.as_ref());
         known.or_else(|| self.graves.epitaphs.get(session))
     }

@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::ids::NodeId;
-use super::lease::Epoch;
-use super::limits;
+use crate::ids::NodeId;
+use crate::lease::Epoch;
+use crate::limits;
 
 /// From this many deaths on a task is a suspect.
 pub const SUSPECTS: u8 = 2;
@@ -403,3 +403,6 @@ impl Deaths {
         told.collect::<Vec<_>>().join(", ")
     }
 }
+
+#[cfg(test)]
+pub(crate) mod tests;

@@ -2,19 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::doing::Doing;
-use super::local::{Local, Purpose};
-use super::phases::Still;
-use super::task::Task;
-use super::{Env, Machine};
-use crate::rules::branch::Position;
-use crate::rules::claim::{Claim, Phase};
-use crate::rules::deaths::{SUSPECTS, Standing};
-use crate::rules::ids::{Name, NodeId, SessionId};
-use crate::rules::io::{Gone, Notice};
-use crate::rules::members::Peer;
-use crate::rules::record::NodeState;
-use crate::rules::time::Time;
+use crate::branch::Position;
+use crate::claim::{Claim, Phase};
+use crate::deaths::{SUSPECTS, Standing};
+use crate::ids::{Name, NodeId, SessionId};
+use crate::io::{Gone, Notice};
+use crate::machine::doing::Doing;
+use crate::machine::local::{Local, Purpose};
+use crate::machine::phases::Still;
+use crate::machine::task::Task;
+use crate::machine::{Env, Machine};
+use crate::members::Peer;
+use crate::record::NodeState;
+use crate::time::Time;
 
 /// From so many deaths on a person is told which task was there most often.
 const OFTEN: u16 = 5;
@@ -23,21 +23,21 @@ const SUSPECTED: usize = 3;
 
 /// What this node knows of trials.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Trials {
+pub(crate) struct Trials {
     /// What other sessions have on trial, or had when they died, with the number of that claim.
-    pub(super) others: BTreeMap<SessionId, (u64, Name)>,
+    pub(crate) others: BTreeMap<SessionId, (u64, Name)>,
     /// One is over: it is the next one's turn.
-    pub(super) due: bool,
+    pub(crate) due: bool,
     /// The task that this node has on trial, as of the last tick.
-    pub(super) mine: Option<Name>,
+    pub(crate) mine: Option<Name>,
     /// When the suspect that started last would crash this process, if the next suspect may overlap with it.
-    pub(super) expected: Option<Time>,
+    pub(crate) expected: Option<Time>,
     /// Suspects that started before the present trial has ended, and when each takes the trial over.
-    pub(super) early: VecDeque<(Name, Time)>,
+    pub(crate) early: VecDeque<(Name, Time)>,
     /// Suspects kept here.
-    pub(super) waiting: BTreeSet<Name>,
+    pub(crate) waiting: BTreeSet<Name>,
     /// Tasks that were held back, here or elsewhere, and since when that is known here. Some may have gone on since.
-    pub(super) held_back: BTreeMap<Name, Time>,
+    pub(crate) held_back: BTreeMap<Name, Time>,
     /// No other node is there, and a person was told that suspects wait for one.
     stands_still: bool,
     /// The most processes that have died with a task which started here since the last tick.
@@ -62,22 +62,22 @@ impl Trials {
     }
 
     /// Notes that this node has put a task on trial.
-    pub(super) fn begin(&mut self, name: &Name, expected: Option<Time>) {
+    pub(crate) fn begin(&mut self, name: &Name, expected: Option<Time>) {
         (self.mine, self.expected) = (Some(name.clone()), expected);
     }
 
-    #[cfg(all(test, core_tests))]
-    pub(super) fn len(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn len(&self) -> usize {
         self.others.len() + self.waiting.len() + self.early.len()
     }
 
-    pub(super) fn forget_session(&mut self, session: &SessionId) {
+    pub(crate) fn forget_session(&mut self, session: &SessionId) {
         self.others.remove(session);
     }
 }
 
 /// Whether the code of a task may be running under such a claim: gossip can be late to say so.
-pub(super) const fn is_in_hand(phase: &Phase) -> bool {
+pub(crate) const fn is_in_hand(phase: &Phase) -> bool {
     matches!(phase, Phase::Claimed | Phase::Incoming { .. } | Phase::Recovering | Phase::Running)
 }
 
@@ -90,7 +90,7 @@ fn processes(Claim { strikes, deaths, .. }: &Claim<()>) -> String {
 
 impl Task {
     /// Another session's claim is about to be merged.
-    pub(super) fn note_claim(&mut self, env: &mut Env, claim: &Claim) {
+    pub(crate) fn note_claim(&mut self, env: &mut Env, claim: &Claim) {
         let old = self.claims.get(&claim.session);
         if old.is_some_and(|old| (old.number, old.version) >= (claim.number, claim.version)) {
             return;
@@ -106,13 +106,13 @@ impl Task {
     }
 
     /// Whether a kept name waits for its trial, and not for another node.
-    pub(super) fn is_suspect(&self, env: &Env) -> bool {
+    pub(crate) fn is_suspect(&self, env: &Env) -> bool {
         self.local.as_deref().is_some_and(Local::is_parked)
             && self.standing(env) == Standing::Suspect
     }
 
     /// Whether the task may run here like any other.
-    pub(super) fn standing(&self, env: &Env) -> Standing {
+    pub(crate) fn standing(&self, env: &Env) -> Standing {
         let Some(local) = &self.local else { return Standing::Free };
         match local.draft.standing(&env.config.record.revision) {
             Standing::Free if local.draft.deaths.is_cleared() => Standing::Free,
@@ -123,7 +123,7 @@ impl Task {
     }
 
     /// A suspect that is ready to run: keeps it until its turn, unless it is on trial.
-    pub(super) fn waits_for_trial(&mut self, env: &mut Env) -> bool {
+    pub(crate) fn waits_for_trial(&mut self, env: &mut Env) -> bool {
         let Some(local) = &self.local else { return true };
         // Others may have begun at the same moment: all but one node go on trying.
         let before = env.others_trying().filter(|session| **session < env.config.me).count();
@@ -159,7 +159,7 @@ impl Task {
     }
 
     /// A task starts: it may get some steps further in each process, and end that process all the same.
-    pub(super) fn note_deaths(&mut self, env: &mut Env) {
+    pub(crate) fn note_deaths(&mut self, env: &mut Env) {
         // The trial here may have lost its reason.
         env.agenda.dirty.extend(env.trials.mine.clone());
         let all = self.local.as_deref().map_or(0, |local| local.draft.deaths.all());
@@ -171,7 +171,7 @@ impl Task {
 
     /// A task that is held back goes on, on trial, as soon as a node of another revision than those is there whose
     /// processes it has ended.
-    pub(super) fn look_held_back(&mut self, env: &mut Env) {
+    pub(crate) fn look_held_back(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         let kept = local.lies_here();
         if !kept || *local.phase() != Phase::Quarantined {
@@ -194,7 +194,7 @@ impl Task {
     }
 
     /// A trial is over when its process has lived for long enough.
-    pub(super) fn look_trial(&mut self, env: &mut Env) {
+    pub(crate) fn look_trial(&mut self, env: &mut Env) {
         env.note_turn(&self.name);
         let Some(local) = &self.local else { return };
         if !local.draft.deaths.is_on_trial() || !matches!(local.doing, Doing::Running) {
@@ -213,7 +213,7 @@ impl Task {
     }
 
     /// Ends the trial of a task that runs. Its deaths count until it commits, and a move brings no second trial.
-    pub(super) fn end_trial(&mut self, env: &mut Env) {
+    pub(crate) fn end_trial(&mut self, env: &mut Env) {
         self.edit(|local| {
             local.set_on_trial(false);
             local.draft.deaths.clear(local.draft.epoch);
@@ -225,7 +225,7 @@ impl Task {
     }
 
     /// Claims a suspect, if it can run here.
-    pub(super) fn try_it(&mut self, env: &mut Env, purpose: Purpose) -> bool {
+    pub(crate) fn try_it(&mut self, env: &mut Env, purpose: Purpose) -> bool {
         let Some(local) = &self.local else { return false };
         let kept = local.lies_here();
         let (spec, version) = (local.spec.clone(), self.state_version(local));
@@ -237,7 +237,7 @@ impl Task {
     }
 
     /// Why a task is held back, and what to do, for people.
-    pub(super) fn why_held_back(&self, local: &Local) -> String {
+    pub(crate) fn why_held_back(&self, local: &Local) -> String {
         let step = self.newest_here(local).map_or(0, |newest| newest.position.seq) + 1;
         format!(
             "{} died while it was in step {step} ({}): either that step (the first after its checkpoint) or one soon after ends its process, or it takes longer \
@@ -252,7 +252,7 @@ impl Task {
 impl Machine {
     /// Names the tasks that clearly more processes have died with than with others: few, since some move with the one that
     /// ends them. Nobody holds them back: they get on, and a long task is in a step whenever somebody kills processes.
-    pub(super) fn tell_often(&mut self) {
+    pub(crate) fn tell_often(&mut self) {
         let Some(most) = self.env.trials.often.take() else { return };
         let is_near = |claim: &Claim| claim.deaths.all() > most / 4 * 3;
         let near = self.tasks.iter().filter(|task| task.claims.iter().any(is_near));
@@ -268,7 +268,7 @@ impl Machine {
     }
 
     /// Tries the next suspect, if nobody else's work is at risk.
-    pub(super) fn next_trial(&mut self) {
+    pub(crate) fn next_trial(&mut self) {
         self.acquit();
         self.pass_trial_on();
         if !self.is_trying() {
@@ -310,13 +310,13 @@ impl Machine {
     }
 
     /// The shortest trial first: a task that crashes its process quickly is found before long tasks have had their turn.
-    pub(super) fn next_suspect(&self) -> Option<Name> {
+    pub(crate) fn next_suspect(&self) -> Option<Name> {
         let lived = |name: &&Name| self.tasks.local(name).map(|task| task.draft.deaths.longest());
         self.env.trials.waiting.iter().min_by_key(lived).cloned()
     }
 
     /// Ends the trial on this node before its time.
-    pub(super) fn end_own_trial(&mut self) {
+    pub(crate) fn end_own_trial(&mut self) {
         if let Some(name) = self.env.trials.mine.clone().filter(|_| self.is_trying()) {
             self.on(&name, Task::end_trial);
         }
@@ -358,7 +358,7 @@ impl Env {
     }
 
     /// A suspect waits for its turn, or until it is none any more.
-    pub(super) fn await_trial(&mut self, name: &Name) {
+    pub(crate) fn await_trial(&mut self, name: &Name) {
         self.trials.waiting.insert(name.clone());
         self.alarm_in(name, self.config.timing.silence_floor);
     }
@@ -368,12 +368,12 @@ impl Env {
     }
 
     /// Nodes that go on if this one dies.
-    pub(super) fn others_there(&self) -> usize {
+    pub(crate) fn others_there(&self) -> usize {
         self.members.iter().filter(|(_, peer)| peer.keeps()).count()
     }
 
     /// Whether a trial may begin here: some node must remain that has no suspect on trial.
-    pub(super) fn may_try(&self) -> bool {
+    pub(crate) fn may_try(&self) -> bool {
         self.others_trying().count() < self.others_there() || self.is_alone()
     }
 
@@ -387,7 +387,7 @@ impl Env {
     }
 
     /// The nodes that crashed, or that the disk knows of, and that have not come back; and since when.
-    pub(super) fn lost_nodes(&self) -> BTreeMap<NodeId, Time> {
+    pub(crate) fn lost_nodes(&self) -> BTreeMap<NodeId, Time> {
         self.missing().into_iter().chain(self.boot.missing()).collect()
     }
 

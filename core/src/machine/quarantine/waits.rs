@@ -4,15 +4,15 @@
 //! notifies a replica before it leaves its wait. That costs a round trip, and only tasks with a crash against them pay it:
 //! the first crash counts against every task, and delays none.
 
-use super::Env;
-use super::task::Task;
+use crate::io::Action;
+use crate::lease::Epoch;
+use crate::machine::Env;
+use crate::machine::task::Task;
 use crate::planted::{Bug, planted};
-use crate::rules::io::Action;
-use crate::rules::lease::Epoch;
 
 impl Task {
     /// The task has begun to wait, or asks to leave its wait.
-    pub(super) fn on_resting(&mut self, env: &mut Env, epoch: Epoch, resting: bool) {
+    pub(crate) fn on_resting(&mut self, env: &mut Env, epoch: Epoch, resting: bool) {
         let Some(local) = self.local.as_deref_mut().filter(|it| it.is_of_loop(epoch)) else {
             return;
         };
@@ -51,7 +51,7 @@ impl Task {
     }
 
     /// Publishes the claim, stores it, and sends it to the replicas at once. Returns whether a peer will answer.
-    pub(super) fn announce(&mut self, env: &mut Env) -> bool {
+    pub(crate) fn announce(&mut self, env: &mut Env) -> bool {
         self.publish(env);
         self.keep_run(env);
         let replicas = self.replica_targets(env);
@@ -61,7 +61,7 @@ impl Task {
     }
 
     /// The disk has the task's record. Without replicas, the next process of this node reads there that the task woke.
-    pub(super) fn wake_if_alone(&mut self, env: &mut Env) {
+    pub(crate) fn wake_if_alone(&mut self, env: &mut Env) {
         let is_waking = self.local.as_deref().is_some_and(|local| local.steps.waking);
         if is_waking && self.replica_targets(env).is_empty() {
             self.wake(env);
@@ -69,7 +69,7 @@ impl Task {
     }
 
     /// Lets the task leave its wait, if it has asked to.
-    pub(super) fn wake(&mut self, env: &mut Env) {
+    pub(crate) fn wake(&mut self, env: &mut Env) {
         let Some(local) = self.local.as_deref_mut() else { return };
         if std::mem::take(&mut local.steps.waking) {
             env.push(Action::Wake { name: self.name.clone(), is_blamed: local.draft.is_blamed() });

@@ -2,18 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Env;
-use super::task::Task;
-use crate::rules::claim::{Desired, Phase, Want};
-use crate::rules::family::{self, Bond, Parent};
-use crate::rules::ids::Name;
-use crate::rules::io::Action;
-use crate::rules::lease::Epoch;
-use crate::rules::time::Time;
+use crate::claim::{Desired, Phase, Want};
+use crate::family::{self, Bond, Parent};
+use crate::ids::Name;
+use crate::io::Action;
+use crate::lease::Epoch;
+use crate::machine::Env;
+use crate::machine::task::Task;
+use crate::time::Time;
 
 /// The children that are known, by their parents. A parent writes its fate here, and its children read it.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Families(BTreeMap<Parent, Family>);
+pub(crate) struct Families(BTreeMap<Parent, Family>);
 
 #[derive(Clone, Debug)]
 struct Family {
@@ -33,15 +33,15 @@ enum Fate {
 }
 
 impl Families {
-    #[cfg(all(test, core_tests))]
-    pub(super) fn len(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn len(&self) -> usize {
         self.0.len()
     }
 }
 
 impl Env {
     /// Notes a task that has become known, if it is a child.
-    pub(super) fn add_child(&mut self, name: &Name) {
+    pub(crate) fn add_child(&mut self, name: &Name) {
         let Some((parent, _)) = family::parent_of(name) else { return };
         let family = self.families.0.entry(parent.clone()).or_insert_with(|| {
             self.agenda.dirty.insert(parent.name);
@@ -51,7 +51,7 @@ impl Env {
     }
 
     /// Forgets a task as a child.
-    pub(super) fn remove_child(&mut self, name: &Name) {
+    pub(crate) fn remove_child(&mut self, name: &Name) {
         let Some((parent, _)) = family::parent_of(name) else { return };
         let Some(family) = self.families.0.get_mut(&parent) else { return };
         family.children.remove(name);
@@ -61,7 +61,7 @@ impl Env {
     }
 
     /// Whether a task is the child of a run that may still ask for its result.
-    pub(super) fn has_living_parent(&self, name: &Name) -> bool {
+    pub(crate) fn has_living_parent(&self, name: &Name) -> bool {
         family::parent_of(name).is_some_and(|(parent, _)| {
             let fate = self.families.0.get(&parent).map(|family| family.fate);
             !matches!(fate, Some(Fate::Cancelled | Fate::Over))
@@ -71,7 +71,7 @@ impl Env {
 
 impl Task {
     /// Tells the children of this task's runs what has become of their parent.
-    pub(super) fn look_children(&mut self, env: &mut Env) {
+    pub(crate) fn look_children(&mut self, env: &mut Env) {
         if env.families.0.is_empty() {
             return;
         }
@@ -116,7 +116,7 @@ impl Task {
     }
 
     /// The owner of a child cancels it once its parent is cancelled.
-    pub(super) fn look_parent(&mut self, env: &mut Env) {
+    pub(crate) fn look_parent(&mut self, env: &mut Env) {
         let Some(run) = self.mine().map(|local| local.draft.run) else { return };
         let Some((parent, Bond::Attached)) = family::parent_of(&self.name) else { return };
         let follows = env.families.0.get(&parent).is_some_and(|of| of.fate == Fate::Cancelled);
@@ -130,7 +130,7 @@ impl Task {
     }
 
     /// A task that waits for a child gives up its place, or parents could fill a cluster and wait for ever.
-    pub(super) fn on_waiting(&mut self, env: &mut Env, epoch: Epoch, waits: bool) {
+    pub(crate) fn on_waiting(&mut self, env: &mut Env, epoch: Epoch, waits: bool) {
         let Some(local) = self.local.as_deref_mut().filter(|local| local.is_of_loop(epoch)) else {
             return;
         };

@@ -5,27 +5,27 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::Env;
-use super::copies::Copies;
-use super::doing::Doing;
-use super::task::Task;
-use crate::rules::branch::Header;
-use crate::rules::claim::Claim;
-use crate::rules::ids::SessionId;
-use crate::rules::io::Action;
-use crate::rules::message::Message;
-use crate::rules::time::Time;
+use crate::branch::Header;
+use crate::claim::Claim;
+use crate::ids::SessionId;
+use crate::io::Action;
+use crate::machine::Env;
+use crate::machine::copies::Copies;
+use crate::machine::doing::Doing;
+use crate::machine::task::Task;
+use crate::message::Message;
+use crate::time::Time;
 
 /// A checkpoint that this node passes on although it does not have the task: a loser's branch for the winner (Rule 21), or
 /// a copy that others rely on while this node drains (Rule 18).
 #[derive(Clone, Debug)]
-pub(super) struct Gift {
+pub(crate) struct Gift {
     pub header: Header,
     pub copies: Copies,
 }
 
 impl Gift {
-    pub(super) fn new(header: Header, to: impl IntoIterator<Item = SessionId>, now: Time) -> Self {
+    pub(crate) fn new(header: Header, to: impl IntoIterator<Item = SessionId>, now: Time) -> Self {
         Self { copies: Copies::new(to, header.position, now), header }
     }
 }
@@ -39,14 +39,14 @@ impl Task {
         relief.into_iter().chain(self.owed.iter().map(|owed| (&owed.gift, &owed.claim)))
     }
 
-    pub(super) fn gifts_mut(&mut self) -> impl Iterator<Item = &mut Gift> {
+    pub(crate) fn gifts_mut(&mut self) -> impl Iterator<Item = &mut Gift> {
         let owed = self.owed.iter_mut().map(|owed| &mut owed.gift);
         self.relief.as_deref_mut().into_iter().chain(owed)
     }
 
     /// Sends a checkpoint to all that are to get it, as soon as its bytes are here. A successful [`Action::Load`] ends in
     /// [`Task::on_loaded`], which calls [`Task::deliver_loaded`].
-    pub(super) fn deliver(&mut self, env: &mut Env, header: Header) {
+    pub(crate) fn deliver(&mut self, env: &mut Env, header: Header) {
         let local = self.local.as_deref().filter(|local| local.latest.as_ref() == Some(&header));
         match local.and_then(|local| local.bytes.clone()) {
             Some(state) => self.deliver_loaded(env, &header, &state),
@@ -55,7 +55,7 @@ impl Task {
     }
 
     /// The same, of bytes that are here.
-    pub(super) fn deliver_loaded(&mut self, env: &mut Env, header: &Header, state: &Bytes) {
+    pub(crate) fn deliver_loaded(&mut self, env: &mut Env, header: &Header, state: &Bytes) {
         let Some(spec) = self.spec_of(header.run).cloned() else { return };
         let runs = self.local.as_deref().filter(|local| local.runs());
         let in_step = runs.map_or(Duration::ZERO, |local| env.now.at.since(local.steps.went_on));
@@ -97,7 +97,7 @@ impl Task {
     }
 
     /// A link has come up: what its peer has not acknowledged may have been lost with the last one.
-    pub(super) fn deliver_again(&self, env: &mut Env, session: &SessionId) {
+    pub(crate) fn deliver_again(&self, env: &mut Env, session: &SessionId) {
         let local = self.local.as_deref();
         let newest = local.and_then(|local| Some((local.latest.as_ref()?, &local.replicas.copies)));
         let gifts = self.gifts().map(|(gift, _)| (&gift.header, &gift.copies));

@@ -2,20 +2,20 @@
 
 use std::collections::BTreeSet;
 
-use super::doing::{Doing, Why};
-use super::local::{Caller, Local, Resumed};
-use super::task::Task;
-use super::{Env, Machine};
-use crate::rules::claim::{Desired, Phase, Want};
-use crate::rules::ids::{RunId, SessionId};
-use crate::rules::io::{Action, CallError};
-use crate::rules::message::Message;
-use crate::rules::placement;
-use crate::rules::time::Time;
+use crate::claim::{Desired, Phase, Want};
+use crate::ids::{RunId, SessionId};
+use crate::io::{Action, CallError};
+use crate::machine::doing::{Doing, Why};
+use crate::machine::local::{Caller, Local, Resumed};
+use crate::machine::task::Task;
+use crate::machine::{Env, Machine};
+use crate::message::Message;
+use crate::placement;
+use crate::time::Time;
 
 /// An order that was given here and that no peer is known to have yet.
 #[derive(Clone, Debug)]
-pub(super) struct Order {
+pub(crate) struct Order {
     call: u64,
     desired: Desired,
     /// When its caller is answered all the same.
@@ -25,7 +25,7 @@ pub(super) struct Order {
 }
 
 impl Task {
-    pub(super) fn on_want(&mut self, env: &mut Env, call: u64, run: Option<RunId>, want: Want) {
+    pub(crate) fn on_want(&mut self, env: &mut Env, call: u64, run: Option<RunId>, want: Want) {
         let caller = Caller::Here(call);
         let (run, session) = match (self.claims.holder(), self.found_run()) {
             (Some(owner), _) if run.is_some_and(|run| run.is_replaced_by(owner.run)) => {
@@ -81,7 +81,7 @@ impl Task {
     }
 
     /// A peer's order; it is told what this node knows to be wanted.
-    pub(super) fn on_desire(&mut self, env: &mut Env, from: &SessionId, mut desired: Desired) {
+    pub(crate) fn on_desire(&mut self, env: &mut Env, from: &SessionId, mut desired: Desired) {
         if let Some(local) = self.local.as_deref().filter(|t| t.draft.run.uuid == desired.run.uuid)
         {
             desired.run = local.draft.run;
@@ -107,7 +107,7 @@ impl Task {
     }
 
     /// Replaces a known command by a later one from this node.
-    pub(super) fn overrule(&mut self, env: &mut Env, known: Desired, want: Want) {
+    pub(crate) fn overrule(&mut self, env: &mut Env, known: Desired, want: Want) {
         let (version, writer) = (known.version.saturating_add(1), env.config.me.clone());
         let later = Desired { version, writer, want, ..known };
         env.push(Action::PublishDesired(later.clone()));
@@ -115,7 +115,7 @@ impl Task {
     }
 
     /// What a peer knows to be wanted: whoever gave that order here may go now.
-    pub(super) fn on_desired(&mut self, env: &mut Env, known: Desired) {
+    pub(crate) fn on_desired(&mut self, env: &mut Env, known: Desired) {
         let cancelled = known.want == Want::Cancel;
         let stands = cancelled || known.writer == env.config.me;
         let arrived = |order: &mut Order| {
@@ -158,12 +158,12 @@ impl Task {
     }
 
     /// The newest order, if it is about this run.
-    pub(super) fn desired_of(&self, run: RunId) -> Option<&Desired> {
+    pub(crate) fn desired_of(&self, run: RunId) -> Option<&Desired> {
         self.desired.as_deref().filter(|desired| desired.run == run)
     }
 
     /// Joins a register value.
-    pub(super) fn learn_desired(&mut self, env: &mut Env, desired: Desired) {
+    pub(crate) fn learn_desired(&mut self, env: &mut Env, desired: Desired) {
         let name = desired.name.clone();
         let newer = match self.desired.as_deref() {
             Some(known) => desired.replaces(known),
@@ -182,7 +182,7 @@ impl Task {
 
     /// Who has a name publishes what is wanted of it: the caller and the home that did may be gone
     /// before it is.
-    pub(super) fn publish_desired(&mut self, env: &mut Env) {
+    pub(crate) fn publish_desired(&mut self, env: &mut Env) {
         if let Some(desired) = self.desired.as_deref() {
             env.push(Action::PublishDesired(desired.clone()));
         }
@@ -190,7 +190,7 @@ impl Task {
 
     /// Keeps on disk what a run is that is held here, and what is wanted of it, so that a restart of
     /// all nodes forgets neither (Rule 14).
-    pub(super) fn keep_run(&mut self, env: &mut Env) {
+    pub(crate) fn keep_run(&mut self, env: &mut Env) {
         if !env.config.durable {
             return;
         }
@@ -213,7 +213,7 @@ impl Task {
     }
 
     /// The owner obeys.
-    pub(super) fn look_desired(&mut self, env: &mut Env) {
+    pub(crate) fn look_desired(&mut self, env: &mut Env) {
         let Some(desired) = self.desired.as_deref() else { return };
         let Some(local) = &self.local else { return };
         if desired.run != local.draft.run {
@@ -281,7 +281,7 @@ impl Task {
     }
 
     /// Remembers, for whoever keeps a task from now on, which orders were given before it was parked.
-    pub(super) fn heed(&mut self) {
+    pub(crate) fn heed(&mut self) {
         let known = self.desired.as_deref();
         if let Some(local) = &mut self.local {
             let known = known.filter(|desired| desired.run == local.draft.run);
@@ -291,7 +291,7 @@ impl Task {
 }
 
 impl Machine {
-    pub(super) fn tick_orders(&mut self) {
+    pub(crate) fn tick_orders(&mut self) {
         for name in self.env.agenda.orders.clone() {
             self.on(&name, Task::look_orders);
         }

@@ -2,19 +2,19 @@
 
 use std::collections::BTreeSet;
 
-use super::Env;
-use super::doing::Doing;
-use super::local::Local;
-use super::task::Task;
-use crate::rules::claim::Failed;
-use crate::rules::ids::{NodeId, SessionId};
-use crate::rules::io::Notice;
-use crate::rules::lease::Epoch;
-use crate::rules::limits;
+use crate::claim::Failed;
+use crate::ids::{NodeId, SessionId};
+use crate::io::Notice;
+use crate::lease::Epoch;
+use crate::limits;
+use crate::machine::Env;
+use crate::machine::doing::Doing;
+use crate::machine::local::Local;
+use crate::machine::task::Task;
 
 impl Task {
     /// Has the next node try it, if one is left that has not.
-    pub(super) fn on_failing(&mut self, env: &mut Env, epoch: Epoch, times: u32) {
+    pub(crate) fn on_failing(&mut self, env: &mut Env, epoch: Epoch, times: u32) {
         let stays = |local: &&Local| {
             matches!(local.doing, Doing::Running)
                 && local.is_of_loop(epoch)

@@ -4,21 +4,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::Env;
-use super::doing::{Doing, Why};
-use super::task::Task;
-use crate::rules::branch::{Admission, Header, Position};
-use crate::rules::claim::{Claim, Phase, Spec};
-use crate::rules::ids::{RunId, SessionId};
-use crate::rules::io::{Action, Notice};
-use crate::rules::limits;
-use crate::rules::message::{Message, Rejection};
+use crate::branch::{Admission, Header, Position};
+use crate::claim::{Claim, Phase, Spec};
+use crate::ids::{RunId, SessionId};
+use crate::io::{Action, Notice};
+use crate::limits;
+use crate::machine::Env;
+use crate::machine::doing::{Doing, Why};
+use crate::machine::task::Task;
+use crate::message::{Message, Rejection};
 
 /// Bound on runs of a name of which checkpoints are held.
-pub(super) const MAX_RUNS: usize = 4;
+pub(crate) const MAX_RUNS: usize = 4;
 
 impl Task {
-    pub(super) fn on_checkpoint(
+    pub(crate) fn on_checkpoint(
         &mut self,
         env: &mut Env,
         from: &SessionId,
@@ -95,7 +95,7 @@ impl Task {
     }
 
     /// Admits a checkpoint to its run's branches and stores it.
-    pub(super) fn keep(
+    pub(crate) fn keep(
         &mut self,
         env: &mut Env,
         spec: &Spec,
@@ -149,12 +149,12 @@ impl Task {
     }
 
     /// Whether this node's own store has a checkpoint.
-    pub(super) fn is_stored(&self, header: &Header) -> bool {
+    pub(crate) fn is_stored(&self, header: &Header) -> bool {
         // One that could not be written is not held.
         self.holds(header) && !self.writing.contains_key(&writing(header))
     }
 
-    pub(super) fn on_stored(
+    pub(crate) fn on_stored(
         &mut self,
         env: &mut Env,
         header: Header,
@@ -211,7 +211,7 @@ impl Task {
     }
 
     /// The newest checkpoint of a branch cannot be read: the one before it stands for the branch.
-    pub(super) fn on_fell_back(&mut self, damaged: &Header, to: Header) {
+    pub(crate) fn on_fell_back(&mut self, damaged: &Header, to: Header) {
         self.claims.raise(to.position.epoch);
         let branches = self.held.entry(to.run).or_default();
         branches.drop_exact(damaged);
@@ -219,7 +219,7 @@ impl Task {
     }
 
     /// Others hold what I hold, and more.
-    pub(super) fn on_obsolete(&mut self, env: &mut Env, header: &Header) {
+    pub(crate) fn on_obsolete(&mut self, env: &mut Env, header: &Header) {
         if self.needs_what_it_holds(header) {
             return;
         }
@@ -250,9 +250,9 @@ impl Task {
 }
 
 /// Tells one checkpoint from any other.
-pub(super) fn writing(header: &Header) -> Written {
+pub(crate) fn writing(header: &Header) -> Written {
     (header.run, header.position, header.writer.clone())
 }
 
 /// Which checkpoint of a task it is.
-pub(super) type Written = (RunId, Position, SessionId);
+pub(crate) type Written = (RunId, Position, SessionId);

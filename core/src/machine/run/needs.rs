@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use super::Env;
-use super::doing::Doing;
-use super::local::Local;
-use super::task::Task;
-use crate::rules::claim::{Phase, Spec};
-use crate::rules::ids::Kind;
-use crate::rules::message::Refusal;
-use crate::rules::placement::Candidate;
+use crate::claim::{Phase, Spec};
+use crate::ids::Kind;
+use crate::machine::Env;
+use crate::machine::doing::Doing;
+use crate::machine::local::Local;
+use crate::machine::task::Task;
+use crate::message::Refusal;
+use crate::placement::Candidate;
 
 /// What a task that is kept without running waits for.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,7 +53,7 @@ impl fmt::Display for Needs {
 
 impl Task {
     /// Why a task does not run that waits for a node, and what to do, for people.
-    pub(super) fn why_no_node(&self, env: &Env, spec: &Spec, version: Option<u32>) -> String {
+    pub(crate) fn why_no_node(&self, env: &Env, spec: &Spec, version: Option<u32>) -> String {
         let mut what = format!("the kind {}", spec.kind);
         if let Some(version) = version {
             what.push_str(&format!(" and reads version {version} of its state"));
@@ -76,7 +76,7 @@ impl Task {
     }
 
     /// Whether another node that is there could run it, full or not.
-    pub(super) fn is_runnable_elsewhere(&self, env: &Env) -> bool {
+    pub(crate) fn is_runnable_elsewhere(&self, env: &Env) -> bool {
         let Some(local) = &self.local else { return false };
         let version = self.state_version(local);
         env.members.iter().any(|(session, peer)| {
@@ -88,7 +88,7 @@ impl Task {
     }
 
     /// What a task waits for that is kept here; none if it waits for nothing, or only for an order.
-    pub(super) fn needs(&self, env: &Env) -> Option<Needs> {
+    pub(crate) fn needs(&self, env: &Env) -> Option<Needs> {
         let local = self.local.as_deref().filter(|local| matches!(local.doing, Doing::Kept(_)))?;
         // A suspect that cannot run here has no turn to wait for.
         let may_run = || self.may_take(env, &local.spec, self.state_version(local));
@@ -107,7 +107,7 @@ impl Task {
     }
 
     /// The version of the newest state of a task held here, as far as known.
-    pub(super) fn state_version(&self, local: &Local) -> Option<u32> {
+    pub(crate) fn state_version(&self, local: &Local) -> Option<u32> {
         local.version().or_else(|| self.held_version(local.draft.run))
     }
 }

@@ -1,22 +1,22 @@
 //! Names that this node holds without running them (Rule 24). It offers them as soon as somebody can go on with them.
 
-use super::doing::Doing;
-use super::local::Purpose;
-use super::phases::Still;
-use super::recover::ASK_AGAIN;
-use super::task::Task;
-use super::{Env, Machine};
-use crate::rules::branch::{Branches, Header};
-use crate::rules::claim::{Claim, Phase, Spec, Want};
-use crate::rules::ids::{Name, SessionId};
-use crate::rules::io::{Cause, Notice};
-use crate::rules::limits;
-use crate::rules::message::Message;
+use crate::branch::{Branches, Header};
+use crate::claim::{Claim, Phase, Spec, Want};
+use crate::ids::{Name, SessionId};
+use crate::io::{Cause, Notice};
+use crate::limits;
+use crate::machine::begin::recover::ASK_AGAIN;
+use crate::machine::doing::Doing;
+use crate::machine::local::Purpose;
+use crate::machine::phases::Still;
+use crate::machine::task::Task;
+use crate::machine::{Env, Machine};
+use crate::message::Message;
 
 impl Task {
     /// Ends a name that is mine now, or keeps it instead of running it, where that is what is wanted of it. False if
     /// its state is to be looked for: it is to run, or may be left with one copy, which is not here.
-    pub(super) fn cancel_or_keep(&mut self, env: &mut Env) -> bool {
+    pub(crate) fn cancel_or_keep(&mut self, env: &mut Env) -> bool {
         if self.wanted() == Want::Cancel {
             self.end(env, Phase::Cancelled, None, String::new());
             return true;
@@ -28,7 +28,7 @@ impl Task {
     }
 
     /// Keeps a name that is mine, whose state is here or nowhere to be found, if it is not to run.
-    pub(super) fn keep_instead(&mut self, env: &mut Env) -> bool {
+    pub(crate) fn keep_instead(&mut self, env: &mut Env) -> bool {
         let Some(local) = &self.local else { return true };
         let (phase, note) = match (self.wanted(), &local.arrival.keep) {
             (_, Some(keep)) if keep.waits_for_resume() => {
@@ -43,7 +43,7 @@ impl Task {
     }
 
     /// Holds a name without running it, and tells people.
-    pub(super) fn keep_as(&mut self, env: &mut Env, phase: Still, note: String) {
+    pub(crate) fn keep_as(&mut self, env: &mut Env, phase: Still, note: String) {
         let note = match self.local.as_deref() {
             Some(local) if *phase == Phase::Quarantined => self.why_held_back(local),
             _ => note,
@@ -60,7 +60,7 @@ impl Task {
     }
 
     /// Holds a name without running it.
-    pub(super) fn set_kept(&mut self, env: &mut Env, phase: Still, note: String) {
+    pub(crate) fn set_kept(&mut self, env: &mut Env, phase: Still, note: String) {
         let Some(local) = &mut self.local else { return };
         local.draft.note = limits::clipped(note, Claim::MAX_NOTE);
         local.doing = Doing::Kept(phase);
@@ -75,13 +75,13 @@ impl Task {
     }
 
     /// Keeps the name without running it.
-    pub(super) fn park(&mut self, env: &mut Env, until_resumed: bool, why: &str) {
+    pub(crate) fn park(&mut self, env: &mut Env, until_resumed: bool, why: &str) {
         self.heed();
         self.keep_as(env, Still::parked(until_resumed), why.to_owned());
     }
 
     /// Runs what is kept here, or has whoever can run it.
-    pub(super) fn unpark(&mut self, env: &mut Env) {
+    pub(crate) fn unpark(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         let (spec, version) = (local.spec.clone(), self.state_version(local));
         if self.may_take(env, &spec, version) {
@@ -100,7 +100,7 @@ impl Task {
     }
 
     /// Claims a parked task again. A suspect that is not put on trial runs all the same.
-    pub(super) fn unpark_for(&mut self, env: &mut Env, spec: Spec, purpose: Purpose) {
+    pub(crate) fn unpark_for(&mut self, env: &mut Env, spec: Spec, purpose: Purpose) {
         env.trials.waiting.remove(&self.name);
         if purpose == Purpose::Run && self.is_suspect(env) {
             self.edit(|local| local.draft.deaths.clear(local.draft.epoch.next()));
@@ -144,7 +144,7 @@ impl Task {
     }
 
     /// Somebody has checkpoints of a name that is kept for want of one.
-    pub(super) fn found_after_all(&mut self, env: &mut Env, headers: &[Header]) {
+    pub(crate) fn found_after_all(&mut self, env: &mut Env, headers: &[Header]) {
         if !self.is_lost(env) {
             return;
         }
@@ -157,7 +157,7 @@ impl Task {
     }
 
     /// A parked name whose holder is not the one to run it: offered as soon as somebody can.
-    pub(super) fn look_parked(&mut self, env: &mut Env) {
+    pub(crate) fn look_parked(&mut self, env: &mut Env) {
         if self.is_lost(env) {
             return self.look_lost(env);
         }
@@ -223,7 +223,7 @@ impl Task {
 
 impl Machine {
     /// Offers every kept name that waits for a node that can run it.
-    pub(super) fn touch_kept(&mut self) {
+    pub(crate) fn touch_kept(&mut self) {
         let kept =
             self.tasks.local_names(|local| matches!(local.doing, Doing::Kept(_) | Doing::Running));
         self.env.agenda.later.extend(kept);
@@ -231,7 +231,7 @@ impl Machine {
 }
 
 impl Env {
-    pub(super) fn tell_older(&mut self, name: &Name, newest: u32, older: &Header) {
+    pub(crate) fn tell_older(&mut self, name: &Name, newest: u32, older: &Header) {
         let what = format!(
             "continued from its last checkpoint of version {}: no live node reads version {newest}",
             older.state_version

@@ -4,25 +4,25 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::Env;
-use super::copies::Copies;
 use super::deliver::Gift;
-use super::doing::Doing;
 use super::keep::writing;
-use super::local::Local;
-use super::recover::transfer_time;
-use super::task::Task;
-use crate::rules::branch::{Ancestor, Header, Position, higher};
-use crate::rules::claim::Phase;
-use crate::rules::deaths;
-use crate::rules::ids::{RunId, SessionId};
-use crate::rules::io::{Action, Notice};
-use crate::rules::members::Peer;
-use crate::rules::message::{Message, Rejection};
+use crate::branch::{Ancestor, Header, Position, higher};
+use crate::claim::Phase;
+use crate::deaths;
+use crate::ids::{RunId, SessionId};
+use crate::io::{Action, Notice};
+use crate::machine::Env;
+use crate::machine::begin::recover::transfer_time;
+use crate::machine::copies::Copies;
+use crate::machine::doing::Doing;
+use crate::machine::local::Local;
+use crate::machine::task::Task;
+use crate::members::Peer;
+use crate::message::{Message, Rejection};
 
 /// The replicas of a task that is here.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Replicas {
+pub(crate) struct Replicas {
     /// Counts the target of a handover too, once that has a commit.
     pub copies: Copies,
     /// Their store has failed.
@@ -38,7 +38,7 @@ pub(super) struct Replicas {
 
 impl Replicas {
     /// Replicas that take what they are given: one that keeps nothing cannot be waited for.
-    pub(super) fn willing(&self) -> usize {
+    pub(crate) fn willing(&self) -> usize {
         self.copies.to.iter().filter(|to| !self.refused.contains(*to)).count()
     }
 
@@ -55,7 +55,7 @@ impl Replicas {
     }
 
     /// A session is gone, or has come: it may have lost what it had, and others may have room now.
-    pub(super) fn forget(&mut self, session: &SessionId) {
+    pub(crate) fn forget(&mut self, session: &SessionId) {
         self.copies.forget(session);
         self.refused.clear();
         self.slow.remove(session);
@@ -63,7 +63,7 @@ impl Replicas {
 }
 
 impl Task {
-    pub(super) fn on_committed(
+    pub(crate) fn on_committed(
         &mut self,
         env: &mut Env,
         header: Header,
@@ -96,7 +96,7 @@ impl Task {
     }
 
     /// The newest commit of a task goes to those that are to keep it.
-    pub(super) fn replicate_now(
+    pub(crate) fn replicate_now(
         &mut self,
         env: &mut Env,
         targets: Vec<SessionId>,
@@ -123,7 +123,7 @@ impl Task {
     /// The next `replicas` nodes of the name's rendezvous order. Cordoned ones, which may be the next to
     /// go, come after those that are up, then for a draining node those that are joining, and those that may be
     /// dead for all that it has heard, and before these those that do not answer. Whose store has failed comes last.
-    pub(super) fn replica_targets(&self, env: &Env) -> Vec<SessionId> {
+    pub(crate) fn replica_targets(&self, env: &Env) -> Vec<SessionId> {
         let outlasts = env.outlasting();
         let mut order = env.keepers_for(&self.name, |_, peer| outlasts(peer));
         let local = self.local.as_deref();
@@ -137,7 +137,7 @@ impl Task {
         order.into_iter().take(env.config.replicas).cloned().collect()
     }
 
-    pub(super) fn on_checkpoint_reply(
+    pub(crate) fn on_checkpoint_reply(
         &mut self,
         env: &mut Env,
         from: &SessionId,
@@ -188,7 +188,7 @@ impl Task {
 
     /// Every node that could keep the newest commit has refused: as where there is no other node, this one's
     /// own store has to do.
-    pub(super) fn nobody_keeps(&mut self, env: &mut Env) {
+    pub(crate) fn nobody_keeps(&mut self, env: &mut Env) {
         let targets = self.replica_targets(env);
         let Some(local) = &self.local else { return };
         let Some(latest) = &local.latest else { return };
@@ -201,7 +201,7 @@ impl Task {
 
     /// Whether the newest state of a task that this node has, or has let go of, outlasts it on its disk. Of one that
     /// has committed nothing yet that is the record of its run, which was given to the disk when it began.
-    pub(super) fn is_on_disk(&self, env: &Env) -> bool {
+    pub(crate) fn is_on_disk(&self, env: &Env) -> bool {
         let Some(local) = self.local.as_deref().filter(|_| env.config.durable) else {
             return false;
         };
@@ -210,7 +210,7 @@ impl Task {
     }
 
     /// Whether that is still being written, and nobody else has it.
-    pub(super) fn is_being_stored(&self, env: &Env, local: &Local) -> bool {
+    pub(crate) fn is_being_stored(&self, env: &Env, local: &Local) -> bool {
         let mine = local.phase().is_held() || *local.phase() == Phase::Released;
         let newest = self.newest_here(local);
         env.config.durable
@@ -220,7 +220,7 @@ impl Task {
     }
 
     /// The last commit of a task; or what is held here, where it has made none on this node.
-    pub(super) fn newest_here<'a>(&'a self, local: &'a Local) -> Option<&'a Header> {
+    pub(crate) fn newest_here<'a>(&'a self, local: &'a Local) -> Option<&'a Header> {
         let held = || self.held.get(&local.draft.run)?.best_from(local.prior.floor.as_ref());
         local.latest.as_ref().or_else(held)
     }
@@ -315,7 +315,7 @@ impl Task {
 
     /// These need keep no copy any more of what this checkpoint contains, itself included: none of them counts as a
     /// holder from now on.
-    pub(super) fn tell_obsolete(&mut self, env: &mut Env, old: Vec<SessionId>, header: &Header) {
+    pub(crate) fn tell_obsolete(&mut self, env: &mut Env, old: Vec<SessionId>, header: &Header) {
         for old in old {
             self.edit(|local| _ = local.replicas.copies.forget(&old));
             env.send(&old, Message::Obsolete { header: header.clone() });
@@ -323,7 +323,7 @@ impl Task {
     }
 
     /// Membership changed: commits go to other nodes from now on, the newest at once.
-    pub(super) fn look_replicas(&mut self, env: &mut Env) {
+    pub(crate) fn look_replicas(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         if !matches!(local.doing, Doing::Running | Doing::Kept(_) | Doing::Stopping(_)) {
             return;
@@ -404,7 +404,7 @@ impl Task {
     }
 
     /// My newest commit is on the disk, and there is no replica to wait for.
-    pub(super) fn stored_alone(&mut self, env: &mut Env, header: &Header) {
+    pub(crate) fn stored_alone(&mut self, env: &mut Env, header: &Header) {
         let Some(local) = &mut self.local else { return };
         if local.latest.as_ref() == Some(header)
             && local.replicas.copies.to.is_empty()

@@ -1,11 +1,11 @@
 //! Builds that cannot read a run's state or args: the run goes on where a build can, by itself, also after a rollback.
 
-use super::Env;
-use super::local::Local;
-use super::task::Task;
-use crate::rules::claim::{Claim, Spec, Unread, Want};
-use crate::rules::limits;
-use crate::rules::placement::Candidate;
+use crate::claim::{Claim, Spec, Unread, Want};
+use crate::limits;
+use crate::machine::Env;
+use crate::machine::local::Local;
+use crate::machine::task::Task;
+use crate::placement::Candidate;
 
 impl Task {
     /// The builds that are not to be given a run: they could not read it, and nobody has resumed it since.
@@ -15,7 +15,7 @@ impl Task {
     }
 
     /// Whether a node has the kind, reads this version of the state, and is not of a build that could not read the run.
-    pub(super) fn can_run_on(
+    pub(crate) fn can_run_on(
         &self,
         node: &Candidate<'_>,
         spec: &Spec,
@@ -26,13 +26,13 @@ impl Task {
 
     /// Whether this process remembers that it could not read a run: an owner of an older release does not
     /// pass on which builds could not, and would offer the run again and again.
-    pub(super) fn has_not_read(&self, spec: &Spec) -> bool {
+    pub(crate) fn has_not_read(&self, spec: &Spec) -> bool {
         let here = self.unread_here.as_ref();
         here.is_some_and(|(run, heeded)| *run == spec.run && !self.is_resumed(spec, *heeded))
     }
 
     /// Whether somebody has resumed a run after the order of this version.
-    pub(super) fn is_resumed(&self, spec: &Spec, heeded: u64) -> bool {
+    pub(crate) fn is_resumed(&self, spec: &Spec, heeded: u64) -> bool {
         self.desired.as_deref().is_some_and(|desired| {
             desired.run == spec.run && desired.want == Want::Run && desired.version > heeded
         })
@@ -40,7 +40,7 @@ impl Task {
 
     /// Remembers that this build could not read a run. Returns why it is parked: the first reason stands, whoever
     /// fails after that.
-    pub(super) fn note_unread(&mut self, env: &mut Env, why: String) -> String {
+    pub(crate) fn note_unread(&mut self, env: &mut Env, why: String) -> String {
         let revision = env.config.record.revision.clone();
         let known = self.desired.clone();
         let Some(local) = &mut self.local else { return why };
@@ -59,7 +59,7 @@ impl Task {
 
     /// Whether somebody has resumed a run that builds could not read. It begins now, and what they could not read is
     /// written anew.
-    pub(super) fn accepts_loss(&mut self) -> bool {
+    pub(crate) fn accepts_loss(&mut self) -> bool {
         let Some(local) = &self.local else { return false };
         let accepts =
             local.draft.unread.is_some() && self.is_resumed(&local.spec, local.draft.heeded);
@@ -71,7 +71,7 @@ impl Task {
     }
 
     /// What a task that is kept for another node waits for, for people.
-    pub(super) fn why_kept(&self, env: &Env, local: &Local) -> String {
+    pub(crate) fn why_kept(&self, env: &Env, local: &Local) -> String {
         match &local.draft.unread {
             Some(unread) => unread.why.clone(),
             None => self.why_no_node(env, &local.spec, self.state_version(local)),

@@ -8,13 +8,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::task::Task;
-use super::{Env, Machine};
-use crate::rules::branch::Header;
-use crate::rules::ids::{Kind, Name, RunId};
-use crate::rules::io::Action;
-use crate::rules::record::Versions;
-use crate::rules::time::Time;
+use crate::branch::Header;
+use crate::ids::{Kind, Name, RunId};
+use crate::io::Action;
+use crate::machine::task::Task;
+use crate::machine::{Env, Machine};
+use crate::record::Versions;
+use crate::time::Time;
 
 /// Between two looks at who is there.
 const LOOK: Duration = Duration::from_secs(1);
@@ -25,7 +25,7 @@ const MAX_RANGES: usize = 32;
 
 /// Which builds there are.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Revisions {
+pub(crate) struct Revisions {
     pub readers: Readers,
     /// When each revision was first seen, by the clocks of its nodes.
     pub revisions: BTreeMap<String, u64>,
@@ -33,7 +33,7 @@ pub(super) struct Revisions {
 
 /// What other nodes read, and when it was last known that they are there.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Readers {
+pub(crate) struct Readers {
     seen: BTreeMap<Kind, BTreeMap<(u32, u32), Time>>,
     /// What was last said of each kind.
     written: BTreeMap<Kind, u32>,
@@ -43,7 +43,7 @@ pub(super) struct Readers {
 }
 
 impl Readers {
-    pub(super) fn see(&mut self, now: Time, kind: &Kind, versions: Versions) {
+    pub(crate) fn see(&mut self, now: Time, kind: &Kind, versions: Versions) {
         if !self.seen.contains_key(kind) && self.seen.len() >= MAX_KINDS {
             return;
         }
@@ -54,8 +54,8 @@ impl Readers {
         }
     }
 
-    #[cfg(all(test, core_tests))]
-    pub(super) fn len(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn len(&self) -> usize {
         self.seen.len() + self.written.len() + self.pinned.len()
     }
 
@@ -78,7 +78,7 @@ impl Readers {
 
 impl Task {
     /// Remembers that something may be pinned.
-    pub(super) fn note_pins(&mut self, env: &mut Env, run: RunId) {
+    pub(crate) fn note_pins(&mut self, env: &mut Env, run: RunId) {
         let branches = self.held.get(&run);
         if branches.is_some_and(|branches| branches.pinned().next().is_some()) {
             env.versions.readers.pinned.insert(self.name.clone());
@@ -87,7 +87,7 @@ impl Task {
 
     /// Whether a node that is there, or was lately, cannot go on from the newest state of a task
     /// that is held here: a rollback would go back to what is pinned.
-    pub(super) fn is_one_way(&self, env: &Env) -> bool {
+    pub(crate) fn is_one_way(&self, env: &Env) -> bool {
         let Some(local) = self.local.as_deref().filter(|local| local.phase().is_held()) else {
             return false;
         };
@@ -96,7 +96,7 @@ impl Task {
     }
 
     /// Sends what is pinned of a task to those that keep its newest checkpoint, or get it.
-    pub(super) fn load_pins(&mut self, env: &mut Env) {
+    pub(crate) fn load_pins(&mut self, env: &mut Env) {
         for header in self.pins_of() {
             env.push(Action::Load { header });
         }
@@ -135,13 +135,13 @@ impl Task {
     }
 
     /// Whether a checkpoint is one of those.
-    pub(super) fn goes_along(&self, header: &Header) -> bool {
+    pub(crate) fn goes_along(&self, header: &Header) -> bool {
         self.pins_of().contains(header)
     }
 }
 
 impl Machine {
-    pub(super) fn tick_versions(&mut self) {
+    pub(crate) fn tick_versions(&mut self) {
         let now = self.env.now.at;
         if self.env.versions.readers.looked.is_some_and(|at| now.since(at) < LOOK) {
             return;
@@ -172,7 +172,7 @@ impl Machine {
 
 impl Env {
     /// Says which version each kind writes, where that has changed.
-    pub(super) fn look_readers(&mut self) {
+    pub(crate) fn look_readers(&mut self) {
         let now = self.now.at;
         for (_, peer) in self.members.iter().filter(|(_, peer)| peer.gone.is_none()) {
             for (kind, versions) in peer.record.iter().flat_map(|record| &record.kinds) {
@@ -195,7 +195,7 @@ impl Env {
 
     /// Whether anybody who lives, this node included, can go on from a version of a kind's state,
     /// now or when it takes tasks again.
-    pub(super) fn is_read(&self, kind: &Kind, version: u32) -> bool {
+    pub(crate) fn is_read(&self, kind: &Kind, version: u32) -> bool {
         let reads = |kinds: &BTreeMap<Kind, Versions>| {
             kinds.get(kind).is_some_and(|versions| versions.reads(version))
         };

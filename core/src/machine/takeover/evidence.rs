@@ -2,22 +2,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::conflict::Rivalry;
-use super::doing::Doing;
 use super::hearsay::Inquiry;
-use super::isolation::Isolation;
-use super::task::Task;
-use super::{Env, MAX_REVISIONS, Machine};
-use crate::rules::claim::Claim;
-use crate::rules::ids::{Name, SessionId};
-use crate::rules::io::{Gone, Notice};
-use crate::rules::message::Message;
-use crate::rules::record::{NodeRecord, NodeState};
-use crate::rules::time::Time;
+use crate::claim::Claim;
+use crate::ids::{Name, SessionId};
+use crate::io::{Gone, Notice};
+use crate::machine::conflict::Rivalry;
+use crate::machine::doing::Doing;
+use crate::machine::fence::isolation::Isolation;
+use crate::machine::task::Task;
+use crate::machine::{Env, MAX_REVISIONS, Machine};
+use crate::message::Message;
+use crate::record::{NodeRecord, NodeState};
+use crate::time::Time;
 
 /// Signs of other nodes beside their state, and the absence of signs.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Evidence {
+pub(crate) struct Evidence {
     /// Sessions whose address has refused this node since they were last heard: others were told.
     pub refused: BTreeSet<SessionId>,
     /// A process that lives and goes by the same name: a person was told.
@@ -29,7 +29,7 @@ pub(super) struct Evidence {
 }
 
 impl Machine {
-    pub(super) fn on_heard(
+    pub(crate) fn on_heard(
         &mut self,
         from: &SessionId,
         said: (NodeState, u64),
@@ -59,7 +59,7 @@ impl Machine {
     }
 
     /// A session's header says that these claims of it have stopped (Rule 2).
-    pub(super) fn released(&mut self, session: &SessionId, watermark: u64, listed: &[u64]) {
+    pub(crate) fn released(&mut self, session: &SessionId, watermark: u64, listed: &[u64]) {
         for name in self.env.known.claims.release(session, watermark, listed) {
             self.on(&name, |task, env| {
                 if task.claims.told_released(session) {
@@ -80,7 +80,7 @@ impl Machine {
         }
     }
 
-    pub(super) fn on_record(&mut self, of: &SessionId, record: NodeRecord) {
+    pub(crate) fn on_record(&mut self, of: &SessionId, record: NodeRecord) {
         // It has proved that it replaces the process before it (Rule 6).
         if let Some(old) = record.succeeds {
             let old = SessionId::new(of.node.clone(), old);
@@ -104,7 +104,7 @@ impl Machine {
         self.env.review_later();
     }
 
-    pub(super) fn on_claims(&mut self, of: &SessionId, changes: Vec<(Name, Option<Claim>)>) {
+    pub(crate) fn on_claims(&mut self, of: &SessionId, changes: Vec<(Name, Option<Claim>)>) {
         if *of == self.env.config.me {
             return;
         }
@@ -122,7 +122,7 @@ impl Machine {
         }
     }
 
-    pub(super) fn on_link_up(&mut self, with: &SessionId) {
+    pub(crate) fn on_link_up(&mut self, with: &SessionId) {
         // Its handshake is as fresh as an echoed datagram.
         if self.env.graves.buried.remove(with).is_some() {
             self.env.touch_all_of(with);
@@ -145,7 +145,7 @@ impl Machine {
         });
     }
 
-    pub(super) fn on_link_down(&mut self, with: &SessionId, refused: bool) {
+    pub(crate) fn on_link_down(&mut self, with: &SessionId, refused: bool) {
         let mut dead = self.env.members.link_broke(self.env.now.at, with);
         if !refused {
             if dead {
@@ -172,13 +172,13 @@ impl Machine {
     }
 
     /// Marks a session gone and looks at everything it held.
-    pub(super) fn gone(&mut self, session: &SessionId, why: Gone) {
+    pub(crate) fn gone(&mut self, session: &SessionId, why: Gone) {
         if self.env.members.mark_gone(self.env.now.at, session, why) {
             self.on_gone(session, why);
         }
     }
 
-    pub(super) fn on_gone(&mut self, session: &SessionId, why: Gone) {
+    pub(crate) fn on_gone(&mut self, session: &SessionId, why: Gone) {
         let announced = self.env.members.get(session).is_some_and(|peer| peer.announced);
         self.env.tell(Notice::PeerGone { session: session.clone(), why, announced });
         self.env.evidence.rivalries.remove(session);
@@ -193,7 +193,7 @@ impl Machine {
         }
     }
 
-    pub(super) fn on_back(&mut self, session: &SessionId) {
+    pub(crate) fn on_back(&mut self, session: &SessionId) {
         self.ask_again(session);
         if let Some(peer) = self.env.members.entry(session, self.env.now.at) {
             peer.announced = false;
@@ -206,7 +206,7 @@ impl Machine {
 
 impl Task {
     /// A session is gone: nobody waits for what it was to say, and what it holds counts no more.
-    pub(super) fn peer_gone(&mut self, env: &mut Env, session: &SessionId) {
+    pub(crate) fn peer_gone(&mut self, env: &mut Env, session: &SessionId) {
         let mut is_awaited = self.askers.remove(session);
         if self
             .end
@@ -260,7 +260,7 @@ impl Env {
 
     /// A record with the time at which its node was first seen with its revision: a process that
     /// was only restarted is no newer than the one before it.
-    pub(super) fn dated(&mut self, of: &SessionId, mut record: NodeRecord) -> NodeRecord {
+    pub(crate) fn dated(&mut self, of: &SessionId, mut record: NodeRecord) -> NodeRecord {
         // Sessions are in the order of their start: who goes back to an earlier revision is new with it.
         let before = self
             .members
@@ -279,7 +279,7 @@ impl Env {
     }
 
     /// Whether a revision was there before mine: a node of it that takes over from me undoes a deploy.
-    pub(super) fn is_older(&self, revision: &str) -> bool {
+    pub(crate) fn is_older(&self, revision: &str) -> bool {
         let own = &self.config.record;
         let first = |revision: &str| self.versions.revisions.get(revision).copied();
         let mine = first(&own.revision).map_or(own.since_ms, |first| first.min(own.since_ms));
@@ -287,7 +287,7 @@ impl Env {
     }
 
     /// Says that a session is there, once; not of one that is gone for good, whose last datagrams are late or recorded.
-    pub(super) fn announce(&mut self, session: &SessionId) {
+    pub(crate) fn announce(&mut self, session: &SessionId) {
         if let Some(peer) = self.members.entry(session, self.now.at)
             && peer.gone.is_none()
             && !std::mem::replace(&mut peer.announced, true)

@@ -1,17 +1,17 @@
 //! Who is gone, told to nodes that were not there to see it: gossip goes on speaking of the dead.
 
-use super::{Env, MAX_BURIED, Machine};
-use crate::rules::ids::SessionId;
-use crate::rules::io::{Action, Gone};
-use crate::rules::limits;
-use crate::rules::message::Message;
-use crate::rules::time::Time;
+use crate::ids::SessionId;
+use crate::io::{Action, Gone};
+use crate::limits;
+use crate::machine::{Env, MAX_BURIED, Machine};
+use crate::message::Message;
+use crate::time::Time;
 
 /// Goodbyes told when a link comes up, the latest: those of an hour of the busiest deploys.
 const MAX_TOLD: usize = 1024;
 
 impl Machine {
-    pub(super) fn on_told_gone(&mut self, sessions: Vec<(SessionId, Gone)>) {
+    pub(crate) fn on_told_gone(&mut self, sessions: Vec<(SessionId, Gone)>) {
         for (session, why) in sessions.into_iter().take(limits::LISTED) {
             if is_told(why)
                 && !self.env.is_buried(&session)
@@ -22,7 +22,7 @@ impl Machine {
         }
     }
 
-    pub(super) fn on_buried(&mut self, sessions: Vec<SessionId>) {
+    pub(crate) fn on_buried(&mut self, sessions: Vec<SessionId>) {
         for session in sessions.into_iter().take(MAX_BURIED) {
             if session != self.env.config.me
                 // Half of the graves are for those that this node has seen die.
@@ -38,7 +38,7 @@ impl Machine {
 impl Env {
     /// Tells a peer whose link has come up which sessions have left, were superseded, died before this
     /// node's eyes, or are buried (Rule 24).
-    pub(super) fn tell_gone(&mut self, to: &SessionId) {
+    pub(crate) fn tell_gone(&mut self, to: &SessionId) {
         let mut gone: Vec<(Time, SessionId, Gone)> = Vec::new();
         for (session, peer) in self.members.iter() {
             if let Some((why, at)) = peer.gone.filter(|(why, _)| is_told(*why)) {
@@ -71,7 +71,7 @@ impl Env {
     }
 
     /// What is known here of the end of a session that somebody does not hear.
-    pub(super) fn end_of(&self, session: &SessionId) -> Option<Message> {
+    pub(crate) fn end_of(&self, session: &SessionId) -> Option<Message> {
         if self.is_buried(session) {
             return Some(Message::Buried { sessions: vec![session.clone()] });
         }

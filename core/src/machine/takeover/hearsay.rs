@@ -7,12 +7,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Env, Machine};
-use crate::rules::ids::SessionId;
-use crate::rules::limits;
-use crate::rules::members::Peer;
-use crate::rules::message::{Message, Said};
-use crate::rules::time::Time;
+use crate::ids::SessionId;
+use crate::limits;
+use crate::machine::{Env, Machine};
+use crate::members::Peer;
+use crate::message::{Message, Said};
+use crate::time::Time;
 
 /// Peers asked at a time about a session that nobody is known to hear.
 const ASKED: usize = 3;
@@ -23,7 +23,7 @@ const MAX_RELEASED: usize = limits::OF_ONE;
 
 /// Whom to ask next, and when.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Inquiry {
+pub(crate) struct Inquiry {
     asked: Time,
     /// The last peer that was asked.
     last: Option<SessionId>,
@@ -33,7 +33,7 @@ pub(super) struct Inquiry {
 
 impl Machine {
     /// Passes on what is known of sessions that a peer does not hear.
-    pub(super) fn on_unheard(&mut self, from: &SessionId, sessions: &[SessionId]) {
+    pub(crate) fn on_unheard(&mut self, from: &SessionId, sessions: &[SessionId]) {
         let lately = self.env.now.at.back(self.env.config.timing.silence_floor);
         let known = |peer: &&Peer| peer.version > 0 && peer.gone.is_none() && peer.said >= lately;
         let mut said = Vec::new();
@@ -63,7 +63,7 @@ impl Machine {
 
     /// Takes in what somebody else hears of sessions that are known here. It says nothing of whether
     /// they live.
-    pub(super) fn on_hearsay(&mut self, from: &SessionId, said: Vec<Said>) {
+    pub(crate) fn on_hearsay(&mut self, from: &SessionId, said: Vec<Said>) {
         for mut said in said.into_iter().take(MAX_SESSIONS) {
             let session = said.session;
             if self.env.members.get(&session).is_none() {
@@ -85,7 +85,7 @@ impl Machine {
 
 impl Env {
     /// Asks about the sessions that are not heard.
-    pub(super) fn tick_inquiry(&mut self) {
+    pub(crate) fn tick_inquiry(&mut self) {
         let now = self.now.at;
         if now.since(self.evidence.inquiry.asked) < self.config.timing.gossip_interval {
             return;
@@ -119,7 +119,7 @@ impl Env {
             self.send(&to, Message::Unheard { sessions });
         }
     }
-    pub(super) fn is_linked(&self, session: &SessionId) -> bool {
+    pub(crate) fn is_linked(&self, session: &SessionId) -> bool {
         self.members.get(session).is_some_and(|peer| peer.linked)
     }
 }

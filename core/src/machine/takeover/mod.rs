@@ -1,22 +1,28 @@
 //! Who takes a name whose owner is gone, and when (Rules 5 to 7, 13, 24).
 
+pub(crate) mod evidence;
+pub(crate) mod goodbyes;
+pub(crate) mod hearsay;
+pub(crate) mod overlap;
+pub(crate) mod reason;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::local::Purpose;
-use super::task::Task;
-use super::{Env, MAX_BURIED, Machine, TICK};
-use crate::rules::claim::{Claim, Phase, Want};
-use crate::rules::ids::SessionId;
-use crate::rules::io::{Cause, Gone, Notice};
-use crate::rules::mode::Mode;
-use crate::rules::placement;
-use crate::rules::record::{NodeRecord, NodeState};
-use crate::rules::time::Time;
+use crate::claim::{Claim, Phase, Want};
+use crate::ids::SessionId;
+use crate::io::{Cause, Gone, Notice};
+use crate::machine::local::Purpose;
+use crate::machine::task::Task;
+use crate::machine::{Env, MAX_BURIED, Machine, TICK};
+use crate::mode::Mode;
+use crate::placement;
+use crate::record::{NodeRecord, NodeState};
+use crate::time::Time;
 
 /// Sessions whose claims are void here (Rule 24).
 #[derive(Clone, Debug)]
-pub(super) struct Graves {
+pub(crate) struct Graves {
     /// Since when.
     pub buried: BTreeMap<SessionId, Time>,
     /// What those were able to do: gossip says that once, and one that was only cut off comes back.
@@ -26,14 +32,14 @@ pub(super) struct Graves {
 }
 
 impl Graves {
-    pub(super) const fn new(looked: Time) -> Self {
+    pub(crate) const fn new(looked: Time) -> Self {
         Self { buried: BTreeMap::new(), epitaphs: BTreeMap::new(), looked }
     }
 }
 
 impl Task {
     /// Nobody alive holds a name that has not ended: is it this node's turn?
-    pub(super) fn look_takeover(&mut self, env: &mut Env) {
+    pub(crate) fn look_takeover(&mut self, env: &mut Env) {
         if env.said.state == NodeState::Cordoned {
             return self.tell_unclaimed(env);
         }
@@ -120,7 +126,7 @@ impl Task {
     }
 
     /// The highest claim of a name nobody alive holds, since when, and why.
-    pub(super) fn vacant(&self, env: &Env) -> Option<(Claim, Time, Cause)> {
+    pub(crate) fn vacant(&self, env: &Env) -> Option<(Claim, Time, Cause)> {
         let claims = || {
             let claims = self.claims.iter();
             claims.filter(|c| c.phase != Phase::Superseded && !env.is_buried(&c.session))
@@ -211,7 +217,7 @@ impl Task {
     }
 
     /// The mode under which a name is taken: the owner's, or, where that has let go of it, this node's own.
-    pub(super) fn mode_for(&self, env: &Env, top: &Claim) -> Mode {
+    pub(crate) fn mode_for(&self, env: &Env, top: &Claim) -> Mode {
         let own = || self.spec_of(top.run).map(|spec| env.config.mode_of(&spec.kind));
         if top.phase.is_held() { top.terms.mode } else { own().unwrap_or(top.terms.mode) }
     }
@@ -224,7 +230,7 @@ impl Task {
     }
 
     /// Notes when a name was first seen free, for the ranks to count from.
-    pub(super) fn look_free(&mut self, env: &mut Env) {
+    pub(crate) fn look_free(&mut self, env: &mut Env) {
         let free = self.claims.owner().is_some_and(|owner| owner.phase.is_free());
         if free {
             let now = env.now.at;
@@ -280,12 +286,12 @@ impl Task {
 }
 
 impl Env {
-    pub(super) fn is_buried(&self, session: &SessionId) -> bool {
+    pub(crate) fn is_buried(&self, session: &SessionId) -> bool {
         self.graves.buried.contains_key(session)
     }
 
     /// Voids a dead session's claims (Rule 24).
-    pub(super) fn bury(&mut self, session: &SessionId) {
+    pub(crate) fn bury(&mut self, session: &SessionId) {
         self.graves.buried.insert(session.clone(), self.now.at);
         if let Some(record) = self.members.get(session).and_then(|peer| peer.record.clone()) {
             self.graves.epitaphs.insert(session.clone(), record);
@@ -298,7 +304,7 @@ impl Env {
 
 impl Machine {
     /// Forgets a session of which nothing was ever known but what others say.
-    pub(super) fn forget_session(&mut self, session: &SessionId) {
+    pub(crate) fn forget_session(&mut self, session: &SessionId) {
         self.env.members.forget(session);
         self.env.evidence.refused.remove(session);
         self.env.evidence.rivalries.remove(session);
@@ -316,7 +322,7 @@ impl Machine {
     }
 
     /// Buries those of the gone whose names are all settled elsewhere, and forgets old graves.
-    pub(super) fn tick_burials(&mut self) {
+    pub(crate) fn tick_burials(&mut self) {
         let timing = &self.env.config.timing;
         let (grace, memory) = (timing.dead_node_grace, timing.tombstone_retention);
         let now = self.env.now.at;

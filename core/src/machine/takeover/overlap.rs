@@ -5,12 +5,12 @@
 
 use std::time::Duration;
 
-use super::doing::Doing;
-use super::local::Purpose;
-use super::task::Task;
-use super::{Env, Machine};
-use crate::rules::ids::Name;
-use crate::rules::time::Time;
+use crate::ids::Name;
+use crate::machine::doing::Doing;
+use crate::machine::local::Purpose;
+use crate::machine::task::Task;
+use crate::machine::{Env, Machine};
+use crate::time::Time;
 
 /// The least time between two expected crashes. Peers cannot tell closer crashes apart.
 const MIN_SPACING: Duration = Duration::from_millis(300);
@@ -18,7 +18,7 @@ const MIN_SPACING: Duration = Duration::from_millis(300);
 impl Machine {
     /// Starts the next suspect before the present trial has ended, if the suspects that wait would otherwise run out of
     /// time.
-    pub(super) fn overlap_trial(&mut self) {
+    pub(crate) fn overlap_trial(&mut self) {
         let Some(previous) = self.env.trials.expected else { return };
         let Some(name) = self.next_suspect() else { return };
         let Some(task) = self.tasks.get(&name) else { return };
@@ -46,7 +46,7 @@ impl Machine {
     }
 
     /// Passes the trial to the suspect that started early, when its turn has come.
-    pub(super) fn pass_trial_on(&mut self) {
+    pub(crate) fn pass_trial_on(&mut self) {
         while let Some((name, turn)) = self.env.trials.early.front().cloned() {
             if self.env.now.at < turn {
                 return self.env.alarm(&name, turn);
@@ -72,7 +72,7 @@ impl Task {
 
 impl Env {
     /// Has [`Machine::pass_trial_on`] called if it is this task's turn.
-    pub(super) fn note_turn(&mut self, name: &Name) {
+    pub(crate) fn note_turn(&mut self, name: &Name) {
         let next: Option<&(Name, Time)> = self.trials.early.front();
         match next.filter(|(next, _)| next == name) {
             Some((_, turn)) if self.now.at < *turn => self.alarm(name, *turn),

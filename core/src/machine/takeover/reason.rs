@@ -1,15 +1,15 @@
 //! Why a task starts here, where its cause alone leaves that open.
 
-use super::Env;
-use super::local::Local;
-use super::task::Task;
-use crate::rules::io::{Cause, Gone};
-use crate::rules::reason::StartReason;
-use crate::rules::record::NodeState;
+use crate::io::{Cause, Gone};
+use crate::machine::Env;
+use crate::machine::local::Local;
+use crate::machine::task::Task;
+use crate::reason::StartReason;
+use crate::record::NodeState;
 
 impl Task {
     /// None where the cause says it all, or nothing more is known.
-    pub(super) fn start_reason(&self, env: &Env, local: &Local) -> Option<StartReason> {
+    pub(crate) fn start_reason(&self, env: &Env, local: &Local) -> Option<StartReason> {
         if local.arrival.resumed.is_some() {
             return Some(StartReason::Resumed);
         }

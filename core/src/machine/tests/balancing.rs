@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::world::{Disk, Fate, Fault, Setup, World, name};
-use crate::rules::claim::{Claim, Phase, Want};
-use crate::rules::ids::{NodeId, SessionId};
-use crate::rules::io::{CallError, Event, Notice};
-use crate::rules::lease::Epoch;
-use crate::rules::message::{Message, Question, Refusal};
-use crate::rules::nodes::Nodes;
-use crate::rules::placement::Rebalancing;
+use crate::claim::{Claim, Phase, Want};
+use crate::ids::{NodeId, SessionId};
+use crate::io::{CallError, Event, Notice};
+use crate::lease::Epoch;
+use crate::message::{Message, Question, Refusal};
+use crate::nodes::Nodes;
+use crate::placement::Rebalancing;
 
 const S: Duration = Duration::from_secs(1);
 const HOW: Rebalancing = Rebalancing { at_once: 2, min_stay: Duration::from_secs(20) };

@@ -4,20 +4,20 @@ use std::time::Duration;
 
 use super::rules_claims::short;
 use super::world::{Disk, MS, Setup, World, name};
-use crate::rules::claim::{Phase, Want};
-use crate::rules::ids::SessionId;
-use crate::rules::io::{Event, Notice};
-use crate::rules::machine::agenda::Agenda;
-use crate::rules::machine::env::Outbox;
-use crate::rules::machine::evidence::Evidence;
-use crate::rules::machine::holding::Numbers;
-use crate::rules::machine::knowledge::Known;
-use crate::rules::machine::standstill::Pulse;
-use crate::rules::machine::takeover::Graves;
-use crate::rules::machine::task::Task;
-use crate::rules::machine::versions::Revisions;
-use crate::rules::machine::{Env, Machine};
-use crate::rules::time::Time;
+use crate::claim::{Phase, Want};
+use crate::ids::SessionId;
+use crate::io::{Event, Notice};
+use crate::machine::agenda::Agenda;
+use crate::machine::env::Outbox;
+use crate::machine::fence::standstill::Pulse;
+use crate::machine::holding::Numbers;
+use crate::machine::knowledge::Known;
+use crate::machine::run::versions::Revisions;
+use crate::machine::takeover::Graves;
+use crate::machine::takeover::evidence::Evidence;
+use crate::machine::task::Task;
+use crate::machine::{Env, Machine};
+use crate::time::Time;
 
 const S: Duration = Duration::from_secs(1);
 

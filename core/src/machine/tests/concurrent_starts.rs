@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::world::{MS, World, name};
-use crate::rules::ids::SessionId;
-use crate::rules::placement::rendezvous;
+use crate::ids::SessionId;
+use crate::placement::rendezvous;
 
 const S: Duration = Duration::from_secs(1);
 const TASK: &str = "a";

@@ -13,18 +13,18 @@ use uuid::Uuid;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::world::name;
-use crate::rules::claim::{Claim, Spec};
-use crate::rules::ids::{Kind, NodeId, RunId, SessionId};
-use crate::rules::io::{Action, CallError, Cause, Event, Now};
-use crate::rules::machine::local::Purpose;
-use crate::rules::machine::task::Task;
-use crate::rules::machine::{Env, Machine, MachineConfig, OnLostState};
-use crate::rules::message::{Answer, Message, Past, Verdict};
-use crate::rules::mode::{Mode, Voters};
-use crate::rules::placement::Strategy;
-use crate::rules::record::{NodeRecord, NodeState, Versions};
-use crate::rules::time::Time;
-use crate::rules::timing::Timing;
+use crate::claim::{Claim, Spec};
+use crate::ids::{Kind, NodeId, RunId, SessionId};
+use crate::io::{Action, CallError, Cause, Event, Now};
+use crate::machine::local::Purpose;
+use crate::machine::task::Task;
+use crate::machine::{Env, Machine, MachineConfig, OnLostState};
+use crate::message::{Answer, Message, Past, Verdict};
+use crate::mode::{Mode, Voters};
+use crate::placement::Strategy;
+use crate::record::{NodeRecord, NodeState, Versions};
+use crate::time::Time;
+use crate::timing::Timing;
 
 /// More than this in one case means that messages go on without end.
 const MAX_STATES: usize = 1_000_000;

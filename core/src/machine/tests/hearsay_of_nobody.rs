@@ -6,14 +6,14 @@ use uuid::Uuid;
 
 use super::rules_claims::short;
 use super::world::{Setup, World, name};
-use crate::rules::claim::{Claim, Phase};
-use crate::rules::ids::{NodeId, SessionId};
-use crate::rules::io::{Event, Gone};
-use crate::rules::members::Members;
-use crate::rules::message::{Answer, Message, Past, Verdict};
-use crate::rules::record::NodeState;
-use crate::rules::time::Time;
-use crate::rules::timing::Timing;
+use crate::claim::{Claim, Phase};
+use crate::ids::{NodeId, SessionId};
+use crate::io::{Event, Gone};
+use crate::members::Members;
+use crate::message::{Answer, Message, Past, Verdict};
+use crate::record::NodeState;
+use crate::time::Time;
+use crate::timing::Timing;
 
 const S: Duration = Duration::from_secs(1);
 const START: Time = Time::from_micros(1_000_000_000);

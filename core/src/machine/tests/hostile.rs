@@ -7,16 +7,16 @@ use proptest::prelude::*;
 use proptest::strategy::Union;
 
 use super::world::World;
-use crate::rules::branch::{Ancestor, Header, Position};
-use crate::rules::claim::{Claim, Phase, Spec, Want};
-use crate::rules::ids::{Kind, Name, RunId, SessionId};
-use crate::rules::io::{Action, CallError, Cause, Event, Gone, Now, Stop};
-use crate::rules::laws::{claim, desired, name, phase, run, session};
-use crate::rules::lease::Epoch;
-use crate::rules::machine::Machine;
-use crate::rules::machine::task::Task;
-use crate::rules::message::{Answer, Message, Past, Question, Refusal, Rejection, Said, Verdict};
-use crate::rules::record::NodeState;
+use crate::branch::{Ancestor, Header, Position};
+use crate::claim::{Claim, Phase, Spec, Want};
+use crate::ids::{Kind, Name, RunId, SessionId};
+use crate::io::{Action, CallError, Cause, Event, Gone, Now, Stop};
+use crate::laws::{claim, desired, name, phase, run, session};
+use crate::lease::Epoch;
+use crate::machine::Machine;
+use crate::machine::task::Task;
+use crate::message::{Answer, Message, Past, Question, Refusal, Rejection, Said, Verdict};
+use crate::record::NodeState;
 
 fn epoch() -> impl Strategy<Value = Epoch> {
     prop_oneof![0..6u64, Just(u64::MAX - 1), Just(u64::MAX), any::<u64>()].prop_map(Epoch)
@@ -501,7 +501,7 @@ fn a_goodbye_that_another_relays_does_not_outweigh_what_is_heard_of_its_writer()
 fn one_peer_cannot_stand_for_two_observers_of_a_death() {
     let (mut machine, now, nodes) = machine();
     let me = machine.env.config.me.clone();
-    let third = SessionId::new(crate::rules::ids::NodeId::new("n9").unwrap(), uuid::Uuid::max());
+    let third = SessionId::new(crate::ids::NodeId::new("n9").unwrap(), uuid::Uuid::max());
     let others: Vec<SessionId> = nodes.into_iter().filter(|node| *node != me).collect();
     let up = |of: &SessionId| Event::Heard {
         from: of.clone(),

@@ -15,13 +15,13 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
 use super::world::{Disk, MS, Noise, Setup, World, name};
-use crate::rules::claim::{Phase, Want};
-use crate::rules::ids::{Name, RunId, SessionId};
-use crate::rules::io::Event;
-use crate::rules::machine::OnLostState;
-use crate::rules::record::NodeState;
-use crate::rules::time::Time;
-use crate::rules::timing::Timing;
+use crate::claim::{Phase, Want};
+use crate::ids::{Name, RunId, SessionId};
+use crate::io::Event;
+use crate::machine::OnLostState;
+use crate::record::NodeState;
+use crate::time::Time;
+use crate::timing::Timing;
 
 const S: Duration = Duration::from_secs(1);
 const TASKS: [&str; 4] = ["a", "b", "c", "d"];
@@ -365,7 +365,7 @@ fn template(made: &mut Templates, seed: u64) -> (World, Vec<SessionId>) {
 /// HANDOVER_RUNS records and compares more seeds than are committed.
 #[test]
 fn machines_decide_as_recorded() {
-    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../../src/core/machine/tests/decisions.txt");
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/src/machine/tests/decisions.txt");
     let one = std::env::var("HANDOVER_SEED").ok().and_then(|seed| seed.parse::<u64>().ok());
     let mut templates = BTreeMap::new();
     let mut decided = String::new();

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use super::world::{MS, Setup, World};
-use crate::rules::ids::SessionId;
-use crate::rules::io::{Event, Notice};
-use crate::rules::mode::Mode;
+use crate::ids::SessionId;
+use crate::io::{Event, Notice};
+use crate::mode::Mode;
 
 const S: Duration = Duration::from_secs(1);
 /// The presets'.

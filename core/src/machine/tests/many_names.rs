@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::world::{MS, Setup, World, name};
-use crate::rules::ids::SessionId;
+use crate::ids::SessionId;
 
 const S: Duration = Duration::from_secs(1);
 

@@ -54,9 +54,9 @@ mod world;
 use super::local::Local;
 use super::task::Task;
 use super::{Machine, Needs, Own};
-use crate::rules::claim::{Claim, Spec};
-use crate::rules::ids::{Name, SessionId};
-use crate::rules::lease::Epoch;
+use crate::claim::{Claim, Spec};
+use crate::ids::{Name, SessionId};
+use crate::lease::Epoch;
 
 /// Looks that tests take inside.
 impl Machine {

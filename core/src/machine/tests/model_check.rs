@@ -7,9 +7,9 @@ use std::time::Instant;
 use stateright::{Checker, HasDiscoveries, Model};
 
 use super::model::{Bound, Fault, story};
+use crate::mode::Mode;
 #[cfg(debug_assertions)]
 use crate::planted::Bug;
-use crate::rules::mode::Mode;
 
 /// Explores all of a bound. Returns what of the sometimes was found.
 fn check(bound: Bound) -> Vec<&'static str> {

@@ -6,10 +6,10 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use super::world::{MS, World, name};
-use crate::rules::claim::{Phase, Spec, Want};
-use crate::rules::ids::{Kind, RunId};
-use crate::rules::io::Event;
-use crate::rules::message::Message;
+use crate::claim::{Phase, Spec, Want};
+use crate::ids::{Kind, RunId};
+use crate::io::Event;
+use crate::message::Message;
 
 const S: Duration = Duration::from_secs(1);
 

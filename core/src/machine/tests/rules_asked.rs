@@ -7,10 +7,10 @@ use bytes::Bytes;
 
 use super::rules_claims::{claim, publish, run, short};
 use super::world::{Setup, World, name};
-use crate::rules::claim::{Claim, Phase};
-use crate::rules::ids::SessionId;
-use crate::rules::io::{Event, Outcome};
-use crate::rules::message::{Answer, Message, Past, Verdict};
+use crate::claim::{Claim, Phase};
+use crate::ids::SessionId;
+use crate::io::{Event, Outcome};
+use crate::message::{Answer, Message, Past, Verdict};
 
 const S: Duration = Duration::from_secs(1);
 

@@ -6,13 +6,13 @@ use bytes::Bytes;
 
 use super::rules_claims::short;
 use super::world::{Disk, Fate, Fault, MS, Setup, World, name};
-use crate::rules::branch::{Header, Position};
-use crate::rules::claim::{Claim, Want};
-use crate::rules::ids::SessionId;
-use crate::rules::io::{Action, Event, Notice, Stuck};
-use crate::rules::lease::Epoch;
-use crate::rules::message::{Message, Rejection};
-use crate::rules::record::NodeState;
+use crate::branch::{Header, Position};
+use crate::claim::{Claim, Want};
+use crate::ids::SessionId;
+use crate::io::{Action, Event, Notice, Stuck};
+use crate::lease::Epoch;
+use crate::message::{Message, Rejection};
+use crate::record::NodeState;
 
 const S: Duration = Duration::from_secs(1);
 

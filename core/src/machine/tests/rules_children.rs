@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use super::rules_claims::short;
 use super::world::{Setup, World, name};
-use crate::rules::claim::{Phase, Want};
-use crate::rules::family::{self, Bond};
-use crate::rules::ids::SessionId;
+use crate::claim::{Phase, Want};
+use crate::family::{self, Bond};
+use crate::ids::SessionId;
 
 const S: Duration = Duration::from_secs(1);
 

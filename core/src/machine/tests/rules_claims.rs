@@ -6,14 +6,14 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use super::world::{MS, Setup, World, name};
-use crate::rules::claim::{Claim, Phase};
-use crate::rules::deaths::Deaths;
-use crate::rules::ids::{NodeId, RunId, SessionId};
-use crate::rules::io::{Event, Notice};
-use crate::rules::lease::Epoch;
-use crate::rules::message::Message;
-use crate::rules::mode::Terms;
-use crate::rules::timing::Timing;
+use crate::claim::{Claim, Phase};
+use crate::deaths::Deaths;
+use crate::ids::{NodeId, RunId, SessionId};
+use crate::io::{Event, Notice};
+use crate::lease::Epoch;
+use crate::message::Message;
+use crate::mode::Terms;
+use crate::timing::Timing;
 
 const S: Duration = Duration::from_secs(1);
 

@@ -6,12 +6,12 @@ use uuid::Uuid;
 
 use super::rules_claims::{publish, short};
 use super::world::{Disk, MS, Setup, World, name};
-use crate::rules::claim::{Claim, Phase, Spec, Want};
-use crate::rules::ids::{NodeId, SessionId};
-use crate::rules::io::{Event, Notice};
-use crate::rules::lease::Epoch;
-use crate::rules::message::Message;
-use crate::rules::record::NodeState;
+use crate::claim::{Claim, Phase, Spec, Want};
+use crate::ids::{NodeId, SessionId};
+use crate::io::{Event, Notice};
+use crate::lease::Epoch;
+use crate::message::Message;
+use crate::record::NodeState;
 
 const S: Duration = Duration::from_secs(1);
 const PARKED: Phase = Phase::Parked { until_resumed: false };

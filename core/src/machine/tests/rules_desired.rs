@@ -6,11 +6,11 @@ use uuid::Uuid;
 
 use super::rules_claims::short;
 use super::world::{Disk, Fate, Fault, MS, Setup, World, name};
-use crate::rules::claim::{Desired, Phase, Want};
-use crate::rules::ids::{NodeId, RunId, SessionId};
-use crate::rules::io::{Action, CallError, Event, Notice};
-use crate::rules::message::Message;
-use crate::rules::placement;
+use crate::claim::{Desired, Phase, Want};
+use crate::ids::{NodeId, RunId, SessionId};
+use crate::io::{Action, CallError, Event, Notice};
+use crate::message::Message;
+use crate::placement;
 
 const S: Duration = Duration::from_secs(1);
 

@@ -7,16 +7,16 @@ use uuid::Uuid;
 
 use super::rules_claims::{publish, run, short};
 use super::world::{Disk, MS, Setup, World, name};
-use crate::rules::claim::{Claim, Phase, Want};
-use crate::rules::ids::{NodeId, SessionId};
-use crate::rules::io::{Event, Notice};
-use crate::rules::lease::Epoch;
-use crate::rules::machine::doing::Doing;
-use crate::rules::message::Message;
-use crate::rules::record::NodeState;
-use crate::rules::stored::StoredEnd;
-use crate::rules::time::Time;
-use crate::rules::timing::Timing;
+use crate::claim::{Claim, Phase, Want};
+use crate::ids::{NodeId, SessionId};
+use crate::io::{Event, Notice};
+use crate::lease::Epoch;
+use crate::machine::doing::Doing;
+use crate::message::Message;
+use crate::record::NodeState;
+use crate::stored::StoredEnd;
+use crate::time::Time;
+use crate::timing::Timing;
 
 const S: Duration = Duration::from_secs(1);
 

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use super::world::{Disk, MS, Setup, Stretch, World, name};
-use crate::rules::claim::Phase;
-use crate::rules::ids::SessionId;
-use crate::rules::io::{CallError, Event, Notice};
-use crate::rules::message::Message;
-use crate::rules::mode::Mode;
-use crate::rules::record::NodeState;
-use crate::rules::time::Time;
-use crate::rules::timing::Timing;
+use crate::claim::Phase;
+use crate::ids::SessionId;
+use crate::io::{CallError, Event, Notice};
+use crate::message::Message;
+use crate::mode::Mode;
+use crate::record::NodeState;
+use crate::time::Time;
+use crate::timing::Timing;
 
 const S: Duration = Duration::from_secs(1);
 /// The presets'.

@@ -8,13 +8,13 @@ use uuid::Uuid;
 use super::rules_checkpoints::{acknowledged, is_checkpoint};
 use super::rules_claims::{publish, short};
 use super::world::{Disk, Fate, Fault, MS, Setup, World, name};
-use crate::rules::branch::{Header, Position};
-use crate::rules::claim::{Claim, Phase, Want};
-use crate::rules::ids::{NodeId, SessionId};
-use crate::rules::io::{Event, Notice};
-use crate::rules::machine::OnLostState;
-use crate::rules::message::Message;
-use crate::rules::mode::Mode;
+use crate::branch::{Header, Position};
+use crate::claim::{Claim, Phase, Want};
+use crate::ids::{NodeId, SessionId};
+use crate::io::{Event, Notice};
+use crate::machine::OnLostState;
+use crate::message::Message;
+use crate::mode::Mode;
 
 const S: Duration = Duration::from_secs(1);
 

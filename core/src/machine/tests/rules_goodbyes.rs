@@ -6,14 +6,14 @@ use uuid::Uuid;
 
 use super::rules_claims::short;
 use super::world::{Disk, MS, Setup, World, name};
-use crate::rules::claim::Phase;
-use crate::rules::ids::{NodeId, SessionId};
-use crate::rules::io::{Cause, Event, Gone, Notice};
-use crate::rules::members::Members;
-use crate::rules::message::Message;
-use crate::rules::record::NodeState;
-use crate::rules::time::Time;
-use crate::rules::timing::Timing;
+use crate::claim::Phase;
+use crate::ids::{NodeId, SessionId};
+use crate::io::{Cause, Event, Gone, Notice};
+use crate::members::Members;
+use crate::message::Message;
+use crate::record::NodeState;
+use crate::time::Time;
+use crate::timing::Timing;
 
 const S: Duration = Duration::from_secs(1);
 const START: Time = Time::from_micros(1_000_000_000);

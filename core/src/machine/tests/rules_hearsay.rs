@@ -5,14 +5,14 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use super::world::{Disk, MS, Setup, World, name};
-use crate::rules::claim::Phase;
-use crate::rules::ids::{NodeId, SessionId};
-use crate::rules::io::{Event, Notice};
-use crate::rules::members::Members;
-use crate::rules::message::{Message, Said};
-use crate::rules::record::NodeState;
-use crate::rules::time::Time;
-use crate::rules::timing::Timing;
+use crate::claim::Phase;
+use crate::ids::{NodeId, SessionId};
+use crate::io::{Event, Notice};
+use crate::members::Members;
+use crate::message::{Message, Said};
+use crate::record::NodeState;
+use crate::time::Time;
+use crate::timing::Timing;
 
 const S: Duration = Duration::from_secs(1);
 const START: Time = Time::from_micros(1_000_000_000);

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use super::rules_claims::{session, short};
 use super::world::{Disk, MS, Setup, World, name};
-use crate::rules::claim::{Phase, Want};
-use crate::rules::ids::SessionId;
-use crate::rules::io::{CallError, Event, Notice};
-use crate::rules::message::{Message, Refusal};
-use crate::rules::record::NodeState;
+use crate::claim::{Phase, Want};
+use crate::ids::SessionId;
+use crate::io::{CallError, Event, Notice};
+use crate::message::{Message, Refusal};
+use crate::record::NodeState;
 
 const S: Duration = Duration::from_secs(1);
 
@@ -82,7 +82,7 @@ fn a_node_joins_across_a_bridge() {
     let a = world.boot("n0", Setup::default(), Disk::default());
     let b = world.boot("n1", Setup::default(), Disk::default());
     world.run_for(S * 5);
-    let far = SessionId::new(crate::rules::ids::NodeId::new("n2").unwrap(), a.nonce);
+    let far = SessionId::new(crate::ids::NodeId::new("n2").unwrap(), a.nonce);
     world.cut_both(&a, &far);
     let c = world.boot("n2", Setup::default(), Disk::default());
     world.run_for(S * 15);

@@ -5,10 +5,10 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::world::{MS, Setup, World, name};
-use crate::rules::claim::{Phase, Spec};
-use crate::rules::ids::{Kind, RunId, SessionId};
-use crate::rules::io::{CallError, Event};
-use crate::rules::message::{Message, Refusal};
+use crate::claim::{Phase, Spec};
+use crate::ids::{Kind, RunId, SessionId};
+use crate::io::{CallError, Event};
+use crate::message::{Message, Refusal};
 
 const S: Duration = Duration::from_secs(1);
 

@@ -5,14 +5,14 @@ use std::time::Duration;
 use super::rules_checkpoints::is_checkpoint;
 use super::rules_claims::short;
 use super::world::{Fate, Fault, MS, Setup, World, name};
-use crate::rules::branch::Ancestor;
-use crate::rules::claim::{Claim, Phase, Want};
-use crate::rules::ids::SessionId;
-use crate::rules::io::{Action, Event, Notice};
-use crate::rules::lease::Epoch;
-use crate::rules::machine::doing::Doing;
-use crate::rules::message::Message;
-use crate::rules::record::NodeState;
+use crate::branch::Ancestor;
+use crate::claim::{Claim, Phase, Want};
+use crate::ids::SessionId;
+use crate::io::{Action, Event, Notice};
+use crate::lease::Epoch;
+use crate::machine::doing::Doing;
+use crate::message::Message;
+use crate::record::NodeState;
 
 const S: Duration = Duration::from_secs(1);
 

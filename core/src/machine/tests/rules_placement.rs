@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use super::world::{Disk, Setup, World};
-use crate::rules::claim::Phase;
-use crate::rules::ids::SessionId;
-use crate::rules::io::CallError;
-use crate::rules::message::Refusal;
-use crate::rules::nodes::Nodes;
+use crate::claim::Phase;
+use crate::ids::SessionId;
+use crate::io::CallError;
+use crate::message::Refusal;
+use crate::nodes::Nodes;
 
 const S: Duration = Duration::from_secs(1);
 

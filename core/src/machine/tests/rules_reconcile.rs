@@ -7,14 +7,14 @@ use uuid::Uuid;
 
 use super::rules_meeting::{setup, split};
 use super::world::{Disk, MS, Setup, World, name};
-use crate::rules::branch::Header;
-use crate::rules::claim::{Phase, Spec, Want};
-use crate::rules::ids::{Kind, RunId, SessionId};
-use crate::rules::io::{Event, Notice};
-use crate::rules::machine::OnLostState;
-use crate::rules::machine::doing::{Doing, Why};
-use crate::rules::message::Message;
-use crate::rules::reconcile::{Choice, Side};
+use crate::branch::Header;
+use crate::claim::{Phase, Spec, Want};
+use crate::ids::{Kind, RunId, SessionId};
+use crate::io::{Event, Notice};
+use crate::machine::OnLostState;
+use crate::machine::doing::{Doing, Why};
+use crate::message::Message;
+use crate::reconcile::{Choice, Side};
 
 const S: Duration = Duration::from_secs(1);
 

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use super::rules_ends::holders;
 use super::world::{Disk, Fate, Fault, MS, Setup, World, name};
-use crate::rules::claim::{Phase, Want};
-use crate::rules::ids::SessionId;
-use crate::rules::io::{Event, Notice};
-use crate::rules::message::Message;
-use crate::rules::record::NodeState;
-use crate::rules::time::Time;
+use crate::claim::{Phase, Want};
+use crate::ids::SessionId;
+use crate::io::{Event, Notice};
+use crate::message::Message;
+use crate::record::NodeState;
+use crate::time::Time;
 
 const S: Duration = Duration::from_secs(1);
 const NAMES: usize = 40;

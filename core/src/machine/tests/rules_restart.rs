@@ -6,11 +6,11 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
 use super::world::{Disk, MS, Setup, World, name};
-use crate::rules::claim::Phase;
-use crate::rules::ids::SessionId;
-use crate::rules::io::Event;
-use crate::rules::record::NodeState;
-use crate::rules::time::Time;
+use crate::claim::Phase;
+use crate::ids::SessionId;
+use crate::io::Event;
+use crate::record::NodeState;
+use crate::time::Time;
 
 const S: Duration = Duration::from_secs(1);
 

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use super::rules_claims::{claim, publish, run, short};
 use super::world::{MS, Setup, World, name};
-use crate::rules::claim::{Phase, Want};
-use crate::rules::ids::SessionId;
-use crate::rules::io::{CallError, Event, Notice};
-use crate::rules::message::Refusal;
-use crate::rules::nodes::Nodes;
-use crate::rules::placement::rendezvous;
-use crate::rules::timing::Timing;
+use crate::claim::{Phase, Want};
+use crate::ids::SessionId;
+use crate::io::{CallError, Event, Notice};
+use crate::message::Refusal;
+use crate::nodes::Nodes;
+use crate::placement::rendezvous;
+use crate::timing::Timing;
 
 const S: Duration = Duration::from_secs(1);
 

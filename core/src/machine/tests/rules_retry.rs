@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use super::rules_claims::short;
 use super::world::{Disk, Setup, Trip, World, name};
-use crate::rules::claim::{Desired, Phase, Want};
-use crate::rules::ids::SessionId;
-use crate::rules::io::{Action, CallError, Event};
-use crate::rules::message::Message;
+use crate::claim::{Desired, Phase, Want};
+use crate::ids::SessionId;
+use crate::io::{Action, CallError, Event};
+use crate::message::Message;
 
 const S: Duration = Duration::from_secs(1);
 

@@ -6,13 +6,13 @@ use bytes::Bytes;
 
 use super::rules_claims::{claim, publish, run, session, short};
 use super::world::{Disk, MS, Setup, World, name};
-use crate::rules::claim::{Claim, Desired, Phase, Spec, Want};
-use crate::rules::ids::SessionId;
-use crate::rules::io::{CallError, Event, Notice, Outcome};
-use crate::rules::machine::doing::{Doing, Why};
-use crate::rules::message::{Answer, Message, Past, Verdict};
-use crate::rules::record::NodeState;
-use crate::rules::view::View;
+use crate::claim::{Claim, Desired, Phase, Spec, Want};
+use crate::ids::SessionId;
+use crate::io::{CallError, Event, Notice, Outcome};
+use crate::machine::doing::{Doing, Why};
+use crate::message::{Answer, Message, Past, Verdict};
+use crate::record::NodeState;
+use crate::view::View;
 
 const S: Duration = Duration::from_secs(1);
 

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use super::rules_claims::{claim, publish, short};
 use super::world::{Setup, World, name};
-use crate::rules::claim::{Phase, Want};
-use crate::rules::ids::SessionId;
-use crate::rules::io::Event;
-use crate::rules::message::Message;
+use crate::claim::{Phase, Want};
+use crate::ids::SessionId;
+use crate::io::Event;
+use crate::message::Message;
 
 const S: Duration = Duration::from_secs(1);
 

@@ -7,13 +7,13 @@ use uuid::Uuid;
 
 use super::rules_claims::{claim, publish};
 use super::world::{Disk, MS, Setup, World, name};
-use crate::rules::claim::{Claim, Phase, Spec};
-use crate::rules::ids::{Kind, NodeId, RunId, SessionId};
-use crate::rules::io::{Action, Cause, Event};
-use crate::rules::lease::Epoch;
-use crate::rules::message::{Answer, Message, Past, Question, Refusal, Verdict};
-use crate::rules::nodes::Nodes;
-use crate::rules::record::NodeState;
+use crate::claim::{Claim, Phase, Spec};
+use crate::ids::{Kind, NodeId, RunId, SessionId};
+use crate::io::{Action, Cause, Event};
+use crate::lease::Epoch;
+use crate::message::{Answer, Message, Past, Question, Refusal, Verdict};
+use crate::nodes::Nodes;
+use crate::record::NodeState;
 
 const S: Duration = Duration::from_secs(1);
 

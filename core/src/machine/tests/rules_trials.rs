@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::world::{Disk, MS, Setup, Trip, World, name};
-use crate::rules::claim::{Phase, Want};
-use crate::rules::ids::SessionId;
-use crate::rules::io::{Action, Event, Notice};
-use crate::rules::record::NodeState;
-use crate::rules::time::Time;
+use crate::claim::{Phase, Want};
+use crate::ids::SessionId;
+use crate::io::{Action, Event, Notice};
+use crate::record::NodeState;
+use crate::time::Time;
 
 const S: Duration = Duration::from_secs(1);
 const NEIGHBOURS: usize = 15;

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use super::rules_claims::short;
 use super::world::{Disk, Setup, World, name};
-use crate::rules::claim::{Phase, Want};
-use crate::rules::ids::SessionId;
-use crate::rules::io::{Event, Notice};
-use crate::rules::message::Message;
+use crate::claim::{Phase, Want};
+use crate::ids::SessionId;
+use crate::io::{Event, Notice};
+use crate::message::Message;
 
 const S: Duration = Duration::from_secs(1);
 
@@ -108,9 +108,9 @@ fn a_build_that_could_not_read_a_task_refuses_it_whoever_offers_it_again() {
     let mine = world.claim_of(&home, "a").unwrap().clone();
     let spec = world.nodes[&home].machine.spec(&name("a")).unwrap().clone();
     let epoch = mine.epoch.next();
-    let forgetful = crate::rules::claim::Claim { unread: None, version: u32::MAX, ..mine };
+    let forgetful = crate::claim::Claim { unread: None, version: u32::MAX, ..mine };
     let (idle, version, desired) = (false, Some(1), None);
-    let cause = crate::rules::io::Cause::Moved;
+    let cause = crate::io::Cause::Moved;
     world.record_messages = true;
     let offer = Message::Offer { claim: forgetful, epoch, spec, desired, idle, version, cause };
     world.give(&canary, Event::Message { from: home, message: offer });

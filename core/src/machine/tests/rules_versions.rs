@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use super::rules_claims::short;
 use super::world::{Disk, MS, Setup, World, name};
-use crate::rules::claim::{Phase, Want};
-use crate::rules::ids::{Kind, SessionId};
-use crate::rules::io::{Cause, Event, Notice};
-use crate::rules::timing::Timing;
+use crate::claim::{Phase, Want};
+use crate::ids::{Kind, SessionId};
+use crate::io::{Cause, Event, Notice};
+use crate::timing::Timing;
 
 const S: Duration = Duration::from_secs(1);
 /// Long enough for everything but the end of a rollout.

@@ -5,14 +5,14 @@ use std::time::Duration;
 use rand::Rng;
 
 use super::world::{Disk, MS, Setup, World, name};
-use crate::rules::ids::SessionId;
-use crate::rules::io::Event;
-use crate::rules::machine::{Notice, OnLostState};
-use crate::rules::message::Message;
-use crate::rules::mode::Mode;
-use crate::rules::record::NodeState;
-use crate::rules::time::Time;
-use crate::rules::timing::Timing;
+use crate::ids::SessionId;
+use crate::io::Event;
+use crate::machine::{Notice, OnLostState};
+use crate::message::Message;
+use crate::mode::Mode;
+use crate::record::NodeState;
+use crate::time::Time;
+use crate::timing::Timing;
 
 const S: Duration = Duration::from_secs(1);
 /// The presets'.

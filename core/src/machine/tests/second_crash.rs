@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use super::world::{Disk, MS, Setup, World};
-use crate::rules::ids::SessionId;
-use crate::rules::io::Event;
-use crate::rules::message::Message;
-use crate::rules::record::NodeState;
+use crate::ids::SessionId;
+use crate::io::Event;
+use crate::message::Message;
+use crate::record::NodeState;
 
 const S: Duration = Duration::from_secs(1);
 const TASKS: u32 = 12;

@@ -6,11 +6,11 @@ use bytes::Bytes;
 
 use super::rules_claims::short;
 use super::world::{Disk, Fate, Fault, MS, Setup, World, name};
-use crate::rules::claim::{Claim, Phase, Want};
-use crate::rules::ids::SessionId;
-use crate::rules::io::{Event, Notice};
-use crate::rules::message::Message;
-use crate::rules::record::NodeState;
+use crate::claim::{Claim, Phase, Want};
+use crate::ids::SessionId;
+use crate::io::{Event, Notice};
+use crate::message::Message;
+use crate::record::NodeState;
 
 const S: Duration = Duration::from_secs(1);
 

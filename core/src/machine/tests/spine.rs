@@ -6,9 +6,9 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use super::world::{MS, Setup, World, name};
-use crate::rules::claim::{Phase, Spec, Want};
-use crate::rules::ids::{Kind, RunId, SessionId};
-use crate::rules::io::{Action, CallError, Event};
+use crate::claim::{Phase, Spec, Want};
+use crate::ids::{Kind, RunId, SessionId};
+use crate::io::{Action, CallError, Event};
 
 const S: Duration = Duration::from_secs(1);
 

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use super::world::{MS, Setup, World, name};
-use crate::rules::claim::{Phase, Want};
-use crate::rules::ids::SessionId;
-use crate::rules::io::{CallError, Notice};
-use crate::rules::message::Refusal;
-use crate::rules::reason::StartReason;
+use crate::claim::{Phase, Want};
+use crate::ids::SessionId;
+use crate::io::{CallError, Notice};
+use crate::message::Refusal;
+use crate::reason::StartReason;
 
 const S: Duration = Duration::from_secs(1);
 
@@ -24,7 +24,7 @@ fn owned(seed: u64, step: Duration, stuck: bool) -> (World, SessionId) {
 }
 
 /// The reasons for which "a" started since `from`.
-fn reasons(world: &World, from: crate::rules::time::Time) -> Vec<Option<StartReason>> {
+fn reasons(world: &World, from: crate::time::Time) -> Vec<Option<StartReason>> {
     let notices = world.nodes.values().flat_map(|node| &node.notices);
     let reason = |notice: &Notice| match notice {
         Notice::Started { reason, .. } => Some(*reason),

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::{GATHERED, Registrant, Registrar, delta, have};
-use crate::rules::ids::SessionId;
-use crate::rules::names::io::Action;
-use crate::rules::names::message::Message;
+use crate::ids::SessionId;
+use crate::names::io::Action;
+use crate::names::message::Message;
 
 /// Messages that a peer is sent ahead of its answers: all of them together are less than a link holds.
 const WINDOW: u32 = 32;

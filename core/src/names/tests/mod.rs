@@ -13,11 +13,11 @@ use uuid::Uuid;
 use super::record::Holder;
 use super::table::Table;
 use super::*;
-use crate::rules::ids::{Name, NodeId, SessionId};
-use crate::rules::io::Gone;
-use crate::rules::lease::Epoch;
-use crate::rules::limits::{self, Copied};
-use crate::rules::time::Time;
+use crate::ids::{Name, NodeId, SessionId};
+use crate::io::Gone;
+use crate::lease::Epoch;
+use crate::limits::{self, Copied};
+use crate::time::Time;
 
 mod orders;
 

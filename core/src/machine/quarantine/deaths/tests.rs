@@ -1,4 +1,4 @@
-//! The laws of [`Deaths`](super::deaths::Deaths).
+//! The laws of [`Deaths`](super::Deaths).
 
 #![allow(clippy::unwrap_used)]
 
@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 
-use super::deaths::{Death, Deaths, SUSPECTS, Standing};
-use super::ids::NodeId;
-use super::lease::Epoch;
+use super::{Death, Deaths, SUSPECTS, Standing};
+use crate::ids::NodeId;
+use crate::lease::Epoch;
 
 fn death() -> impl Strategy<Value = Death> {
     let lived = prop_oneof![4 => 0..100_000u64, 1 => any::<u64>()];

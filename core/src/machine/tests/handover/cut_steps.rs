@@ -1,9 +1,9 @@
 //! Steps that drains cut off: how often in a row is known wherever the task goes (Rule 15).
 
 use super::S;
-use crate::rules::ids::SessionId;
-use crate::rules::io::{CutStep, Notice};
-use crate::rules::machine::tests::world::{Disk, MS, Setup, World, name};
+use crate::ids::SessionId;
+use crate::io::{CutStep, Notice};
+use crate::machine::tests::world::{Disk, MS, Setup, World, name};
 
 /// Deploys the node on which "a" runs, and returns what it tells of the step that it cut off.
 fn deploy(world: &mut World, at: usize) -> Option<CutStep> {
@@ -15,7 +15,7 @@ fn deploy(world: &mut World, at: usize) -> Option<CutStep> {
     world.drain(&owner, S);
     world.run_until(S * 10, "drained", |w| w.nodes[&owner].drained.is_some());
     world.run_for(S);
-    world.give(&owner, crate::rules::io::Event::Leave);
+    world.give(&owner, crate::io::Event::Leave);
     world.run_for(S);
     world.crash(&owner);
     let setup = Setup { seeds: true, ..Setup::default() };
@@ -98,7 +98,7 @@ fn a_step_that_cannot_be_stopped_is_counted_as_cut_off() {
         world.drain(&owner, S * 5);
         world.run_for(S * 6);
         let epoch = world.claim_of(&owner, "a").unwrap().epoch;
-        world.give(&owner, crate::rules::io::Event::Unstoppable { name: name("a"), epoch });
+        world.give(&owner, crate::io::Event::Unstoppable { name: name("a"), epoch });
         world.run_for(MS * 100);
         let counts = |notice: &Notice| matches!(notice, Notice::StepCut(cut) if cut.times == times && cut.lost >= S * 6);
         assert_eq!(world.told(&owner, counts), 1, "{times}");

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use super::{S, assert_moved, is_offer_reply, is_transferred};
-use crate::rules::claim::Phase;
-use crate::rules::ids::{Kind, SessionId};
-use crate::rules::io::{Action, Event, Notice, Stuck};
-use crate::rules::machine::tests::world::{Disk, MS, Setup, World, name};
-use crate::rules::message::Message;
-use crate::rules::record::NodeState;
+use crate::claim::Phase;
+use crate::ids::{Kind, SessionId};
+use crate::io::{Action, Event, Notice, Stuck};
+use crate::machine::tests::world::{Disk, MS, Setup, World, name};
+use crate::message::Message;
+use crate::record::NodeState;
 
 #[test]
 fn with_no_peer_a_drain_ends_at_once_and_loses_no_name() {

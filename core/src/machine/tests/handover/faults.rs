@@ -4,12 +4,12 @@ use super::{
     S, assert_moved, incoming, is_checkpoint_reply, is_offer, is_offer_reply, is_taken,
     is_transferred, target_of,
 };
-use crate::rules::claim::Phase;
-use crate::rules::ids::SessionId;
-use crate::rules::io::{Action, Event, Notice};
-use crate::rules::machine::tests::world::{Disk, Fate, Fault, MS, Setup, Trip, World, name};
-use crate::rules::message::Message;
-use crate::rules::record::NodeState;
+use crate::claim::Phase;
+use crate::ids::SessionId;
+use crate::io::{Action, Event, Notice};
+use crate::machine::tests::world::{Disk, Fate, Fault, MS, Setup, Trip, World, name};
+use crate::message::Message;
+use crate::record::NodeState;
 
 #[test]
 fn any_message_of_a_handover_may_be_lost_doubled_or_late() {

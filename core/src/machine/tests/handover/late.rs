@@ -2,12 +2,12 @@
 //! on its way to a replica. Nothing acknowledged is lost, and somebody runs it (Rule 18, H5).
 
 use super::{S, assert_moved, incoming, is_offer, target_of};
-use crate::rules::claim::{Claim, Phase};
-use crate::rules::ids::SessionId;
-use crate::rules::io::{Action, Event, Notice};
-use crate::rules::machine::tests::world::{Disk, MS, Setup, Trip, World, name};
-use crate::rules::message::Message;
-use crate::rules::nodes::Nodes;
+use crate::claim::{Claim, Phase};
+use crate::ids::SessionId;
+use crate::io::{Action, Event, Notice};
+use crate::machine::tests::world::{Disk, MS, Setup, Trip, World, name};
+use crate::message::Message;
+use crate::nodes::Nodes;
 
 /// The target is told of the decision.
 fn tells(_: &SessionId, _: bool, action: &Action) -> bool {

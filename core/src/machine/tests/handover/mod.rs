@@ -12,9 +12,9 @@ mod words;
 use std::time::Duration;
 
 use super::world::{World, name};
-use crate::rules::claim::Phase;
-use crate::rules::ids::SessionId;
-use crate::rules::message::Message;
+use crate::claim::Phase;
+use crate::ids::SessionId;
+use crate::message::Message;
 
 const S: Duration = Duration::from_secs(1);
 

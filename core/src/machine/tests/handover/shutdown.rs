@@ -6,11 +6,11 @@ use std::slice;
 use std::time::Duration;
 
 use super::S;
-use crate::rules::claim::Phase;
-use crate::rules::ids::SessionId;
-use crate::rules::io::{Event, Notice};
-use crate::rules::machine::tests::world::{Disk, MS, Setup, World, name};
-use crate::rules::time::Time;
+use crate::claim::Phase;
+use crate::ids::SessionId;
+use crate::io::{Event, Notice};
+use crate::machine::tests::world::{Disk, MS, Setup, World, name};
+use crate::time::Time;
 
 const TASKS: usize = 20;
 

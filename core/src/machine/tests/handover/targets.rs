@@ -5,14 +5,14 @@ use bytes::Bytes;
 use super::{
     S, assert_moved, in_a_long_step, incoming, is_offer, is_offer_reply, is_transferred, target_of,
 };
-use crate::rules::branch::{Header, Position};
-use crate::rules::claim::{Phase, Want};
-use crate::rules::ids::{Kind, SessionId};
-use crate::rules::io::{CallError, Event, Notice};
-use crate::rules::machine::tests::world::{Disk, Fate, Fault, MS, Setup, World, name};
-use crate::rules::message::{Message, Refusal};
-use crate::rules::record::{NodeRecord, Versions};
-use crate::rules::time::Time;
+use crate::branch::{Header, Position};
+use crate::claim::{Phase, Want};
+use crate::ids::{Kind, SessionId};
+use crate::io::{CallError, Event, Notice};
+use crate::machine::tests::world::{Disk, Fate, Fault, MS, Setup, World, name};
+use crate::message::{Message, Refusal};
+use crate::record::{NodeRecord, Versions};
+use crate::time::Time;
 
 #[test]
 fn an_offer_that_is_refused_goes_to_the_next_node() {

@@ -3,14 +3,14 @@
 use super::{
     S, assert_moved, in_a_long_step, incoming, is_offer, is_offer_reply, is_transferred, target_of,
 };
-use crate::rules::branch::Position;
-use crate::rules::claim::{Claim, Phase, Want};
-use crate::rules::ids::SessionId;
-use crate::rules::io::{Cause, Event, Gone, Notice};
-use crate::rules::lease::Epoch;
-use crate::rules::machine::tests::rules_claims::claim;
-use crate::rules::machine::tests::world::{Fate, Fault, MS, Setup, World, name};
-use crate::rules::message::{Message, Question, Refusal, Verdict};
+use crate::branch::Position;
+use crate::claim::{Claim, Phase, Want};
+use crate::ids::SessionId;
+use crate::io::{Cause, Event, Gone, Notice};
+use crate::lease::Epoch;
+use crate::machine::tests::rules_claims::claim;
+use crate::machine::tests::world::{Fate, Fault, MS, Setup, World, name};
+use crate::message::{Message, Question, Refusal, Verdict};
 
 /// H4: the decision waits for the sealed state, whatever else of the task its target has.
 #[test]
@@ -292,7 +292,7 @@ fn offer(world: &World, claim: &Claim, epoch: Epoch) -> Message {
 fn an_offer_under_unknown_terms_is_refused() {
     let (mut world, owner, others) = World::owned(63, 2, &Setup::default());
     let mut mine = world.claim_of(&owner, "a").unwrap().clone();
-    mine.terms.mode = crate::rules::mode::Mode::Unknown;
+    mine.terms.mode = crate::mode::Mode::Unknown;
     let message = offer(&world, &mine, mine.epoch.next());
     world.record_messages = true;
     world.give(&others[0], Event::Message { from: owner.clone(), message });

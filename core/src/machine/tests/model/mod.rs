@@ -14,11 +14,11 @@ use std::hash::{Hash, Hasher};
 use stateright::{Model, Path, Property};
 
 use super::explorer::{Knows, digest, machine, now, rise, session, spec};
+use crate::io::{Event, Now};
+use crate::message::Message;
+use crate::mode::Mode;
 use crate::planted::Bug;
-use crate::rules::io::{Event, Now};
-use crate::rules::message::Message;
-use crate::rules::mode::Mode;
-use crate::rules::time::Time;
+use crate::time::Time;
 use node::Node;
 use properties::Observed;
 

@@ -10,15 +10,15 @@ use super::super::explorer::{digest, index, session};
 use super::super::world::name;
 use super::time::digest_at;
 use super::{Cluster, Flying, NODES};
-use crate::rules::branch::{Ancestor, Header, Position, Progress};
-use crate::rules::claim::{Claim, Desired, Spec};
-use crate::rules::io::{Action, Event, Stop};
-use crate::rules::lease::Lease;
-use crate::rules::machine::Machine;
-use crate::rules::message::Message;
-use crate::rules::reconcile::{Choice, reconcile};
-use crate::rules::record::{Load, NodeState};
-use crate::rules::time::Time;
+use crate::branch::{Ancestor, Header, Position, Progress};
+use crate::claim::{Claim, Desired, Spec};
+use crate::io::{Action, Event, Stop};
+use crate::lease::Lease;
+use crate::machine::Machine;
+use crate::message::Message;
+use crate::reconcile::{Choice, reconcile};
+use crate::record::{Load, NodeState};
+use crate::time::Time;
 
 /// The task's loop on one node.
 #[derive(Clone, Debug)]
@@ -84,7 +84,7 @@ impl fmt::Debug for Node {
 }
 
 impl Node {
-    pub fn new(me: usize, machine: Machine, now: Time) -> Self {
+    pub(crate) fn new(me: usize, machine: Machine, now: Time) -> Self {
         Self {
             me,
             machine: Some(Arc::new(machine)),
@@ -98,26 +98,26 @@ impl Node {
         }
     }
 
-    pub fn is_alive(&self) -> bool {
+    pub(crate) fn is_alive(&self) -> bool {
         self.machine.is_some()
     }
 
     /// Takes tasks.
-    pub fn is_up(&self) -> bool {
+    pub(crate) fn is_up(&self) -> bool {
         self.machine.as_ref().is_some_and(|machine| machine.state() == NodeState::Up)
     }
 
-    pub fn is_stopping(&self) -> bool {
+    pub(crate) fn is_stopping(&self) -> bool {
         self.copy.as_ref().is_some_and(|copy| copy.stop.is_some())
     }
 
     /// Will have stopped before any time passes.
-    pub fn is_about_to_stop(&self) -> bool {
+    pub(crate) fn is_about_to_stop(&self) -> bool {
         self.copy.as_ref().is_some_and(|copy| copy.stop.is_some() && !copy.long)
     }
 
     /// The step under way takes long.
-    pub fn linger(&mut self) {
+    pub(crate) fn linger(&mut self) {
         if let Some(copy) = &mut self.copy {
             copy.long = true;
             self.digest = None;
@@ -125,24 +125,24 @@ impl Node {
     }
 
     /// Its datagrams go, and its heart stands still: gossip is silent (Rule 2).
-    pub fn is_fenced(&self) -> bool {
+    pub(crate) fn is_fenced(&self) -> bool {
         self.header.0.is_fenced()
     }
 
     /// What its process had is gone, but for what others know.
-    pub fn end(&mut self) {
+    pub(crate) fn end(&mut self) {
         self.machine = None;
         self.copy = None;
         self.owner = None;
         self.digest = None;
     }
 
-    pub fn digest(&self) -> u128 {
+    pub(crate) fn digest(&self) -> u128 {
         self.digest.unwrap_or_default()
     }
 
     /// To be called once it has changed.
-    pub fn refresh(&mut self, now: Time) {
+    pub(crate) fn refresh(&mut self, now: Time) {
         if self.digest.is_none() {
             let versions: Vec<u64> = self.known.iter().map(|known| known.version).collect();
             let machine = self.machine.as_deref();

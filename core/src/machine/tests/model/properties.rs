@@ -5,12 +5,12 @@ use stateright::Property;
 use super::super::explorer::index;
 use super::node::Node;
 use super::{Bound, Cluster, NODES};
-use crate::rules::claim::{Claim, Phase};
-use crate::rules::deaths::SUSPECTS;
-use crate::rules::io::{Cause, Event, Notice};
-use crate::rules::lease::Epoch;
-use crate::rules::message::Message;
-use crate::rules::mode::Mode;
+use crate::claim::{Claim, Phase};
+use crate::deaths::SUSPECTS;
+use crate::io::{Cause, Event, Notice};
+use crate::lease::Epoch;
+use crate::message::Message;
+use crate::mode::Mode;
 
 /// The epoch of a name that nobody has heard of.
 const FIRST: u64 = 1_700_000_000;

@@ -10,10 +10,10 @@ use super::super::explorer::session;
 use super::super::world::name;
 use super::node::Node;
 use super::{Cluster, NODES};
-use crate::rules::io::Event;
-use crate::rules::mode::Mode;
-use crate::rules::time::Time;
-use crate::rules::timing::Timing;
+use crate::io::Event;
+use crate::mode::Mode;
+use crate::time::Time;
+use crate::timing::Timing;
 
 /// g, and the grain of time.
 const GRAIN: Duration = Duration::from_millis(500);

@@ -1,7 +1,7 @@
 //! Healthy tasks in processes that crash for other reasons, and poison tasks among many suspects.
 
 use super::*;
-use crate::rules::machine::Holdup;
+use crate::machine::Holdup;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 

@@ -5,12 +5,12 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::time::Due;
 use super::{MS, Stored, Stretch, World};
-use crate::rules::branch::{Ancestor, Header};
-use crate::rules::claim::Spec;
-use crate::rules::ids::SessionId;
-use crate::rules::io::{Action, Event, Notice, Stop};
-use crate::rules::reconcile::reconcile;
-use crate::rules::stored::StoredDeaths;
+use crate::branch::{Ancestor, Header};
+use crate::claim::Spec;
+use crate::ids::SessionId;
+use crate::io::{Action, Event, Notice, Stop};
+use crate::reconcile::reconcile;
+use crate::stored::StoredDeaths;
 
 impl World {
     pub(in super::super) fn give(&mut self, to: &SessionId, event: Event) {

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use super::time::Due;
 use super::{MS, World};
-use crate::rules::ids::{Name, SessionId};
-use crate::rules::io::{Action, Event};
-use crate::rules::message::Message;
+use crate::ids::{Name, SessionId};
+use crate::io::{Action, Event};
+use crate::message::Message;
 
 /// What happens to a message that a rule of [`World::faults`] matches.
 #[derive(Clone, Copy, Debug)]

@@ -8,13 +8,13 @@ use rand::Rng;
 
 use super::time::Due;
 use super::{MS, World};
-use crate::rules::claim::{Claim, Desired, Spec};
-use crate::rules::ids::{Name, SessionId};
-use crate::rules::io::Event;
-use crate::rules::record::{Load, NodeRecord, NodeState};
+use crate::claim::{Claim, Desired, Spec};
+use crate::ids::{Name, SessionId};
+use crate::io::Event;
+use crate::record::{Load, NodeRecord, NodeState};
 
 /// What a datagram says: state, version, watermark, released.
-pub type Says = (NodeState, u64, u64, Vec<u64>);
+pub(crate) type Says = (NodeState, u64, u64, Vec<u64>);
 
 /// What one session publishes, as gossip carries it.
 #[derive(Clone, Debug, Default)]

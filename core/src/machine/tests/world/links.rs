@@ -4,9 +4,9 @@ use rand::Rng;
 
 use super::time::Due;
 use super::{Fate, MS, Noise, World};
-use crate::rules::ids::SessionId;
-use crate::rules::io::Event;
-use crate::rules::message::Message;
+use crate::ids::SessionId;
+use crate::io::Event;
+use crate::message::Message;
 
 impl World {
     fn pair(a: &SessionId, b: &SessionId) -> (SessionId, SessionId) {

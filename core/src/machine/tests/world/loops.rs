@@ -6,12 +6,12 @@ use bytes::Bytes;
 
 use super::time::Due;
 use super::{MS, Stretch, World, name};
-use crate::rules::branch::{Ancestor, Header, Position, Progress};
-use crate::rules::claim::Spec;
-use crate::rules::ids::{Name, SessionId};
-use crate::rules::io::{Event, Origin, Outcome, Stop, Stuck};
-use crate::rules::lease::{Epoch, Lease};
-use crate::rules::time::Time;
+use crate::branch::{Ancestor, Header, Position, Progress};
+use crate::claim::Spec;
+use crate::ids::{Name, SessionId};
+use crate::io::{Event, Origin, Outcome, Stop, Stuck};
+use crate::lease::{Epoch, Lease};
+use crate::time::Time;
 
 #[derive(Clone, Debug)]
 pub(super) struct Loop {

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use super::{World, name};
-use crate::rules::claim::{Claim, Phase};
-use crate::rules::ids::{Name, RunId, SessionId};
-use crate::rules::io::Notice;
-use crate::rules::lease::Epoch;
-use crate::rules::time::Time;
+use crate::claim::{Claim, Phase};
+use crate::ids::{Name, RunId, SessionId};
+use crate::io::Notice;
+use crate::lease::Epoch;
+use crate::time::Time;
 
 /// One stretch of a task's code running somewhere, as a neutral observer sees it.
 #[derive(Clone, Debug)]

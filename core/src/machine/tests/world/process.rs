@@ -11,19 +11,19 @@ use uuid::Uuid;
 use super::gossip::Published;
 use super::time::Due;
 use super::{MS, Node, World};
-use crate::rules::branch::Header;
-use crate::rules::claim::{Desired, Spec};
-use crate::rules::ids::{Kind, Label, Name, NodeId, RunId, SessionId};
-use crate::rules::io::{Event, Fences};
-use crate::rules::machine::{Machine, MachineConfig, OnLostState};
-use crate::rules::mode::{Mode, Voters};
-use crate::rules::placement::Rebalancing;
-use crate::rules::placement::Strategy;
-use crate::rules::record::{NodeRecord, NodeState, Versions};
-use crate::rules::stored::{SIGN_OF_LIFE, StoredDeaths, StoredEnd, StoredRun};
-use crate::rules::time::Time;
-use crate::rules::timing::Timing;
-use crate::rules::window::{SLOTS, TransferWindow};
+use crate::branch::Header;
+use crate::claim::{Desired, Spec};
+use crate::ids::{Kind, Label, Name, NodeId, RunId, SessionId};
+use crate::io::{Event, Fences};
+use crate::machine::{Machine, MachineConfig, OnLostState};
+use crate::mode::{Mode, Voters};
+use crate::placement::Rebalancing;
+use crate::placement::Strategy;
+use crate::record::{NodeRecord, NodeState, Versions};
+use crate::stored::{SIGN_OF_LIFE, StoredDeaths, StoredEnd, StoredRun};
+use crate::time::Time;
+use crate::timing::Timing;
+use crate::window::{SLOTS, TransferWindow};
 
 /// How a node is made.
 #[derive(Clone, Debug)]

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use super::gossip::Says;
 use super::{MS, World};
-use crate::rules::ids::{Name, SessionId};
-use crate::rules::io::{Event, Now};
-use crate::rules::message::Message;
-use crate::rules::time::Time;
+use crate::ids::{Name, SessionId};
+use crate::io::{Event, Now};
+use crate::message::Message;
+use crate::time::Time;
 
 #[derive(Clone, Debug)]
 pub(super) enum Due {

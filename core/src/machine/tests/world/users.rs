@@ -6,11 +6,11 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use super::{World, name};
-use crate::rules::branch::Header;
-use crate::rules::claim::{Phase, Spec, Want};
-use crate::rules::ids::{Kind, NodeId, RunId, SessionId};
-use crate::rules::io::Event;
-use crate::rules::nodes::Nodes;
+use crate::branch::Header;
+use crate::claim::{Phase, Spec, Want};
+use crate::ids::{Kind, NodeId, RunId, SessionId};
+use crate::io::Event;
+use crate::nodes::Nodes;
 
 impl World {
     pub(in super::super) fn start(&mut self, at: &SessionId, task: &str) -> u64 {

@@ -1,0 +1,13 @@
+//! A run starts or resumes on this node.
+//!
+//! `start` chooses the node, `settle` and `answer` agree on that choice (after `voting` in the mode
+//! `quorum`), and `recover` finds the state and starts the loop. `boot` and `found` resume tasks
+//! from disk after a restart.
+
+pub(crate) mod answer;
+pub(crate) mod boot;
+pub(crate) mod found;
+pub(crate) mod recover;
+pub(crate) mod settle;
+pub(crate) mod start;
+pub(crate) mod voting;

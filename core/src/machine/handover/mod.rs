@@ -1,0 +1,14 @@
+//! The owner moves a task to another node.
+//!
+//! `drain` or `balance` decides to move it, `transfer` is the source's side and `incoming` the
+//! target's. `rehearsal` is the dry run of a drain.
+
+pub(crate) mod balance;
+pub(crate) mod burst;
+pub(crate) mod cut;
+pub(crate) mod drain;
+pub(crate) mod incoming;
+pub(crate) mod parting;
+pub(crate) mod rehearsal;
+pub(crate) mod relief;
+pub(crate) mod transfer;

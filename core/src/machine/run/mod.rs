@@ -1,0 +1,16 @@
+//! A task runs, or is parked until it can run.
+//!
+//! `replicate`, `keep` and `deliver` handle each commit. Every start asks `parked` whether to park
+//! the task instead. `elsewhere`, `needs`, `unread` and `versions` cover a task that this node
+//! cannot run.
+
+pub(crate) mod children;
+pub(crate) mod deliver;
+pub(crate) mod desire;
+pub(crate) mod elsewhere;
+pub(crate) mod keep;
+pub(crate) mod needs;
+pub(crate) mod parked;
+pub(crate) mod replicate;
+pub(crate) mod unread;
+pub(crate) mod versions;
