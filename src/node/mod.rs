@@ -1,60 +1,29 @@
 //! The node: everything joined, and the library's public face.
 
-mod actions;
-mod backlog;
-mod blocking;
-mod board;
-mod boot;
-mod builder;
-mod children;
-mod command;
-mod conflicts;
+mod api;
 mod control;
-mod disk;
-mod drain;
-mod draining;
-mod error;
-mod event;
-mod executor;
-mod explain;
-mod groups;
-mod handle;
+mod external;
 mod inspect;
-mod intake;
-mod locks;
-mod mail;
-mod metrics;
 mod names;
-mod notices;
-mod peers;
-mod pending;
-mod processes;
-mod queries;
-mod records;
-mod registrations;
-mod requests;
-mod revision;
-mod salvage;
-mod seeds;
-mod status;
-mod stored;
-mod tally;
+mod startup;
+mod telemetry;
+mod waiting;
 pub(crate) mod wire;
 
-pub use builder::NodeBuilder;
-pub use children::ChildError;
-pub use drain::{DrainReport, Trigger};
-pub use error::{HandleError, LeaveError, NodeClosed, OutputError, RunError, StartError};
-pub use event::{Events, NodeEvent};
-pub use executor::Executor;
-pub use handle::Handle;
+pub use api::builder::NodeBuilder;
+pub use api::children::ChildError;
+pub use api::drain::{DrainReport, Trigger};
+pub use api::error::{HandleError, LeaveError, NodeClosed, OutputError, RunError, StartError};
+pub use api::event::{Events, NodeEvent};
+pub use api::executor::Executor;
+pub use api::handle::Handle;
+pub use api::status::{KindStatus, PeerStatus, RunningTask, Status};
 pub use inspect::{AnyTask, Happenings, NodeError, NodeOrder};
-pub use locks::LockError;
-pub use mail::MailError;
+pub use names::locks::LockError;
+pub use names::mail::MailError;
+pub use names::processes::Process;
 pub use names::{Held, Names, RegisterNameError, Registration};
-pub use processes::Process;
-pub use seeds::Seeds;
-pub use status::{KindStatus, PeerStatus, RunningTask, Status};
+pub use startup::seeds::Seeds;
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -81,9 +50,9 @@ use crate::signal::Signal;
 use crate::store::client::Client;
 use crate::task::yielding::yielding;
 use crate::task::{Job, Kinds};
-use board::Board;
-use command::Command;
-use executor::Running;
+use api::executor::Running;
+use control::board::Board;
+use control::command::Command;
 
 /// Process groups deliver a signal twice: a second one this soon is the same one.
 const SAME_SIGNAL: Duration = Duration::from_secs(1);
@@ -111,7 +80,7 @@ impl WeakNode {
 
 struct Inner {
     cluster: String,
-    promises: explain::Promises,
+    promises: inspect::explain::Promises,
     session: SessionId,
     address: SocketAddr,
     clock: SharedClock,
@@ -352,7 +321,7 @@ impl Node {
     /// # Errors
     /// As for [`Node::wait_ready`].
     pub async fn wait_for(&self, nodes: usize) -> Result<(), NodeClosed> {
-        let there = |view: &board::View| {
+        let there = |view: &control::board::View| {
             view.ready && view.peers.iter().filter(|peer| peer.takes_part()).count() + 1 >= nodes
         };
         let mut views = self.0.board.views();

@@ -14,7 +14,7 @@ use crate::inspect::log::{Log, Page, Record, Seen};
 use crate::inspect::words::ms;
 use crate::inspect::{Happened, Happening, History, HistoryQuery, Unanswered};
 use crate::node::control::Control;
-use crate::node::tally::Measured;
+use crate::node::telemetry::tally::Measured;
 use crate::node::wire::Wire;
 use crate::node::{Node, NodeClosed};
 use crate::rules::claim::Claim;

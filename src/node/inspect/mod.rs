@@ -4,6 +4,7 @@
 
 mod answers;
 mod any_task;
+pub(super) mod explain;
 mod history;
 mod listing;
 mod overview;

@@ -14,9 +14,9 @@ use super::NodeOrder;
 use crate::inspect::{
     NodeReport, Overview, StopCheck, TaskInfo, TaskQuery, Trouble, Unanswered, Verdict,
 };
-use crate::node::command::Command;
 use crate::node::control::Control;
-use crate::node::queries::Asker;
+use crate::node::control::command::Command;
+use crate::node::control::queries::Asker;
 use crate::node::wire::{Answer, Query};
 use crate::node::{Node, NodeClosed};
 use crate::rules::ids::{Name, NodeId, SessionId};

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::checkpoint::testing::{claim, name, run, session, spec};
-use crate::node::salvage::salvage;
+use crate::node::wire::salvage::salvage;
 use crate::node::wire::{self, Query, Wire, decode, encode};
 use crate::rules::branch::{Header, Position};
 use crate::rules::claim::{Claim, Desired, Phase, Unread, Want};

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use uuid::Uuid;
 
-use super::super::records::Named;
 use super::super::wire::{Answer, Query, Wire};
 use super::*;
 use crate::checkpoint::testing::{claim, header, name, position, run, session, spec};
+use crate::node::wire::records::Named;
 use crate::released::check_wire;
 use crate::rules::branch::{Ancestor, Header, Progress};
 use crate::rules::claim::{Claim, Cut, Desired, Failed, Phase, Revision, Spec, Unread, Want};

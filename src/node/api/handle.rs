@@ -1,0 +1,584 @@
+//! A task by name, from any node.
+
+mod messages;
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::pin::pin;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_core::Stream;
+use futures_util::stream;
+use tokio::sync::broadcast::error::RecvError;
+use tokio::time::{sleep, timeout};
+use uuid::Uuid;
+
+use super::error::{HandleError, NodeClosed, OutputError};
+use crate::node::Node;
+use crate::node::control::command::Command;
+use crate::node::wire::{Answer, Query};
+use crate::registry::{Entry, TaskState};
+use crate::rules::branch::{Header, Progress};
+use crate::rules::claim::Want;
+use crate::rules::ids::{InvalidName, Kind, Name, NodeId, RunId};
+use crate::rules::io::CallError;
+use crate::rules::message::Refusal;
+use crate::rules::record::NodeState;
+use crate::store::{End, Record, Stage};
+use crate::task::yielding::yielding;
+use crate::task::{Job, unpack_last};
+
+/// How long one node is given to answer a question about a task.
+const ASK_DEADLINE: Duration = Duration::from_secs(1);
+/// The same for the last state of a failed run, which can be long.
+const STATE_DEADLINE: Duration = Duration::from_secs(10);
+/// How often a question is asked before "nobody knows" is believed.
+const ATTEMPTS: usize = 6;
+/// How often the kind of a task is asked for before its order or its output: its holder, then a replica.
+const KNOW_THE_KIND: usize = 2;
+/// Between attempts: a task that is moving has arrived by then.
+const RETRY: Duration = Duration::from_millis(100);
+/// How often a progress stream asks.
+const POLL: Duration = Duration::from_millis(250);
+
+/// A task by name: its progress, its state, its output, and the means to pause or end it.
+///
+/// A handle from `run` speaks of that run; one from `get` of whatever run the name has at the time.
+/// It holds nothing of the task: dropping it changes nothing. Every method can be cancelled by
+/// dropping its future; a request that was sent may still take effect.
+pub struct Handle<T> {
+    node: Node,
+    name: Result<Name, InvalidName>,
+    run: Option<RunId>,
+    /// In the place of `run`, for a run that only the store knew when the handle was made.
+    stored: Option<Uuid>,
+    /// The kind that the task must have; none for any.
+    kind: Option<&'static str>,
+    task: PhantomData<fn() -> T>,
+}
+
+impl<T> Clone for Handle<T> {
+    fn clone(&self) -> Self {
+        Self { node: self.node.clone(), name: self.name.clone(), ..*self }
+    }
+}
+
+impl<T> fmt::Debug for Handle<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Handle")
+            .field("name", &self.name)
+            .field("run", &self.run)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Handle<()> {
+    pub(crate) const fn of_any_kind(node: Node, name: Result<Name, InvalidName>) -> Self {
+        Self { node, name, run: None, stored: None, kind: None, task: PhantomData }
+    }
+}
+
+impl<T> Handle<T> {
+    pub(crate) fn new(node: Node, name: Result<Name, InvalidName>, run: Option<RunId>) -> Self
+    where
+        T: Job,
+    {
+        Self { node, name, run, stored: None, kind: Some(T::kind()), task: PhantomData }
+    }
+
+    pub(crate) fn stored(node: Node, name: Name, run: Uuid) -> Self
+    where
+        T: Job,
+    {
+        Self { stored: Some(run), ..Self::new(node, Ok(name), None) }
+    }
+
+    /// The task's name.
+    ///
+    /// # Errors
+    /// The handle was made with a name that cannot exist.
+    pub fn name(&self) -> Result<Name, InvalidName> {
+        self.name.clone()
+    }
+
+    /// Which run this handle speaks of; none for whatever run the name has.
+    pub const fn run(&self) -> Option<RunId> {
+        self.run
+    }
+
+    /// Who holds the task, as far as this node knows. Answered from memory.
+    pub fn entry(&self) -> Option<Entry> {
+        let name = self.name.as_ref().ok()?;
+        let entry = self.node.registry().get(name)?;
+        match self.run {
+            // Gossip of our own run has not come round yet.
+            Some(run) if entry.run < run => None,
+            _ if self.stored.is_some_and(|run| run != entry.run.uuid) => None,
+            _ => Some(entry),
+        }
+    }
+
+    /// What is being done with the task, as far as this node knows; none if the name is unknown.
+    pub fn state(&self) -> Option<TaskState> {
+        let entry = self.entry()?;
+        Some(match self.run {
+            Some(run) if entry.run.uuid != run.uuid => TaskState::Superseded,
+            _ => entry.state,
+        })
+    }
+
+    /// How far the task is, asked of the node that runs it; as of the last commit while it moves. After
+    /// it has ended, what its last step said, asked of the node where it did, or as of the last commit
+    /// where that node is no more. All zero for a task that reports no progress. None if the name is unknown,
+    /// the run was replaced, the node was closed, or the task's node did not answer within a few seconds.
+    pub async fn progress(&self) -> Option<Progress> {
+        self.ask_progress().await.ok().flatten()
+    }
+
+    async fn ask_progress(&self) -> Result<Option<Progress>, NodeClosed> {
+        let Ok(name) = &self.name else {
+            return Ok(None);
+        };
+        for attempt in 0..ATTEMPTS {
+            let known = self.entry().map(|entry| entry.run);
+            let run = match (self.run, known) {
+                (Some(run), Some(known)) if run.is_replaced_by(known) => return Ok(None),
+                // A run of our own is known to exist, though its claim may still be on its way.
+                (Some(run), Some(known)) => run.max(known),
+                (Some(run), None) | (None, Some(run)) => run,
+                (None, None) => return Ok(None),
+            };
+            let query = Query::Progress { name: name.clone(), run };
+            match self.ask(query, attempt).await? {
+                Some(Answer::Progress(progress)) => return Ok(Some(progress)),
+                _ => sleep(RETRY).await,
+            }
+        }
+        Ok(None)
+    }
+
+    /// Progress each time it has changed, looked at four times a second; ends with the run, after its
+    /// last progress, or when the node is closed.
+    pub fn progress_stream(&self) -> impl Stream<Item = Progress> + Send + Unpin + use<T> {
+        let state = (self.clone(), None::<Progress>, false);
+        Box::pin(stream::unfold(state, |(handle, last, ended)| async move {
+            if ended {
+                return None;
+            }
+            loop {
+                // Looked at first: what is read after the end is the last word.
+                let ended = handle.state().is_none_or(TaskState::is_ended);
+                match handle.ask_progress().await.ok()? {
+                    Some(progress) if last.as_ref() != Some(&progress) => {
+                        return Some((progress.clone(), (handle, Some(progress), ended)));
+                    }
+                    _ if ended => return None,
+                    _ => sleep(POLL).await,
+                }
+            }
+        }))
+    }
+
+    /// The task's state now and each time it changes; ends with the run, when its record is gone, or
+    /// if the name is still unknown after the time that [`Handle::output`] gives it.
+    /// A slow reader skips states in between.
+    pub fn state_changes(&self) -> impl Stream<Item = TaskState> + Send + Unpin + use<T> {
+        let changes = self.node.registry().subscribe();
+        let state = (self.clone(), changes, None::<TaskState>);
+        let hearsay = self.node.hearsay_of(self.run);
+        Box::pin(stream::unfold(state, move |(handle, mut changes, last)| async move {
+            if last.is_some_and(TaskState::is_ended) {
+                return None;
+            }
+            let unknown = sleep(hearsay);
+            tokio::pin!(unknown);
+            loop {
+                match handle.state() {
+                    Some(state) if Some(state) != last => {
+                        return Some((state, (handle, changes, Some(state))));
+                    }
+                    None if last.is_some() => return None,
+                    _ => {}
+                }
+                tokio::select! {
+                    biased;
+                    change = changes.recv() => {
+                        if let Err(RecvError::Closed) = change {
+                            return None;
+                        }
+                    }
+                    () = &mut unknown, if last.is_none() => return None,
+                }
+            }
+        }))
+    }
+
+    /// Waits for the end of the run and returns what it brought.
+    ///
+    /// A name that is unknown is given the time in which gossip brings it, or in which a node that has
+    /// just started reads it from its disk.
+    ///
+    /// # Errors
+    /// It failed, was cancelled or replaced; it is unknown, or of another kind; or its output is kept no longer.
+    pub async fn output(&self) -> Result<T::Output, OutputError>
+    where
+        T: Job,
+    {
+        yielding(pin!(self.wait_for_output())).await
+    }
+
+    async fn wait_for_output(&self) -> Result<T::Output, OutputError>
+    where
+        T: Job,
+    {
+        let name = self.name.clone()?;
+        if self.run.is_none()
+            && let Some(record) = self.node.until_known(&name, self.stored).await?
+        {
+            return self.stored_output(name, record);
+        }
+        let (state, run, note) = self.ended(&name).await?;
+        if self.stored.is_some_and(|stored| stored != run.uuid) {
+            return Err(OutputError::Superseded);
+        }
+        match state {
+            TaskState::Finished => {}
+            TaskState::Failed => return Err(OutputError::Failed(note)),
+            TaskState::Cancelled => return Err(OutputError::Cancelled),
+            _ => return Err(OutputError::Superseded),
+        }
+        if let Some(running) = self.other_kind(&name).await? {
+            let asked = self.asked().map_err(|error| OutputError::Unreadable(error.to_string()))?;
+            return Err(OutputError::OtherKind { name, running, asked });
+        }
+        // A link to those who have it may only just have broken, or not be up yet.
+        let attempts = self.node.hearsay().as_millis().div_ceil(RETRY.as_millis());
+        for attempt in 0..ATTEMPTS.max(usize::try_from(attempts).unwrap_or(ATTEMPTS)) {
+            if self.node.registry().get(&name).is_some_and(|e| e.run == run && e.expired) {
+                break;
+            }
+            let query = Query::Output { name: name.clone(), run };
+            match self.ask(query, attempt).await? {
+                Some(Answer::Output(bytes)) => {
+                    return self
+                        .node
+                        .kinds()
+                        .decode_output(&bytes)
+                        .map_err(|error| OutputError::Unreadable(error.to_string()));
+                }
+                _ => sleep(RETRY).await,
+            }
+        }
+        // The store keeps an output for longer than the nodes do.
+        let record = match &self.node.0.store {
+            Some(client) => client.read(&name).await.ok().flatten(),
+            None => None,
+        };
+        self.stored_output(name, record.filter(|it| it.run == run.uuid).ok_or(OutputError::Gone)?)
+    }
+
+    fn stored_output(&self, name: Name, record: Record) -> Result<T::Output, OutputError>
+    where
+        T: Job,
+    {
+        let unreadable = |error: &dyn fmt::Display| OutputError::Unreadable(error.to_string());
+        let (running, asked) =
+            (record.work.kind, self.asked().map_err(|error| unreadable(&error))?);
+        match record.stage {
+            _ if self.stored.is_some_and(|run| run != record.run) => Err(OutputError::Superseded),
+            _ if running != asked => Err(OutputError::OtherKind { name, running, asked }),
+            Stage::Ended(End::Finished(output)) => {
+                self.node.kinds().decode_output(&output).map_err(|error| unreadable(&error))
+            }
+            Stage::Ended(End::Failed(error)) => Err(OutputError::Failed(error)),
+            Stage::Ended(End::Cancelled) => Err(OutputError::Cancelled),
+            _ => Err(OutputError::Gone),
+        }
+    }
+
+    /// Waits until the run has ended.
+    async fn ended(&self, name: &Name) -> Result<(TaskState, RunId, String), OutputError> {
+        let mut changes = self.node.registry().subscribe();
+        let unknown = sleep(self.node.hearsay_of(self.run));
+        tokio::pin!(unknown);
+        let mut seen = false;
+        loop {
+            match (self.node.registry().get(name), self.run) {
+                (Some(entry), Some(run)) if run.is_replaced_by(entry.run) => {
+                    return Err(OutputError::Superseded);
+                }
+                // Gossip of our own run has not come round yet.
+                (Some(entry), Some(run)) if entry.run < run => {}
+                (Some(entry), _) if entry.state.is_ended() => {
+                    return Ok((entry.state, entry.run, entry.note));
+                }
+                (Some(_), _) => seen = true,
+                (None, _) if seen => return Err(OutputError::Gone),
+                (None, _) => {}
+            }
+            tokio::select! {
+                biased;
+                change = changes.recv() => {
+                    if let Err(RecvError::Closed) = change {
+                        return Err(NodeClosed.into());
+                    }
+                }
+                // Its record has served its time, or there never was one.
+                () = &mut unknown, if !seen => {
+                    let was = self.run.is_some();
+                    return Err(if was { OutputError::Gone } else { OutputError::Unknown });
+                }
+            }
+        }
+    }
+
+    /// Stops the task at its next step boundary and keeps its state, until [`Handle::resume`]. Returns when another
+    /// node has the order, so that this one may end; or after some gossip intervals (2 s by default) where none that should can be reached.
+    ///
+    /// # Errors
+    /// The name is unknown or of another kind, the run has ended, was replaced or cancelled, or the node was
+    /// closed. An owner that cannot be reached obeys when it can be again; where nobody else knows the task's
+    /// kind, it is not compared then. A cancel that is not known here yet wins all the same, over a pause or a
+    /// resume that was answered with `Ok`.
+    pub async fn pause(&self) -> Result<(), HandleError> {
+        self.want(Want::Pause).await
+    }
+
+    /// Runs it again, after a pause, a quarantine, or parking. A task that builds could not read is tried once more, and
+    /// goes on without the fields that the build does not know. Lost state is looked for once more; what is not
+    /// to be found then is done without: the task goes on from an older checkpoint, or begins anew.
+    ///
+    /// # Errors
+    /// As for [`Handle::pause`].
+    pub async fn resume(&self) -> Result<(), HandleError> {
+        self.want(Want::Run).await
+    }
+
+    /// Ends the run for good at its next step boundary. Nothing revives it: `pause` and `resume` are
+    /// refused from then on with [`HandleError::Cancelled`], and to cancel again changes nothing.
+    ///
+    /// # Errors
+    /// As for [`Handle::pause`], but that the run was cancelled before is none.
+    pub async fn cancel(&self) -> Result<(), HandleError> {
+        self.want(Want::Cancel).await
+    }
+
+    /// Goes on with a run that has failed, from its last kept state: after a fatal error, or when its retries had run
+    /// out. It is the same run, so that [`Cx::effect_key`](crate::Cx::effect_key) gives each effect
+    /// the key that it had, and its retries begin afresh. Returns when the run is about to go on, on this node if it can;
+    /// a run that another caller has retried is left alone. A retry lifts a pause from before the failure.
+    ///
+    /// The last state is kept for [`Timing::retention`](crate::Timing::retention), also while nodes are replaced: mend the
+    /// code, deploy it, and retry. A run that failed on a node of the first release has no last state.
+    ///
+    /// # Errors
+    /// As for [`Handle::pause`]: a run that has finished is not retried; or its last state is [gone](HandleError::Gone).
+    pub async fn retry(&self) -> Result<(), HandleError> {
+        let name = self.name.clone()?;
+        self.check_kind(&name).await?;
+        for attempt in 0..ATTEMPTS {
+            let entry = self.node.registry().get(&name).ok_or(HandleError::Unknown)?;
+            let run = entry.run;
+            if self.run.is_some_and(|asked| asked.is_replaced_by(run)) {
+                return Err(HandleError::Superseded);
+            }
+            match entry.state {
+                TaskState::Failed if entry.expired => return Err(HandleError::Gone),
+                TaskState::Failed => {}
+                TaskState::Finished => return Err(HandleError::Ended),
+                TaskState::Cancelled => return Err(HandleError::Cancelled),
+                TaskState::Superseded => return Err(HandleError::Superseded),
+                state @ (TaskState::Paused | TaskState::Parked | TaskState::Quarantined) => {
+                    let (colon, note) =
+                        (if entry.note.is_empty() { "" } else { ": " }, &entry.note);
+                    let text = format!(
+                        "the task has not failed, it is {state}{colon}{note}; `resume` has it go on"
+                    );
+                    return Err(HandleError::Refused(text));
+                }
+                // `run` has just joined a failed run of the store, and gossip has yet to learn of the failure.
+                _ if self.node.has_failed_in_store(&name, run.uuid).await => {
+                    sleep(RETRY).await;
+                    continue;
+                }
+                // It goes on: somebody else has retried it.
+                _ => return Ok(()),
+            }
+            let Some(last) = self.last_state(&name, run, attempt).await? else {
+                sleep(RETRY).await;
+                continue;
+            };
+            let last = last.map(Box::new);
+            let retry = |reply| Command::Retry { name, run, last, reply };
+            return self.answered(self.node.call(retry).await?);
+        }
+        Err(HandleError::Gone)
+    }
+
+    /// What a failed run goes on from: none if nobody answers who has it, and nothing if it had no state yet.
+    async fn last_state(
+        &self,
+        name: &Name,
+        run: RunId,
+        attempt: usize,
+    ) -> Result<Option<Option<(Header, Bytes)>>, HandleError> {
+        let query = Query::Output { name: name.clone(), run };
+        match self.ask_for(STATE_DEADLINE, query, attempt).await? {
+            Some(Answer::Output(packed)) => {
+                unpack_last(&packed).map(Some).map_err(HandleError::Refused)
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// Has the task run on that node, whatever strategy there is, and returns once it does. It moves with its state, at
+    /// the end of a step. Nothing keeps it there: it goes elsewhere when that node drains or dies.
+    ///
+    /// # Errors
+    /// As for [`Handle::pause`]; or the node is not there, may not or cannot run it, or takes no more. `TimedOut` after
+    /// `call_timeout`: it may still move.
+    pub async fn move_to(&self, node: impl AsRef<str>) -> Result<(), HandleError> {
+        let (name, node) = (self.name.clone()?, NodeId::new(node)?);
+        let there = || {
+            let entry = self.entry()?;
+            (entry.session.node == node && entry.state == TaskState::Running).then_some(())
+        };
+        let moving = async {
+            loop {
+                let (name, run, to) = (name.clone(), self.run, node.clone());
+                let ask = |reply| Command::Move { name, run, node: to, reply };
+                match self.node.call(ask).await? {
+                    Some(Err(CallError::NoNode(why))) => return Err(self.not_taken(&node, &why)),
+                    answer => self.answered(answer)?,
+                }
+                // What was said to its holder may be lost, and so may an offer.
+                for _ in 0..ASK_DEADLINE.as_millis() / RETRY.as_millis() {
+                    if there().is_some() {
+                        return Ok(());
+                    }
+                    sleep(RETRY).await;
+                }
+            }
+        };
+        let moving = pin!(timeout(self.node.0.call_timeout, moving));
+        yielding(moving).await.unwrap_or(Err(HandleError::TimedOut))
+    }
+
+    /// Why a move to this node was refused, and the next step.
+    fn not_taken(&self, node: &NodeId, why: &Refusal) -> HandleError {
+        let peers = self.node.peers().into_iter().filter(|peer| peer.gone.is_none());
+        let mut states = peers
+            .map(|peer| (peer.session.node, peer.state))
+            .chain([(self.node.session().node.clone(), self.node.state())]);
+        let state = states.find(|(id, _)| id == node).map(|(_, state)| state);
+        let why = match (why, state) {
+            (_, None) => "is no live node: check the id",
+            (Refusal::NotUp, Some(NodeState::Cordoned)) => "is cordoned: uncordon it first",
+            (Refusal::NotUp, _) => "is starting or stopping: choose another node",
+            (Refusal::Excluded, _) => {
+                "lacks a label that the task asks for, or is not among its nodes: choose another node"
+            }
+            (Refusal::Full, _) => "is full: choose another node, or raise its `max_running`",
+            (Refusal::Incompatible, _) => {
+                "does not run the task's kind, or cannot read its state: choose another node"
+            }
+            (other, _) => return HandleError::Refused(format!("{node} refuses the task: {other}")),
+        };
+        HandleError::Refused(format!("the task stays, since {node} {why}"))
+    }
+
+    async fn check_kind(&self, name: &Name) -> Result<(), HandleError> {
+        let Some(running) = self.other_kind(name).await? else {
+            return Ok(());
+        };
+        let asked = self.asked().map_err(|error| HandleError::Refused(error.to_string()))?;
+        Err(HandleError::OtherKind { name: name.clone(), running, asked })
+    }
+
+    async fn want(&self, want: Want) -> Result<(), HandleError> {
+        let name = self.name.clone()?;
+        self.check_kind(&name).await?;
+        if self.run.is_none()
+            && let Some(record) = self.node.unknown_record(&name).await?
+        {
+            return self.want_stored(name, record, want).await;
+        }
+        let run = match (self.stored, self.node.registry().get(&name)) {
+            (Some(run), Some(entry)) if run != entry.run.uuid => {
+                return Err(HandleError::Superseded);
+            }
+            _ => self.run,
+        };
+        let answer = self.node.call(|reply| Command::Want { name, run, want, reply }).await?;
+        self.answered(answer)
+    }
+
+    /// Gives an order to a run that only the store has.
+    async fn want_stored(&self, name: Name, record: Record, want: Want) -> Result<(), HandleError> {
+        let running = record.work.kind.clone();
+        match (want, &record.stage) {
+            _ if self.stored.is_some_and(|run| run != record.run) => Err(HandleError::Superseded),
+            _ if self.kind.is_some_and(|kind| kind != running.as_str()) => {
+                Err(HandleError::OtherKind { name, running, asked: self.asked()? })
+            }
+            (Want::Cancel, _) => self.node.cancel_stored(name, record).await,
+            (_, Stage::Ended(End::Cancelled)) => Err(HandleError::Cancelled),
+            (_, Stage::Ended(_)) => Err(HandleError::Ended),
+            _ => Err(HandleError::Refused(
+                "the task waits, and can only be cancelled until a node has it".to_owned(),
+            )),
+        }
+    }
+
+    fn answered(&self, answer: Option<Result<RunId, CallError>>) -> Result<(), HandleError> {
+        match answer {
+            None => Err(HandleError::TimedOut),
+            Some(Ok(_)) => Ok(()),
+            Some(Err(CallError::Unknown)) => Err(HandleError::Unknown),
+            Some(Err(CallError::Ended)) => Err(HandleError::Ended),
+            Some(Err(CallError::Superseded)) => Err(HandleError::Superseded),
+            Some(Err(CallError::Cancelled)) => Err(HandleError::Cancelled),
+            Some(Err(CallError::NotReady)) => Err(HandleError::NotReady),
+            Some(Err(other)) => Err(HandleError::Refused(other.to_string())),
+        }
+    }
+
+    /// The kind of the task, if it is known to be another one than this handle's. What `run` has returned is
+    /// of the right kind; a handle made from a name alone may not be.
+    async fn other_kind(&self, name: &Name) -> Result<Option<Kind>, NodeClosed> {
+        let unchecked = self.entry().map(|entry| entry.run).filter(|_| self.run.is_none());
+        let (Some(run), Some(kind)) = (unchecked, self.kind) else {
+            return Ok(None);
+        };
+        for attempt in 0..KNOW_THE_KIND {
+            let query = Query::Kind { name: name.clone(), run };
+            if let Some(Answer::Kind(running)) = self.ask(query, attempt).await? {
+                return Ok(Some(running).filter(|running| running.as_str() != kind));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The kind that this handle is for.
+    fn asked(&self) -> Result<Kind, InvalidName> {
+        Kind::new(self.kind.unwrap_or_default())
+    }
+
+    async fn ask(&self, query: Query, attempt: usize) -> Result<Option<Answer>, NodeClosed> {
+        self.ask_for(ASK_DEADLINE, query, attempt).await
+    }
+
+    async fn ask_for(
+        &self,
+        patience: Duration,
+        query: Query,
+        attempt: usize,
+    ) -> Result<Option<Answer>, NodeClosed> {
+        let asked = self.node.request(|reply| Command::Ask { query, attempt, reply });
+        match timeout(patience, asked).await {
+            Ok(answer) => answer,
+            Err(_) => Ok(None),
+        }
+    }
+}

@@ -1,0 +1,257 @@
+//! Carrying out what the machine decides.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::Serialize;
+
+use super::command::Goodbye;
+use super::pending::{Pending, Written};
+use crate::checkpoint::{Request, Write};
+use crate::gossip::Table;
+use crate::link::Class;
+use crate::node::control::{Control, Ending};
+use crate::node::telemetry::metrics;
+use crate::node::wire::{self, Wire};
+use crate::registry::{Entry, TaskEvent};
+use crate::rules::branch::Header;
+use crate::rules::claim::{Claim, Phase};
+use crate::rules::ids::{Name, SessionId};
+use crate::rules::io::{Action, Origin};
+use crate::rules::machine::Own;
+use crate::rules::message::Message;
+use crate::task::{Past, Permit};
+
+/// Frames up to this size may overtake bulk transfers.
+const SMALL: usize = 16 << 10;
+
+/// A caller that is told that tasks still run ends the process next: by then its peers are to have heard which those are.
+const LAST_WORDS: Duration = Duration::from_millis(100);
+
+impl Control {
+    /// Carries out everything that has been decided.
+    pub(crate) fn act(&mut self) {
+        while let Some(action) = self.machine.poll() {
+            self.carry_out(action);
+        }
+    }
+
+    pub(crate) fn carry_out(&mut self, action: Action) {
+        match action {
+            Action::Send { to, message } => self.send_core(&to, message),
+            Action::Probe(session) => {
+                if let Some(address) = self.peers.address(&session) {
+                    self.gossip.probe(address);
+                }
+            }
+            Action::Publish(claim) => self.put(Table::Claims, &claim.name, Some(&claim)),
+            Action::Retract(name) => self.put(Table::Claims, &name, None::<&()>),
+            Action::PublishSpec(spec) => self.put(Table::Specs, &spec.name, Some(&spec)),
+            Action::RetractSpec(name) => self.put(Table::Specs, &name, None::<&()>),
+            Action::PublishDesired(desired) => {
+                self.put(Table::Desires, &desired.name, Some(&desired));
+            }
+            Action::RetractDesired(name) => self.put(Table::Desires, &name, None::<&()>),
+            Action::Header { state, version, watermark, released } => {
+                self.gossip.set_header(state, version, watermark, released);
+                self.show_state(state);
+            }
+            Action::PublishLoad(load) => self.gossip.set_load(load),
+            Action::Start { spec, lease, from, lineage, seq, as_is, failed, closely, proof } => {
+                if let Origin::Checkpoint { header, .. } = &from {
+                    self.note_progress(header);
+                    let now_ms = self.clock.wall_ms();
+                    let age = now_ms.saturating_sub(header.wall_ms);
+                    metrics::checkpoint_age(&header.kind, Duration::from_millis(age));
+                }
+                self.tally.begun(self.clock.boot(), &spec.name, spec.run, &from);
+                let retried = self.machine.own(&spec.name).is_some_and(Own::is_retried);
+                self.runner.expect(&spec.name, Past { as_is, failed, closely, proof, retried });
+                self.runner.expect_arrival(self.arrival(&spec, &from));
+                self.runner.start(spec, lease, from, lineage, seq);
+            }
+            Action::Reepoch { name, lease } => self.runner.reepoch(&name, lease),
+            Action::Reconcile { spec, epoch, branches } => {
+                self.tally.reconciling(&spec.name);
+                self.runner.reconcile(spec, epoch, branches);
+            }
+            Action::Stop { name, how } => self.runner.stop(&name, how),
+            Action::CommitAll => self.runner.commit_all(),
+            Action::FreeSlot(name) => self.runner.free_slot(&name),
+            Action::Wake { name, is_blamed } => self.runner.wake(&name, is_blamed),
+            Action::PauseTransfers(is_paused) => self.pause_transfers(is_paused),
+            Action::Replicated { name, position, replicas, wanted } => {
+                self.runner.replicated(&name, position, replicas, wanted);
+            }
+            Action::Permit { until, fences } => self.runner.permit(Permit { until, fences }),
+            Action::EndProcess { running } => {
+                tracing::error!(target: "handover::task", ?running, "code goes on that was to stop, and others are about to run it: the process ends");
+                (self.abort)();
+            }
+            Action::WriteVersion { kind, version } => {
+                tracing::info!(target: "handover::task", %kind, version, "states are written in this version from now on");
+                self.runner.write_version(&kind, version);
+            }
+            Action::Store { spec, header, state, from } => {
+                self.note_progress(&header);
+                let answer = Written::Checkpoint { header: Box::new(header.clone()), from };
+                let write = Write::Put { spec, header, state };
+                self.ask_store(Pending::Write(answer), Request::Write(Box::new(write)));
+            }
+            Action::StoreRun { spec, desired, deaths } => {
+                let answer = Written::Run { name: spec.name.clone() };
+                let write = Write::Run { spec, desired, deaths };
+                self.ask_store(Pending::Write(answer), Request::Write(Box::new(write)));
+            }
+            Action::StoreEnd { end, spec, output, from } => {
+                let answer = Written::End { name: spec.name.clone(), run: spec.run, from };
+                let write = Write::End { end, spec, output };
+                self.ask_store(Pending::Write(answer), Request::Write(Box::new(write)));
+            }
+            Action::Load { header } => {
+                let request = Request::Load {
+                    name: header.name.clone(),
+                    run: header.run,
+                    position: header.position,
+                    writer: header.writer.clone(),
+                };
+                self.ask_store(Pending::Load(header), request);
+            }
+            Action::LoadEnd { name, run } => {
+                let pending = Pending::End { name: name.clone(), run };
+                self.ask_store(pending, Request::Output { name, run });
+            }
+            Action::Discard { name, run, headers } => {
+                let headers =
+                    headers.into_iter().map(|header| (header.position, header.writer)).collect();
+                let answer = Written::Deletion { name: name.clone() };
+                let write = Write::Discard { name, run, headers };
+                self.ask_store(Pending::Write(answer), Request::Write(Box::new(write)));
+            }
+            Action::DropOutput { name, run } => {
+                let answer = Written::Deletion { name: name.clone() };
+                let write = Write::DropOutput { name, run };
+                self.ask_store(Pending::Write(answer), Request::Write(Box::new(write)));
+            }
+            Action::Found { name, run, best } => {
+                let epoch = best.as_ref().map(|header| header.position.epoch);
+                let found = Entry::found(&self.me, &self.revision, name, run, epoch);
+                self.board.registry.found(found);
+                if let Some(header) = best {
+                    self.note_progress(&header);
+                }
+            }
+            Action::Owner { name, claim } => self.show_owner(&name, claim.as_ref()),
+            Action::Reply { call, result } => {
+                if let Some(caller) = self.calls.remove(&call) {
+                    // Whoever called may have stopped waiting.
+                    let _ = caller.send(result);
+                }
+            }
+            Action::Drained => match (self.awaits_store(), &mut self.stored) {
+                (true, Some(stored)) => stored.ends_drain = true,
+                _ => self.finish_drain(None),
+            },
+            Action::Stays { running } => {
+                let replies = std::mem::take(&mut self.goodbye);
+                tokio::spawn(async move {
+                    tokio::time::sleep(LAST_WORDS).await;
+                    for reply in replies {
+                        // Whoever asked may have stopped waiting.
+                        let _ = reply.send(Err(running.clone()));
+                    }
+                });
+            }
+            Action::Left { heard, told } => {
+                let goodbye = Goodbye { heard, told };
+                self.board.left(goodbye);
+                for reply in self.goodbye.drain(..) {
+                    let _ = reply.send(Ok(goodbye));
+                }
+                self.ending = Some(Ending::Left);
+            }
+            Action::Tell(notice) => self.tell(notice),
+        }
+    }
+
+    fn put<R: Serialize>(&mut self, table: Table, name: &Name, record: Option<&R>) {
+        let bytes = match record.map(wire::encode).transpose() {
+            Ok(bytes) => bytes,
+            Err(error) => {
+                tracing::error!(target: "handover::gossip", %name, %error, "a record cannot be encoded");
+                return;
+            }
+        };
+        if let Err(error) = self.gossip.put(table, name, bytes) {
+            self.warn(format!("a record of {name} cannot be published: {error}"));
+        }
+    }
+
+    fn send_core(&mut self, to: &SessionId, message: Message) {
+        self.send(to, &Wire::Core(Box::new(message)));
+    }
+
+    /// Sends a frame. One that no link takes is lost, as it would be with the link.
+    pub(crate) fn send(&mut self, to: &SessionId, frame: &Wire) {
+        self.send_each(std::slice::from_ref(to), frame);
+    }
+
+    /// The same to several sessions, encoded once.
+    pub(crate) fn send_each(&mut self, all: &[SessionId], frame: &Wire) {
+        let bytes = match wire::encode(frame) {
+            Ok(bytes) => bytes,
+            Err(error) => {
+                tracing::error!(target: "handover::link", peers = ?all, %error, "a message cannot be encoded");
+                return;
+            }
+        };
+        for (to, bytes) in all.iter().zip(std::iter::repeat_n(bytes, all.len())) {
+            self.want(to);
+            if let Err(error) = self.links.send(to, class(&bytes), bytes) {
+                metrics::message_dropped();
+                tracing::debug!(target: "handover::link", peer = %to, %error, "a message was not sent");
+            }
+        }
+    }
+
+    fn show_owner(&mut self, name: &Name, claim: Option<&Claim>) {
+        let revision = claim.and_then(|claim| {
+            if claim.session == self.me {
+                Some(self.revision.clone())
+            } else {
+                self.machine.revision_of(&claim.session).map(str::to_owned)
+            }
+        });
+        claim.inspect(|claim| self.store_order(claim));
+        if claim.is_none() {
+            self.progress.remove(name);
+            self.unrecorded.remove(name);
+        }
+        if claim.is_some_and(|claim| claim.session == self.me && claim.phase == Phase::Paused) {
+            self.tally.paused(name);
+        }
+        if claim.is_none_or(|claim| claim.session != self.me) {
+            let before = self.board.registry.get(name).and_then(|entry| entry.ran_on);
+            self.tally.owned(self.clock.boot(), name, claim, before.as_ref());
+        }
+        self.board.registry.set(name, claim, revision);
+    }
+
+    /// Remembers how far a task is, for those who ask while it does not run.
+    pub(crate) fn note_progress(&mut self, header: &Header) {
+        let Some(progress) = &header.progress else {
+            return;
+        };
+        let new = (header.run, progress.clone());
+        let known = self.progress.get(&header.name);
+        if known.is_none_or(|old| *old != new && (old.0 < new.0 || old.1.done <= new.1.done)) {
+            self.progress.insert(header.name.clone(), new);
+            let (name, progress) = (header.name.clone(), progress.clone());
+            self.board.registry.report(&header.name, TaskEvent::Progress { name, progress });
+        }
+    }
+}
+
+fn class(bytes: &Bytes) -> Class {
+    if bytes.len() <= SMALL { Class::Control } else { Class::Bulk }
+}

@@ -1,0 +1,106 @@
+//! Code that does not return to the runtime of the tasks. Once it has taken all threads, this node is heard and does
+//! nothing: nobody else would take its tasks.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use crate::node::api::event::NodeEvent;
+use crate::node::control::{Control, GAUGES};
+use crate::node::telemetry::metrics;
+use crate::rules::ids::Name;
+use crate::rules::io::Event;
+use crate::task::Blocking;
+
+/// How long code may take to return before that is worth a word.
+const PATIENCE: Duration = Duration::from_secs(3);
+
+/// What is known of the tasks' runtime.
+#[derive(Debug)]
+pub(crate) struct Runtime {
+    /// The process is to end when the runtime is blocked.
+    pub(crate) ends: bool,
+    pub(crate) is_blocked: bool,
+    /// Tasks that were told of: some take as long at every step.
+    told: BTreeSet<Name>,
+    /// Code that had not returned for long at the last look.
+    blocking: BTreeMap<Name, Duration>,
+}
+
+impl Runtime {
+    pub(crate) const fn new(ends: bool) -> Self {
+        Self { ends, is_blocked: false, told: BTreeSet::new(), blocking: BTreeMap::new() }
+    }
+
+    /// For how long a task's code has not returned, if that is long.
+    pub(crate) fn blocks(&self, name: &Name) -> Option<Duration> {
+        self.blocking.get(name).copied()
+    }
+
+    /// The tasks whose code has not returned for long.
+    pub(crate) fn blockers(&self) -> Vec<&Name> {
+        self.blocking.keys().collect()
+    }
+}
+
+impl Control {
+    /// To be called every [`GAUGES`].
+    pub(crate) fn look_at_runtime(&mut self) {
+        if self.lost {
+            return;
+        }
+        let (blocking, still) = self.runner.look();
+        let lasting = blocking.iter().map(|code| (code.name.clone(), GAUGES * code.looks));
+        let long = PATIENCE.min(self.silence_floor / 2);
+        self.runtime.blocking = lasting.filter(|(_, lasts)| *lasts >= long).collect();
+        for Blocking { name, epoch, looks, overdue, writes } in &blocking {
+            if *overdue {
+                self.feed(Event::Unstoppable { name: name.clone(), epoch: *epoch });
+            }
+            if GAUGES * *looks >= PATIENCE && self.runtime.told.insert(name.clone()) {
+                let lasts = GAUGES * *looks;
+                if *writes {
+                    tracing::warn!(target: "handover::task", %name, "writing the state of {name} has taken {lasts:?} so far, and keeps a thread from all other tasks: the state is long, or its Serialize slow. Keep bulk data in a file or a store, and its address in the state");
+                } else {
+                    tracing::warn!(target: "handover::task", %name, "code of {name} has run for {lasts:?} without an `await`: nothing can stop it, and it keeps a thread from all other tasks. Do such work in `Cx::blocking`, or await `yield_now` now and then");
+                }
+                self.board.tell(NodeEvent::Blocking { name: name.clone(), lasts });
+            }
+        }
+        self.runtime.told.retain(|name| self.machine.own(name).is_some());
+        let is_blocked = GAUGES * still >= self.silence_floor;
+        if is_blocked != self.runtime.is_blocked {
+            let by = blocking.into_iter().map(|blocking| blocking.name).collect();
+            self.on_blocked(is_blocked, by);
+        } else if is_blocked && self.runtime.ends && self.machine.may_end() {
+            // Others have heard since the last look whom they are to blame.
+            (self.abort)();
+        }
+    }
+
+    fn on_blocked(&mut self, is_blocked: bool, by: Vec<Name>) {
+        self.runtime.is_blocked = is_blocked;
+        metrics::blocked(is_blocked);
+        self.feed(Event::Blocked(is_blocked.then(|| by.clone())));
+        self.show_state(self.machine.state());
+        if !is_blocked {
+            tracing::info!(target: "handover::node", session = %self.me, "the runtime of the tasks works again");
+            return self.board.tell(NodeEvent::RuntimeUnblocked);
+        }
+        let lasts = self.silence_floor;
+        let names = match by.as_slice() {
+            [] => "something other than a task".to_owned(),
+            by => by.iter().map(Name::as_str).collect::<Vec<_>>().join(", "),
+        };
+        let next = match self.runtime.ends {
+            true if self.machine.may_end() => "the process ends, so that its tasks go on",
+            true => {
+                "the process goes on, since its tasks would be lost with it: start another node"
+            }
+            false => {
+                "it is not ready, and keeps its tasks until it works again or its process ends (`end_if_blocked`)"
+            }
+        };
+        tracing::error!(target: "handover::node", session = %self.me, "nothing has run for {lasts:?} on the runtime that this node's tasks share: its threads are in code of {names} that does not `await`. All tasks of this node stand still; {next}");
+        self.board.tell(NodeEvent::RuntimeBlocked { by, lasts });
+    }
+}

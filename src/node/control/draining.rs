@@ -1,0 +1,371 @@
+//! A drain under way: its deadlines, and what its report will say.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use crate::inspect::DrainProgress;
+use crate::inspect::words::ms;
+use crate::node::api::drain::DrainReport;
+use crate::rules::claim::{Claim, Phase};
+use crate::rules::ids::{Name, NodeId};
+use crate::rules::io::CutStep;
+use crate::rules::time::Time;
+use crate::signal::Signal;
+
+/// After the budget, how long pushing last commits and publishing releases may take.
+pub(crate) const WIND_UP: Duration = Duration::from_secs(3);
+/// The same after a second signal.
+const HURRIED_WIND_UP: Duration = Duration::from_millis(500);
+
+/// What became of one task.
+#[derive(Debug)]
+enum Fate {
+    Moved,
+    Parked,
+    Released { replicas: usize },
+    Ended,
+    Unstoppable,
+}
+
+/// Who keeps what a drained node had.
+#[derive(Clone, Debug)]
+pub(crate) struct Keepers {
+    /// The names whose last commit its own disk has.
+    pub(crate) stored: BTreeSet<Name>,
+    /// The names that need no node to keep them, as those whose last commit an external store has.
+    pub(crate) in_store: BTreeSet<Name>,
+    /// The nodes that there is a link to, and that stay.
+    pub(crate) linked: BTreeSet<NodeId>,
+    /// The names that other nodes have, and whether they only keep them.
+    pub(crate) elsewhere: BTreeMap<Name, bool>,
+    /// The names that no other node can run.
+    pub(crate) unrunnable: BTreeSet<Name>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Draining {
+    begun: Time,
+    /// When waiting for step boundaries ends.
+    deadline: Time,
+    /// When the report is given as things stand.
+    give_up: Time,
+    /// How many tasks were held at the beginning.
+    tasks: usize,
+    hurried: bool,
+    forced: Option<Signal>,
+    fates: BTreeMap<Name, Fate>,
+    cut: BTreeMap<Name, CutStep>,
+    waiting: Vec<oneshot::Sender<DrainReport>>,
+    report: Option<DrainReport>,
+}
+
+impl Draining {
+    pub(crate) fn new(now: Time, budget: Duration) -> Self {
+        Self {
+            begun: now,
+            deadline: now + budget,
+            give_up: now + budget + WIND_UP,
+            tasks: 0,
+            hurried: false,
+            forced: None,
+            fates: BTreeMap::new(),
+            cut: BTreeMap::new(),
+            waiting: Vec::new(),
+            report: None,
+        }
+    }
+
+    /// Notes how many tasks are held at the beginning.
+    pub(crate) fn of(self, tasks: usize) -> Self {
+        Self { tasks, ..self }
+    }
+
+    pub(crate) const fn lasts(&self, now: Time) -> Duration {
+        now.since(self.begun)
+    }
+
+    pub(crate) fn progress(&self, now: Time) -> DrainProgress {
+        let total = self.tasks.max(self.fates.len());
+        let (done, elapsed) = match &self.report {
+            Some(report) => {
+                let left = report.unstoppable.len() + report.abandoned.len();
+                (total.saturating_sub(left), report.elapsed)
+            }
+            None => {
+                let done = self.fates.values().filter(|fate| !matches!(fate, Fate::Unstoppable));
+                (done.count(), self.lasts(now))
+            }
+        };
+        let (elapsed_ms, budget_ms) = (ms(elapsed), ms(self.deadline.since(self.begun)));
+        DrainProgress { total, done, elapsed_ms, budget_ms, over: self.is_over() }
+    }
+
+    pub(crate) const fn deadline(&self) -> Time {
+        self.deadline
+    }
+
+    /// Gives the report when there is one.
+    pub(crate) fn wait(&mut self, reply: oneshot::Sender<DrainReport>) {
+        match &self.report {
+            // Whoever asked may have stopped waiting.
+            Some(report) => drop(reply.send(report.clone())),
+            None => self.waiting.push(reply),
+        }
+    }
+
+    /// Waiting for step boundaries ends now. False if it had ended already.
+    pub(crate) fn hurry(&mut self, now: Time, signal: Option<Signal>) -> bool {
+        if self.hurried || self.report.is_some() {
+            return false;
+        }
+        self.hurried = true;
+        self.forced = signal;
+        self.give_up = now + HURRIED_WIND_UP;
+        true
+    }
+
+    /// The budget is spent, for the first time.
+    pub(crate) fn is_overdue(&mut self, now: Time) -> bool {
+        if self.hurried || self.report.is_some() || now < self.deadline {
+            return false;
+        }
+        self.hurried = true;
+        true
+    }
+
+    /// Nothing more is waited for.
+    pub(crate) fn is_hopeless(&self, now: Time) -> bool {
+        self.report.is_none() && now >= self.give_up
+    }
+
+    pub(crate) fn is_over(&self) -> bool {
+        self.report.is_some()
+    }
+
+    pub(crate) fn moved(&mut self, name: &Name) {
+        self.fates.insert(name.clone(), Fate::Moved);
+    }
+
+    pub(crate) fn parked(&mut self, name: &Name) {
+        self.fates.insert(name.clone(), Fate::Parked);
+    }
+
+    pub(crate) fn released(&mut self, name: &Name, replicas: usize) {
+        self.fates.insert(name.clone(), Fate::Released { replicas });
+    }
+
+    pub(crate) fn ended(&mut self, name: &Name) {
+        self.fates.insert(name.clone(), Fate::Ended);
+    }
+
+    pub(crate) fn unstoppable(&mut self, name: &Name) {
+        self.fates.insert(name.clone(), Fate::Unstoppable);
+    }
+
+    pub(crate) fn cut(&mut self, step: CutStep) {
+        self.cut.insert(step.name.clone(), step);
+    }
+
+    /// Gives the report to those who wait for it.
+    pub(crate) fn tell(&mut self) {
+        if let Some(report) = &self.report {
+            for waiting in self.waiting.drain(..) {
+                // Whoever asked may have stopped waiting.
+                let _ = waiting.send(report.clone());
+            }
+        }
+    }
+
+    /// Ends the drain. `own` are the claims that this node publishes.
+    pub(crate) fn finish(
+        &mut self,
+        now: Time,
+        own: &BTreeMap<Name, Claim>,
+        Keepers { stored, in_store, linked, elsewhere, unrunnable }: &Keepers,
+        abort: Option<Signal>,
+    ) -> &DrainReport {
+        let mut report = DrainReport {
+            elapsed: now.since(self.begun),
+            forced: abort.or(self.forced),
+            cut: self.cut.values().cloned().collect(),
+            ..DrainReport::default()
+        };
+        let mut abandoned = BTreeSet::new();
+        for (name, fate) in &self.fates {
+            // A claim that still holds the name is more than what was once reported of it.
+            if own.get(name).is_some_and(|claim| claim.phase.is_held())
+                && !matches!(fate, Fate::Unstoppable)
+            {
+                continue;
+            }
+            match fate {
+                Fate::Moved if elsewhere.get(name) == Some(&true) => report.parked += 1,
+                Fate::Moved => report.moved += 1,
+                Fate::Parked => report.parked += 1,
+                Fate::Released { replicas: 1.. } if unrunnable.contains(name) => report.parked += 1,
+                Fate::Released { replicas: 1.. } => report.released += 1,
+                // Taken by now, or never checkpointed: then its spec, which peers have, is all of it.
+                Fate::Released { .. }
+                    if own
+                        .get(name)
+                        .is_none_or(|claim| !linked.is_empty() && !claim.checkpointed) =>
+                {
+                    report.released += 1;
+                }
+                Fate::Released { .. } if in_store.contains(name) => report.parked += 1,
+                Fate::Released { .. } if stored.contains(name) => {
+                    report.parked += 1;
+                    report.only_on_disk += 1;
+                }
+                // The node that has it had its state from here.
+                Fate::Released { .. } if elsewhere.contains_key(name) => report.released += 1,
+                Fate::Released { .. } => drop(abandoned.insert(name.clone())),
+                Fate::Ended => report.ended += 1,
+                Fate::Unstoppable => report.unstoppable.push(name.clone()),
+            }
+        }
+        for (name, claim) in own {
+            let unstoppable = matches!(self.fates.get(name), Some(Fate::Unstoppable));
+            if !claim.phase.is_held() || unstoppable {
+                continue;
+            }
+            // Not handed over, yet somebody or something else keeps its state.
+            let replicated = claim.replicas.iter().any(|node| linked.contains(node));
+            match claim.phase {
+                _ if in_store.contains(name) => report.parked += 1,
+                Phase::Parked { .. } | Phase::Quarantined | Phase::Paused
+                    // What was never committed is its spec alone, which peers have.
+                    if stored.contains(name)
+                        || replicated
+                        || (!claim.checkpointed && !linked.is_empty()) =>
+                {
+                    report.parked += 1;
+                    report.only_on_disk += usize::from(stored.contains(name) && !replicated);
+                }
+                _ => drop(abandoned.insert(name.clone())),
+            }
+        }
+        report.abandoned = abandoned.into_iter().collect();
+        self.report.insert(report)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, clippy::expect_used)]
+
+    use super::*;
+    use crate::checkpoint::testing::{end, name};
+
+    fn nodes(of: &[&str]) -> impl Iterator<Item = NodeId> {
+        of.iter().map(|node| NodeId::new(node).unwrap())
+    }
+
+    fn kept(on_disk: bool, linked: &[&str]) -> Keepers {
+        let stored = on_disk.then(|| name("t")).into_iter().collect();
+        let (elsewhere, unrunnable) = (BTreeMap::new(), BTreeSet::new());
+        Keepers {
+            stored,
+            in_store: BTreeSet::new(),
+            linked: nodes(linked).collect(),
+            elsewhere,
+            unrunnable,
+        }
+    }
+
+    fn own(phase: Phase, replicas: &[&str]) -> BTreeMap<Name, Claim> {
+        let claim = Claim {
+            phase,
+            checkpointed: true,
+            replicas: nodes(replicas).collect(),
+            ..end("t", 1, Phase::Finished).claim
+        };
+        BTreeMap::from([(name("t"), claim)])
+    }
+
+    fn report(draining: &mut Draining, own: &BTreeMap<Name, Claim>, by: &Keepers) -> DrainReport {
+        draining.finish(Time::from_micros(1), own, by, None).clone()
+    }
+
+    fn draining() -> Draining {
+        Draining::new(Time::ZERO, Duration::from_secs(25))
+    }
+
+    /// It moved, came back, and stayed.
+    #[test]
+    fn a_claim_that_holds_the_name_outweighs_what_was_reported_before() {
+        let mut draining = draining();
+        draining.moved(&name("t"));
+        let report = report(&mut draining, &own(Phase::Running, &["b"]), &kept(false, &["b"]));
+        assert_eq!((report.moved, report.abandoned), (0, vec![name("t")]));
+    }
+
+    #[test]
+    fn what_its_new_node_cannot_run_counts_as_parked() {
+        for (parked, expected) in [(false, (1, 0)), (true, (0, 1))] {
+            let elsewhere = BTreeMap::from([(name("t"), parked)]);
+            let keepers = Keepers { elsewhere, ..kept(false, &["b"]) };
+            let mut draining = draining();
+            draining.moved(&name("t"));
+            let report = report(&mut draining, &BTreeMap::new(), &keepers);
+            assert_eq!((report.moved, report.parked), expected);
+        }
+    }
+
+    #[test]
+    fn what_waits_is_kept_where_a_replica_can_be_reached_or_a_disk_has_it() {
+        let parked = own(Phase::Parked { until_resumed: true }, &["b"]);
+        for (on_disk, linked, expected) in [
+            (false, &["b", "c"][..], (1, 0, 0)),
+            (false, &["c"], (0, 0, 1)),
+            (false, &[], (0, 0, 1)),
+            (true, &["b"], (1, 0, 0)),
+            (true, &["c"], (1, 1, 0)),
+            (true, &[], (1, 1, 0)),
+        ] {
+            let report = report(&mut draining(), &parked, &kept(on_disk, linked));
+            let found = (report.parked, report.only_on_disk, report.abandoned.len());
+            assert_eq!(found, expected, "{on_disk} {linked:?}");
+        }
+        let bare = own(Phase::Parked { until_resumed: true }, &[]);
+        assert_eq!(report(&mut draining(), &bare, &kept(false, &["b"])).abandoned, [name("t")]);
+    }
+
+    /// Its peers were back before it had ended, took the task, and said that it need not keep its copy.
+    #[test]
+    fn what_was_released_and_no_other_node_can_run_counts_as_parked() {
+        let keepers = Keepers { unrunnable: BTreeSet::from([name("t")]), ..kept(false, &["b"]) };
+        let mut draining = draining();
+        draining.released(&name("t"), 2);
+        let report = report(&mut draining, &own(Phase::Released, &["b"]), &keepers);
+        assert_eq!((report.released, report.parked), (0, 1));
+    }
+
+    #[test]
+    fn what_was_released_and_has_been_taken_is_not_abandoned() {
+        let elsewhere = BTreeMap::from([(name("t"), false)]);
+        let keepers = Keepers { elsewhere, ..kept(false, &[]) };
+        let mut draining = draining();
+        draining.released(&name("t"), 0);
+        let report = report(&mut draining, &own(Phase::Released, &[]), &keepers);
+        assert_eq!((report.released, report.abandoned.len()), (1, 0));
+    }
+
+    #[test]
+    fn what_was_released_counts_by_who_holds_it() {
+        for (replicas, by, released, parked) in [
+            (1, kept(false, &["b"]), 1, 0),
+            (0, kept(false, &["b"]), 0, 0),
+            (0, kept(true, &[]), 0, 1),
+        ] {
+            let mut draining = draining();
+            draining.released(&name("t"), replicas);
+            let report = report(&mut draining, &own(Phase::Released, &[]), &by);
+            assert_eq!((report.released, report.parked), (released, parked), "{by:?}");
+            assert_eq!(report.only_on_disk, parked, "{by:?}");
+            assert_eq!(report.abandoned.len(), 1 - released - parked);
+        }
+    }
+}

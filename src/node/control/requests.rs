@@ -1,0 +1,334 @@
+//! What handles ask of the control loop.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use super::command::Command;
+use super::draining::{Draining, Keepers};
+use super::pending::{Pending, Whom};
+use super::queries::{Asker, Handle};
+use crate::checkpoint::Request;
+use crate::inspect::Happened;
+use crate::inspect::words::ms;
+use crate::node::api::drain::DrainReport;
+use crate::node::api::event::NodeEvent;
+use crate::node::api::status::{KindStatus, RunningTask, Status};
+use crate::node::control::{Caller, Control, Ending};
+use crate::node::telemetry::metrics;
+use crate::node::wire::{Answer, Query, Wire};
+use crate::registry::{Entry, TaskState};
+use crate::rules::branch::Progress;
+use crate::rules::ids::{Kind, Name, RunId, SessionId};
+use crate::rules::io::{Action, Event};
+use crate::rules::machine::Own;
+use crate::rules::record::Versions;
+use crate::signal::Signal;
+
+/// How long what ran on a runtime that is gone may take to move, before it is released.
+const AFTER_LOSS: Duration = Duration::from_secs(5);
+
+impl Control {
+    pub(crate) fn on_command(&mut self, command: Command) {
+        match command {
+            Command::Run { spec, again, reply } => {
+                let call = self.call(reply);
+                self.feed(Event::Run { call, spec, again });
+            }
+            Command::Want { name, run, want, reply } => {
+                let call = self.call(reply);
+                self.feed(Event::Want { call, name, run, want });
+            }
+            Command::Retry { name, run, last, reply } => {
+                let (call, last) = (self.call(reply), last.map(|last| *last));
+                self.feed(Event::Retry { call, name, run, last });
+            }
+            Command::Move { name, run, node, reply } => {
+                let call = self.call(reply);
+                self.feed(Event::Move { call, name, run, node });
+            }
+            Command::Rebalance(how) => self.feed(Event::Rebalance(how)),
+            Command::Ask { query, attempt, reply } => self.ask(query, attempt, reply),
+            Command::Names(scope, wish) => self.on_wish(scope, wish),
+            Command::Cordon(on) => self.feed(Event::Cordon(on)),
+            Command::Drain { budget, reply } => self.drain(budget, reply),
+            Command::Hurry { signal } => self.hurry(signal),
+            Command::Abort { signal } => self.finish_drain(signal),
+            Command::Leave { reply } => {
+                self.goodbye.push(reply);
+                self.feed(Event::Leave);
+            }
+            Command::Close => self.ending = Some(Ending::Closed),
+            // The caller may have stopped waiting.
+            Command::Ping { reply } => _ = reply.send(()),
+            Command::Read(read) => read.run(self),
+            Command::Waits(name) => self.on_waits(name),
+            Command::Status { reply } => {
+                // Whoever asked may have stopped waiting.
+                let _ = reply.send(self.status());
+            }
+            #[cfg(test)]
+            Command::DoomGossip => self.gossip.doom(),
+        }
+    }
+
+    fn call(&mut self, caller: Caller) -> u64 {
+        self.next_call += 1;
+        // Callers that stopped waiting must not pile up when the machine has no answer for them.
+        if self.next_call.is_multiple_of(1024) {
+            self.calls.retain(|_, caller| !caller.is_closed());
+        }
+        self.calls.insert(self.next_call, caller);
+        self.next_call
+    }
+
+    /// Answers from here if possible, or else asks the node that should know.
+    fn ask(&mut self, query: Query, attempt: usize, asker: Handle) {
+        let Some(entry) = query.name().and_then(|name| self.board.registry.get(name)) else {
+            let _ = asker.send(None);
+            return;
+        };
+        let whom = self.who_knows(&entry, &query, attempt);
+        match whom {
+            None => self.answer(query, Whom::Here(asker)),
+            Some(to) => self.ask_of(&to, query, Asker::Handle(asker)),
+        }
+    }
+
+    /// Asks one other node.
+    pub(crate) fn ask_of(&mut self, to: &SessionId, query: Query, asker: Asker) {
+        if let Some(id) = self.queries.open(self.clock.boot(), to.clone(), asker) {
+            self.send(to, &Wire::Query { id, query });
+        }
+    }
+
+    /// Who to ask at the given attempt: the holder, then those that keep a copy. None is this node.
+    fn who_knows(&self, entry: &Entry, query: &Query, attempt: usize) -> Option<SessionId> {
+        if matches!(query, Query::Kind { .. })
+            && self.machine.kind_of(&entry.name, entry.run).is_some()
+        {
+            return None;
+        }
+        let mut known = vec![entry.session.clone()];
+        // Progress of a task that runs is known to its holder alone.
+        let copies = matches!(query, Query::Output { .. } | Query::Kind { .. })
+            || entry.state != TaskState::Running;
+        if copies || attempt > 1 {
+            for node in entry.replicas.iter().chain([&self.me.node]) {
+                if *node == self.me.node {
+                    known.push(self.me.clone());
+                }
+                known.extend(self.peers.of_node(node).into_iter().cloned());
+            }
+        }
+        // Whom no link reaches is asked last: the holder may have died with its answer.
+        known.sort_by_key(|session| *session != self.me && !self.peers.is_linked(session));
+        let whom = known.swap_remove(attempt % known.len());
+        (whom != self.me).then_some(whom)
+    }
+
+    /// Answers from what is known here.
+    pub(crate) fn answer(&mut self, query: Query, whom: Whom) {
+        match query {
+            Query::Progress { name, run } => {
+                let progress = self.progress_of(&name, run);
+                self.reply(whom, progress.map(Answer::Progress));
+            }
+            Query::Output { name, run } => {
+                self.ask_store(Pending::Output(whom), Request::Output { name, run });
+            }
+            Query::Kind { name, run } => {
+                let kind = self.machine.kind_of(&name, run).cloned();
+                self.reply(whom, kind.map(Answer::Kind));
+            }
+            Query::Yielded { name } => {
+                let since = self.tally.runs_since(&name);
+                let runs_for = since.map(|since| self.clock.boot().since(since));
+                self.reply(whom, runs_for.map(Answer::RunsFor));
+            }
+            Query::Inspect(question) => {
+                let reply = self.inspect(*question);
+                self.reply(whom, reply.map(|reply| Answer::Inspected(Box::new(reply))));
+            }
+            Query::Later => self.reply(whom, None),
+        }
+    }
+
+    pub(crate) fn progress_of(&self, name: &Name, run: RunId) -> Option<Progress> {
+        let entry = self.board.registry.get(name).filter(|entry| entry.run == run)?;
+        if let Some(progress) = self.runner.progress(name) {
+            return Some(progress);
+        }
+        match self.progress.get(name) {
+            Some((run, progress)) if *run == entry.run => Some(progress.clone()),
+            // Held here and nothing was ever said; elsewhere more may be known.
+            _ if entry.session == self.me => Some(Progress::default()),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn reply(&mut self, whom: Whom, answer: Option<Answer>) {
+        match whom {
+            Whom::Here(asker) => {
+                // Whoever asked may have stopped waiting.
+                let _ = asker.send(answer);
+            }
+            Whom::There { to, id } => self.send(&to, &Wire::Answer { id, answer }),
+        }
+    }
+
+    pub(crate) fn drain(&mut self, budget: Duration, reply: oneshot::Sender<DrainReport>) {
+        if let Some(draining) = &mut self.draining {
+            draining.wait(reply);
+            return;
+        }
+        let now = self.clock.boot();
+        let holding = self.machine.all_own().filter(|own| own.claim().phase.is_held()).count();
+        let mut draining = Draining::new(now, budget).of(holding);
+        draining.wait(reply);
+        let deadline = draining.deadline();
+        self.board.show_drain(draining.progress(now));
+        self.draining = Some(draining);
+        self.record(None, Happened::Draining { tasks: holding });
+        tracing::info!(target: "handover::drain", session = %self.me, tasks = holding, ?budget, "draining");
+        self.runner.draining(Some(deadline));
+        self.feed(Event::Drain { deadline });
+        self.show_state(self.machine.state());
+    }
+
+    /// No task can run here any more: they are handed over as they stand, and nothing new may land.
+    pub(crate) fn on_runtime_lost(&mut self) {
+        self.lost = true;
+        tracing::error!(target: "handover::node", session = %self.me, "the runtime that tasks ran on has been shut down: they are handed over from their last commits");
+        self.board.tell(NodeEvent::RuntimeLost);
+        // Nobody waits for this report; whoever drains later gets it.
+        self.drain(AFTER_LOSS, oneshot::channel().0);
+        self.runner.bury();
+    }
+
+    fn hurry(&mut self, signal: Option<Signal>) {
+        let now = self.clock.boot();
+        if self.draining.as_mut().is_some_and(|draining| draining.hurry(now, signal)) {
+            tracing::warn!(target: "handover::drain", "hurried: steps are dropped, last commits are handed over");
+            self.feed(Event::DrainNow);
+        }
+    }
+
+    /// Reports the drain as it stands, if it has not been yet.
+    pub(crate) fn finish_drain(&mut self, abort: Option<Signal>) {
+        let Some(draining) = self.draining.as_mut().filter(|drain| !drain.is_over()) else {
+            return;
+        };
+        // In the time there was.
+        let running = self.runner.not_stopped();
+        running.iter().for_each(|(name, _)| draining.unstoppable(name));
+        for (name, epoch) in running {
+            self.feed(Event::Unstoppable { name, epoch });
+        }
+        // Their steps belong in the report, which is made here and nowhere else.
+        while let Some(action) = self.machine.poll() {
+            if !matches!(action, Action::Drained) {
+                self.carry_out(action);
+            }
+        }
+        let now = self.clock.boot();
+        let linked = self
+            .peers
+            .staying(self.machine.members())
+            .map(|session| session.node.clone())
+            .collect();
+        let name = |own: Own<'_>| own.claim().name.clone();
+        let stored = self.machine.all_own().filter(|own| own.is_on_disk()).map(name);
+        let stored = stored.filter(|name| !self.unrecorded.contains(name)).collect();
+        let entries = self.board.registry.list("").into_iter();
+        let has = |entry: &Entry| {
+            let is_free = matches!(entry.state, TaskState::Stored | TaskState::Released);
+            entry.session != self.me && !is_free && !self.machine.is_gone(&entry.session)
+        };
+        let elsewhere = entries.filter(has).map(|e| (e.name, e.state == TaskState::Parked));
+        let elsewhere = elsewhere.collect();
+        let unrunnable = self.machine.all_own().filter(|own| !own.is_runnable_elsewhere());
+        let unrunnable = unrunnable.map(name).collect();
+        let own = self.machine.all_own().map(|own| (name(own), own.claim().clone())).collect();
+        let in_store = self.machine.all_own().filter(|own| self.needs_no_keeper(own.claim()));
+        let in_store = in_store.map(name).collect();
+        let keepers = Keepers { stored, in_store, linked, elsewhere, unrunnable };
+        let Some(draining) = self.draining.as_mut() else {
+            return;
+        };
+        let report = draining.finish(now, &own, &keepers, abort);
+        metrics::drained(report);
+        tracing::info!(
+            target: "handover::drain",
+            session = %self.me,
+            moved = report.moved,
+            parked = report.parked,
+            only_on_disk = report.only_on_disk,
+            released = report.released,
+            ended = report.ended,
+            unstoppable = report.unstoppable.len(),
+            abandoned = report.abandoned.len(),
+            cut = report.cut.len(),
+            elapsed = ?report.elapsed,
+            outcome = report.outcome(),
+            "drained"
+        );
+        self.board.drained(report.clone());
+        let drained = Happened::Drained {
+            moved: report.moved + report.released,
+            parked: report.parked,
+            cut: report.cut.len(),
+            left: report.unstoppable.len() + report.abandoned.len(),
+            elapsed_ms: ms(report.elapsed),
+        };
+        self.board.show_drain(draining.progress(now));
+        draining.tell();
+        // Before the goodbye, which follows at once.
+        self.record(None, drained);
+        self.send_history();
+    }
+
+    fn status(&self) -> Status {
+        let view = self.board.view();
+        let mut tasks = BTreeMap::new();
+        let mut running = Vec::new();
+        for entry in self.board.registry.list("") {
+            *tasks.entry(entry.state.as_str()).or_default() += 1;
+            if entry.state == TaskState::Running && entry.session == self.me {
+                let progress = self.runner.progress(&entry.name);
+                running.push(RunningTask { entry, progress });
+            }
+        }
+        Status {
+            cluster: self.cluster.clone(),
+            session: self.me.clone(),
+            address: self.address,
+            revision: self.revision.clone(),
+            state: view.state,
+            ready: view.ready,
+            fenced: self.fenced.clone(),
+            blocked: self.runtime.is_blocked,
+            peers: self.peers.shown(self.machine.members()),
+            running,
+            tasks,
+            kinds: self.kinds(),
+        }
+    }
+
+    fn kinds(&self) -> BTreeMap<Kind, KindStatus> {
+        let mut kinds: BTreeMap<Kind, KindStatus> = self
+            .machine
+            .kinds()
+            .map(|(kind, Versions { oldest, newest }, writes)| {
+                (kind.clone(), KindStatus { oldest, newest, writes, one_way: 0 })
+            })
+            .collect();
+        for own in self.machine.all_own().filter(|own| own.is_one_way()) {
+            if let Some(kind) = kinds.get_mut(own.kind()) {
+                kind.one_way += 1;
+            }
+        }
+        kinds
+    }
+}

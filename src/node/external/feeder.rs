@@ -1,0 +1,313 @@
+//! Brings the store's work into the cluster: tasks that wait, and tasks whose nodes are all gone.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::{ended, retention};
+use crate::clock::SharedClock;
+use crate::node::control::Control;
+use crate::node::control::board::Board;
+use crate::node::control::command::Command;
+use crate::node::inspect::Read;
+use crate::node::wire::{Answer, Query};
+use crate::registry::{Entry, TaskState};
+use crate::rules::absence::{Absences, Heard};
+use crate::rules::claim::{Spec, Want};
+use crate::rules::ids::{Kind, Name};
+use crate::rules::io::Gone;
+use crate::rules::mode::Mode;
+use crate::rules::time::Time;
+use crate::store::client::{self, Client, session_text};
+use crate::store::{End, Poll, Work, Write};
+use crate::task::changed;
+
+/// Between two beats; also the longest that work waits if no notification tells of it.
+const BEAT: Duration = Duration::from_secs(1);
+/// Runs on their way from the store to a node, at most.
+const AT_ONCE: usize = 256;
+/// Every so many beats the runs that nobody holds are looked at again, in case gossip has dropped one.
+const REVIEW: u32 = 60;
+/// The same review, this many beats after a failed poll. That poll may still reach the store, and assign runs to this
+/// node that the node never learns of.
+const REVIEW_AFTER_FAILURE: u32 = 4;
+/// The first and the longest pause before a run that no node has taken is offered again.
+const AGAIN: [Duration; 2] = [Duration::from_millis(20), Duration::from_secs(1)];
+/// The cluster has so long to answer.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+#[derive(Clone)]
+pub(super) struct Feeder {
+    pub(super) client: Arc<Client>,
+    /// Weak, since the node ends with its last handle.
+    pub(super) commands: mpsc::WeakSender<Command>,
+    pub(super) board: Arc<Board>,
+    pub(super) clock: SharedClock,
+    pub(super) freed: Arc<Notify>,
+}
+
+/// The runs that this session keeps and the cluster does not have yet.
+#[derive(Default)]
+struct Placing {
+    /// Each with the time since when.
+    kinds: BTreeMap<Name, (Kind, Instant)>,
+    tasks: JoinSet<(Name, Option<Placed>)>,
+}
+
+/// The result of offering a run to the cluster.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Placed {
+    /// The cluster has the run.
+    Taken,
+    /// The run has lost its slot to another task. If this node kept the run, other nodes would give
+    /// their next free slots to tasks that are behind it in the queue.
+    NoSlot,
+}
+
+impl Placing {
+    /// Forgets a run. If the run has no slot, the next poll returns it to the store, which offers it
+    /// first to any node with capacity.
+    fn finish(&mut self, (name, placed): (Name, Option<Placed>), poll: &mut Poll) {
+        self.kinds.remove(&name);
+        poll.again |= placed == Some(Placed::NoSlot);
+    }
+}
+
+/// The feeder's memory from beat to beat.
+#[derive(Default)]
+struct Beats {
+    absences: Absences,
+    until_review: u32,
+    /// The last beat that was answered: when it was sent, and the store's generation.
+    last: Option<(Time, u64)>,
+}
+
+impl Feeder {
+    /// Polls until the node ends.
+    pub(super) async fn run(self) {
+        self.feed().await;
+    }
+
+    async fn feed(&self) -> Option<()> {
+        let (mut placing, mut beats) = (Placing::default(), Beats::default());
+        let (mut wakes, mut views) = (self.client.wakes(), self.board.views());
+        let (mut poll, mut next_beat, mut next_work) = (Poll::default(), Instant::now(), None);
+        // The store may have work that this node had no room for.
+        let mut has_more = true;
+        loop {
+            while let Some(placed) = placing.tasks.try_join_next() {
+                placing.finish(placed.ok()?, &mut poll);
+            }
+            poll.beat = Instant::now() >= next_beat;
+            (poll.room, poll.kinds) = self.room(&placing).await?;
+            if poll.beat || (poll.room > 0 && has_more && self.client.trouble().is_none()) {
+                let sent = self.clock.boot();
+                next_beat = if poll.beat { Instant::now() + BEAT } else { next_beat };
+                wakes.mark_unchanged();
+                match self.client.poll(&poll).await {
+                    Ok(polled) => {
+                        let of = |kind| polled.runs.iter().filter(|run| run.2.kind == kind).count();
+                        has_more = polled.runs.len() >= poll.room
+                            || poll.kinds.iter().any(|(kind, room)| of(kind.clone()) >= *room);
+                        next_work = polled.next.map(|next| Instant::now() + next.min(BEAT));
+                        (poll.again, poll.evict) = (false, Vec::new());
+                        for (name, run, work) in polled.runs {
+                            self.begin(&mut placing, name, run, work);
+                        }
+                        if poll.beat {
+                            let heard = (sent, polled.generation);
+                            self.beat(&mut beats, polled.beats, heard, &mut poll).await?;
+                        }
+                    }
+                    Err(_) => {
+                        (poll.again, next_work) = (true, None);
+                        beats.until_review = REVIEW_AFTER_FAILURE;
+                    }
+                }
+            }
+            let is_placing = !placing.tasks.is_empty();
+            tokio::select! {
+                biased;
+                () = sleep_until(next_beat) => {}
+                () = changed(&mut wakes) => has_more = true,
+                () = sleep_until(next_work.unwrap_or(next_beat)), if next_work.is_some() => {
+                    (has_more, next_work) = (true, None);
+                }
+                placed = placing.tasks.join_next(), if is_placing && has_more => {
+                    placing.finish(placed?.ok()?, &mut poll);
+                }
+                () = self.freed.notified(), if has_more => {}
+                () = changed(&mut views), if has_more && poll.room == 0 => {}
+            }
+        }
+    }
+
+    /// How many runs this node could take, of all kinds and of each.
+    async fn room(&self, placing: &Placing) -> Option<(usize, Vec<(Kind, usize)>)> {
+        let (all, kinds) = self.read(|control| control.machine.room_in(Mode::External)).await?;
+        // Runs that no node may take keep only their own kind waiting.
+        let left = |(kind, room): (Kind, usize)| {
+            let on_the_way = placing.kinds.values().filter(|(of, _)| *of == kind).count();
+            (kind, room.min(AT_ONCE).saturating_sub(on_the_way))
+        };
+        let kinds: Vec<_> = kinds.into_iter().map(left).collect();
+        let of_kinds = kinds.iter().map(|(_, room)| room).sum();
+        let coming = placing.kinds.values().filter(|(_, since)| since.elapsed() < BEAT).count();
+        Some((all.saturating_sub(coming).min(AT_ONCE).min(of_kinds), kinds))
+    }
+
+    /// Draws the conclusions from a beat, and notes in the next poll what the store is to do about them.
+    async fn beat(
+        &self,
+        state: &mut Beats,
+        beats: Vec<(String, u64)>,
+        (sent, generation): (Time, u64),
+        next: &mut Poll,
+    ) -> Option<()> {
+        let (heard, silence_floor) =
+            self.read(|control| (control.heard(), control.silence_floor)).await?;
+        let patience = u32::try_from(silence_floor.as_secs()).unwrap_or(u32::MAX).max(2);
+        let of = |session: &str| heard.get(session).copied().unwrap_or(Heard::Missed);
+        let roll = state.absences.look(beats, patience, of);
+        for session in &roll.evict {
+            tracing::info!(target: "handover::store", session = crate::error::one_line(session), "a session is gone: its tasks are free");
+        }
+        let last = state.last.replace((sent, generation));
+        let has_failed_over = last.is_some_and(|(_, before)| before != generation);
+        let was_absent = last.is_some_and(|(before, _)| sent.since(before) >= BEAT * 2);
+        state.until_review = state.until_review.checked_sub(1).unwrap_or(REVIEW - 1);
+        (next.evict, next.again) = (roll.evict, has_failed_over || state.until_review == 0);
+        if has_failed_over || was_absent || roll.is_cut {
+            // A task in a long step writes nothing, and would not learn that it has been given away.
+            self.read(|control| control.runner.check_holds()).await?;
+        }
+        let present = heard.into_iter().filter(|(_, heard)| *heard == Heard::Present);
+        self.client.saw(sent, present.map(|(session, _)| session).collect::<BTreeSet<_>>());
+        Some(())
+    }
+
+    fn begin(&self, placing: &mut Placing, name: Name, run: uuid::Uuid, work: Work) {
+        if placing.kinds.contains_key(&name) {
+            return;
+        }
+        match work.into_spec(name.clone(), run) {
+            Ok(spec) => {
+                placing.kinds.insert(name.clone(), (spec.kind.clone(), Instant::now()));
+                let feeder = self.clone();
+                placing.tasks.spawn(async move { (name, feeder.place(spec).await) });
+            }
+            Err(why) => {
+                tracing::error!(target: "handover::store", %name, "a task of the store cannot start, and has failed: {why}");
+                self.client.send(
+                    Write { name, run, change: ended(End::Failed(why), client::retention(None)) },
+                    drop,
+                );
+            }
+        }
+    }
+
+    /// Offers a run to the cluster, with backoff. None if this node has ended.
+    async fn place(&self, spec: Spec) -> Option<Placed> {
+        let (mut pause, began) = (AGAIN[0], Instant::now());
+        loop {
+            match self.board.registry.get(&spec.name) {
+                Some(entry) if entry.run.uuid != spec.run.uuid => {
+                    self.clear_away(entry, &spec).await;
+                }
+                Some(entry) if !entry.state.is_ended() => return Some(Placed::Taken),
+                Some(entry) if self.store_end(&entry, &spec.kind).await? => {
+                    return Some(Placed::Taken);
+                }
+                _ => {}
+            }
+            let run = self.request(|reply| Command::Run { spec: spec.clone(), again: true, reply });
+            if let Ok(answer) = timeout(PATIENCE, run).await
+                && answer?.is_ok_and(|run| run.uuid == spec.run.uuid)
+            {
+                return Some(Placed::Taken);
+            }
+            // A node with capacity keeps the run: its next poll would only fetch the run again.
+            if began.elapsed() >= BEAT && !self.has_slot_for(spec.kind.clone()).await? {
+                return Some(Placed::NoSlot);
+            }
+            sleep(pause).await;
+            pause = (pause * 2).min(AGAIN[1]);
+        }
+    }
+
+    async fn has_slot_for(&self, kind: Kind) -> Option<bool> {
+        let (_, kinds) = self.read(|control| control.machine.room_in(Mode::External)).await?;
+        Some(kinds.iter().any(|(of, slots)| *of == kind && *slots > 0))
+    }
+
+    /// Cancels an earlier run that stands still in the way. The store has ended it, and it writes nothing to learn of that.
+    async fn clear_away(&self, Entry { name, run, state, .. }: Entry, next: &Spec) {
+        let stands =
+            matches!(state, TaskState::Paused | TaskState::Parked | TaskState::Quarantined);
+        if stands && run.uuid < next.run.uuid {
+            let cancel = |reply| Command::Want { name, run: Some(run), want: Want::Cancel, reply };
+            let _ = timeout(PATIENCE, self.request(cancel)).await;
+        }
+    }
+
+    /// Tells the store of an end that it has forgotten, or never learnt of. False if gossip has lost the end too.
+    async fn store_end(&self, entry: &Entry, kind: &Kind) -> Option<bool> {
+        let (name, run, kind) = (entry.name.clone(), entry.run, kind.clone());
+        let end = match entry.state {
+            TaskState::Cancelled => End::Cancelled,
+            TaskState::Failed => End::Failed(crate::error::one_line(&entry.note)),
+            TaskState::Finished => match self.output(entry).await {
+                Some(output) => End::Finished(output),
+                None => return Some(false),
+            },
+            _ => return Some(false),
+        };
+        let kept = self.read(move |control| retention(control.machine.config(), &kind)).await?;
+        self.client.ask(Write { name, run: run.uuid, change: ended(end, kept) }).await;
+        Some(true)
+    }
+
+    async fn output(&self, entry: &Entry) -> Option<bytes::Bytes> {
+        for attempt in 0..=entry.replicas.len() + 1 {
+            let query = Query::Output { name: entry.name.clone(), run: entry.run };
+            let asked = self.request(|reply| Command::Ask { query, attempt, reply });
+            if let Ok(Some(Some(Answer::Output(output)))) = timeout(BEAT, asked).await {
+                return Some(output);
+            }
+        }
+        None
+    }
+
+    async fn read<R: Send + 'static>(
+        &self,
+        read: impl FnOnce(&mut Control) -> R + Send + 'static,
+    ) -> Option<R> {
+        self.request(|reply| Command::Read(Read::new(read, reply))).await
+    }
+
+    /// None once the node has ended.
+    async fn request<R>(&self, command: impl FnOnce(oneshot::Sender<R>) -> Command) -> Option<R> {
+        let (reply, answer) = oneshot::channel();
+        self.commands.upgrade()?.send(command(reply)).await.ok()?;
+        answer.await.ok()
+    }
+}
+
+impl Control {
+    /// Gossip's word on each session that it knows.
+    fn heard(&self) -> BTreeMap<String, Heard> {
+        let peers = self.machine.members().iter().map(|(session, peer)| {
+            let heard = match peer.gone {
+                None if peer.announced => Heard::Present,
+                None | Some((Gone::Silent, _)) => Heard::Missed,
+                Some(_) => Heard::Ended,
+            };
+            (session_text(session), heard)
+        });
+        peers.chain([(session_text(&self.me), Heard::Present)]).collect()
+    }
+}

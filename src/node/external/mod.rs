@@ -1,0 +1,194 @@
+//! The node's part in [`Mode::External`]: its work with the store beside the control loop, and what the loop tells the store.
+
+mod feeder;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Notify, mpsc};
+use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
+
+use self::feeder::Feeder;
+use crate::clock::SharedClock;
+use crate::inspect::Why;
+use crate::node::control::Control;
+use crate::node::control::board::Board;
+use crate::node::control::command::Command;
+use crate::node::wire;
+use crate::rules::claim::{Claim, Phase, Spec};
+use crate::rules::ids::{Kind, Name, RunId};
+use crate::rules::io::{Cause, Origin};
+use crate::rules::machine::MachineConfig;
+use crate::rules::mode::Mode;
+use crate::rules::time::Time;
+use crate::store::client::{self, Client};
+use crate::store::{Change, End, Poll, Work, Write};
+use crate::task::Arrival;
+
+/// A node that leaves waits so long for the store to take its tasks from it. Else other nodes do that later.
+const FAREWELL: Duration = Duration::from_millis(500);
+
+/// Transfers stay paused until the store has at most this many writes to answer, or for this long.
+const CATCH_UP: (usize, Duration) = (32, Duration::from_secs(1));
+
+/// See the module.
+#[derive(Debug)]
+pub(super) struct Stored {
+    pub(super) client: Arc<Client>,
+    /// A task has stopped here, which makes room.
+    freed: Arc<Notify>,
+    /// The drain has nothing left to move, and waits until the store has the last states.
+    pub(super) ends_drain: bool,
+    /// Transfers are paused for the store alone, until this time at the latest.
+    catches_up: Option<Time>,
+    feeder: AbortOnDropHandle<()>,
+    _writer: AbortOnDropHandle<()>,
+}
+
+impl Stored {
+    /// Begins to talk to the store, on the control loop's runtime.
+    pub(super) fn start(
+        client: Client,
+        commands: mpsc::WeakSender<Command>,
+        (board, clock): (Arc<Board>, SharedClock),
+    ) -> Self {
+        let (client, freed) = (Arc::new(client), Arc::new(Notify::new()));
+        let feeder =
+            Feeder { client: client.clone(), commands, board, clock, freed: freed.clone() };
+        let writer = client.clone();
+        Self {
+            client,
+            freed,
+            ends_drain: false,
+            catches_up: None,
+            feeder: AbortOnDropHandle::new(tokio::spawn(feeder.run())),
+            _writer: AbortOnDropHandle::new(tokio::spawn(async move { writer.write_all().await })),
+        }
+    }
+
+    /// Gives up all runs that this session keeps, so that the next node finds them at once.
+    pub(super) async fn leave(self) {
+        self.feeder.abort();
+        let poll = Poll { evict: vec![self.client.session.clone()], ..Poll::default() };
+        let _ = timeout(FAREWELL, self.client.poll(&poll)).await;
+    }
+}
+
+impl Control {
+    /// How a task that starts has come here; none unless the store decides about its kind.
+    pub(super) fn arrival(&self, spec: &Spec, from: &Origin) -> Option<Arrival> {
+        let config = self.machine.config();
+        let stored =
+            self.stored.as_ref().filter(|_| config.mode_of(&spec.kind) == Mode::External)?;
+        let own = self.machine.own(&spec.name);
+        let wrote = from.header().zip(own).and_then(|(header, own)| own.mode_of(&header.writer));
+        Some(Arrival {
+            client: stored.client.clone(),
+            over: own.and_then(|own| own.stopped_predecessor().cloned()),
+            fresh: own.is_some_and(|own| own.cause() == Some(Cause::Start)),
+            foreign: wrote.is_some_and(|mode| mode != Mode::External),
+            retention: retention(config, &spec.kind),
+            settles_in: self.silence_floor,
+        })
+    }
+
+    /// Tells the store of an order that one of this node's claims has obeyed, so that it outlasts the cluster.
+    pub(super) fn store_order(&self, claim: &Claim) {
+        let Some(stored) = &self.stored else { return };
+        if claim.session != self.me || claim.phase == Phase::Running {
+            return;
+        }
+        stored.freed.notify_one();
+        let Some(own) =
+            self.machine.own(&claim.name).filter(|_| claim.terms.mode == Mode::External)
+        else {
+            return;
+        };
+        let change = match &claim.phase {
+            Phase::Cancelled => ended(End::Cancelled, retention(self.machine.config(), own.kind())),
+            phase if *phase == Phase::Paused || phase.waits_for_resume() => Change::Pause,
+            _ => return,
+        };
+        stored.client.send(Write { name: claim.name.clone(), run: claim.run.uuid, change }, drop);
+    }
+
+    /// The commits with which a drain begins keep the store as busy as the peers, so a pause lasts
+    /// until the store has caught up too (Rule 18).
+    pub(super) fn pause_transfers(&mut self, is_paused: bool) {
+        if let Some(stored) = &mut self.stored {
+            stored.catches_up = (!is_paused).then(|| self.clock.boot() + CATCH_UP.1);
+        }
+        self.runner.pause_transfers(is_paused || self.stored.is_some());
+    }
+
+    /// Ends a pause that only the store has prolonged.
+    pub(super) fn resume_transfers(&mut self, now: Time) {
+        let Some(Stored { client, catches_up, .. }) = &mut self.stored else { return };
+        if catches_up.take_if(|until| now >= *until || client.pending() <= CATCH_UP.0).is_some() {
+            self.runner.pause_transfers(false);
+        }
+    }
+
+    /// Whether a drain has to wait for the store. It does without a store that is away, if other nodes have copies.
+    pub(super) fn awaits_store(&self) -> bool {
+        self.stored.as_ref().is_some_and(|Stored { client, .. }| {
+            let is_alone = self.peers.staying(self.machine.members()).next().is_none();
+            !client.is_idle() && (client.trouble().is_none() || is_alone)
+        })
+    }
+
+    /// Whether a task that this node has stopped needs no node to keep it: the store has its newest state, or it is a queue in
+    /// which nothing waits.
+    pub(super) fn needs_no_keeper(&self, claim: &Claim) -> bool {
+        if claim.name.as_str() == crate::node::waiting::queue::QUEUE {
+            return self.progress.get(&claim.name).is_some_and(|(_, waiting)| waiting.total == 0);
+        }
+        self.stored.as_ref().is_some_and(|Stored { client, .. }| {
+            claim.terms.mode == Mode::External
+                && claim.phase != Phase::Running
+                && !client.has_pending(&claim.name)
+        })
+    }
+
+    /// The node's trouble, if its store is away.
+    pub(super) fn of_store(&self) -> Option<Why> {
+        let client = &self.stored.as_ref()?.client;
+        let tasks =
+            if client.is_overdue() { "its tasks pause" } else { "its tasks run on for now" };
+        Some(Why::urgent(
+            "store_away",
+            format!("starts no task of its store, and {tasks}: {}", client.trouble()?),
+            "bring the database back: everything then goes on by itself",
+        ))
+    }
+}
+
+fn retention(config: &MachineConfig, kind: &Kind) -> Duration {
+    client::retention(config.record.retention.get(kind).copied())
+}
+
+/// An end that gossip knows of, and that no holder of the task has written.
+pub(super) const fn ended(end: End, retention: Duration) -> Change {
+    Change::End { held: None, end, checkpoint: None, retention }
+}
+
+impl Work {
+    pub(crate) fn of(spec: &Spec) -> Self {
+        // A list of names always encodes.
+        let nodes = spec.nodes.as_ref().and_then(|nodes| wire::encode(nodes).ok());
+        Self { kind: spec.kind.clone(), args: spec.args.clone(), nodes: nodes.unwrap_or_default() }
+    }
+
+    /// The spec of a record's run, or why the cluster cannot have it.
+    pub(super) fn into_spec(self, name: Name, uuid: uuid::Uuid) -> Result<Spec, String> {
+        let Self { kind, args, nodes } = self;
+        let limit = crate::rules::limits::ARGS;
+        if args.len() > limit {
+            return Err(format!("its args take {} bytes, and the limit is {limit}", args.len()));
+        }
+        let nodes = (!nodes.is_empty()).then(|| wire::decode(&nodes)).transpose();
+        let nodes = nodes.map_err(|error| format!("its list of nodes cannot be read: {error}"))?;
+        Ok(Spec { name, run: RunId { number: 0, uuid }, kind, args, nodes })
+    }
+}

@@ -1,0 +1,363 @@
+//! The promises of a configuration, in sentences and seconds: `docs/reference/guarantees.md` with the node's own figures.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use crate::node::api::builder::Config;
+use crate::node::control::draining::WIND_UP;
+use crate::node::{Node, NodeBuilder, StartError};
+use crate::rules::ids::Kind;
+use crate::rules::machine::OnLostState;
+use crate::rules::mode::{Mode, Voters};
+use crate::rules::timing::{Pace, Timing};
+
+// The parts of the grace period that no setting changes: "Grace period" in `docs/operations/deploying.md`.
+const GOODBYE: Duration = Duration::from_secs(1);
+const BUSY_DISK: Duration = Duration::from_secs(10);
+
+const STORED: &str = "The store keeps each checkpoint: tasks outlive a stop of all nodes at once. It keeps an ended run for seven \
+                      days, unless the kind has a retention of its own.";
+
+impl NodeBuilder {
+    /// Tells people what this configuration promises: how soon tasks are taken over, for how long one can run twice, how
+    /// much work a crash costs, and which grace period the process needs. Each text is about one subject; the wording may
+    /// change between releases. Opens no socket and no file.
+    ///
+    /// ```
+    /// let promises = handover::Node::builder("shop").node_id("shop-0").explain()?;
+    /// assert!(promises.iter().any(|text| text.contains("within 13.2 s")));
+    /// # Ok::<(), handover::StartError>(())
+    /// ```
+    ///
+    /// # Errors
+    /// The error with which [`NodeBuilder::start`] would refuse these settings. `start` can still fail for a cause outside
+    /// of them, such as a port that is taken.
+    pub fn explain(self) -> Result<Vec<String>, StartError> {
+        Ok(Promises::of(&self.0.check()?).sentences())
+    }
+}
+
+impl Node {
+    /// Tells people what this node's configuration promises, as [`NodeBuilder::explain`] does.
+    pub fn explain(&self) -> Vec<String> {
+        self.0.promises.sentences()
+    }
+}
+
+/// The settings that the promises depend on.
+pub(crate) struct Promises {
+    timing: Timing,
+    mode: Mode,
+    store_grace: Duration,
+    kind_modes: BTreeMap<Kind, Mode>,
+    retentions: BTreeMap<Kind, Duration>,
+    voters: Voters,
+    known_dead: bool,
+    replicas: usize,
+    data_dir: Option<PathBuf>,
+    drain_budget: Duration,
+    accept_delay: Duration,
+    checkpoint_interval: Duration,
+    checkpoint_bytes: usize,
+    on_lost_state: OnLostState,
+}
+
+impl Promises {
+    pub(crate) fn of(config: &Config) -> Self {
+        let settings = &config.settings;
+        Self {
+            timing: config.timing.clone(),
+            mode: settings.mode(),
+            store_grace: settings.store_grace,
+            kind_modes: settings.kinds.modes(),
+            retentions: settings.kinds.retentions(),
+            voters: config.voters.clone(),
+            known_dead: settings.known_dead,
+            replicas: settings.replicas,
+            data_dir: settings.data_dir.clone(),
+            drain_budget: settings.drain_budget,
+            accept_delay: settings.accept_delay,
+            checkpoint_interval: settings.checkpoint_interval,
+            checkpoint_bytes: settings.checkpoint_bytes,
+            on_lost_state: settings.on_lost_state,
+        }
+    }
+
+    fn sentences(&self) -> Vec<String> {
+        let mode = self.mode;
+        let mut all = vec![
+            format!("The mode is {mode}: {}.", meaning(mode)),
+            self.deploy(),
+            self.grace(),
+            self.kill(mode),
+            self.lost_host(mode),
+            self.twice(mode),
+        ];
+        for other in [Mode::Available, Mode::Lonely, Mode::Quorum, Mode::External] {
+            let kinds = self.kind_modes.iter().filter(|(_, of)| **of == other && other != mode);
+            let kinds: Vec<&str> = kinds.map(|(kind, _)| kind.as_str()).collect();
+            if !kinds.is_empty() {
+                let (kinds, meaning) = (kinds.join(", "), meaning(other));
+                let (kill, twice) = (self.kill(other), self.twice(other));
+                all.push(format!(
+                    "Tasks of the kind {kinds} have the mode {other}: {meaning}. {kill} {twice}"
+                ));
+            }
+        }
+        all.extend(self.votes());
+        if mode == Mode::External && self.kind_modes.values().all(|of| *of == mode) {
+            all.extend([self.repeated(), STORED.to_owned()]);
+            return all;
+        }
+        all.extend([self.crash(), self.copies(), self.disk(), self.retention()]);
+        all
+    }
+
+    fn deploy(&self) -> String {
+        if self.drain_budget.is_zero() {
+            return "A node that is told to stop waits for no step, because its drain budget is zero: its tasks go on \
+                    elsewhere from their last commits."
+                .into();
+        }
+        format!(
+            "A node that is told to stop hands each task over between two steps, with its state, and no step is repeated. \
+             A step that outlasts the drain budget of {} is cut off and done again.",
+            time(self.drain_budget)
+        )
+    }
+
+    fn grace(&self) -> String {
+        let drain = self.drain_budget.saturating_add(WIND_UP);
+        let first = match self.accept_delay > drain {
+            true => format!("{} until it stops accepting", time(self.accept_delay)),
+            false => {
+                format!(
+                    "{} to drain, {} to release the rest",
+                    time(self.drain_budget),
+                    time(WIND_UP)
+                )
+            }
+        };
+        let (disk, for_disk) = match self.data_dir {
+            Some(_) => (BUSY_DISK, format!(", {} for a busy disk", time(BUSY_DISK))),
+            None => (Duration::ZERO, String::new()),
+        };
+        format!(
+            "The process needs a grace period of {} between SIGTERM and SIGKILL, and on top of that the time that you give \
+             open requests: {first}, {} to say goodbye{for_disk}.",
+            time(drain.max(self.accept_delay).saturating_add(GOODBYE + disk)),
+            time(GOODBYE),
+        )
+    }
+
+    fn kill(&self, mode: Mode) -> String {
+        let silence = time(self.timing.silence_floor);
+        if self.known_dead && !mode.fences() {
+            return format!(
+                "The tasks of a killed process are taken over within some hundred milliseconds, because its host refuses \
+                 connections; after {silence} if it is killed in its drain."
+            );
+        }
+        format!(
+            "The tasks of a killed process are taken over after {silence} of silence, and run again within {}.",
+            time(self.timing.gap_of_silence(&Pace::default()))
+        )
+    }
+
+    fn lost_host(&self, mode: Mode) -> String {
+        let (timing, pace) = (&self.timing, Pace::default());
+        let rest = match mode {
+            Mode::Quorum => "Without a majority of the voters nothing runs.".into(),
+            Mode::Lonely => "A node that is left alone stops its tasks too.".into(),
+            _ => format!("A node that is left alone waits up to {}.", time(timing.alone_after)),
+        };
+        format!(
+            "The tasks of a lost host are taken over after {} of silence, and run again within {}; within {} if more than \
+             half of the nodes, and at least three, are lost at once. {rest}",
+            time(timing.silence_floor),
+            time(timing.gap_of_silence(&pace)),
+            time(timing.gap_of_many(&pace)),
+        )
+    }
+
+    fn twice(&self, mode: Mode) -> String {
+        let (timing, usual) = (&self.timing, Pace::default());
+        let longest = Pace { step: timing.stop_grace.max(usual.step), ..usual };
+        if mode == Mode::Quorum {
+            return format!(
+                "No task runs twice, as long as clocks keep their rate and a task's code stops within {}. A virtual machine \
+                 that is paused together with its clocks can go on for {}, or {} with the longest steps: only the fencing token covers that.",
+                time(timing.stop_grace),
+                time(timing.fenced_within(&usual)),
+                time(timing.fenced_within(&longest)),
+            );
+        }
+        if mode == Mode::External {
+            return format!(
+                "The store accepts the writes of one copy of a task alone. Without the store a node begins steps for {} more, \
+                 and then waits; if it is cut off from its peers as well, its tasks can run twice for that long.",
+                time(self.store_grace),
+            );
+        }
+        let cut = timing.silence_floor.saturating_mul(6).max(Duration::from_secs(60));
+        let halves = format!(
+            "for {} in a cut of {}, with steps of {}. The second copy stops within {} after the cut has ended, or {} with \
+             the longest steps.",
+            time(timing.overlap_of_cut(cut, &usual)),
+            time(cut),
+            time(usual.step),
+            time(timing.overlap_after_heal(&usual)),
+            time(timing.overlap_after_heal(&longest)),
+        );
+        if mode == Mode::Lonely {
+            let worst = timing.overlap_unheard(&longest);
+            let alone = match timing.stop_grace.saturating_sub(worst) {
+                _ if worst.is_zero() => "its tasks do not run twice".into(),
+                Duration::ZERO => format!("its tasks run twice for {} at most", time(worst)),
+                short => format!(
+                    "its tasks run twice for {} at most, and not at all with steps under {}",
+                    time(worst),
+                    time(short)
+                ),
+            };
+            return format!(
+                "A node that is cut off by itself stops after {}: {alone}. With two nodes or more on each side, a task can \
+                 run twice for as long as the cut lasts: {halves}",
+                time(timing.fence_after)
+            );
+        }
+        let harmless = timing.silence_floor.saturating_sub(timing.convergence());
+        let firewall = match self.known_dead {
+            true => ", unless a firewall refuses connections instead of dropping packets",
+            false => "",
+        };
+        format!(
+            "A task can run twice for as long as the network is cut: {halves} A cut of less than {} doubles no running \
+             task{firewall}.",
+            time(harmless)
+        )
+    }
+
+    fn votes(&self) -> Option<String> {
+        if self.voters.is_empty() {
+            return None;
+        }
+        let names: Vec<&str> = self.voters.iter().map(|node| node.as_str()).collect();
+        let (all, needed) = (self.voters.len(), self.voters.quorum());
+        let away = all - needed;
+        let spare = match away {
+            0 => "none may be away, not even for a deploy; name three or five".into(),
+            _ => format!("{away} may be away"),
+        };
+        let copies = match self.replicas < away {
+            true => format!(
+                " Raise the replicas to {away}: the voters that are away could have every copy of a state."
+            ),
+            false => String::new(),
+        };
+        Some(format!(
+            "The voters are {}. A task in the mode quorum needs {needed} of these {all}: {spare}. A restarted voter does \
+             not vote for {}: leave that time between the restarts of two voters.{copies}",
+            names.join(", "),
+            time(self.timing.silence_floor),
+        ))
+    }
+
+    fn crash(&self) -> String {
+        if self.replicas == 0 && self.data_dir.is_none() {
+            return "A crash loses the whole state of the node's tasks.".into();
+        }
+        self.repeated()
+    }
+
+    fn repeated(&self) -> String {
+        if self.checkpoint_interval.is_zero() {
+            return "A crash repeats the step under way, and those whose checkpoints were still on their way.".into();
+        }
+        format!(
+            "A crash repeats the step under way, and the steps of up to {} before it. A state larger than {} is saved less \
+             often: ten times that size, every {}.",
+            time(self.checkpoint_interval),
+            size(self.checkpoint_bytes),
+            time(self.checkpoint_interval.saturating_mul(10)),
+        )
+    }
+
+    fn copies(&self) -> String {
+        let kept = match self.replicas {
+            0 => "No other node keeps a task's checkpoints.".into(),
+            1 => "Each checkpoint is on its owner and on 1 other node, if there is one: its state outlives the loss of 1 \
+                  node."
+                .into(),
+            n => format!(
+                "Each checkpoint is on its owner and on {n} other nodes, if there are so many: its state outlives the loss \
+                 of {n} nodes at once."
+            ),
+        };
+        let lost = match self.on_lost_state {
+            OnLostState::Restart => "restarts from its initial state",
+            OnLostState::UseOlder => "resumes from the best older state that is left",
+            _ => "is parked until a node that has its state returns, or the operator resumes it",
+        };
+        format!("{kept} A task whose copies are all gone {lost}.")
+    }
+
+    fn disk(&self) -> String {
+        match &self.data_dir {
+            Some(path) => format!(
+                "Checkpoints are also in the data directory {}: tasks outlive a stop of all nodes at once.",
+                path.display()
+            ),
+            None => {
+                "The node has no data directory: if all nodes stop at once, their tasks are lost."
+                    .into()
+            }
+        }
+    }
+
+    fn retention(&self) -> String {
+        let own =
+            |(kind, kept): (&Kind, &Duration)| format!("; of the kind {kind}, for {}", time(*kept));
+        format!(
+            "The output of a task stays readable for {} after its end{}. The end is remembered for another {}: a node or a \
+             data directory that is away for longer can start a finished task again.",
+            time(self.timing.retention),
+            self.retentions.iter().map(own).collect::<String>(),
+            time(self.timing.tombstone_retention),
+        )
+    }
+}
+
+const fn meaning(mode: Mode) -> &'static str {
+    match mode {
+        Mode::Lonely => {
+            "a node that nobody hears stops its tasks, so the cluster needs three nodes"
+        }
+        Mode::Quorum => "a node runs a task only while a majority of the voters hears it",
+        Mode::External => "a store decides which node runs a task, and keeps its state",
+        _ => "a node goes on with its tasks, also when the network is cut",
+    }
+}
+
+/// Three digits, rounded up: most figures are upper bounds.
+fn time(duration: Duration) -> String {
+    let ms = duration.as_nanos().div_ceil(1_000_000);
+    match ms {
+        1..1000 => format!("{ms} ms"),
+        0..10_000 => format!("{} s", ms.div_ceil(10) as f64 / 100.0),
+        10_000..100_000 => format!("{} s", ms.div_ceil(100) as f64 / 10.0),
+        _ if ms.is_multiple_of(3_600_000) => format!("{} h", ms / 3_600_000),
+        _ if ms.is_multiple_of(60_000) => format!("{} min", ms / 60_000),
+        _ => format!("{} s", ms.div_ceil(1000)),
+    }
+}
+
+fn size(bytes: usize) -> String {
+    match bytes.trailing_zeros() {
+        _ if bytes == 0 => "0 bytes".into(),
+        20.. => format!("{} MiB", bytes >> 20),
+        10.. => format!("{} KiB", bytes >> 10),
+        _ => format!("{bytes} bytes"),
+    }
+}
