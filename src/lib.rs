@@ -107,6 +107,7 @@ pub(crate) mod gossip;
 pub mod inspect;
 pub(crate) mod key;
 pub(crate) mod link;
+mod msgpack;
 pub(crate) mod net;
 mod node;
 mod post;

@@ -16,7 +16,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::fuzz::survives;
-use crate::node::wire;
+use crate::msgpack;
 
 /// The bytes of each named item of a file. `write` is asked for the bytes of a file that does not exist.
 pub(crate) fn recorded(
@@ -76,9 +76,9 @@ pub(crate) fn check_wire<T: PartialEq + Debug + Serialize + DeserializeOwned>(
     file: &str,
     values: impl IntoIterator<Item = (&'static str, T)>,
 ) {
-    let write = |value: &T| wire::encode(value).unwrap().to_vec();
-    check(file, values, write, |bytes| wire::decode(bytes).unwrap());
-    survives(file, |damaged| drop(wire::decode::<T>(damaged)));
+    let write = |value: &T| msgpack::encode(value).unwrap().to_vec();
+    check(file, values, write, |bytes| msgpack::decode(bytes).unwrap());
+    survives(file, |damaged| drop(msgpack::decode::<T>(damaged)));
 }
 
 /// Reads the values of a file, and checks that today's build writes them back unchanged. The caller

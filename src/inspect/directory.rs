@@ -1,12 +1,11 @@
 //! The data directory of a stopped node.
 
-use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
 use crate::checkpoint::Damage;
-use crate::checkpoint::directory::peek::{Peeked, peek};
+use crate::checkpoint::directory::peek::{Peeked, ReadDirectoryError, peek};
 use crate::registry::TaskState;
 use crate::rules::branch::{Branches, Header, Progress};
 use crate::rules::claim::{Phase, Want};
@@ -154,64 +153,6 @@ pub enum AtStart {
     Ended,
     /// The directory has a later run of the name.
     Replaced,
-}
-
-/// Why a data directory could not be read. Nothing was changed.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum ReadDirectoryError {
-    /// A node runs on it, or has started while it was read.
-    #[error(
-        "a node runs on the data directory {path:?}{}: ask that node, or stop it first",
-        holder.map(|pid| format!(" (process {pid})")).unwrap_or_default()
-    )]
-    #[non_exhaustive]
-    InUse {
-        /// The directory.
-        path: PathBuf,
-        /// The process, as far as known.
-        holder: Option<u32>,
-    },
-    /// No node has written there.
-    #[error(
-        "{path:?} is no data directory: give the directory that has the files `identity` and `checkpoints.redb`"
-    )]
-    #[non_exhaustive]
-    NotADataDirectory {
-        /// The path.
-        path: PathBuf,
-    },
-    /// A release with another format has written it.
-    #[error(
-        "the data directory {path:?} has format version {found}, which this release cannot read: use the release that wrote it, or a later one"
-    )]
-    #[non_exhaustive]
-    OtherFormat {
-        /// The directory.
-        path: PathBuf,
-        /// The version.
-        found: u16,
-    },
-    /// Its identity file is damaged or missing.
-    #[error("the identity file in the data directory {path:?} is unreadable ({what}): restore it")]
-    #[non_exhaustive]
-    Damaged {
-        /// The directory.
-        path: PathBuf,
-        /// The fault.
-        what: String,
-    },
-    /// The system refuses, or has no such path.
-    #[error(
-        "{path:?} cannot be read: {source}; check the path, and read it as the user that the node runs as"
-    )]
-    #[non_exhaustive]
-    Unreadable {
-        /// The directory, or a file in it.
-        path: PathBuf,
-        /// The system's error.
-        source: io::Error,
-    },
 }
 
 fn kept(run: &StoredRun, is_replaced: bool, standing: Standing) -> KeptRun {

@@ -26,9 +26,9 @@ pub(crate) mod why;
 pub(crate) mod words;
 
 #[cfg(feature = "redb")]
-pub use directory::{
-    AtStart, Directory, KeptCheckpoint, KeptRun, ReadDirectoryError, read_directory,
-};
+pub use crate::checkpoint::directory::peek::ReadDirectoryError;
+#[cfg(feature = "redb")]
+pub use directory::{AtStart, Directory, KeptCheckpoint, KeptRun, read_directory};
 pub use history::{Happened, Happening, History, HistoryQuery, Totals};
 pub use node::{DrainProgress, LongStep, NodeInfo, NodeReport, Overview, Trouble};
 pub use stop::{Move, Obstacle, StopCheck, Taker, Verdict, Votes};

@@ -1,17 +1,13 @@
 //! Durations, counts, lists and commands, for people.
 
 use std::fmt::Display;
-use std::time::Duration;
 
 use super::Why;
+pub(crate) use crate::clock::ms;
 use crate::error::one_line;
 
 /// How many items a sentence names.
 const NAMED: usize = 3;
-
-pub(crate) fn ms(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
-}
 
 /// "9 ms", "41 s", "14 min", "3 h 5 min"
 pub(crate) fn span(ms: u64) -> String {

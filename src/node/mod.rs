@@ -8,7 +8,7 @@ mod names;
 mod startup;
 mod telemetry;
 mod waiting;
-pub(crate) mod wire;
+mod wire;
 
 pub use api::builder::NodeBuilder;
 pub use api::children::ChildError;

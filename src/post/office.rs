@@ -16,7 +16,7 @@ use super::flow::{Waiting, Windows, is_told};
 use super::letter::{Letter, Undelivered};
 use super::mailbox::{self, Answer, Body, Mailbox, Place, Reply};
 use crate::link::{Class, Mailer, Receive, SendError};
-use crate::node::wire;
+use crate::msgpack;
 use crate::rules::ids::{Name, SessionId};
 use crate::rules::names::{Book, Scope};
 
@@ -61,7 +61,7 @@ impl Default for Line {
 
 impl Line {
     fn encode(&self, scope: &Scope, letter: &Letter) -> Result<Bytes, Undelivered> {
-        let letter = wire::encode(&(scope, letter));
+        let letter = msgpack::encode(&(scope, letter));
         letter.map_err(Undelivered::refused)
     }
 
@@ -255,7 +255,7 @@ impl Receive for Offices {
 }
 
 fn read(by: &SessionId, message: &Bytes) -> Option<(Scope, Letter)> {
-    match wire::decode(message) {
+    match msgpack::decode(message) {
         Ok(letter) => Some(letter),
         Err(error) => {
             counter!("handover_mail_dropped_total", "why" => "undecodable").increment(1);

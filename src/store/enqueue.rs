@@ -2,9 +2,8 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::inspect::words::ms;
+use crate::clock::ms;
 use crate::rules::ids::{InvalidName, Name};
-use crate::task::Job;
 
 /// How a task waits in [`Node::enqueue`](crate::Node::enqueue). By default it starts as soon as a node has room, after
 /// those that were enqueued before it.
@@ -69,14 +68,6 @@ impl Enqueue {
     pub fn limit(mut self, key: impl AsRef<str>, max: u32) -> Result<Self, InvalidName> {
         self.limit = Some(Limit { key: Name::new(key)?, max: max.clamp(1, i32::MAX as u32) });
         Ok(self)
-    }
-
-    /// As [`Enqueue::limit`], with the key `kind:` and the kind's name.
-    ///
-    /// # Errors
-    /// The kind's name breaks the rules of names.
-    pub fn limit_kind<T: Job>(self, max: u32) -> Result<Self, InvalidName> {
-        self.limit(format!("kind:{}", T::kind()), max)
     }
 
     /// Begins another run if the name's last one has ended, as [`Node::rerun`](crate::Node::rerun) does.

@@ -13,8 +13,8 @@ use super::{
     Answer, Change, Checkpoint, Claim, End, Enqueue, GENERATION_SHIFT, Held, MAX_DEATHS, Poll,
     Polled, Record, Stage, Store, StoreError, Waits, Work, Write,
 };
+use crate::clock::ms;
 use crate::clock::{SharedClock, SystemClock};
-use crate::inspect::words::ms;
 use crate::rules::ids::Name;
 use crate::rules::lease::{Epoch, Fence};
 

@@ -8,7 +8,6 @@ use uuid::Uuid;
 use super::{Enqueue, Limit};
 use crate::rules::ids::{Kind, Name};
 use crate::rules::lease::Epoch;
-use crate::task::{EncodeError, Job, Kinds};
 
 /// The part of a run that never changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,16 +18,6 @@ pub struct Work {
     pub args: Bytes,
     /// The nodes that may run it, opaque to the store; empty for all.
     pub nodes: Bytes,
-}
-
-impl Work {
-    /// The args of a task as the library encodes them.
-    ///
-    /// # Errors
-    /// They cannot be encoded, or are over their limit.
-    pub fn encode_args<T: Job>(args: &T::Args) -> Result<Bytes, EncodeError> {
-        Kinds::default().encode_args(args)
-    }
 }
 
 /// A task's state.

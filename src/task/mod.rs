@@ -33,6 +33,7 @@ mod task_loop;
 #[cfg(test)]
 mod tests;
 pub(crate) mod timeouts;
+mod typed;
 pub(crate) mod yielding;
 
 pub(crate) use self::activity::{Account, ChildWait, Held, Wait, Waiting};

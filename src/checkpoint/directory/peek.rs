@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use rustix::fs::{FlockOperation, flock};
@@ -11,7 +11,6 @@ use uuid::Uuid;
 use super::{CHECKPOINTS, FORMAT, IDENTITY, LOCK, parse};
 use crate::checkpoint::durable::{self, OpenError};
 use crate::checkpoint::{Damage, FrameError};
-use crate::inspect::ReadDirectoryError;
 use crate::rules::ids::NodeId;
 use crate::rules::stored::StoredRun;
 
@@ -129,4 +128,62 @@ fn changed(path: &Path, name: &str) -> Option<SystemTime> {
 
 fn unreadable(path: &Path, source: io::Error) -> ReadDirectoryError {
     ReadDirectoryError::Unreadable { path: path.to_owned(), source }
+}
+
+/// Why a data directory could not be read. Nothing was changed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ReadDirectoryError {
+    /// A node runs on it, or has started while it was read.
+    #[error(
+        "a node runs on the data directory {path:?}{}: ask that node, or stop it first",
+        holder.map(|pid| format!(" (process {pid})")).unwrap_or_default()
+    )]
+    #[non_exhaustive]
+    InUse {
+        /// The directory.
+        path: PathBuf,
+        /// The process, as far as known.
+        holder: Option<u32>,
+    },
+    /// No node has written there.
+    #[error(
+        "{path:?} is no data directory: give the directory that has the files `identity` and `checkpoints.redb`"
+    )]
+    #[non_exhaustive]
+    NotADataDirectory {
+        /// The path.
+        path: PathBuf,
+    },
+    /// A release with another format has written it.
+    #[error(
+        "the data directory {path:?} has format version {found}, which this release cannot read: use the release that wrote it, or a later one"
+    )]
+    #[non_exhaustive]
+    OtherFormat {
+        /// The directory.
+        path: PathBuf,
+        /// The version.
+        found: u16,
+    },
+    /// Its identity file is damaged or missing.
+    #[error("the identity file in the data directory {path:?} is unreadable ({what}): restore it")]
+    #[non_exhaustive]
+    Damaged {
+        /// The directory.
+        path: PathBuf,
+        /// The fault.
+        what: String,
+    },
+    /// The system refuses, or has no such path.
+    #[error(
+        "{path:?} cannot be read: {source}; check the path, and read it as the user that the node runs as"
+    )]
+    #[non_exhaustive]
+    Unreadable {
+        /// The directory, or a file in it.
+        path: PathBuf,
+        /// The system's error.
+        source: io::Error,
+    },
 }

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::node::wire::{decode, encode};
+use crate::msgpack::{decode, encode};
 use crate::rules::io::Cause;
 
 const NOON: u64 = 1_800_000_000_000;
