@@ -64,7 +64,7 @@ impl Control {
                     let age = now_ms.saturating_sub(header.wall_ms);
                     metrics::checkpoint_age(&header.kind, Duration::from_millis(age));
                 }
-                self.tally.begun(self.clock.boot(), &spec.name, spec.run, &from);
+                self.telemetry.tally.begun(self.clock.boot(), &spec.name, spec.run, &from);
                 let retried = self.machine.own(&spec.name).is_some_and(Own::is_retried);
                 self.runner.expect(&spec.name, Past { as_is, failed, closely, proof, retried });
                 self.runner.expect_arrival(self.arrival(&spec, &from));
@@ -72,7 +72,7 @@ impl Control {
             }
             Action::Reepoch { name, lease } => self.runner.reepoch(&name, lease),
             Action::Reconcile { spec, epoch, branches } => {
-                self.tally.reconciling(&spec.name);
+                self.telemetry.tally.reconciling(&spec.name);
                 self.runner.reconcile(spec, epoch, branches);
             }
             Action::Stop { name, how } => self.runner.stop(&name, how),
@@ -148,12 +148,12 @@ impl Control {
                     let _ = caller.send(result);
                 }
             }
-            Action::Drained => match (self.awaits_store(), &mut self.stored) {
+            Action::Drained => match (self.awaits_store(), &mut self.external) {
                 (true, Some(stored)) => stored.ends_drain = true,
                 _ => self.finish_drain(None),
             },
             Action::Stays { running } => {
-                let replies = std::mem::take(&mut self.goodbye);
+                let replies = std::mem::take(&mut self.shutdown.goodbye);
                 tokio::spawn(async move {
                     tokio::time::sleep(LAST_WORDS).await;
                     for reply in replies {
@@ -165,10 +165,10 @@ impl Control {
             Action::Left { heard, told } => {
                 let goodbye = Goodbye { heard, told };
                 self.board.left(goodbye);
-                for reply in self.goodbye.drain(..) {
+                for reply in self.shutdown.goodbye.drain(..) {
                     let _ = reply.send(Ok(goodbye));
                 }
-                self.ending = Some(Ending::Left);
+                self.shutdown.ending = Some(Ending::Left);
             }
             Action::Tell(notice) => self.tell(notice),
         }
@@ -224,15 +224,15 @@ impl Control {
         });
         claim.inspect(|claim| self.store_order(claim));
         if claim.is_none() {
-            self.progress.remove(name);
-            self.unrecorded.remove(name);
+            self.checkpoints.progress.remove(name);
+            self.checkpoints.unrecorded.remove(name);
         }
         if claim.is_some_and(|claim| claim.session == self.me && claim.phase == Phase::Paused) {
-            self.tally.paused(name);
+            self.telemetry.tally.paused(name);
         }
         if claim.is_none_or(|claim| claim.session != self.me) {
             let before = self.board.registry.get(name).and_then(|entry| entry.ran_on);
-            self.tally.owned(self.clock.boot(), name, claim, before.as_ref());
+            self.telemetry.tally.owned(self.clock.boot(), name, claim, before.as_ref());
         }
         self.board.registry.set(name, claim, revision);
     }
@@ -243,9 +243,9 @@ impl Control {
             return;
         };
         let new = (header.run, progress.clone());
-        let known = self.progress.get(&header.name);
+        let known = self.checkpoints.progress.get(&header.name);
         if known.is_none_or(|old| *old != new && (old.0 < new.0 || old.1.done <= new.1.done)) {
-            self.progress.insert(header.name.clone(), new);
+            self.checkpoints.progress.insert(header.name.clone(), new);
             let (name, progress) = (header.name.clone(), progress.clone());
             self.board.registry.report(&header.name, TaskEvent::Progress { name, progress });
         }

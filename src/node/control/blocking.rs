@@ -20,6 +20,8 @@ pub(crate) struct Runtime {
     /// The process is to end when the runtime is blocked.
     pub(crate) ends: bool,
     pub(crate) is_blocked: bool,
+    /// The runtime has shut down.
+    pub(crate) is_lost: bool,
     /// Tasks that were told of: some take as long at every step.
     told: BTreeSet<Name>,
     /// Code that had not returned for long at the last look.
@@ -28,7 +30,13 @@ pub(crate) struct Runtime {
 
 impl Runtime {
     pub(crate) const fn new(ends: bool) -> Self {
-        Self { ends, is_blocked: false, told: BTreeSet::new(), blocking: BTreeMap::new() }
+        Self {
+            ends,
+            is_blocked: false,
+            is_lost: false,
+            told: BTreeSet::new(),
+            blocking: BTreeMap::new(),
+        }
     }
 
     /// For how long a task's code has not returned, if that is long.
@@ -45,7 +53,7 @@ impl Runtime {
 impl Control {
     /// To be called every [`GAUGES`].
     pub(crate) fn look_at_runtime(&mut self) {
-        if self.lost {
+        if self.runtime.is_lost {
             return;
         }
         let (blocking, still) = self.runner.look();

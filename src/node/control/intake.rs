@@ -3,9 +3,8 @@
 use bytes::Bytes;
 
 use super::Control;
-use super::pending::{Pending, Whom, Written};
+use super::pending::Whom;
 use super::queries::Asker;
-use crate::checkpoint::{self as store, Damage, QueueFull, Reply, Request, StoreError};
 use crate::gossip::{GossipEvent, Table};
 use crate::link::LinkEvent;
 use crate::node::api::event::NodeEvent;
@@ -19,9 +18,6 @@ use crate::rules::ids::{Name, SessionId};
 use crate::rules::io::{Event, Gone};
 use crate::rules::machine::Own;
 use crate::rules::names;
-
-/// Reads that wait for the store: a node that takes over all names there can be has one for each.
-pub(crate) const MAX_WAITING: usize = 1_000_000;
 
 impl Control {
     pub(crate) fn on_gossip(&mut self, event: GossipEvent) {
@@ -83,7 +79,7 @@ impl Control {
                 self.unwant(&of);
                 self.names.feed(&*self.clock, || names::Event::Gone(of.clone(), Gone::Silent));
                 self.peers.remove(&of);
-                self.conflicts.forget(&of);
+                self.telemetry.conflicts.forget(&of);
             }
             GossipEvent::Ended { reason, restarted } => self.on_gossip_ended(reason, restarted),
         }
@@ -112,7 +108,7 @@ impl Control {
         of: &SessionId,
         changes: Vec<(Name, Option<Bytes>)>,
     ) -> impl Iterator<Item = (Name, Option<R>)> {
-        let (now, seldom) = (self.clock.boot(), &mut self.bad_records);
+        let (now, seldom) = (self.clock.boot(), &mut self.telemetry.log.bad_records);
         changes.into_iter().filter_map(move |(name, bytes)| {
             let Some(bytes) = bytes else {
                 return Some((name, None));
@@ -133,7 +129,7 @@ impl Control {
     pub(crate) fn on_gossip_ended(&mut self, reason: String, restarted: bool) {
         if restarted {
             self.board.tell(NodeEvent::GossipRestarted { why: reason });
-        } else if !std::mem::replace(&mut self.mute, true) && self.ending.is_none() {
+        } else if !std::mem::replace(&mut self.mute, true) && self.shutdown.ending.is_none() {
             self.warn(format!(
                 "gossip has ended for good ({reason}): this node will be taken for dead; restart it"
             ));
@@ -160,8 +156,8 @@ impl Control {
         match event {
             LinkEvent::Up { session, address } => {
                 self.peers.link_up(&session, address);
-                self.chronicle.linked(&session);
-                self.rerouted = true;
+                self.inspection.chronicle.linked(&session);
+                self.peers.rerouted = true;
                 self.tell_conflicts(self.clock.boot());
                 self.feed(Event::LinkUp { with: session.clone() });
                 // Of one that is gone nobody says so again: it counts once it is there again.
@@ -182,8 +178,8 @@ impl Control {
     fn on_link_down(&mut self, with: SessionId, refused: bool) {
         tracing::debug!(target: "handover::link", peer = %with, refused, "link down");
         self.queries.lost(&with);
-        self.conflicts.link_down(&with);
-        self.rerouted = true;
+        self.telemetry.conflicts.link_down(&with);
+        self.peers.rerouted = true;
         self.names.feed(&*self.clock, || names::Event::Cut(with.clone()));
         self.peers.link_down(&with, self.clock.boot());
         if self.machine.has_ended(&with) {
@@ -196,7 +192,7 @@ impl Control {
         self.peers.lives(&from, self.clock.boot());
         match self.read_frame(&from, bytes) {
             Some(Wire::Core(message)) => {
-                self.rerouted |= message.may_reroute();
+                self.peers.rerouted |= message.may_reroute();
                 self.feed(Event::Message { from, message: *message });
             }
             Some(Wire::Names(scope, message)) => self.on_names_message(from, scope, message),
@@ -205,7 +201,7 @@ impl Control {
                     // Nothing binds it to its writer but the word of who relays it: of strangers nothing is taken.
                     if self.machine.is_listed(&writer) {
                         self.machine.relayed(&writer, &from);
-                        self.rerouted = true;
+                        self.peers.rerouted = true;
                         self.on_names_message(writer, scope, message);
                     }
                 } else if writer == from && self.peers.is_linked(&to) {
@@ -219,7 +215,9 @@ impl Control {
                 let conflict = Conflict { name, kept, overlap };
                 self.on_told_conflict(from, (number, oldest), conflict);
             }
-            Some(Wire::ConflictHeard { number }) => self.conflicts.confirmed(&from, number),
+            Some(Wire::ConflictHeard { number }) => {
+                self.telemetry.conflicts.confirmed(&from, number)
+            }
             Some(Wire::Happened(page)) => self.on_happened(from, *page),
             Some(Wire::Missed(seen)) => self.on_missed(&from, &seen),
             None => {}
@@ -238,7 +236,7 @@ impl Control {
             self.links.cut(from);
         }
         let rest = if foul { None } else { salvage(bytes) };
-        if let Some(unsaid) = self.bad_frames.speak(self.clock.boot()) {
+        if let Some(unsaid) = self.telemetry.log.bad_frames.speak(self.clock.boot()) {
             let what = if rest.is_some() { "a part of a frame" } else { "a frame" };
             tracing::warn!(target: "handover::link", peer = %from, %error, foul, unsaid, "{what} was dropped");
         }
@@ -263,7 +261,7 @@ impl Control {
         match &event {
             Event::Committed { header, .. } => {
                 self.note_progress(header);
-                self.tally.committed(&header.name, header.wall_ms);
+                self.telemetry.tally.committed(&header.name, header.wall_ms);
             }
             Event::Stopped { name, sealed, lost, .. } => {
                 let header = sealed.as_ref().map(|(header, _)| header);
@@ -271,7 +269,7 @@ impl Control {
                     self.note_progress(header);
                 }
                 self.note_stop(name, header, lost.is_some());
-                self.tally.sealed(name, header, *lost);
+                self.telemetry.tally.sealed(name, header, *lost);
             }
             Event::Ended { name, .. } => {
                 // No commit has the progress of the last step.
@@ -279,7 +277,7 @@ impl Control {
                 if let (Some(progress), Some(claim)) =
                     (last, self.machine.own(name).map(Own::claim))
                 {
-                    self.progress.insert(name.clone(), (claim.run, progress));
+                    self.checkpoints.progress.insert(name.clone(), (claim.run, progress));
                 }
                 self.note_stop(name, None, false);
             }
@@ -293,127 +291,6 @@ impl Control {
     /// Nothing of a task runs here any more.
     fn note_stop(&mut self, name: &Name, sealed: Option<&Header>, dropped: bool) {
         let now = (self.clock.boot(), self.clock.wall_ms());
-        self.tally.stopped(now, name, sealed, dropped);
-    }
-
-    /// Asks the store. A write that it is too busy for has failed, and is tried again by whoever it
-    /// matters to; what nobody would ask for again waits, and what is read for the machine, since to be
-    /// busy is not to have lost it. Nothing overtakes what waits: it may be about the same run.
-    pub(crate) fn ask_store(&mut self, pending: Pending, request: Request) {
-        // Nobody would ask for those again, or to be busy is not to have lost it.
-        let may_wait = matches!(
-            pending,
-            Pending::Load(_) | Pending::Write(Written::Deletion { .. } | Written::Run { .. })
-        );
-        let store = &mut self.store;
-        let asked = QueueFull(pending, request);
-        let submit = |QueueFull(pending, request)| store.submit(pending, request).err();
-        if let Some(full) = self.backlog.submit(asked, may_wait, submit) {
-            let why = full.to_string();
-            match full.0 {
-                Pending::Write(written) => self.on_written(written, Some(why)),
-                Pending::Load(header) => self.on_loaded(header, Err(why)),
-                Pending::End { .. } => {
-                    tracing::debug!(target: "handover::task", why, "an end is copied later");
-                }
-                Pending::Output(whom) => self.reply(whom, None),
-            }
-        }
-    }
-
-    /// Asks for what the store was too busy to be asked for.
-    pub(crate) fn ask_waiting(&mut self) {
-        let store = &mut self.store;
-        self.backlog.retry(|QueueFull(pending, request)| store.submit(pending, request).err());
-    }
-
-    pub(crate) fn on_store(&mut self, answer: store::Answer<Pending>) {
-        match (answer.tag, answer.reply) {
-            (Pending::Write(written), Reply::Written(result)) => {
-                self.on_written(written, result.err().map(|error| error.to_string()));
-            }
-            (Pending::Load(header), Reply::Loaded(result)) => {
-                if let Err(StoreError::Corrupt(damage)) = &result
-                    && let Damage::Checkpoint { fell_back_to: Some(to), .. } = &**damage
-                {
-                    self.feed(Event::FellBack { damaged: header.clone(), to: (**to).clone() });
-                }
-                let state = match result {
-                    Ok(found) => Ok(found.map(|(_, state)| state)),
-                    // Told as damage; the store holds it no more.
-                    Err(StoreError::Corrupt(_)) => Ok(None),
-                    Err(error) => Err(error.to_string()),
-                };
-                self.on_loaded(header, state);
-            }
-            (Pending::Output(whom), Reply::Output(result)) => {
-                let output = self.read_output(result);
-                self.reply(whom, output.map(Answer::Output));
-            }
-            (Pending::End { name, run }, Reply::Output(result)) => {
-                let output = self.read_output(result);
-                self.feed(Event::LoadedEnd { name, run, output });
-            }
-            (pending, reply) => {
-                tracing::error!(target: "handover::task", ?pending, ?reply, "the store's answer does not fit the question");
-            }
-        }
-        self.report_damage(answer.damage);
-    }
-
-    fn read_output(&self, result: Result<Option<Bytes>, StoreError>) -> Option<Bytes> {
-        result.unwrap_or_else(|error| {
-            self.warn(format!("an output cannot be read: {error}"));
-            None
-        })
-    }
-
-    /// Says what the store has found damaged.
-    pub(crate) fn report_damage(&mut self, damage: Vec<Damage>) {
-        for damage in damage {
-            let what = damage.to_string();
-            tracing::error!(target: "handover::task", what, "damage in the data directory");
-            self.announce(NodeEvent::Damaged { what });
-        }
-    }
-
-    fn on_loaded(&mut self, header: Header, state: Result<Option<Bytes>, String>) {
-        let failed = state.is_err();
-        let state = state.unwrap_or_else(|error| {
-            let name = &header.name;
-            self.warn(format!("a checkpoint of {name} cannot be read now: {error}"));
-            None
-        });
-        self.feed(Event::Loaded { header, state, failed });
-    }
-
-    pub(crate) fn on_written(&mut self, written: Written, error: Option<String>) {
-        match written {
-            Written::Checkpoint { header, from } => {
-                if error.is_none() {
-                    self.unrecorded.remove(&header.name);
-                }
-                self.feed(Event::Stored { header: *header, from, error });
-            }
-            Written::End { name, run, from } => {
-                self.feed(Event::StoredEnd { name, run, from, error });
-            }
-            Written::Run { name } => {
-                self.unrecorded.remove(&name);
-                if let Some(error) = error {
-                    self.unrecorded.insert(name.clone());
-                    let text = format!("{name} would not outlive a restart of all nodes: {error}");
-                    self.warn_unstored(text, false);
-                }
-                self.feed(Event::StoredRun { name });
-            }
-            Written::Deletion { name } => {
-                if let Some(error) = error
-                    && let Some(unsaid) = self.undeleted.speak(self.clock.boot())
-                {
-                    tracing::warn!(target: "handover::task", %name, error, unsaid, "old checkpoints could not be deleted");
-                }
-            }
-        }
+        self.telemetry.tally.stopped(now, name, sealed, dropped);
     }
 }

@@ -1,19 +1,21 @@
 //! The control loop: it alone holds a node's state, takes events in order, and carries out what the
 //! machine decides.
 
-pub(super) mod actions;
-pub(super) mod backlog;
+mod actions;
+mod backlog;
 pub(super) mod blocking;
 pub(super) mod board;
+pub(super) mod calls;
+pub(super) mod checkpoints;
 pub(super) mod command;
 pub(super) mod draining;
-pub(super) mod intake;
+mod intake;
 pub(super) mod peers;
 pub(super) mod pending;
 pub(super) mod queries;
-pub(super) mod requests;
+mod requests;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::sync::Arc;
@@ -23,35 +25,31 @@ use futures_util::FutureExt;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use tokio_util::task::AbortOnDropHandle;
 
-use self::backlog::Backlog;
 use self::blocking::Runtime;
 use self::board::Board;
+use self::calls::Calls;
+use self::checkpoints::Checkpoints;
 use self::command::{Command, Farewell};
 use self::draining::Draining;
 use self::peers::Peers;
 use self::pending::Pending;
 use self::queries::Queries;
-use crate::checkpoint::{Answer, QueueFull, StoreWorker};
+use crate::checkpoint::Answer;
 use crate::clock::{self, SharedClock};
 use crate::gossip::{Gossip, GossipEvent};
 use crate::link::{LinkEvent, Links};
 use crate::node::api::builder::LastResort;
 use crate::node::api::event::NodeEvent;
 use crate::node::external::Stored;
-use crate::node::inspect::{Chronicle, Promises, Symptoms};
+use crate::node::inspect::Inspection;
 use crate::node::names::registrations::Registrations;
-use crate::node::startup::disk::Keep;
-use crate::node::startup::seeds::Named;
-use crate::node::telemetry::conflicts::Conflicts;
+use crate::node::startup::discovery::Discovery;
+use crate::node::telemetry::Telemetry;
 use crate::node::telemetry::metrics;
-use crate::node::telemetry::tally::Tally;
-use crate::rate::Seldom;
-use crate::rules::branch::Progress;
 use crate::rules::claim::Phase;
-use crate::rules::ids::{Name, RunId, SessionId};
-use crate::rules::io::{CallError, Event};
+use crate::rules::ids::SessionId;
+use crate::rules::io::Event;
 use crate::rules::machine::{Machine, Own};
 use crate::rules::mode::Mode;
 use crate::rules::record::NodeState;
@@ -97,10 +95,8 @@ enum Input {
     Time,
 }
 
-/// A caller that waits for the machine.
-pub(super) type Caller = oneshot::Sender<Result<RunId, CallError>>;
-
-/// See the module.
+/// The state of a running node. The control loop alone owns it; each folder of `node` adds the
+/// methods for its own part.
 pub(super) struct Control {
     pub(super) cluster: String,
     pub(super) me: SessionId,
@@ -113,66 +109,45 @@ pub(super) struct Control {
     pub(super) gossip: Gossip,
     pub(super) links: Links,
     pub(super) runner: Runner,
+
+    // The state of the other folders.
+    pub(super) discovery: Discovery,
     pub(super) names: Registrations,
-    pub(super) store: StoreWorker<Pending>,
-    /// What the store was too busy to be asked for.
-    pub(super) backlog: Backlog<QueueFull<Pending>>,
-    pub(super) disk: Keep,
     /// The external store, if the node has one.
-    pub(super) stored: Option<Stored>,
+    pub(super) external: Option<Stored>,
+    pub(super) telemetry: Telemetry,
+    pub(super) inspection: Inspection,
+
+    // The state of this folder.
+    pub(super) checkpoints: Checkpoints,
     pub(super) peers: Peers,
-    /// The newest committed progress of what is run or kept here, and the last of what ended here.
-    pub(super) progress: BTreeMap<Name, (RunId, Progress)>,
-    pub(super) calls: BTreeMap<u64, Caller>,
-    pub(super) next_call: u64,
+    pub(super) calls: Calls,
     pub(super) queries: Queries,
-    pub(super) tally: Tally,
-    pub(super) conflicts: Conflicts,
-    pub(super) chronicle: Chronicle,
-    pub(super) promises: Promises,
-    pub(super) symptoms: Symptoms,
-    pub(super) drain_budget: Duration,
-    pub(super) draining: Option<Draining>,
-    /// Who waits for the goodbye.
-    pub(super) goodbye: Vec<oneshot::Sender<Farewell>>,
-    pub(super) ending: Option<Ending>,
-    pub(super) gauged: Time,
-    /// Those that no link leads to may be others, or be reached by others.
-    pub(super) rerouted: bool,
-    /// Modes whose tasks are stopped here, for nobody hears this node.
+    pub(super) runtime: Runtime,
+    pub(super) shutdown: Shutdown,
+    /// Modes whose tasks this node has stopped, because too few peers receive its heartbeats.
     pub(super) fenced: BTreeSet<Mode>,
     /// Ends the process.
     pub(super) abort: LastResort,
-    /// The tasks' runtime is gone.
-    pub(super) lost: bool,
-    pub(super) runtime: Runtime,
-    pub(super) unanswered: Option<Unanswered>,
-    /// How long a peer may be heard without a link before that is worth a word.
+    /// The failure timeout, `Timing::silence_floor`.
     pub(super) silence_floor: Duration,
-    /// Gossip has ended for good.
+    /// Gossip has ended and does not restart.
     pub(super) mute: bool,
-    /// About frames and records that were dropped.
-    pub(super) bad_frames: Seldom,
-    pub(super) bad_records: Seldom,
-    /// About peers that no link to comes about.
-    pub(super) unlinked: Seldom,
-    /// About what could not be stored, or not be deleted.
-    pub(super) unstored: Seldom,
-    pub(super) unstored_elsewhere: Seldom,
-    pub(super) undeleted: Seldom,
-    /// Names whose run the disk did not take.
-    pub(super) unrecorded: BTreeSet<Name>,
-    pub(super) named: Named,
-    pub(super) _resolving: Option<AbortOnDropHandle<()>>,
 }
 
-/// Seeds that nobody has answered at so far.
-#[derive(Debug)]
-pub(super) struct Unanswered {
-    /// For people.
-    pub(super) tried: String,
-    /// When that is worth a word.
-    pub(super) until: Time,
+/// How far the node is on its way out.
+pub(super) struct Shutdown {
+    pub(super) drain_budget: Duration,
+    pub(super) draining: Option<Draining>,
+    /// Callers that wait until the node has said goodbye.
+    goodbye: Vec<oneshot::Sender<Farewell>>,
+    ending: Option<Ending>,
+}
+
+impl Shutdown {
+    pub(super) const fn new(drain_budget: Duration) -> Self {
+        Self { drain_budget, draining: None, goodbye: Vec::new(), ending: None }
+    }
 }
 
 /// How the loop ends.
@@ -192,7 +167,7 @@ impl Control {
         let worked = AssertUnwindSafe(self.work(&mut inputs)).catch_unwind().await;
         if worked.is_err() {
             tracing::error!(target: "handover::node", session = %self.me, "the control loop has panicked: the node ends as if it had crashed");
-            self.ending = Some(Ending::Deserted);
+            self.shutdown.ending = Some(Ending::Deserted);
         }
         // Nobody is to wait for an answer that will not come.
         let Inputs { commands, gossip, links, runner, store, seeds } = inputs;
@@ -204,9 +179,9 @@ impl Control {
     }
 
     async fn work(&mut self, inputs: &mut Inputs) {
-        self.report_damage(self.disk.store.take_damage());
+        self.report_damage(self.checkpoints.disk.store.take_damage());
         self.act();
-        while self.ending.is_none() {
+        while self.shutdown.ending.is_none() {
             let first = self.next(inputs).await;
             self.take(first);
             // What is ready is taken together, so that the machine can answer it together.
@@ -234,7 +209,7 @@ impl Control {
                 event.map_or(Input::Mute, Input::Gossip)
             }
             Some(addresses) = inputs.seeds.recv() => Input::Seeds(addresses),
-            () = self.runner.lost(), if !self.lost => Input::Lost,
+            () = self.runner.lost(), if !self.runtime.is_lost => Input::Lost,
             // There may be a million, of which each turn takes some.
             () = async { self.board.names.released().await; yield_now().await } => Input::Time,
             // A timer that is due already still waits for the next tick of the wheel. Gossip and links have their turn.
@@ -254,7 +229,7 @@ impl Control {
             Input::Seeds(addresses) => self.on_seeds(addresses),
             Input::Deserted => {
                 tracing::warn!(target: "handover::node", "the last handle was dropped without `leave`: the node ends as if it had crashed");
-                self.ending = Some(Ending::Deserted);
+                self.shutdown.ending = Some(Ending::Deserted);
             }
             Input::Lost => self.on_runtime_lost(),
             Input::Time => {}
@@ -273,7 +248,7 @@ impl Control {
             self.feed(Event::Tick);
         }
         self.queries.expire(now);
-        for name in self.tally.expire(now) {
+        for name in self.telemetry.tally.expire(now) {
             self.on_overlap(name, None);
         }
         self.measure_overlaps(now);
@@ -281,13 +256,15 @@ impl Control {
         self.keep_history(now);
         self.show_drain(now);
         self.resume_transfers(now);
-        if self.draining.as_mut().is_some_and(|draining| draining.is_overdue(now)) {
+        if self.shutdown.draining.as_mut().is_some_and(|draining| draining.is_overdue(now)) {
             tracing::warn!(target: "handover::drain", "the drain budget is spent: steps are dropped, what is left is released");
             self.feed(Event::DrainNow);
         }
         let is_stored =
-            self.stored.as_ref().is_some_and(|it| it.ends_drain) && !self.awaits_store();
-        if is_stored || self.draining.as_ref().is_some_and(|draining| draining.is_hopeless(now)) {
+            self.external.as_ref().is_some_and(|it| it.ends_drain) && !self.awaits_store();
+        if is_stored
+            || self.shutdown.draining.as_ref().is_some_and(|draining| draining.is_hopeless(now))
+        {
             self.finish_drain(None);
         }
         if let Some(peers) = self.peers.changed(now, self.machine.members()) {
@@ -297,14 +274,11 @@ impl Control {
                 true
             });
         }
-        if std::mem::take(&mut self.rerouted) {
+        if std::mem::take(&mut self.peers.rerouted) {
             self.board.offices.reroute(self.machine.unlinked());
         }
-        if self.unanswered.as_ref().is_some_and(|seeds| now >= seeds.until) {
-            self.report_seeds();
-        }
-        let is_linked = |address| self.peers.is_linked_at(address);
-        let lacks_nodes = self.named.lack_nodes(self.address, is_linked);
+        self.report_seeds(now);
+        let lacks_nodes = self.lacks_nodes();
         let votes = self.machine.may_vote();
         self.board.update(|view| {
             let before = (view.lacks_nodes, view.votes);
@@ -312,21 +286,26 @@ impl Control {
             before != (lacks_nodes, votes)
         });
         if self.machine.claims_any() {
-            self.disk.show_life(now, self.clock.wall_ms());
+            self.checkpoints.disk.show_life(now, self.clock.wall_ms());
         }
-        if now.since(self.gauged) >= GAUGES {
-            self.gauged = now;
+        if now.since(self.telemetry.gauged) >= GAUGES {
+            self.telemetry.gauged = now;
             self.set_gauges();
             self.look_at_runtime();
             self.runner.untold_waits().into_iter().for_each(|name| self.on_waits(name));
             self.report_unlinked(now);
-            self.disk.save_members(self.gossip.address_book(), now, self.clock.wall_ms());
+            self.checkpoints.disk.save_members(
+                self.gossip.address_book(),
+                now,
+                self.clock.wall_ms(),
+            );
         }
     }
 
     /// Counting takes a pass over the drain's tasks, so not at each of its turns.
     fn show_drain(&self, now: Time) {
-        let Some(draining) = self.draining.as_ref().filter(|drain| !drain.is_over()) else {
+        let Some(draining) = self.shutdown.draining.as_ref().filter(|drain| !drain.is_over())
+        else {
             return;
         };
         let shown_ms = self.board.drain_progress().map_or(0, |shown| shown.elapsed_ms);
@@ -337,42 +316,15 @@ impl Control {
 
     /// Tells the user of an event, and remembers it if it is a sign of trouble.
     pub(super) fn announce(&mut self, event: NodeEvent) {
-        self.symptoms.note(self.clock.boot(), &event);
+        self.inspection.symptoms.note(self.clock.boot(), &event);
         self.board.tell(event);
-    }
-
-    /// A name stands for other addresses than before: nodes that came since may know nobody else.
-    fn on_seeds(&mut self, addresses: Vec<SocketAddr>) {
-        self.named.addresses = addresses;
-        for address in &self.named.addresses {
-            if *address != self.address && !self.peers.is_at(*address) {
-                self.gossip.probe(*address);
-            }
-        }
-    }
-
-    /// Says once that nobody answers at the seeds; gossip goes on trying.
-    fn report_seeds(&mut self) {
-        if let Some(unanswered) = self.unanswered.take()
-            && self.peers.is_empty()
-        {
-            let tried = unanswered.tried;
-            let remedy = match self.named.are_of_another_family(self.address) {
-                true => {
-                    "this node listens on an IPv4 address, and the seeds have IPv6 addresses alone: listen on `[::]:PORT`"
-                }
-                false => "check their addresses, the key and the cluster's name",
-            };
-            tracing::warn!(target: "handover::gossip", tried, "no seed answers: {remedy}; trying on");
-            self.announce(NodeEvent::SeedsUnreachable { tried });
-        }
     }
 
     /// Says of each peer that is heard and not linked that it cannot be worked with.
     fn report_unlinked(&mut self, now: Time) {
         for (peer, address) in self.peers.unlinked(now, self.silence_floor, self.machine.members())
         {
-            if let Some(unsaid) = self.unlinked.speak(now) {
+            if let Some(unsaid) = self.telemetry.log.unlinked.speak(now) {
                 tracing::warn!(target: "handover::link", unsaid, "{peer} is heard by datagrams and cannot be reached over TCP at {address}: open the port for TCP too, or mend `advertise`; if a machine is short of processor time, this passes");
             }
             self.board.tell(NodeEvent::Unlinked { peer, address });
@@ -380,14 +332,14 @@ impl Control {
     }
 
     fn set_gauges(&mut self) {
-        self.tally.gauge(&self.machine);
+        self.telemetry.tally.gauge(&self.machine);
         metrics::names(self.machine.names());
         metrics::registrations(self.board.names.book.len());
     }
 
     /// Shows where the node stands.
     pub(super) fn show_state(&self, state: NodeState) {
-        let draining = self.draining.is_some();
+        let draining = self.shutdown.draining.is_some();
         let up = matches!(state, NodeState::Up | NodeState::Cordoned);
         let ready = up && !draining && self.fenced.is_empty() && !self.runtime.is_blocked;
         self.board.update(|view| {
@@ -403,7 +355,7 @@ impl Control {
     async fn end(mut self, mut stored: mpsc::Receiver<Answer<Pending>>) {
         // However it ends: others have its names from now on.
         self.names.close();
-        let left = self.ending == Some(Ending::Left);
+        let left = self.shutdown.ending == Some(Ending::Left);
         // Ends the tasks of a node that closes abruptly; one that left has none.
         let promised = self
             .machine
@@ -411,10 +363,10 @@ impl Control {
             .map(Own::claim)
             .any(|claim| claim.phase == Phase::Running && claim.terms.mode == Mode::Quorum);
         let closures = self.runner.cancel_all();
-        if let Some(stored) = self.stored.take().filter(|_| left) {
+        if let Some(stored) = self.external.take().filter(|_| left) {
             stored.leave().await;
         }
-        let deserted = self.ending == Some(Ending::Deserted);
+        let deserted = self.shutdown.ending == Some(Ending::Deserted);
         if deserted {
             self.board.close();
         }
@@ -423,13 +375,13 @@ impl Control {
             // What was submitted, or waits for that, is still stored; then the channel ends.
             let all = async {
                 self.ask_waiting();
-                while !self.backlog.is_empty() && stored.recv().await.is_some() {
+                while !self.checkpoints.backlog.is_empty() && stored.recv().await.is_some() {
                     self.ask_waiting();
                 }
             };
             asked = timeout_at(flushed_by, all).await;
         }
-        drop(self.store);
+        drop(self.checkpoints.worker);
         if left && (asked.is_err() || timeout_at(flushed_by, emptied(&mut stored)).await.is_err()) {
             tracing::error!(target: "handover::task", "the disk does not keep up: the last checkpoints may be missing on it");
         }
@@ -450,7 +402,8 @@ impl Control {
         }
         self.links.shutdown().await;
         // What closes the database waits for the disk, and nobody is to wait for longer than that takes.
-        let (executor, disk, until) = (self.disk.executor, self.disk, Instant::now() + FLUSH);
+        let (executor, disk, until) =
+            (self.checkpoints.disk.executor, self.checkpoints.disk, Instant::now() + FLUSH);
         let answered = timeout_at(until, emptied(&mut stored)).await;
         let closed = executor.blocking(move || disk.close(!deserted));
         if answered.is_err() || timeout_at(until, closed).await.is_err() {

@@ -47,6 +47,8 @@ impl Route {
 /// All sessions but our own.
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
+    /// The peers without a link, or the routes to them, may have changed.
+    pub(crate) rerouted: bool,
     all: BTreeMap<SessionId, Route>,
     /// Something that is shown has changed since it was last shown.
     dirty: bool,

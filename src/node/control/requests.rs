@@ -15,7 +15,7 @@ use crate::inspect::words::ms;
 use crate::node::api::drain::DrainReport;
 use crate::node::api::event::NodeEvent;
 use crate::node::api::status::{KindStatus, RunningTask, Status};
-use crate::node::control::{Caller, Control, Ending};
+use crate::node::control::{Control, Ending};
 use crate::node::telemetry::metrics;
 use crate::node::wire::{Answer, Query, Wire};
 use crate::registry::{Entry, TaskState};
@@ -33,19 +33,19 @@ impl Control {
     pub(crate) fn on_command(&mut self, command: Command) {
         match command {
             Command::Run { spec, again, reply } => {
-                let call = self.call(reply);
+                let call = self.calls.add(reply);
                 self.feed(Event::Run { call, spec, again });
             }
             Command::Want { name, run, want, reply } => {
-                let call = self.call(reply);
+                let call = self.calls.add(reply);
                 self.feed(Event::Want { call, name, run, want });
             }
             Command::Retry { name, run, last, reply } => {
-                let (call, last) = (self.call(reply), last.map(|last| *last));
+                let (call, last) = (self.calls.add(reply), last.map(|last| *last));
                 self.feed(Event::Retry { call, name, run, last });
             }
             Command::Move { name, run, node, reply } => {
-                let call = self.call(reply);
+                let call = self.calls.add(reply);
                 self.feed(Event::Move { call, name, run, node });
             }
             Command::Rebalance(how) => self.feed(Event::Rebalance(how)),
@@ -56,10 +56,10 @@ impl Control {
             Command::Hurry { signal } => self.hurry(signal),
             Command::Abort { signal } => self.finish_drain(signal),
             Command::Leave { reply } => {
-                self.goodbye.push(reply);
+                self.shutdown.goodbye.push(reply);
                 self.feed(Event::Leave);
             }
-            Command::Close => self.ending = Some(Ending::Closed),
+            Command::Close => self.shutdown.ending = Some(Ending::Closed),
             // The caller may have stopped waiting.
             Command::Ping { reply } => _ = reply.send(()),
             Command::Read(read) => read.run(self),
@@ -71,16 +71,6 @@ impl Control {
             #[cfg(test)]
             Command::DoomGossip => self.gossip.doom(),
         }
-    }
-
-    fn call(&mut self, caller: Caller) -> u64 {
-        self.next_call += 1;
-        // Callers that stopped waiting must not pile up when the machine has no answer for them.
-        if self.next_call.is_multiple_of(1024) {
-            self.calls.retain(|_, caller| !caller.is_closed());
-        }
-        self.calls.insert(self.next_call, caller);
-        self.next_call
     }
 
     /// Answers from here if possible, or else asks the node that should know.
@@ -143,7 +133,7 @@ impl Control {
                 self.reply(whom, kind.map(Answer::Kind));
             }
             Query::Yielded { name } => {
-                let since = self.tally.runs_since(&name);
+                let since = self.telemetry.tally.runs_since(&name);
                 let runs_for = since.map(|since| self.clock.boot().since(since));
                 self.reply(whom, runs_for.map(Answer::RunsFor));
             }
@@ -160,7 +150,7 @@ impl Control {
         if let Some(progress) = self.runner.progress(name) {
             return Some(progress);
         }
-        match self.progress.get(name) {
+        match self.checkpoints.progress.get(name) {
             Some((run, progress)) if *run == entry.run => Some(progress.clone()),
             // Held here and nothing was ever said; elsewhere more may be known.
             _ if entry.session == self.me => Some(Progress::default()),
@@ -179,7 +169,7 @@ impl Control {
     }
 
     pub(crate) fn drain(&mut self, budget: Duration, reply: oneshot::Sender<DrainReport>) {
-        if let Some(draining) = &mut self.draining {
+        if let Some(draining) = &mut self.shutdown.draining {
             draining.wait(reply);
             return;
         }
@@ -189,7 +179,7 @@ impl Control {
         draining.wait(reply);
         let deadline = draining.deadline();
         self.board.show_drain(draining.progress(now));
-        self.draining = Some(draining);
+        self.shutdown.draining = Some(draining);
         self.record(None, Happened::Draining { tasks: holding });
         tracing::info!(target: "handover::drain", session = %self.me, tasks = holding, ?budget, "draining");
         self.runner.draining(Some(deadline));
@@ -199,7 +189,7 @@ impl Control {
 
     /// No task can run here any more: they are handed over as they stand, and nothing new may land.
     pub(crate) fn on_runtime_lost(&mut self) {
-        self.lost = true;
+        self.runtime.is_lost = true;
         tracing::error!(target: "handover::node", session = %self.me, "the runtime that tasks ran on has been shut down: they are handed over from their last commits");
         self.board.tell(NodeEvent::RuntimeLost);
         // Nobody waits for this report; whoever drains later gets it.
@@ -209,7 +199,7 @@ impl Control {
 
     fn hurry(&mut self, signal: Option<Signal>) {
         let now = self.clock.boot();
-        if self.draining.as_mut().is_some_and(|draining| draining.hurry(now, signal)) {
+        if self.shutdown.draining.as_mut().is_some_and(|draining| draining.hurry(now, signal)) {
             tracing::warn!(target: "handover::drain", "hurried: steps are dropped, last commits are handed over");
             self.feed(Event::DrainNow);
         }
@@ -217,7 +207,8 @@ impl Control {
 
     /// Reports the drain as it stands, if it has not been yet.
     pub(crate) fn finish_drain(&mut self, abort: Option<Signal>) {
-        let Some(draining) = self.draining.as_mut().filter(|drain| !drain.is_over()) else {
+        let Some(draining) = self.shutdown.draining.as_mut().filter(|drain| !drain.is_over())
+        else {
             return;
         };
         // In the time there was.
@@ -240,7 +231,7 @@ impl Control {
             .collect();
         let name = |own: Own<'_>| own.claim().name.clone();
         let stored = self.machine.all_own().filter(|own| own.is_on_disk()).map(name);
-        let stored = stored.filter(|name| !self.unrecorded.contains(name)).collect();
+        let stored = stored.filter(|name| !self.checkpoints.unrecorded.contains(name)).collect();
         let entries = self.board.registry.list("").into_iter();
         let has = |entry: &Entry| {
             let is_free = matches!(entry.state, TaskState::Stored | TaskState::Released);
@@ -254,7 +245,7 @@ impl Control {
         let in_store = self.machine.all_own().filter(|own| self.needs_no_keeper(own.claim()));
         let in_store = in_store.map(name).collect();
         let keepers = Keepers { stored, in_store, linked, elsewhere, unrunnable };
-        let Some(draining) = self.draining.as_mut() else {
+        let Some(draining) = self.shutdown.draining.as_mut() else {
             return;
         };
         let report = draining.finish(now, &own, &keepers, abort);

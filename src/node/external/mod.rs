@@ -80,7 +80,7 @@ impl Control {
     pub(super) fn arrival(&self, spec: &Spec, from: &Origin) -> Option<Arrival> {
         let config = self.machine.config();
         let stored =
-            self.stored.as_ref().filter(|_| config.mode_of(&spec.kind) == Mode::External)?;
+            self.external.as_ref().filter(|_| config.mode_of(&spec.kind) == Mode::External)?;
         let own = self.machine.own(&spec.name);
         let wrote = from.header().zip(own).and_then(|(header, own)| own.mode_of(&header.writer));
         Some(Arrival {
@@ -95,7 +95,7 @@ impl Control {
 
     /// Tells the store of an order that one of this node's claims has obeyed, so that it outlasts the cluster.
     pub(super) fn store_order(&self, claim: &Claim) {
-        let Some(stored) = &self.stored else { return };
+        let Some(stored) = &self.external else { return };
         if claim.session != self.me || claim.phase == Phase::Running {
             return;
         }
@@ -116,15 +116,15 @@ impl Control {
     /// The commits with which a drain begins keep the store as busy as the peers, so a pause lasts
     /// until the store has caught up too (Rule 18).
     pub(super) fn pause_transfers(&mut self, is_paused: bool) {
-        if let Some(stored) = &mut self.stored {
+        if let Some(stored) = &mut self.external {
             stored.catches_up = (!is_paused).then(|| self.clock.boot() + CATCH_UP.1);
         }
-        self.runner.pause_transfers(is_paused || self.stored.is_some());
+        self.runner.pause_transfers(is_paused || self.external.is_some());
     }
 
     /// Ends a pause that only the store has prolonged.
     pub(super) fn resume_transfers(&mut self, now: Time) {
-        let Some(Stored { client, catches_up, .. }) = &mut self.stored else { return };
+        let Some(Stored { client, catches_up, .. }) = &mut self.external else { return };
         if catches_up.take_if(|until| now >= *until || client.pending() <= CATCH_UP.0).is_some() {
             self.runner.pause_transfers(false);
         }
@@ -132,7 +132,7 @@ impl Control {
 
     /// Whether a drain has to wait for the store. It does without a store that is away, if other nodes have copies.
     pub(super) fn awaits_store(&self) -> bool {
-        self.stored.as_ref().is_some_and(|Stored { client, .. }| {
+        self.external.as_ref().is_some_and(|Stored { client, .. }| {
             let is_alone = self.peers.staying(self.machine.members()).next().is_none();
             !client.is_idle() && (client.trouble().is_none() || is_alone)
         })
@@ -142,9 +142,13 @@ impl Control {
     /// which nothing waits.
     pub(super) fn needs_no_keeper(&self, claim: &Claim) -> bool {
         if claim.name.as_str() == crate::node::waiting::queue::QUEUE {
-            return self.progress.get(&claim.name).is_some_and(|(_, waiting)| waiting.total == 0);
+            return self
+                .checkpoints
+                .progress
+                .get(&claim.name)
+                .is_some_and(|(_, waiting)| waiting.total == 0);
         }
-        self.stored.as_ref().is_some_and(|Stored { client, .. }| {
+        self.external.as_ref().is_some_and(|Stored { client, .. }| {
             claim.terms.mode == Mode::External
                 && claim.phase != Phase::Running
                 && !client.has_pending(&claim.name)
@@ -153,7 +157,7 @@ impl Control {
 
     /// The node's trouble, if its store is away.
     pub(super) fn of_store(&self) -> Option<Why> {
-        let client = &self.stored.as_ref()?.client;
+        let client = &self.external.as_ref()?.client;
         let tasks =
             if client.is_overdue() { "its tasks pause" } else { "its tasks run on for now" };
         Some(Why::urgent(

@@ -33,7 +33,7 @@ impl Control {
             Question::Stop => Reply::Stop(Box::new(self.check_stop(Depth::Full))),
             Question::Promise { to, ticket } => self.promise(to, ticket),
             Question::Withdraw { ticket } => {
-                self.promises.withdraw(ticket);
+                self.inspection.promises.withdraw(ticket);
                 Reply::Done
             }
             Question::Order(order) => {
@@ -70,8 +70,8 @@ impl Control {
             blocks: self.runtime.blocks(name),
             blockers: self.runtime.is_blocked.then(|| self.runtime.blockers()),
             me: &self.me.node,
-            cut_off: self.symptoms.missed().contains(&entry.node),
-            drain_budget: self.drain_budget,
+            cut_off: self.inspection.symptoms.missed().contains(&entry.node),
+            drain_budget: self.shutdown.drain_budget,
             is_overdue: self.machine.own(name).is_some_and(|own| {
                 let start = own.run_start().filter(|_| !own.is_retried());
                 start.is_some_and(|start| self.runner.is_overdue(own.kind(), start))
@@ -111,7 +111,7 @@ impl Control {
         self.runner.each_account(|name, account| {
             let is_held_up =
                 self.runtime.blocks(name).is_some() || self.machine.holdup(name).is_some();
-            if is_held_up || may_be_troubled(account, now, self.drain_budget) {
+            if is_held_up || may_be_troubled(account, now, self.shutdown.drain_budget) {
                 names.push(name.clone());
             }
         });
@@ -152,9 +152,9 @@ impl Control {
         let check = self.check_stop(Depth::Verdict);
         let report = NodeReport {
             ready: self.board.view().ready,
-            up_ms: ms(now.since(self.symptoms.started)),
+            up_ms: ms(now.since(self.inspection.symptoms.started)),
             longest_step: longest,
-            drain: self.draining.as_ref().map(|draining| draining.progress(now)),
+            drain: self.shutdown.draining.as_ref().map(|draining| draining.progress(now)),
         };
         Brief {
             report,
@@ -168,7 +168,8 @@ impl Control {
 
     fn check_stop(&self, depth: Depth) -> StopCheck {
         let (now, mut steps) = (self.clock.boot(), Vec::new());
-        let least = if self.draining.is_some() { 0 } else { ms(self.drain_budget) };
+        let least =
+            if self.shutdown.draining.is_some() { 0 } else { ms(self.shutdown.drain_budget) };
         self.runner.each_account(|name, account| {
             let step_ms = ms(account.keeps_drain(now));
             if step_ms > least {
@@ -179,14 +180,14 @@ impl Control {
         let prospect = Prospect {
             rehearsal: self.machine.rehearse_drain(depth),
             steps,
-            budget_ms: ms(self.drain_budget),
-            drain: self.draining.as_ref().map(|draining| draining.progress(now)),
+            budget_ms: ms(self.shutdown.drain_budget),
+            drain: self.shutdown.draining.as_ref().map(|draining| draining.progress(now)),
             promised: self.promised_to_other_than(&self.me),
         };
         let mut check = prospect.weigh(self.me.node.clone());
         // The rehearsal counts on nodes until they are declared silent, which a node that nobody hears does late.
-        let missed = self.symptoms.missed();
-        if !missed.is_empty() && self.draining.is_none() && check.tasks > 0 {
+        let missed = self.inspection.symptoms.missed();
+        if !missed.is_empty() && self.shutdown.draining.is_none() && check.tasks > 0 {
             let text = format!("it is not heard by {}, and can hand nothing over", list(missed));
             check.object(Obstacle::new("minority", Verdict::Wait, text, "mend the network first"));
         }

@@ -82,7 +82,7 @@ impl Chronicle {
 impl Control {
     /// Adds an entry to the history of the cluster.
     pub(in crate::node) fn record(&mut self, task: Option<Name>, what: Happened) {
-        let (now, chronicle) = (self.clock.boot(), &mut self.chronicle);
+        let (now, chronicle) = (self.clock.boot(), &mut self.inspection.chronicle);
         let due = match &what {
             Happened::Moved { gap_ms, redone_ms, .. } => {
                 let (count, gap, redone) = chronicle.moves;
@@ -127,7 +127,7 @@ impl Control {
     }
 
     pub(in crate::node) fn record_join(&mut self) {
-        if !std::mem::replace(&mut self.chronicle.has_joined, true) {
+        if !std::mem::replace(&mut self.inspection.chronicle.has_joined, true) {
             self.record(None, Happened::Joined { revision: self.revision.clone() });
         }
     }
@@ -136,7 +136,8 @@ impl Control {
     pub(in crate::node) fn record_crash(&mut self, peer: &SessionId, why: Gone, tasks: usize) {
         let silent = why == Gone::Silent;
         // To a node that is cut off all others fall silent. They record it the right way round.
-        let is_cut_off = self.symptoms.cut_off.as_ref().is_some_and(|missed| missed.len() > 1);
+        let is_cut_off =
+            self.inspection.symptoms.cut_off.as_ref().is_some_and(|missed| missed.len() > 1);
         if why != Gone::Left && !(silent && is_cut_off) && self.is_witness(WITNESSES) {
             let (node, process) = (peer.node.clone(), peer.nonce.as_u128() as u32);
             self.record(None, Happened::Crashed { node, process, silent, tasks });
@@ -156,46 +157,51 @@ impl Control {
 
     /// Sends, fetches and forgets, as far as that is due.
     pub(in crate::node) fn keep_history(&mut self, now: Time) {
-        if self.chronicle.due.is_some_and(|due| now >= due) {
+        if self.inspection.chronicle.due.is_some_and(|due| now >= due) {
             self.send_history();
         }
-        let waited = self.chronicle.asked.1.map_or(FETCH[0], |asked| now.since(asked));
-        if waited >= FETCH[usize::from(self.chronicle.unasked.is_empty())] {
+        let waited = self.inspection.chronicle.asked.1.map_or(FETCH[0], |asked| now.since(asked));
+        if waited >= FETCH[usize::from(self.inspection.chronicle.unasked.is_empty())] {
             self.fetch_history(now);
         }
-        if now.since(self.chronicle.expired) >= FETCH[1] * 10 {
-            self.chronicle.expired = now;
-            self.chronicle.log.expire(self.clock.wall_ms());
+        if now.since(self.inspection.chronicle.expired) >= FETCH[1] * 10 {
+            self.inspection.chronicle.expired = now;
+            self.inspection.chronicle.log.expire(self.clock.wall_ms());
         }
     }
 
     /// Sends this node's new entries to all that read them.
     pub(in crate::node) fn send_history(&mut self) {
-        if let (count @ 1.., longest_gap_ms, redone_ms) = std::mem::take(&mut self.chronicle.moves)
+        if let (count @ 1.., longest_gap_ms, redone_ms) =
+            std::mem::take(&mut self.inspection.chronicle.moves)
         {
             self.record(None, Happened::Moves { count, longest_gap_ms, redone_ms });
         }
-        (self.chronicle.due, self.chronicle.rests_until) = (None, self.clock.boot() + GATHER);
+        (self.inspection.chronicle.due, self.inspection.chronicle.rests_until) =
+            (None, self.clock.boot() + GATHER);
         let readers = self.peers.sessions().filter(|session| self.reaches(session).is_ok());
         let readers: Vec<SessionId> = readers.cloned().collect();
-        while self.chronicle.sent < self.chronicle.log.recorded() {
-            let (page, upto) =
-                self.chronicle.log.own_after(self.chronicle.sent, BATCH, self.clock.wall_ms());
-            self.chronicle.sent = upto;
+        while self.inspection.chronicle.sent < self.inspection.chronicle.log.recorded() {
+            let (page, upto) = self.inspection.chronicle.log.own_after(
+                self.inspection.chronicle.sent,
+                BATCH,
+                self.clock.wall_ms(),
+            );
+            self.inspection.chronicle.sent = upto;
             self.send_each(&readers, &Wire::Happened(Box::new(page)));
         }
     }
 
     /// Asks the oldest peer that has not been asked. Without one, asks each in turn: a message can be lost.
     fn fetch_history(&mut self, now: Time) {
-        let mut unasked = std::mem::take(&mut self.chronicle.unasked);
+        let mut unasked = std::mem::take(&mut self.inspection.chronicle.unasked);
         // A peer's record may come after its link.
         unasked.retain(|peer| {
             self.peers.is_linked(peer)
                 && !matches!(self.reaches(peer), Err(Unanswered::OldRelease | Unanswered::Gone))
         });
         let readers = || self.peers.sessions().filter(|session| self.reaches(session).is_ok());
-        let last = self.chronicle.asked.0.as_ref();
+        let last = self.inspection.chronicle.asked.0.as_ref();
         let next = match unasked.is_empty() {
             true => readers().find(|peer| Some(*peer) > last).or_else(|| readers().next()),
             false => readers().find(|peer| unasked.contains(peer)),
@@ -203,36 +209,36 @@ impl Control {
         let next = next.cloned();
         if let Some(peer) = &next {
             unasked.remove(peer);
-            self.send(peer, &Wire::Missed(self.chronicle.log.seen()));
+            self.send(peer, &Wire::Missed(self.inspection.chronicle.log.seen()));
         }
         if next.is_some() || unasked.is_empty() {
-            self.chronicle.asked = (next, Some(now));
+            self.inspection.chronicle.asked = (next, Some(now));
         }
-        self.chronicle.unasked = unasked;
+        self.inspection.chronicle.unasked = unasked;
     }
 
     pub(in crate::node) fn on_missed(&mut self, from: &SessionId, seen: &Seen) {
-        let page = self.chronicle.log.missing(seen, self.clock.wall_ms());
+        let page = self.inspection.chronicle.log.missing(seen, self.clock.wall_ms());
         self.send(from, &Wire::Happened(Box::new(page)));
     }
 
     pub(in crate::node) fn on_happened(&mut self, from: SessionId, page: Page) {
         let (now_ms, more) = (self.clock.wall_ms(), page.more);
-        let merged = self.chronicle.log.merge(page, now_ms);
+        let merged = self.inspection.chronicle.log.merge(page, now_ms);
         let news =
             merged.fresh.iter().filter(|record| now_ms.saturating_sub(record.at_ms) < NEWS_MS);
         news.for_each(|record| self.board.tell_happened(record));
         // The sender of a gap may be draining, and soon gone; but each of its next messages has the same gap.
         let now = self.clock.boot();
-        let is_urgent =
-            merged.gap && self.chronicle.filled.is_none_or(|at| now.since(at) >= GATHER_MOVES);
+        let is_urgent = merged.gap
+            && self.inspection.chronicle.filled.is_none_or(|at| now.since(at) >= GATHER_MOVES);
         if is_urgent {
-            self.chronicle.filled = Some(now);
+            self.inspection.chronicle.filled = Some(now);
         }
         if is_urgent || (more && merged.advanced) {
-            self.send(&from, &Wire::Missed(self.chronicle.log.seen()));
+            self.send(&from, &Wire::Missed(self.inspection.chronicle.log.seen()));
         } else if more || merged.gap {
-            self.chronicle.unasked.insert(from);
+            self.inspection.chronicle.unasked.insert(from);
         }
     }
 }
@@ -250,7 +256,11 @@ impl Node {
     pub async fn history(&self, query: &HistoryQuery) -> Result<History, NodeClosed> {
         let query = query.clone();
         self.read(move |control| {
-            control.chronicle.log.read(&query, control.me.node.clone(), control.clock.wall_ms())
+            control.inspection.chronicle.log.read(
+                &query,
+                control.me.node.clone(),
+                control.clock.wall_ms(),
+            )
         })
         .await
     }

@@ -16,9 +16,26 @@ mod tests;
 mod troubles;
 
 pub use any_task::AnyTask;
-pub(super) use history::Chronicle;
 pub use history::Happenings;
-pub(super) use promises::Promises;
 pub(crate) use question::{Question, Read, Reply};
 pub use stopping::{NodeError, NodeOrder};
-pub(super) use troubles::Symptoms;
+
+use crate::rules::ids::SessionId;
+use crate::rules::time::Time;
+
+/// This folder's part of the control loop's state.
+pub(super) struct Inspection {
+    pub(super) chronicle: history::Chronicle,
+    promises: promises::Promises,
+    pub(super) symptoms: troubles::Symptoms,
+}
+
+impl Inspection {
+    pub(super) fn new(me: &SessionId, now: Time, wall_ms: u64) -> Self {
+        Self {
+            chronicle: history::Chronicle::new(me, now, wall_ms),
+            promises: promises::Promises::default(),
+            symptoms: troubles::Symptoms::new(now),
+        }
+    }
+}

@@ -157,7 +157,8 @@ impl Control {
         nodes.sort_by(|(a, _), (b, _)| (&a.node, a).cmp(&(&b.node, b)));
         // A node that has died again and again is shown once.
         nodes.dedup_by(|later, earlier| later.1.gone.is_some() && later.0.node == earlier.0.node);
-        let (missed, twice) = (self.symptoms.missed().to_vec(), self.machine.goes_on_alone());
+        let (missed, twice) =
+            (self.inspection.symptoms.missed().to_vec(), self.machine.goes_on_alone());
         Roll { nodes, deploy: summary::deploy(&records), full, missed, twice }
     }
 }

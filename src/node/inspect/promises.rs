@@ -40,7 +40,7 @@ impl Control {
         if let Some((by, left_ms)) = self.promised_to_other_than(&to) {
             return Reply::Taken { by, left_ms };
         }
-        let promises = &mut self.promises.0;
+        let promises = &mut self.inspection.promises.0;
         if promises.len() >= MAX {
             promises.pop_front();
         }
@@ -53,7 +53,7 @@ impl Control {
     pub(super) fn promised_to_other_than(&self, asked: &SessionId) -> Option<(NodeId, u64)> {
         let now = self.clock.boot();
         let stays = |session: &SessionId| match *session == self.me {
-            true => self.draining.is_none(),
+            true => self.shutdown.draining.is_none(),
             false => self
                 .machine
                 .members()
@@ -62,7 +62,7 @@ impl Control {
         };
         let holds =
             |promise: &&Promise| promise.to != *asked && now < promise.until && stays(&promise.to);
-        let promise = self.promises.0.iter().rfind(holds)?;
+        let promise = self.inspection.promises.0.iter().rfind(holds)?;
         Some((promise.to.node.clone(), ms(promise.until.since(now))))
     }
 }

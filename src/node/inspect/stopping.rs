@@ -221,7 +221,7 @@ impl Control {
             NodeOrder::Cordon => self.feed(Event::Cordon(true)),
             NodeOrder::Uncordon => self.feed(Event::Cordon(false)),
             NodeOrder::Drain => {
-                self.drain(self.drain_budget, oneshot::channel().0);
+                self.drain(self.shutdown.drain_budget, oneshot::channel().0);
                 self.board.update(|view| !std::mem::replace(&mut view.ordered_to_drain, true));
             }
             NodeOrder::Later => return None,

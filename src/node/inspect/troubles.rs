@@ -86,7 +86,7 @@ impl Control {
                 format!("{restart}; do such work in `Cx::blocking`"),
             )
         });
-        let lost = self.lost.then(|| {
+        let lost = self.runtime.is_lost.then(|| {
             Why::urgent("runtime_lost", "has lost the runtime that its tasks ran on", restart)
         });
         let mute = self.mute.then(|| {
@@ -100,7 +100,7 @@ impl Control {
     }
 
     fn of_network(&self) -> Vec<Option<Why>> {
-        let (now, symptoms) = (self.clock.boot(), &self.symptoms);
+        let (now, symptoms) = (self.clock.boot(), &self.inspection.symptoms);
         let fenced = self.fenced.last().map(|mode| match mode {
             Mode::Quorum => {
                 let voters = &self.machine.config().voters;
@@ -174,7 +174,7 @@ impl Control {
             Why::urgent("other_voters", text, "give all nodes the same `voters`")
         });
         // A replacement may overlap with its predecessor, which then drains.
-        let stays = |peer: &Peer| peer.keeps() && self.draining.is_none();
+        let stays = |peer: &Peer| peer.keeps() && self.shutdown.draining.is_none();
         let namesake = present()
             .any(|(session, peer)| session.node == self.me.node && stays(peer))
             .then(|| {
@@ -196,10 +196,11 @@ impl Control {
                 "raise `max_names`, or shorten `retention` and `tombstone_retention`",
             )
         });
-        let age = self.clock.boot().since(self.symptoms.started);
+        let age = self.clock.boot().since(self.inspection.symptoms.started);
         let is_late = age > (config.timing.solo_after + config.timing.boot_wait) * 2;
-        let joining =
-            self.machine.state() == NodeState::Joining && is_late && self.symptoms.seeds.is_none();
+        let joining = self.machine.state() == NodeState::Joining
+            && is_late
+            && self.inspection.symptoms.seeds.is_none();
         let joining = joining.then(|| {
             let text = format!(
                 "has been joining for {}: it waits to hear from nodes that it knows of",
@@ -211,9 +212,10 @@ impl Control {
     }
 
     fn of_disk(&self) -> Vec<Option<Why>> {
-        let (now, symptoms) = (self.clock.boot(), &self.symptoms);
-        let lasts =
-            |(at, _): &&(Time, String)| now.since(*at) < RECURS || !self.unrecorded.is_empty();
+        let (now, symptoms) = (self.clock.boot(), &self.inspection.symptoms);
+        let lasts = |(at, _): &&(Time, String)| {
+            now.since(*at) < RECURS || !self.checkpoints.unrecorded.is_empty()
+        };
         let unstored = symptoms.unstored.as_ref().filter(lasts).map(|(at, text)| {
             let ago = span(ms(now.since(*at)));
             Why::urgent("disk", format!("could not write to its store {ago} ago: {text}"), "make room in its data directory, or replace the disk; until then only replicas have new checkpoints")

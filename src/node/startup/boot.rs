@@ -1,6 +1,6 @@
 //! Starting: from checked settings to a control loop that runs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -11,6 +11,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
+use super::discovery::{Discovery, Unanswered};
 use super::disk::{self, Disk};
 use super::revision;
 use super::seeds::{Named, Seeds};
@@ -20,23 +21,21 @@ use crate::link::{LinkConfig, LinkError, LinkEvent, LinkLimits, Links};
 use crate::node::api::builder::Config;
 use crate::node::api::error::StartError;
 use crate::node::api::executor::{Executor, Running};
-use crate::node::control::backlog::Backlog;
 use crate::node::control::blocking::Runtime;
 use crate::node::control::board::Board;
+use crate::node::control::calls::Calls;
+use crate::node::control::checkpoints::Checkpoints;
 use crate::node::control::command::Command;
-use crate::node::control::intake::MAX_WAITING;
 use crate::node::control::peers::Peers;
 use crate::node::control::queries::Queries;
-use crate::node::control::{Closing, Control, Inputs, Unanswered};
+use crate::node::control::{Closing, Control, Inputs, Shutdown};
 use crate::node::external::Stored;
-use crate::node::inspect::{Chronicle, Promises, Symptoms};
+use crate::node::inspect::Inspection;
 use crate::node::names::registrations::Registrations;
-use crate::node::telemetry::conflicts::Conflicts;
+use crate::node::telemetry::Telemetry;
 use crate::node::telemetry::metrics;
-use crate::node::telemetry::tally::Tally;
 use crate::node::{Inner, Node, fresh_uuid};
 use crate::post::Offices;
-use crate::rate::Seldom;
 use crate::rules::ids::SessionId;
 use crate::rules::limits;
 use crate::rules::machine::{Machine, MachineConfig};
@@ -150,7 +149,7 @@ struct Parts {
 async fn launch(parts: Parts, ready: oneshot::Sender<Result<Up, StartError>>) {
     match assemble(parts).await {
         Ok((control, inputs)) => {
-            let store = control.stored.as_ref().map(|stored| stored.client.clone());
+            let store = control.external.as_ref().map(|stored| stored.client.clone());
             let up = Up { session: control.me.clone(), address: control.address, store };
             // Whoever wanted the node may have stopped waiting: then it ends before it began.
             if ready.send(Ok(up)).is_ok() {
@@ -277,13 +276,20 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
         let client = Client::new(store, &me, clock.clone(), settings.store_grace);
         Stored::start(client, to_self, (board.clone(), clock.clone()))
     });
+    let discovery = Discovery {
+        unanswered: settings.seeds.any().then(|| Unanswered {
+            tried: settings.seeds.tried(&seeds),
+            until: now + config.timing.silence_floor,
+        }),
+        named: Named {
+            addresses: seeds,
+            needs: if config.voters.is_empty() { 1 } else { config.voters.quorum() - 1 },
+        },
+        _resolving: resolving,
+    };
     let control = Control {
-        stored,
         cluster: settings.cluster.clone(),
-        chronicle: Chronicle::new(&me, now, wall_ms),
-        promises: Promises::default(),
-        symptoms: Symptoms::new(now),
-        drain_budget: settings.drain_budget,
+        inspection: Inspection::new(&me, now, wall_ms),
         me,
         address,
         revision,
@@ -294,44 +300,20 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
         gossip: sockets.gossip,
         links: sockets.links,
         runner,
+        discovery,
         names,
-        store: disk.worker,
-        backlog: Backlog::new(MAX_WAITING),
-        disk: disk.keep,
+        external: stored,
+        telemetry: Telemetry::new(now),
+        checkpoints: Checkpoints::new(disk.worker, disk.keep),
         peers: Peers::default(),
-        progress: BTreeMap::new(),
-        calls: BTreeMap::new(),
-        next_call: 0,
+        calls: Calls::default(),
         queries: Queries::default(),
-        conflicts: Conflicts::default(),
-        tally: Tally::default(),
-        draining: None,
-        goodbye: Vec::new(),
-        ending: None,
-        gauged: now,
-        rerouted: false,
+        runtime: Runtime::new(settings.end_if_blocked),
+        shutdown: Shutdown::new(settings.drain_budget),
         fenced: BTreeSet::new(),
         abort: settings.last_resort.clone(),
-        lost: false,
-        runtime: Runtime::new(settings.end_if_blocked),
-        unanswered: settings.seeds.any().then(|| Unanswered {
-            tried: settings.seeds.tried(&seeds),
-            until: now + config.timing.silence_floor,
-        }),
         silence_floor: config.timing.silence_floor,
         mute: false,
-        bad_frames: Seldom::default(),
-        bad_records: Seldom::default(),
-        unlinked: Seldom::default(),
-        unstored: Seldom::default(),
-        unstored_elsewhere: Seldom::default(),
-        undeleted: Seldom::default(),
-        unrecorded: BTreeSet::new(),
-        named: Named {
-            addresses: seeds,
-            needs: if config.voters.is_empty() { 1 } else { config.voters.quorum() - 1 },
-        },
-        _resolving: resolving,
     };
     let inputs = Inputs {
         commands,

@@ -29,7 +29,7 @@ impl Control {
     /// one has stopped; where nothing ran, it is now.
     pub(crate) fn on_conflict(&mut self, name: Name, kept: SessionId, stopped: SessionId) {
         tracing::warn!(target: "handover::conflict", %name, %kept, %stopped, "two nodes held the task");
-        if stopped == self.me && !self.tally.losing(self.clock.boot(), &name, &kept) {
+        if stopped == self.me && !self.telemetry.tally.losing(self.clock.boot(), &name, &kept) {
             // Both may have run it to its end, apart.
             let finished =
                 self.machine.own(&name).is_some_and(|own| own.claim().phase == Phase::Finished);
@@ -39,7 +39,7 @@ impl Control {
 
     /// Asks the nodes for whose copies some have stopped here since when they have been running.
     pub(crate) fn measure_overlaps(&mut self, now: Time) {
-        for (name, kept) in self.tally.ask_now(now) {
+        for (name, kept) in self.telemetry.tally.ask_now(now) {
             let asker = Asker::Overlap { name: name.clone(), asked: now };
             self.ask_of(&kept, Query::Yielded { name }, asker);
         }
@@ -47,7 +47,7 @@ impl Control {
 
     /// This node's copy has stopped, and it is known, or will never be, since when the other has been running.
     pub(crate) fn on_overlap(&mut self, name: Name, theirs: Option<(Time, Duration)>) {
-        if let Some((kept, overlap)) = self.tally.overlapped(&name, theirs) {
+        if let Some((kept, overlap)) = self.telemetry.tally.overlapped(&name, theirs) {
             tracing::warn!(target: "handover::conflict", %name, %kept, ?overlap, "two copies were there for so long, even if one stood still meanwhile");
             self.tell_conflict(name, kept, overlap, !overlap.is_zero());
         }
@@ -59,15 +59,17 @@ impl Control {
         let now = self.clock.boot();
         // A session that is silent may be back.
         let others = self.peers.sessions().filter(|session| !self.machine.has_ended(session));
-        self.conflicts.lost(now, conflict.clone(), others.cloned());
+        self.telemetry.conflicts.lost(now, conflict.clone(), others.cloned());
         self.tell_conflicts(now);
         self.show_conflict(conflict, self.me.clone());
     }
 
     /// Tells the others of what was lost here, as far as there are links to them.
     pub(crate) fn tell_conflicts(&mut self, now: Time) {
-        let oldest = self.conflicts.oldest();
-        for (to, number, conflict) in self.conflicts.due(now, |peer| self.peers.is_linked(peer)) {
+        let oldest = self.telemetry.conflicts.oldest();
+        for (to, number, conflict) in
+            self.telemetry.conflicts.due(now, |peer| self.peers.is_linked(peer))
+        {
             let Conflict { name, kept, overlap } = conflict;
             self.send(&to, &Wire::Conflict { number, oldest, name, kept, overlap });
         }
@@ -80,7 +82,7 @@ impl Control {
         (number, oldest): (u64, u64),
         conflict: Conflict,
     ) {
-        if self.conflicts.heard(&from, number, oldest) {
+        if self.telemetry.conflicts.heard(&from, number, oldest) {
             if self.records_nothing(&from) && self.is_witness(1) {
                 self.record_conflict(&conflict, from.node.clone(), !conflict.overlap.is_zero());
             }

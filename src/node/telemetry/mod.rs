@@ -4,3 +4,36 @@ pub(super) mod conflicts;
 pub(super) mod metrics;
 pub(super) mod notices;
 pub(super) mod tally;
+
+use self::conflicts::Conflicts;
+use self::tally::Tally;
+use crate::rate::Seldom;
+use crate::rules::time::Time;
+
+/// This folder's part of the control loop's state.
+pub(super) struct Telemetry {
+    pub(super) tally: Tally,
+    pub(super) conflicts: Conflicts,
+    /// When the gauges were last set.
+    pub(super) gauged: Time,
+    pub(super) log: LogLimits,
+}
+
+impl Telemetry {
+    pub(super) fn new(now: Time) -> Self {
+        let (tally, conflicts, log) = Default::default();
+        Self { tally, conflicts, gauged: now, log }
+    }
+}
+
+/// Rate limits for the log lines that a peer or a broken disk can cause without end.
+#[derive(Default)]
+pub(super) struct LogLimits {
+    pub(super) bad_frames: Seldom,
+    pub(super) bad_records: Seldom,
+    /// Peers that are reachable by UDP, but not by TCP.
+    pub(super) unlinked: Seldom,
+    pub(super) unstored: Seldom,
+    unstored_elsewhere: Seldom,
+    pub(super) undeleted: Seldom,
+}

@@ -78,8 +78,8 @@ impl Control {
             Notice::Moved { name, to, epoch } => self.on_moved(name, to, epoch),
             Notice::Released { name, replicas } => {
                 tracing::info!(target: "handover::move", %name, replicas, "released");
-                self.tally.released(&name);
-                if let Some(draining) = &mut self.draining {
+                self.telemetry.tally.released(&name);
+                if let Some(draining) = &mut self.shutdown.draining {
                     draining.released(&name, replicas);
                 }
                 NodeEvent::Released { name, replicas }
@@ -87,7 +87,7 @@ impl Control {
             Notice::Parked { name, why } => {
                 tracing::warn!(target: "handover::task", %name, why = one_line(&why), "parked");
                 self.record_halt(&name, TaskState::Parked, &why);
-                if let Some(draining) = &mut self.draining {
+                if let Some(draining) = &mut self.shutdown.draining {
                     draining.parked(&name);
                 }
                 NodeEvent::Parked { name, why }
@@ -100,7 +100,7 @@ impl Control {
             Notice::Unstoppable { name } => {
                 tracing::error!(target: "handover::task", %name, "does not stop: it is released only when this process is gone");
                 metrics::unstoppable();
-                if let Some(draining) = &mut self.draining {
+                if let Some(draining) = &mut self.shutdown.draining {
                     draining.unstoppable(&name);
                 }
                 NodeEvent::Unstoppable { name }
@@ -144,9 +144,13 @@ impl Control {
     pub(crate) fn warn_unstored(&mut self, text: String, elsewhere: bool) {
         metrics::unstored(elsewhere);
         if !elsewhere {
-            self.symptoms.unstored(self.clock.boot(), &text);
+            self.inspection.symptoms.unstored(self.clock.boot(), &text);
         }
-        let seldom = if elsewhere { &mut self.unstored_elsewhere } else { &mut self.unstored };
+        let seldom = if elsewhere {
+            &mut self.telemetry.log.unstored_elsewhere
+        } else {
+            &mut self.telemetry.log.unstored
+        };
         match seldom.speak(self.clock.boot()) {
             None => {}
             Some(0) => self.warn(text),
@@ -192,7 +196,7 @@ impl Control {
     fn on_peer_up(&mut self, peer: SessionId) -> NodeEvent {
         tracing::info!(target: "handover::node", %peer, "peer up");
         self.peers.add(&peer);
-        self.rerouted = true;
+        self.peers.rerouted = true;
         self.names.feed(&*self.clock, || names::Event::Up(peer.clone()));
         if self.peers.is_linked(&peer) {
             self.names.feed(&*self.clock, || names::Event::Linked(peer.clone()));
@@ -233,7 +237,7 @@ impl Control {
         if listed {
             self.record_crash(&peer, why, tasks);
         }
-        self.rerouted = true;
+        self.peers.rerouted = true;
         listed.then_some(NodeEvent::PeerGone { peer, why })
     }
 
@@ -263,12 +267,12 @@ impl Control {
                 // Where it stopped for a drain is where that is measured.
                 _ => freed,
             };
-            let arrival = self.tally.moved_here(now, &name, cause, idle_since);
+            let arrival = self.telemetry.tally.moved_here(now, &name, cause, idle_since);
             // The source of a handover has measured it better.
             let is_handover = matches!(cause, Cause::Drain | Cause::Moved | Cause::Rollback);
             if !is_handover || self.records_nothing(from) {
                 let step = self.runner.account(&name).map(|(account, _)| account.step);
-                let redone = self.tally.redone_here(now.1, &name, cause, arrival.gap);
+                let redone = self.telemetry.tally.redone_here(now.1, &name, cause, arrival.gap);
                 let measured = Measured { gap: arrival.gap, redone, step };
                 self.record_move(&name, (from, &self.me.clone()), cause, measured);
             }
@@ -284,11 +288,11 @@ impl Control {
 
     fn on_moved(&mut self, name: Name, to: SessionId, epoch: Epoch) -> NodeEvent {
         tracing::info!(target: "handover::move", %name, %to, %epoch, "moved");
-        let measured = self.tally.measure(self.clock.boot(), &name);
-        self.tally.moved_away(self.clock.boot(), &name);
-        let cause = if self.draining.is_some() { Cause::Drain } else { Cause::Moved };
+        let measured = self.telemetry.tally.measure(self.clock.boot(), &name);
+        self.telemetry.tally.moved_away(self.clock.boot(), &name);
+        let cause = if self.shutdown.draining.is_some() { Cause::Drain } else { Cause::Moved };
         self.record_move(&name, (&self.me.clone(), &to), cause, measured);
-        if let Some(draining) = &mut self.draining {
+        if let Some(draining) = &mut self.shutdown.draining {
             draining.moved(&name);
         }
         NodeEvent::Moved { name, to, epoch }
@@ -303,7 +307,7 @@ impl Control {
             tracing::warn!(target: "handover::drain", %name, step, ?lost, "{times} drains in a row have cut off the same step of {name}, which takes longer than they wait: raise `drain_budget`, and the grace period of the process with it, or make the steps shorter");
         }
         metrics::step_cut();
-        if let Some(draining) = &mut self.draining {
+        if let Some(draining) = &mut self.shutdown.draining {
             draining.cut(cut);
         }
         NodeEvent::StepCut { name, step, lost, times }
@@ -315,7 +319,7 @@ impl Control {
         if let Some(own) = self.machine.own(&name).filter(|_| state == TaskState::Failed) {
             self.record_halt(&name, state, &own.claim().note.clone());
         }
-        if let Some(draining) = &mut self.draining {
+        if let Some(draining) = &mut self.shutdown.draining {
             draining.ended(&name);
         }
         NodeEvent::Ended { name, state }

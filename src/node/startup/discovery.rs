@@ -1,0 +1,58 @@
+//! The seeds, once the node runs: probing new addresses, and warning if no seed answers.
+
+use std::net::SocketAddr;
+
+use tokio_util::task::AbortOnDropHandle;
+
+use super::seeds::Named;
+use crate::node::api::event::NodeEvent;
+use crate::node::control::Control;
+use crate::rules::time::Time;
+
+pub(crate) struct Discovery {
+    pub(super) named: Named,
+    pub(super) unanswered: Option<Unanswered>,
+    pub(super) _resolving: Option<AbortOnDropHandle<()>>,
+}
+
+/// Seeds at which no node has answered so far.
+pub(super) struct Unanswered {
+    /// The addresses, as text for the warning.
+    pub(super) tried: String,
+    /// When to warn.
+    pub(super) until: Time,
+}
+
+impl Control {
+    /// A name stands for other addresses than before: nodes that came since may know nobody else.
+    pub(crate) fn on_seeds(&mut self, addresses: Vec<SocketAddr>) {
+        self.discovery.named.addresses = addresses;
+        for address in &self.discovery.named.addresses {
+            if *address != self.address && !self.peers.is_at(*address) {
+                self.gossip.probe(*address);
+            }
+        }
+    }
+
+    /// Says once that nobody answers at the seeds; gossip goes on trying.
+    pub(crate) fn report_seeds(&mut self, now: Time) {
+        if let Some(unanswered) = self.discovery.unanswered.take_if(|seeds| now >= seeds.until)
+            && self.peers.is_empty()
+        {
+            let tried = unanswered.tried;
+            let remedy = match self.discovery.named.are_of_another_family(self.address) {
+                true => {
+                    "this node listens on an IPv4 address, and the seeds have IPv6 addresses alone: listen on `[::]:PORT`"
+                }
+                false => "check their addresses, the key and the cluster's name",
+            };
+            tracing::warn!(target: "handover::gossip", tried, "no seed answers: {remedy}; trying on");
+            self.announce(NodeEvent::SeedsUnreachable { tried });
+        }
+    }
+
+    /// See [`Named::lack_nodes`].
+    pub(crate) fn lacks_nodes(&self) -> bool {
+        self.discovery.named.lack_nodes(self.address, |address| self.peers.is_linked_at(address))
+    }
+}
