@@ -1,11 +1,12 @@
-//! The seam to time: the only place where a clock is read.
+//! The clock that a node reads. Simulations supply their own; services keep [`SystemClock`].
 
 use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::rules::io::Now;
-use crate::rules::time::Time;
+#[doc(inline)]
+pub use crate::rules::time::Time;
 
 /// Where a node takes its time from. The simulation brings its own.
 pub trait Clock: fmt::Debug + Send + Sync + 'static {

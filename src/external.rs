@@ -1,4 +1,4 @@
-//! Who has a task, kept outside of the cluster: what the mode `external` asks of a store.
+//! `LeaseStore` of the first release. No node calls it; it stays so that programs that use it compile.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,7 +8,7 @@ use async_trait::async_trait;
 
 use crate::rules::lease::{Epoch, Fence};
 
-/// A store that decides who has a task, for [`Mode::External`](crate::Mode::External): it mints the epochs, each for one
+/// A store that decides who has a task: it mints the epochs, each for one
 /// session, so that two nodes can never hold a task under the same one, whatever the network does.
 ///
 /// **No node calls it**: a node takes a [`Store`](crate::store::Store), which keeps states too. This trait stays for programs

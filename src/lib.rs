@@ -97,7 +97,7 @@
     allow(dead_code, reason = "what is on disk needs the rest of it")
 )]
 pub(crate) mod checkpoint;
-pub(crate) mod clock;
+pub mod clock;
 mod codec;
 mod error;
 mod external;
@@ -108,9 +108,10 @@ pub mod inspect;
 pub(crate) mod key;
 pub(crate) mod link;
 mod msgpack;
-pub(crate) mod net;
+pub mod net;
 mod node;
 mod post;
+mod public;
 mod rate;
 mod registry;
 #[cfg(test)]
@@ -125,37 +126,26 @@ pub(crate) use handover_core as rules;
 #[doc(hidden)]
 pub use handover_core::planted;
 
-pub use self::checkpoint::directory::DirectoryError;
-pub use self::clock::{Clock, SharedClock, SystemClock};
 pub use self::error::{Classify, Error, Result};
-pub use self::external::{LeaseError, LeaseStore, MemoryLeases};
-pub use self::key::{Key, Keyring, SecretTooShort};
-pub use self::net::{
-    Datagrams, InvalidLimit, Listener, Network, NetworkLimits, Stream, SystemNetwork,
-};
-pub use self::node::{
-    AnyTask, ChildError, DrainReport, Events, Executor, Handle, HandleError, Happenings, Held,
-    KindStatus, LeaveError, LockError, MailError, Names, Node, NodeBuilder, NodeClosed, NodeError,
-    NodeEvent, NodeOrder, OutputError, PeerStatus, Process, RegisterNameError, Registration,
-    RunError, RunningTask, Seeds, StartError, Status, Trigger, WeakNode,
-};
-pub use self::post::{Message, Request};
-pub use self::registry::{Entry, NameEvent, NameWatch, Registered, TaskEvent, TaskState, Watch};
-pub use self::rules::branch::Progress;
-pub use self::rules::ids::{InvalidName, Kind, Label, Name, NodeId, RunId, SessionId};
-pub use self::rules::io::{Cause, CutStep, Gone};
-pub use self::rules::lease::{Epoch, Fence};
-pub use self::rules::machine::OnLostState;
-pub use self::rules::mode::Mode;
-pub use self::rules::names::Consent;
-pub use self::rules::nodes::{InvalidNodes, Nodes};
-pub use self::rules::placement::{Candidate, Chooser, Rebalancing, Strategy};
-pub use self::rules::reason::StartReason;
-pub use self::rules::record::NodeState;
-pub use self::rules::time::Time;
-pub use self::rules::timing::{InvalidTiming, Pace, Timing};
+pub use self::key::Key;
+pub use self::node::{DrainReport, Handle, Node, NodeBuilder, Seeds};
+pub use self::public::{errors, events, names, nodes, placement, prelude, tasks};
+#[doc(inline)]
+pub use self::rules::{mode::Mode, timing::Timing};
 pub use self::store::Enqueue;
-pub use self::task::{
-    Branch, Cx, DecodeError, EncodeError, Job, Reconciled, RegisterError, Retry, Run, RunCx,
-    Running, Step, Task, Tracked, Value, assert_resumable, decode, encode,
+pub use self::task::{Cx, Retry, Step, Task};
+
+// Released paths. They compile for ever, and the documentation shows each item in its module
+// instead. The comparison of APIs sets `api_check`, because it ignores hidden paths.
+#[cfg_attr(not(api_check), doc(hidden))]
+pub use self::{
+    clock::{Clock, SharedClock, SystemClock, Time},
+    errors::*,
+    events::*,
+    external::{LeaseError, LeaseStore, MemoryLeases},
+    names::*,
+    net::{Datagrams, InvalidLimit, Listener, Network, NetworkLimits, Stream, SystemNetwork},
+    nodes::*,
+    placement::*,
+    tasks::*,
 };
