@@ -1,8 +1,8 @@
-//! A chat between processes: names, a group and calls.
+//! A chat between processes, which demonstrates names, groups and calls.
 //!
-//! `cargo run --example chat` starts three processes and has them talk. To talk yourself start one in each terminal,
-//! `cargo run --example chat -- anna`, and the others with the address that the first one prints:
-//! `cargo run --example chat -- ben 127.0.0.1:PORT`.
+//! `cargo run --example chat` starts three processes and plays a short conversation. To chat
+//! yourself, run `cargo run --example chat -- anna` in one terminal. In other terminals, pass the
+//! address that the first process prints: `cargo run --example chat -- ben 127.0.0.1:PORT`.
 
 use std::future::ready;
 use std::io::{BufRead, BufReader, Write};
@@ -21,7 +21,8 @@ async fn main() -> Result<()> {
     }
 }
 
-/// A line is for all; `@ben how are you?` is for one, who answers; `?` asks who is there.
+/// Sends each input line to all members. `@ben how are you?` calls one member and prints the
+/// answer, and `?` lists the members.
 async fn talk(me: String, seed: Option<String>) -> Result<()> {
     let mut builder = Node::builder("chat").node_id(&me);
     if let Some(seed) = seed {
@@ -71,7 +72,7 @@ fn demonstrate() -> Result<()> {
             writeln!(stdin, "{line}")?;
         }
     }
-    // Each leaves when its input ends.
+    // Each process leaves the chat when its input is closed.
     for mut child in all.into_iter().rev() {
         drop(child.stdin.take());
         child.wait()?;
@@ -79,7 +80,7 @@ fn demonstrate() -> Result<()> {
     Ok(())
 }
 
-/// A process that has joined, and the address of its node.
+/// Starts a chat process, waits until it has joined, and returns it with its node's address.
 fn start(name: &str, seed: Option<&str>) -> Result<(Child, String)> {
     let mut command = Command::new(std::env::current_exe()?);
     command.arg(name).args(seed).stdin(Stdio::piped()).stdout(Stdio::piped());

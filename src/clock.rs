@@ -8,12 +8,14 @@ use crate::rules::io::Now;
 #[doc(inline)]
 pub use crate::rules::time::Time;
 
-/// Where a node takes its time from. The simulation brings its own.
+/// A node's source of time. Simulations supply their own implementation.
 pub trait Clock: fmt::Debug + Send + Sync + 'static {
-    /// Monotonic time that counts suspend (CLOCK_BOOTTIME): every deadline is in it.
+    /// Returns monotonic time that includes time spent in suspend (`CLOCK_BOOTTIME`). The node
+    /// measures its deadlines with this clock.
     fn boot(&self) -> Time;
 
-    /// Unix time in milliseconds: for people and for the floor of a first epoch, for no deadline.
+    /// Returns Unix time in milliseconds, which the node uses for timestamps and as the lower bound
+    /// of a first epoch.
     fn wall_ms(&self) -> u64;
 }
 
@@ -25,7 +27,8 @@ pub(crate) fn now(clock: &dyn Clock) -> Now {
     Now { at: clock.boot(), wall_ms: clock.wall_ms() }
 }
 
-/// The machine's clocks. Elsewhere than on Linux the monotonic clock may stand still in suspend.
+/// The operating system's clocks. On platforms other than Linux, the monotonic clock may stop while
+/// the machine is suspended.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SystemClock;
 

@@ -7,15 +7,17 @@ use std::time::Duration;
 
 use crate::rules::limits;
 
-/// A result whose error says whether trying again can help.
+/// The result type of a task's code. Its [`Error`] says whether the step should be retried.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// Why a step failed. Anything that is a [`std::error::Error`] becomes one with `?`, as retryable;
-/// [`Classify`] decides otherwise.
+/// The error of a failed step. The `?` operator converts any [`std::error::Error`] into a retryable
+/// `Error`. Use [`Classify`] to make an error fatal.
 ///
-/// A retryable error discards the step and has it run again after a delay, as the task's
-/// [`Retry`](crate::Retry) says. A fatal one ends the task as failed; its last state is kept for a while, and
-/// [`Handle::retry`](crate::Handle::retry) goes on from it. A handover is no error and costs no attempt.
+/// A retryable error discards the step's changes to the state, and the step is repeated after the
+/// delay that the task's [`Retry`](crate::Retry) policy sets. A fatal error fails the run. The last
+/// state of a failed run is kept for the retention period, and
+/// [`Handle::retry`](crate::Handle::retry) resumes from that state. A handover is not an error, and
+/// uses up no attempt.
 ///
 /// ```
 /// use handover::{Classify, Error, Result};
@@ -30,8 +32,8 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 /// assert!(parse("seven").unwrap_err().is_fatal());
 /// ```
 ///
-/// It does not implement [`std::error::Error`] itself: that would forbid the conversion from all
-/// others. `Display` and `Debug` both write the whole chain of causes.
+/// This type does not implement [`std::error::Error`], because that would conflict with the
+/// conversion from all other errors. `Display` and `Debug` both print the whole chain of causes.
 pub struct Error {
     class: Class,
     source: Box<dyn StdError + Send + Sync>,
@@ -51,20 +53,21 @@ enum Class {
 const MIN_RETRY_AFTER: Duration = Duration::from_millis(100);
 
 impl Error {
-    /// An error that another attempt may not meet.
+    /// Creates a retryable error, for a failure that may be temporary.
     pub fn retry(message: impl Into<String>) -> Self {
         Self::new(Class::Retry, message.into())
     }
 
-    /// Repeats the step after `delay`, and spends no attempt of [`Retry`](crate::Retry): for an
-    /// answer such as "429, try again in 30 s". A delay under 100 ms counts as 100 ms.
+    /// Repeats the step after `delay`, without using up an attempt of [`Retry`](crate::Retry). Use
+    /// it for a response such as "429, try again in 30 s". A delay under 100 ms counts as 100 ms.
     ///
     /// As with any error, the step's changes to the state are discarded, and the step keeps its
-    /// number. [`Step::Wait`](crate::Step::Wait) keeps the changes and begins the next step instead.
+    /// number. [`Step::Wait`](crate::Step::Wait) keeps the changes and begins the next step
+    /// instead.
     ///
-    /// A drain, a pause or a cancel does not wait for the delay. After a move or a `resume` the
-    /// step is repeated at once. Only [`Task::run_timeout`](crate::Task::run_timeout) limits how
-    /// long a task can repeat a step this way.
+    /// A drain, a pause or a cancellation does not wait for the delay. After a move or a `resume`,
+    /// the step is repeated at once. Only [`Task::run_timeout`](crate::Task::run_timeout) limits
+    /// how long a task can repeat a step this way.
     ///
     /// ```
     /// # use handover::{Error, Result};
@@ -82,7 +85,8 @@ impl Error {
         Self::retry_after_because(delay, "the step returned `Error::retry_after`")
     }
 
-    /// As [`Error::retry_after`], with a cause that `handover why` shows: a text or another error.
+    /// Like [`Error::retry_after`], with a cause that `handover why` shows. The cause is a string
+    /// or another error.
     pub fn retry_after_because(
         delay: Duration,
         cause: impl Into<Box<dyn StdError + Send + Sync>>,
@@ -98,8 +102,10 @@ impl Error {
         }
     }
 
-    /// An error that every attempt would meet: ends the task as failed. Its last state is kept for
-    /// [`Timing::retention`](crate::Timing::retention), for a [`Handle::retry`](crate::Handle::retry) once its cause is mended.
+    /// Creates a fatal error, which fails the run without another attempt.
+    ///
+    /// The last state is kept for [`Timing::retention`](crate::Timing::retention). After you have
+    /// fixed the cause, [`Handle::retry`](crate::Handle::retry) resumes from that state.
     pub fn fatal(message: impl Into<String>) -> Self {
         Self::new(Class::Fatal, message.into())
     }
@@ -132,8 +138,8 @@ impl Error {
         Self { class, source: message.into() }
     }
 
-    /// Whether no further attempt is made: the task ends as failed or, if what it made cannot be kept,
-    /// is parked.
+    /// Returns whether this error prevents further attempts. The run then fails, or the task is
+    /// parked if its state or output cannot be saved.
     pub fn is_fatal(&self) -> bool {
         self.class == Class::Fatal || self.is_stuck()
     }
@@ -142,13 +148,13 @@ impl Error {
         self.class == Class::Stuck
     }
 
-    /// Whether this is how [`RunCx::checkpoint`](crate::RunCx::checkpoint) says that the task is
-    /// handed over.
+    /// Returns whether this is the error with which [`RunCx::checkpoint`](crate::RunCx::checkpoint)
+    /// reports that the task is being handed over.
     pub fn is_moved(&self) -> bool {
         self.class == Class::Moved
     }
 
-    /// The error this one was made from, if it is an `E`.
+    /// Returns the underlying error, if it has the type `E`.
     pub fn downcast_ref<E: StdError + 'static>(&self) -> Option<&E> {
         self.source.downcast_ref()
     }
@@ -186,18 +192,18 @@ impl fmt::Debug for Error {
     }
 }
 
-/// Says of a result's error whether trying again can help.
+/// Marks the error of a `Result` as retryable or fatal.
 pub trait Classify<T> {
-    /// The error is worth another attempt (what `?` assumes).
+    /// Marks the error as retryable, as `?` does for other error types.
     ///
     /// # Errors
-    /// The same error, as retryable.
+    /// Returns the original error, marked as retryable.
     fn retryable(self) -> Result<T>;
 
-    /// The error ends the task.
+    /// Marks the error as fatal, so that it fails the run.
     ///
     /// # Errors
-    /// The same error, as fatal.
+    /// Returns the original error, marked as fatal.
     fn fatal(self) -> Result<T>;
 }
 

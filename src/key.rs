@@ -4,23 +4,25 @@ use std::fmt;
 
 use sha2::{Digest, Sha256};
 
-/// A 256-bit secret that every node of a cluster holds.
+/// A 256-bit secret that all nodes of a cluster share, to authenticate and encrypt their traffic.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Key([u8; 32]);
 
 impl Key {
-    /// Of 32 random bytes.
+    /// Creates a key from 32 random bytes.
     pub const fn new(bytes: [u8; 32]) -> Self {
         Self(bytes)
     }
 
-    /// The shortest secret that is taken, in bytes.
+    /// The minimum length of a secret for [`Key::from_secret`], in bytes.
     pub const MIN_SECRET: usize = 16;
 
-    /// Of a secret text of high entropy (at least 128 bits; this is no password hash).
+    /// Derives a key from a secret text. The text must have at least 128 bits of entropy, because
+    /// the derivation is not a password hash.
     ///
     /// # Errors
-    /// The text is shorter than [`Self::MIN_SECRET`] bytes, as one is that was never set.
+    /// The text is shorter than [`Self::MIN_SECRET`] bytes, for example because a variable is
+    /// empty.
     pub fn from_secret(text: &str) -> Result<Self, SecretTooShort> {
         let len = text.len();
         if len < Self::MIN_SECRET {
@@ -52,21 +54,23 @@ impl fmt::Debug for Key {
     }
 }
 
-/// A secret that could be guessed.
+/// The secret passed to [`Key::from_secret`] is too short to be safe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the secret is {len} bytes long, under the minimum of {least}: draw one at random, as `openssl rand -base64 32` does"
 )]
 #[non_exhaustive]
 pub struct SecretTooShort {
-    /// Its length in bytes.
+    /// The secret's length, in bytes.
     pub len: usize,
-    /// The least allowed.
+    /// The minimum length, in bytes.
     pub least: usize,
 }
 
-/// The keys a node accepts: the first one sends, all of them receive. To rotate, append the new key
-/// everywhere, then move it to the front everywhere, then remove the old one.
+/// The keys that a node accepts. The node sends with the first key, and receives with all of them.
+///
+/// To rotate a key, deploy three changes, each to all nodes: append the new key, move the new key
+/// to the front, and remove the old key.
 #[derive(Clone, Debug)]
 pub struct Keyring {
     first: Key,
@@ -74,7 +78,7 @@ pub struct Keyring {
 }
 
 impl Keyring {
-    /// Sends with `first`; receives with it and with `others`.
+    /// Creates a keyring that sends with `first`, and receives with `first` and `others`.
     pub const fn new(first: Key, others: Vec<Key>) -> Self {
         Self { first, others }
     }

@@ -1,5 +1,5 @@
-//! The seam to the network: datagrams, listeners, streams, and what they may cost. The simulation
-//! brings its own network.
+//! A node's network interface, and the rate limits for its traffic. Simulations supply their own
+//! [`Network`]; services keep [`SystemNetwork`].
 
 use std::fmt;
 use std::io;
@@ -12,115 +12,122 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::time::timeout;
 
-/// Opens sockets.
+/// Opens a node's sockets.
 #[async_trait]
 pub trait Network: fmt::Debug + Send + Sync + 'static {
     /// Binds a datagram socket.
     ///
     /// # Errors
-    /// As the system says.
+    /// Returns the operating system's error.
     async fn bind(&self, address: SocketAddr) -> io::Result<Arc<dyn Datagrams>>;
 
-    /// Listens for streams.
+    /// Listens for incoming connections.
     ///
     /// # Errors
-    /// As the system says.
+    /// Returns the operating system's error.
     async fn listen(&self, address: SocketAddr) -> io::Result<Box<dyn Listener>>;
 
-    /// Opens a stream.
+    /// Opens a connection.
     ///
     /// # Errors
-    /// As the system says; `ConnectionRefused` is evidence that no process listens there.
+    /// Returns the operating system's error. A node treats `ConnectionRefused` as evidence that no
+    /// process listens at the address.
     async fn connect(&self, address: SocketAddr) -> io::Result<Box<dyn Stream>>;
 
-    /// The addresses that a name stands for, as `HOST:PORT`.
+    /// Resolves a name of the form `HOST:PORT` to its addresses.
     ///
     /// # Errors
-    /// As the system says.
+    /// Returns the resolver's error.
     async fn resolve(&self, name: &str) -> io::Result<Vec<SocketAddr>> {
         Ok(tokio::net::lookup_host(name).await?.collect())
     }
 
-    /// Whether datagrams to `address` are refused, which no living process does; none where the platform
-    /// does not tell of refusals.
+    /// Returns whether datagrams to `address` are refused, which never happens while a process
+    /// listens there. Returns `None` if the platform does not report refusals.
     async fn refuses_datagrams(&self, address: SocketAddr) -> Option<bool>;
 }
 
 /// A bound datagram socket.
 #[async_trait]
 pub trait Datagrams: fmt::Debug + Send + Sync + 'static {
-    /// Sends one datagram; never waits for the peer.
+    /// Sends one datagram, without waiting for the peer.
     ///
     /// # Errors
-    /// As the system says.
+    /// Returns the operating system's error.
     async fn send_to(&self, bytes: &[u8], to: SocketAddr) -> io::Result<()>;
 
     /// Receives one datagram. Cancel-safe.
     ///
     /// # Errors
-    /// As the system says; a refusal reported for an earlier send is not an error of the socket.
+    /// Returns the operating system's error. A refusal reported for an earlier send does not mean
+    /// that the socket has failed.
     async fn recv_from(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)>;
 
-    /// The bound address.
+    /// Returns the bound address.
     ///
     /// # Errors
-    /// As the system says.
+    /// Returns the operating system's error.
     fn local_addr(&self) -> io::Result<SocketAddr>;
 }
 
 /// A listening socket.
 #[async_trait]
 pub trait Listener: fmt::Debug + Send + Sync + 'static {
-    /// Accepts one stream. Cancel-safe.
+    /// Accepts one connection. Cancel-safe.
     ///
     /// # Errors
-    /// As the system says.
+    /// Returns the operating system's error.
     async fn accept(&mut self) -> io::Result<(Box<dyn Stream>, SocketAddr)>;
 
-    /// The bound address.
+    /// Returns the bound address.
     ///
     /// # Errors
-    /// As the system says.
+    /// Returns the operating system's error.
     fn local_addr(&self) -> io::Result<SocketAddr>;
 }
 
-/// A byte stream in both directions, which sends what is written without being flushed.
+/// A bidirectional byte stream. It must send written bytes without waiting for a flush.
 pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Stream for S {}
 
-/// What a node takes from the network and spends on it, before or without knowing whom it has to do
-/// with. Every bound is checked before anything is decrypted or allocated; what is over it is dropped
-/// unanswered and counted.
+/// Rate limits for a node's network traffic, including traffic from unauthenticated senders.
+///
+/// A node checks each limit before it decrypts or allocates anything. Traffic over a limit is
+/// counted, and dropped without a reply. A verified peer is one that has proved its address by
+/// echoing this node. Every other sender is unverified, including each new peer during its first
+/// round trip. A source is an IPv4 address or an IPv6 /64 network.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NetworkLimits {
-    /// Authentic datagrams a second from the address of one peer that has shown to be there by an echo.
-    /// Up to eight times as many are opened under its address, since anybody can write it on a forgery.
-    /// Default 20,000.
+    /// Authentic datagrams per second from the address of one verified peer. Source addresses can
+    /// be forged, so the node tries to decrypt up to eight times this number from the address.
+    /// Default: 20,000.
     pub peer_datagrams: u32,
-    /// Bytes a second from such an address. Default 64 MiB.
+    /// Bytes per second from the address of one verified peer. Default: 64 MiB.
     pub peer_bytes: u32,
-    /// Datagrams a second from any other source: an IPv4 address, or a /64 of IPv6. Everybody is a
-    /// stranger for one round trip. Default 1,000.
+    /// Datagrams per second from one unverified source. Default: 1,000.
     pub stranger_datagrams: u32,
-    /// Bytes a second from such a source. Default 1 MiB.
+    /// Bytes per second from one unverified source. Default: 1 MiB.
     pub stranger_bytes: u32,
-    /// Datagrams a second from all strangers together, at up to 1,400 bytes each: spoofed sources
-    /// cost no more, and known peers notice nothing. Default 20,000.
+    /// Datagrams per second from all unverified sources together, at up to 1,400 bytes each. This
+    /// limit bounds the cost of spoofed sources, and does not affect verified peers. Default:
+    /// 20,000.
     pub strangers_datagrams: u32,
-    /// Connections a second from one source. Default 100.
+    /// New connections per second from one source. Default: 100.
     pub source_connections: u32,
-    /// Connections of one source whose handshake is not complete. Default 32.
+    /// Incomplete handshakes from one source at a time. Default: 32.
     pub source_handshakes: usize,
-    /// Connections of all sources whose handshake is not complete. The hosts of known peers have places of their
-    /// own beyond, as many as one source. Default 128.
+    /// Incomplete handshakes from all sources at a time. The hosts of known peers have additional
+    /// slots, as many as `source_handshakes`. Default: 128.
     pub handshakes: usize,
-    /// Datagrams a second by which silent peers are looked for, of about 200 bytes each. Default 50.
+    /// Probes per second that the node sends to unresponsive peers. Each probe is a datagram of
+    /// about 200 bytes. Default: 50.
     pub probes: u32,
-    /// The longest datagram that this node sends, in bytes, beside the headers of UDP and IP: 600 to 9,000. Longer ones
-    /// than the default pass in fewer pieces where all networks between the nodes take them, and not at all where one
-    /// does not. Default 1,200, which every tunnel and overlay has room for.
+    /// The size of the largest datagram that this node sends, without UDP and IP headers: 600 to
+    /// 9,000 bytes. A larger size splits messages into fewer fragments, but the datagrams are lost
+    /// if any network between the nodes cannot carry them. Default: 1,200, which fits through
+    /// tunnels and overlay networks.
     pub max_datagram: usize,
 }
 
@@ -147,24 +154,24 @@ impl Default for NetworkLimits {
     }
 }
 
-/// A limit that would keep a node from its peers.
+/// A network limit is outside the range in which a node can communicate with its peers.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the network limit {what} is {value}: choose {} {least}, or peers are not heard", if .value < .least { "at least" } else { "at most" })]
 #[non_exhaustive]
 pub struct InvalidLimit {
-    /// Which.
+    /// The name of the field in [`NetworkLimits`].
     pub what: &'static str,
-    /// What was given.
+    /// The configured value.
     pub value: u64,
-    /// The least allowed; of a value that is too high the most.
+    /// The minimum if the value is too low, or the maximum if the value is too high.
     pub least: u64,
 }
 
 impl NetworkLimits {
-    /// Checks that peers can still come together.
+    /// Checks that the limits allow nodes to form a cluster.
     ///
     /// # Errors
-    /// Names the first limit that is too low.
+    /// The error names the first limit that is out of range.
     pub fn check(&self) -> Result<(), InvalidLimit> {
         let count = |limit: usize| u64::try_from(limit).unwrap_or(u64::MAX);
         // A peer's largest message is 64 KiB: about 50 datagrams, which must fit in one second's worth.
@@ -192,7 +199,7 @@ impl NetworkLimits {
     }
 }
 
-/// The system's sockets.
+/// The operating system's UDP and TCP sockets.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SystemNetwork;
 

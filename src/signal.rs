@@ -1,4 +1,4 @@
-//! The signals with which a process is told to stop.
+//! The signals that ask a process to shut down.
 
 use std::future::IntoFuture;
 use std::pin::Pin;
@@ -9,31 +9,33 @@ use futures_core::future::BoxFuture;
 use futures_util::StreamExt;
 use serde::Serialize;
 
-/// A request to stop.
+/// A signal that asks the process to shut down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Signal {
     /// SIGTERM.
     Terminate,
-    /// SIGINT (elsewhere than on Unix: Ctrl-C).
+    /// SIGINT, or Ctrl-C on platforms other than Unix.
     Interrupt,
 }
 
-/// SIGTERM and SIGINT, to be awaited once, to be read as a stream, or to be given to
-/// [`Node::drain_on`](crate::Node::drain_on), which also acts on the second and the third.
+/// Listens for SIGTERM and SIGINT. You can await the result once, read it as a stream, or pass it
+/// to [`Node::drain_on`](crate::Node::drain_on), which also acts on a second and a third signal.
 ///
-/// The handlers are installed by this call (elsewhere than on Unix: by the first poll). From then on,
-/// and for the rest of the process's life, these signals no longer end the process by themselves:
-/// whoever has called this has to act on them. None that arrives after the call is lost, however
-/// late it is polled first; several of one kind that nobody has read yet count as one. So a service that
-/// calls this before it starts its node also drains when it is told to stop while it starts.
+/// This call installs the signal handlers. On platforms other than Unix, the first poll installs
+/// them. For the rest of the process's life, these signals do not terminate the process, so the
+/// caller must act on them.
 ///
-/// If no handler can be installed, that is logged and nothing ever comes: the signal then ends the
-/// process, which costs its tasks no more than a crash does.
+/// A signal that arrives after this call is delivered even if the first poll comes much later.
+/// Several unread signals of the same type count as one. Call this function before you start the
+/// node, so that a signal during startup also leads to a drain.
+///
+/// If a handler cannot be installed, the error is logged and its signal is never delivered. That
+/// signal then terminates the process, and the tasks recover as after a crash.
 ///
 /// # Panics
-/// When called outside a tokio runtime, or in one without I/O enabled.
+/// Panics outside a tokio runtime, or in a runtime without I/O enabled.
 ///
 /// ```no_run
 /// # async fn main_() {
@@ -45,7 +47,8 @@ pub fn term_or_int() -> Signals {
     Signals(Installed::new())
 }
 
-/// See [`term_or_int`].
+/// A stream of shutdown signals, which can also be awaited for the next signal. See
+/// [`term_or_int`].
 #[derive(Debug)]
 pub struct Signals(Installed);
 

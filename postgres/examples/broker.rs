@@ -1,12 +1,15 @@
-//! A consumer of RabbitMQ's queue `renders` that starts one run for each message, however long the work takes.
+//! Consumes the RabbitMQ queue `renders`, and starts one run for each message, however long the
+//! work takes.
 //!
 //! ```text
 //! DATABASE_URL=postgres://localhost/shop RABBITMQ=127.0.0.1:5672 cargo run -p handover-postgres --example broker
 //! ```
 //!
-//! RabbitMQ delivers a message again that is not acknowledged within 30 minutes. So the consumer acknowledges when the task
-//! is safe in Postgres, not when it is done. The message's id is the task's name: a second delivery joins the run, also one
-//! that ended up to seven days ago. `BEFORE_ACK_MS` leaves you time to kill the consumer between the two.
+//! RabbitMQ redelivers a message that is not acknowledged within 30 minutes. So the consumer
+//! acknowledges a message as soon as its task is stored in Postgres, before the work is done. The
+//! task is named after the message's id, so a second delivery joins the existing run, even up to
+//! seven days after that run ended. Set `BEFORE_ACK_MS` to delay the acknowledgement, so that you
+//! can kill the consumer before it acknowledges.
 
 use std::env;
 use std::time::Duration;
@@ -51,7 +54,8 @@ async fn consume(node: &Node, channel: &Channel, before_ack: Duration) -> Result
             channel.basic_reject(BasicRejectArguments::new(tag, false)).await?;
             continue;
         };
-        // With `run`, the broker keeps what the nodes have no room for. With `enqueue`, Postgres would.
+        // With `run`, messages stay in the broker while the nodes are full. With `enqueue`, they
+        // would wait in Postgres.
         match node.run::<Render>(format!("render/{id}"), scene).await {
             Ok(_) => {
                 println!("{id} is safe");

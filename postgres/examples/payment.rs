@@ -1,9 +1,11 @@
-//! Pays a loan back in instalments: each exactly once, through crashes, freezes and cuts.
+//! Repays a loan in instalments. Each instalment is paid exactly once, despite crashes, suspended
+//! processes and network partitions.
 //!
 //! `DATABASE_URL=postgres://localhost/shop cargo run -p handover-postgres --example payment`
 //!
-//! Two things guard a payment. The fence refuses a copy that has lost the task. The unique key makes a step harmless that is
-//! repeated after a crash, because its transaction had committed and its checkpoint had not.
+//! Two mechanisms protect a payment. The fence refuses a copy that no longer owns the task. The
+//! unique key makes the step idempotent, in case the node crashes after the transaction commits and
+//! before the checkpoint does.
 
 use std::env;
 use std::time::Duration;
@@ -34,7 +36,7 @@ impl Task for PayBack {
         &(loan, all): &(i32, u32),
         paid: &mut u32,
     ) -> Result<Step<()>> {
-        // A service takes a connection from its pool here.
+        // A real service would take a connection from its pool here.
         let mut db = connect(&self.url).await?;
         let tx = db.transaction().await?;
         handover_postgres::fence(&tx, cx).await?;
@@ -66,7 +68,7 @@ async fn main() -> Result<()> {
 
     let mut db = connect(&url).await?;
     db.batch_execute(TABLES).await?;
-    // No loan without its task, and no task without its loan.
+    // The loan and its task are created in one transaction, so neither exists without the other.
     let tx = db.transaction().await?;
     if tx.execute("insert into loans values (1, 1000) on conflict do nothing", &[]).await? == 1 {
         handover_postgres::start::<PayBack>(&tx, "loan/1", &(1, 40)).await?;

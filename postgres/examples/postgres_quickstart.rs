@@ -1,4 +1,4 @@
-//! The README's task, kept in Postgres: kill every copy, start one, and the count goes on.
+//! The README's task, stored in Postgres. Kill every node and start one again: the count resumes.
 //!
 //! `DATABASE_URL=postgres://localhost/shop cargo run -p handover-postgres --example postgres_quickstart`
 

@@ -5,50 +5,51 @@ use std::error::Error as _;
 use handover::{EncodeError, InvalidName, Kind, Name};
 use tokio_postgres::error::SqlState;
 
-/// Why a call of this crate has failed.
+/// Why a call to this crate failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The database has refused, or cannot be reached.
+    /// The database returned an error, or is unreachable.
     #[error("{}", explain(.0))]
     Database(tokio_postgres::Error),
-    /// The database has not answered in time.
+    /// The database did not answer within this number of seconds.
     #[error(
         "the database has not answered in {0} s: check its address, and whether its pool has a free connection"
     )]
     TimedOut(u64),
-    /// A later release has changed the schema so far that this build cannot use it.
+    /// A later release has migrated the schema to a version that this build cannot use.
     #[error(
         "the schema `handover` needs a build that knows version {needs}, and this one knows {knows}: deploy a newer build"
     )]
     NewerSchema {
-        /// The oldest version that the schema still serves.
+        /// The oldest schema version that the database still supports.
         needs: i32,
-        /// This build's version.
+        /// The newest schema version that this build knows.
         knows: i32,
     },
-    /// The database cannot hold every text.
+    /// The database has this encoding, which cannot represent all Unicode text.
     #[error(
         "the database has the encoding {0}, which lacks characters that names and errors may have: use one with UTF8"
     )]
     Encoding(String),
-    /// The task's name or kind cannot be used.
+    /// The task's name or kind is invalid.
     #[error(transparent)]
     InvalidName(#[from] InvalidName),
     /// The arguments cannot be encoded, or are too large.
     #[error(transparent)]
     Args(#[from] EncodeError),
-    /// The name has a run of a task of another kind. Nothing was started.
+    /// The name already has a run of a different kind. Nothing was started.
     #[error("the name {name} has a run of a task of kind {running}: choose another name")]
     OtherKind {
-        /// The name.
+        /// The task's name.
         name: Name,
-        /// The kind of its run.
+        /// The kind of the existing run.
         running: String,
-        /// The kind that was asked for.
+        /// The kind that the caller requested.
         asked: Kind,
     },
-    /// [`fence`](crate::fence) has refused the transaction. Return this error from the step: the attempt does not count.
+    /// [`fence`](crate::fence) refused the transaction. Return this error from the step. It does
+    /// not count as a failed attempt.
     #[error(
         "this copy has lost its task, or the database has failed over: the transaction is refused"
     )]

@@ -1,5 +1,6 @@
-//! Postgres as the store of a [handover] cluster: the database decides who runs a task, keeps its state, and queues what
-//! waits. `docs/guides/postgres.md` in the repository says what is promised, and how to operate it.
+//! Postgres as the store of a [handover] cluster. The database decides which node runs each task,
+//! keeps the tasks' checkpoints, and queues waiting tasks. `docs/guides/postgres.md` in the
+//! repository describes the guarantees, and how to operate the store.
 //!
 //! ```no_run
 //! # async fn example() -> handover::Result<()> {
@@ -8,7 +9,8 @@
 //! # Ok(()) }
 //! ```
 //!
-//! Inside your own transactions, [`start`] and [`enqueue`] begin a task, and [`fence`] guards a task's writes.
+//! Inside your own transactions, [`start`] and [`enqueue`] create a task, and [`fence`] refuses the
+//! writes of a task's previous owner.
 
 mod connection;
 mod error;

@@ -5,8 +5,10 @@ use tokio_postgres::error::SqlState;
 
 use crate::Error;
 
-/// The SQL that leads to each version of the schema `handover`, from version 1 on. [`Postgres::connect`](crate::Postgres::connect)
-/// runs what is missing; give these to your own migration tool if the service's role may not change the schema.
+/// The SQL migrations of the schema `handover`, one per version, starting with version 1.
+///
+/// [`Postgres::connect`](crate::Postgres::connect) applies the missing migrations. If the service's
+/// role may not change the schema, apply them with your own migration tool.
 pub const MIGRATIONS: &[&str] = &[include_str!("../sql/1.sql")];
 
 /// Brings the schema to this build's version. Changes nothing, and needs no right to, where it is there or newer.

@@ -20,10 +20,12 @@ use crate::{Error, polls, schema, writes};
 /// The time that connecting and migrating may take.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// A Postgres database as the [store](handover::NodeBuilder::store) of one node. Needs Postgres 13 or later.
+/// A Postgres database as the [store](handover::NodeBuilder::store) of one node. Requires Postgres
+/// 13 or later. One database serves one cluster.
 ///
-/// It has up to four connections of its own, so that no load on the service's pool delays a checkpoint: to write, to poll,
-/// to read, and to listen. It makes them anew after any error. One database serves one cluster.
+/// The store opens up to four connections of its own, one each for writes, polls, reads and
+/// notifications. Load on your service's connection pool therefore cannot delay a checkpoint. The
+/// store reconnects after any error.
 pub struct Postgres {
     dialer: Dialer,
     listener: Option<Dialer>,
@@ -33,20 +35,22 @@ pub struct Postgres {
 }
 
 impl Postgres {
-    /// Connects without TLS, and makes or migrates the schema `handover`. The URL is one of libpq, as
-    /// `postgres://user:password@host/database`; it may name several hosts.
+    /// Connects without TLS, and creates or migrates the schema `handover`. The URL has libpq's
+    /// format, such as `postgres://user:password@host/database`, and may list several hosts.
+    /// Cancel-safe.
     ///
     /// # Errors
-    /// The URL is bad, the server refuses or does not answer in 30 s, or the schema is too new. Cancel-safe.
+    /// The URL is invalid, the server returns an error or does not answer within 30 s, the
+    /// database's encoding is unsupported, or the schema is too new for this build.
     pub async fn connect(url: &str) -> Result<Self, Error> {
         // A secret that was read from a file often ends with a line break.
         Self::connect_with(url.trim().parse()?, NoTls).await
     }
 
-    /// As [`Postgres::connect`], with any TLS connector of `tokio-postgres`.
+    /// Like [`Postgres::connect`], with any TLS connector for `tokio-postgres`.
     ///
     /// # Errors
-    /// As there.
+    /// The same as for [`Postgres::connect`].
     pub async fn connect_with<T>(mut config: Config, tls: T) -> Result<Self, Error>
     where
         T: MakeTlsConnect<Socket, Stream: Send, TlsConnect: Send> + Clone + Send + Sync + 'static,
@@ -74,11 +78,12 @@ impl Postgres {
         Ok(Self { listener: Some(dialer.clone()), dialer, writes, polls, reads })
     }
 
-    /// Listens for new tasks at another address: that of the server itself, where the first is a pooler in transaction
-    /// mode. With none the node does not listen, and finds a new task within a second.
+    /// Sets a separate URL for the connection that listens for new tasks. If the main URL points to
+    /// a pooler in transaction mode, pass the URL of the server itself. With `None`, the node does
+    /// not listen, and finds new tasks by polling within a second.
     ///
     /// # Errors
-    /// The URL is bad.
+    /// The URL is invalid.
     pub fn listen_at(mut self, url: Option<&str>) -> Result<Self, Error> {
         let config = url.map(|url| url.trim().parse::<Config>()).transpose()?;
         self.listener = config.map(|config| self.dialer.to(config));

@@ -10,10 +10,13 @@ use crate::Error;
 use crate::connection::Param;
 use crate::writes::signed;
 
-/// Starts a task when the transaction commits, and never if it rolls back. Joins the run that the name has already, ended
-/// ones included while they are retained. If all nodes are full, or none runs, the task waits.
+/// Starts a task if and when the transaction commits. If the name already has a run, including an
+/// ended run that is still retained, the call joins that run. If all nodes are full, or no node is
+/// running, the task waits.
 ///
-/// `Node::get` gives its handle. With another driver, or from another language, call the SQL function `handover.start`.
+/// `Node::get` returns the task's handle. With another driver, or from another language, call the
+/// SQL function `handover.start`. If another open transaction has started the same name, this call
+/// waits for that transaction to end.
 ///
 /// ```no_run
 /// # use handover::{Cx, Result, Step, Task};
@@ -32,8 +35,8 @@ use crate::writes::signed;
 /// ```
 ///
 /// # Errors
-/// A bad name or args, a run of another kind, or an error of the database. Waits for another open transaction that starts the
-/// same name.
+/// The name or the arguments are invalid, the name has a run of a different kind, or the database
+/// returns an error.
 pub async fn start<T: Job>(
     tx: &impl GenericClient,
     name: &str,
@@ -42,10 +45,10 @@ pub async fn start<T: Job>(
     enqueue::<T>(tx, name, args, &Enqueue::default()).await
 }
 
-/// As [`start`], with a priority, a time or a limit.
+/// Like [`start`], with a priority, a start time or a concurrency limit.
 ///
 /// # Errors
-/// As there.
+/// The same as for [`start`].
 pub async fn enqueue<T: Job>(
     tx: &impl GenericClient,
     name: &str,
@@ -78,15 +81,17 @@ pub async fn enqueue<T: Job>(
     Ok(())
 }
 
-/// Lets a step's transaction commit only if this copy of the task is still its owner. No other node can claim the task
-/// until the transaction ends, so keep it short: unless you have set `idle_in_transaction_session_timeout`, the server ends it
-/// after a minute without a statement.
+/// Lets a step's transaction commit only if this copy of the task is still the owner.
 ///
-/// A step can still be repeated after its transaction has committed, as after a crash. Give the effect a unique
-/// [`Cx::effect_key`] too, as `examples/payment.rs` does.
+/// No other node can claim the task until the transaction ends, so keep the transaction short.
+/// Unless you have set `idle_in_transaction_session_timeout`, the server aborts the transaction
+/// after one idle minute.
+///
+/// A step can still be repeated after its transaction has committed, for example after a crash. So
+/// also give the effect a unique [`Cx::effect_key`], as `examples/payment.rs` does.
 ///
 /// # Errors
-/// [`Error::Fenced`], or an error of the database. The transaction can then only roll back.
+/// Returns [`Error::Fenced`] or a database error. The transaction can then only roll back.
 pub async fn fence(tx: &Transaction<'_>, cx: &Cx) -> Result<(), Error> {
     let fence = cx.fence();
     let params: [Param<'_>; 3] = [

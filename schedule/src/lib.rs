@@ -1,4 +1,4 @@
-//! Cron schedules for a [handover] cluster: one run for each time, in the whole cluster.
+//! Cron schedules for a [handover] cluster. Each occurrence starts one run in the whole cluster.
 //!
 //! ```no_run
 //! # use handover::{Cx, Node, Result, Step, Task};
@@ -17,12 +17,14 @@
 //! # Ok(()) }
 //! ```
 //!
-//! Each schedule is a task, `schedule/report`, whose state says which times it has served. It moves in a deploy as any
-//! task does, and takes no place of `max_running`. The run of a time is named after that time, as
-//! `report/2026-03-29T01:00:00Z`, so a repeated step joins the run rather than start another.
+//! Each schedule is itself a task, such as `schedule/report`, whose state records the occurrences
+//! that it has handled. This task moves during a deploy like any other, and does not count towards
+//! `max_running`. Each run is named after its occurrence, such as `report/2026-03-29T01:00:00Z`, so
+//! a repeated step joins the existing run instead of starting another.
 //!
-//! The expression is in the code and not in the task: a new one applies from its deploy on. Pause the task to suspend a
-//! schedule. After you have removed a schedule from the code, cancel its task.
+//! The cron expression is part of your code, not of the task's arguments, so a new expression
+//! applies once it is deployed. To suspend a schedule, pause its task. After you remove a schedule
+//! from the code, cancel its task.
 
 mod served;
 mod surprises;
@@ -49,27 +51,27 @@ const LOOK: Duration = Duration::from_secs(30);
 /// The pause while all nodes are full, or while the clock is behind and may return at any moment.
 const SOON: Duration = Duration::from_secs(1);
 
-/// Why a schedule was refused.
+/// Why a schedule is invalid.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ScheduleError {
-    /// The expression cannot be read, or names no date that exists.
+    /// The cron expression cannot be parsed, or matches no existing date.
     #[error(
         "the cron expression {text:?} cannot be used ({why}): give minute, hour, day, month and weekday, as in \"30 2 * * *\""
     )]
     Expression {
-        /// As it was given.
+        /// The expression as it was given.
         text: String,
-        /// The fault.
+        /// The reason why the expression is invalid.
         why: String,
     },
-    /// No time zone has this name.
+    /// The time zone is unknown.
     #[error("no time zone is called {0:?}: give a name such as \"Europe/Berlin\" or \"UTC\"")]
     Zone(String),
-    /// The name makes no name for a run.
+    /// The schedule's name, followed by a timestamp, is not a valid task name.
     #[error("the schedule's name, with a time after it, cannot be used: {0}")]
     Name(#[from] InvalidName),
-    /// Another schedule has this name.
+    /// Another schedule has the same name.
     #[error("two schedules are called {0:?}: give each a name of its own")]
     Duplicate(String),
 }
@@ -85,16 +87,18 @@ struct Schedule {
     warn_expired: Arc<Once>,
 }
 
-/// A service's schedules, and the kind of task that serves them: register it with `NodeBuilder::task`.
+/// A service's schedules. This type is also the kind of task that runs the schedules, so register
+/// it with `NodeBuilder::task`.
 #[derive(Clone, Default)]
 pub struct Schedules(BTreeMap<String, Schedule>);
 
 impl Schedules {
-    /// Adds a schedule that starts a task of kind `T` at each of its times, with the args that `args` makes of that time. If
-    /// all nodes are full, the run waits. A run starts whether or not the one before has ended.
+    /// Adds a schedule that starts a task of kind `T` at each occurrence of `times`. The function
+    /// `args` builds the task's arguments from the time of the occurrence. If all nodes are full,
+    /// the run waits. A run starts even if the previous run has not ended.
     ///
     /// # Errors
-    /// The name is taken, has control characters, or is longer than 234 bytes.
+    /// The name is already in use, contains control characters, or is longer than 234 bytes.
     pub fn add<T: Job<Args: 'static>>(
         mut self,
         name: &str,
@@ -119,12 +123,12 @@ impl Schedules {
         }
     }
 
-    /// Waits until the node is ready, and starts each schedule's task unless the cluster has it. A new schedule begins with
-    /// its next time. Logs a warning for each expression that does not mean what it seems to, such as
-    /// `*/90` for minutes. Cancel-safe.
+    /// Waits until the node is ready, and starts each schedule's task unless the cluster already
+    /// has it. A new schedule begins with its next occurrence. Logs a warning for each misleading
+    /// expression, such as `*/90` in the minute field. Cancel-safe.
     ///
     /// # Errors
-    /// As [`Node::run`]; it is safe to call again.
+    /// The same as for [`Node::run`]. It is safe to call this method again after an error.
     pub async fn start(&self, node: &Node) -> Result<(), RunError> {
         for (name, Schedule { times, .. }) in &self.0 {
             times.surprises().iter().for_each(|surprise| warn_about(name, times, surprise));

@@ -11,7 +11,7 @@ use crate::times::{Expression, Missed, Times};
 /// The most periods that a state lists. Beyond that, the shortest gap counts as served.
 const MAX_PERIODS: usize = 32;
 
-/// The state of a schedule's task, in Unix seconds.
+/// The state of a schedule's task: the time ranges that the schedule has already handled.
 //
 // 466079c knows only `until` and `due`. Always write both: a build refuses a state if it would drop
 // one field and also fill another with its default.

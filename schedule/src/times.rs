@@ -14,24 +14,27 @@ use crate::surprises::surprises;
 /// The most candidates that a search for a time of two expressions tries.
 const MAX_CANDIDATES: usize = 1000;
 
-/// The fate of times that have passed while no node served the schedule: the cluster was down, or the task was paused.
-/// A cluster remembers its schedules through a stop of all nodes only with a store or with data directories.
+/// What happens to occurrences that were missed, because the cluster was down or the schedule's
+/// task was paused. A cluster remembers its schedules after all nodes have stopped only if it has a
+/// store or data directories.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Missed {
-    /// The last of them gets its run, late.
+    /// The latest missed occurrence runs late, and the others are skipped.
     Once,
-    /// None gets a run.
+    /// All missed occurrences are skipped.
     Skip,
 }
 
 /// A cron expression in a time zone.
 ///
-/// In a change to summer time, a fixed time such as `30 2 * * *` that does not exist that day runs at the end of the gap,
-/// and one that exists twice runs the first time. An expression with `*` or `/` in its hour or minute goes by real time.
+/// Daylight saving time affects fixed times such as `30 2 * * *`. If the time does not exist on a
+/// day, the task runs at the end of the gap. If the time occurs twice, the task runs only the first
+/// time. An expression with `*` or `/` in its hour or minute field follows elapsed time.
 ///
-/// If both day and weekday are restricted, either one is enough: `0 9 1 * MON` runs on the 1st and
-/// on every Monday. A step starts again with each hour, day or month: `*/90 * * * *` runs hourly.
-/// [`Schedules::start`](crate::Schedules::start) logs a warning about such a step.
+/// If both day and weekday are restricted, a match of either is enough: `0 9 1 * MON` runs on the
+/// 1st and on every Monday. A step value restarts with each hour, day or month, so `*/90 * * * *`
+/// runs hourly. [`Schedules::start`](crate::Schedules::start) logs a warning about such a step
+/// value.
 #[derive(Clone, Debug)]
 pub struct Times {
     expression: Expression,
@@ -49,11 +52,12 @@ pub(crate) struct Expression {
 }
 
 impl Times {
-    /// Five fields (minute, hour, day, month, weekday), or six with seconds first, or a word such as `@daily`; and a zone
-    /// such as `Europe/Berlin` or `UTC`.
+    /// Parses a cron expression for a time zone such as `Europe/Berlin` or `UTC`. The expression
+    /// has five fields (minute, hour, day, month, weekday), has six fields with seconds first, or
+    /// is an alias such as `@daily`.
     ///
     /// # Errors
-    /// The expression cannot be read or never comes true, or the zone is unknown.
+    /// The expression cannot be parsed or never matches, or the time zone is unknown.
     pub fn new(cron: &str, zone: &str, missed: Missed) -> Result<Self, ScheduleError> {
         let bad = |why: String| ScheduleError::Expression { text: cron.to_owned(), why };
         let parser = CronParser::builder().fixed_time_rule(FixedTimeRule::NoWildcard).build();
@@ -68,8 +72,9 @@ impl Times {
         Ok(times)
     }
 
-    /// A time counts as missed when it is longer ago than this; until then each time gets its run. Default: two minutes,
-    /// which a takeover stays below. Less than two seconds count as two.
+    /// Sets how late an occurrence may be before it counts as missed. Every occurrence within this
+    /// delay still runs. The default is two minutes, which is longer than a takeover takes. A delay
+    /// under two seconds counts as two seconds.
     #[must_use]
     pub fn missed_after(mut self, late: Duration) -> Self {
         self.late = late.max(Duration::from_secs(2));

@@ -29,7 +29,7 @@ const FORMAT: Format = Format { magic: *b"HOID", version: 1, max_header: 0, max_
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DirectoryError {
-    /// A process holds it.
+    /// Another node has locked the directory.
     #[error(
         "the data directory {path:?} is in use{}: stop that process, or give each node a directory of its own",
         holder.map(|pid| format!(" by process {pid}")).unwrap_or_default()
@@ -37,51 +37,51 @@ pub enum DirectoryError {
     Locked {
         /// The directory.
         path: PathBuf,
-        /// The process, as far as known.
+        /// The id of the process that holds the lock, if known.
         holder: Option<u32>,
     },
-    /// It was made by another node.
+    /// The directory belongs to another node.
     #[error(
         "the data directory {path:?} belongs to node {found}, this is node {expected}: give the node its own directory, or its own name back"
     )]
     OtherNode {
         /// The directory.
         path: PathBuf,
-        /// Whose it is.
+        /// The id of the node that owns the directory.
         found: NodeId,
-        /// Who wants it.
+        /// The id of this node.
         expected: NodeId,
     },
-    /// It was made in another cluster.
+    /// The directory belongs to another cluster.
     #[error(
         "the data directory {path:?} belongs to cluster {found:?}, this is cluster {expected:?}: its tasks must not start here; use another directory"
     )]
     OtherCluster {
         /// The directory.
         path: PathBuf,
-        /// Whose it is.
+        /// The name of the cluster that owns the directory.
         found: String,
-        /// Who wants it.
+        /// The name of this node's cluster.
         expected: String,
     },
-    /// It cannot be made, read or written.
+    /// The directory cannot be created, read or written.
     #[error(
         "the data directory {path:?} cannot be used: {source}; it must be a directory this process may write to, on a disk with room"
     )]
     Unusable {
         /// The directory.
         path: PathBuf,
-        /// What the system says.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// Its identity file is damaged, so it cannot be told whose it is.
+    /// The identity file is damaged, so the directory's owner is unknown.
     #[error(
         "the identity file in the data directory {path:?} is unreadable ({what}): restore it, or move the whole directory away to start with an empty one"
     )]
     Damaged {
         /// The directory.
         path: PathBuf,
-        /// What is wrong.
+        /// A description of the damage.
         what: String,
     },
 }

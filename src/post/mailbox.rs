@@ -16,8 +16,8 @@ use super::office::Numbered;
 use crate::codec::{self, EncodeError};
 use crate::link::MAX_MAIL;
 
-/// What can be sent to a process, or be its answer. Every type is one that serde writes and reads, and that can
-/// change threads.
+/// A value that can be sent to a process or a task, or returned as an answer. Every
+/// `Send + 'static` type that serde can serialize and deserialize implements this trait.
 pub trait Message: Serialize + DeserializeOwned + Send + 'static {}
 
 impl<T: Serialize + DeserializeOwned + Send + 'static> Message for T {}

@@ -12,15 +12,16 @@ use super::mailbox::{Body, Envelope, Letters, Mailbox, Message, Reply, mailbox};
 use super::office::Office;
 use crate::rules::ids::Name;
 
-/// A message to a task. Whoever waits for an answer and gets none, since this is dropped, is told so.
+/// A message that a task has received. If you drop the request without answering, a waiting caller
+/// gets an error.
 pub struct Request<M> {
-    /// What was sent.
+    /// The message that was sent.
     pub message: M,
     reply: Option<Reply>,
 }
 
 impl<M> Request<M> {
-    /// Answers whoever sent it. Nothing happens if nobody waits for that.
+    /// Sends an answer to the caller. Does nothing if no caller is waiting for an answer.
     pub fn answer<R: Message>(self, answer: R) {
         if let Some(reply) = self.reply {
             reply.send(Ok(Body::new(answer)));

@@ -270,42 +270,44 @@ impl Drop for Interest<'_> {
     }
 }
 
-/// A name that is held, as it was when it was looked up. Cheap to clone.
+/// A snapshot of a registered name, taken at the time of the lookup. Cheap to clone.
 #[derive(Clone)]
 pub struct Registered(pub(crate) Arc<Record>);
 
 impl Registered {
-    /// The name.
+    /// Returns the registered name.
     pub fn name(&self) -> &Name {
         &self.0.name
     }
 
-    /// The node that holds it.
+    /// Returns the node that holds the name.
     pub fn node(&self) -> &NodeId {
         &self.0.holder.session.node
     }
 
-    /// That node's session.
+    /// Returns the session that holds the name.
     pub fn session(&self) -> &SessionId {
         &self.0.holder.session
     }
 
-    /// Higher than that of everybody who held the name before, as far as its holder knew. With the session it is a fencing
-    /// token: see [`Held::token`](crate::Held::token).
+    /// Returns the registration's epoch, which is higher than the epoch of every previous holder
+    /// that this holder knew of. The epoch and the session form a fencing token; see
+    /// [`Held::token`](crate::Held::token).
     pub fn epoch(&self) -> Epoch {
         self.0.epoch
     }
 
-    /// What its holder says of it.
+    /// Decodes the metadata that the holder attached to the name.
     ///
     /// # Errors
-    /// It is of another type.
+    /// The metadata cannot be deserialized as `M`.
     pub fn meta<M: DeserializeOwned>(&self) -> error::Result<M> {
         codec::decode(self.0.meta.as_ref()).map_err(|error: DecodeError| error.into())
     }
 
-    /// Whether this node has a link to the holder now. If not, this is what was known when it broke, or what others say,
-    /// and the name is not free before its holder is given up.
+    /// Returns whether this node is currently connected to the holder. If not, the snapshot dates
+    /// from before the connection broke, or comes from other nodes. The name stays taken until its
+    /// holder is declared dead.
     pub fn is_reachable(&self) -> bool {
         self.0.holder.reach() == Reach::Linked
     }
@@ -317,42 +319,43 @@ impl fmt::Debug for Registered {
     }
 }
 
-/// Something that happened to a name, as this node saw it.
+/// A change to a registered name, as observed by this node.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum NameEvent {
-    /// It is held, and was not before.
+    /// A free name was registered.
     Registered(Registered),
-    /// Its holder says something else of it.
+    /// The holder updated the name's metadata.
     Updated(Registered),
-    /// Another session holds it.
+    /// The name passed to another session.
     Moved {
-        /// Who held it.
+        /// The previous registration.
         from: Registered,
-        /// Who holds it now.
+        /// The new registration.
         to: Registered,
     },
-    /// Two held it, and one of them has lost it. Told by every node that knew of both.
+    /// Two sessions held the name, and one of them lost it. Every node that knew of both
+    /// registrations emits this event.
     Conflict {
-        /// Who holds it.
+        /// The registration that won.
         kept: Registered,
-        /// Who held it too.
+        /// The registration that lost.
         lost: Registered,
     },
-    /// Nobody holds it any more: it was released.
+    /// The name is free, because its holder released it.
     Released(Registered),
-    /// Nobody holds it any more: whoever did is gone.
+    /// The name is free, because its holder is gone.
     HolderGone {
-        /// What was held.
+        /// The registration that ended.
         was: Registered,
-        /// Why the holder is.
+        /// Why the holder is gone.
         why: Gone,
     },
-    /// The watcher was too slow and missed events; this is how things stand now.
+    /// The receiver was too slow and missed events. This event carries the current state instead.
     Lagged {
-        /// How many changes were missed.
+        /// The number of missed changes.
         missed: u64,
-        /// Everything under the prefix.
+        /// The current registrations under the watched prefix.
         names: Vec<Registered>,
     },
 }
@@ -405,7 +408,8 @@ impl Snapshot {
     }
 }
 
-/// The stream behind `Names::watch`: endless, bounded, never in the way of the node. Cancel-safe.
+/// The endless stream of name events that `Names::watch` returns. Its buffer is bounded, so a slow
+/// receiver gets [`NameEvent::Lagged`] and never blocks the node. Cancel-safe.
 #[derive(Debug)]
 pub struct NameWatch {
     directory: Arc<Directory>,

@@ -9,32 +9,32 @@ use crate::rules::ids::{Name, NodeId, RunId, SessionId};
 use crate::rules::later;
 use crate::rules::lease::Epoch;
 
-/// Who holds a name, as far as this node knows: at most a round of gossip old while the cluster is
-/// connected.
+/// This node's view of a task and its owner. While the cluster is connected, the view is at most
+/// one gossip round old.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Entry {
-    /// The name.
+    /// The task's name.
     pub name: Name,
-    /// The node that holds it, or ended it.
+    /// The node that holds the task, or that ended it.
     pub node: NodeId,
-    /// That node's session.
+    /// The session of the node in `node`.
     pub session: SessionId,
-    /// The epoch it is held under.
+    /// The epoch under which the task is held.
     pub epoch: Epoch,
-    /// Which run of the name.
+    /// The id of the task's run.
     pub run: RunId,
-    /// What the holder does with it.
+    /// The task's lifecycle state.
     pub state: TaskState,
-    /// The holder's revision; none while its record has not arrived.
+    /// The owner's revision, or `None` until the owner's node record has arrived.
     pub revision: Option<String>,
-    /// Why it is parked or failed, for people; empty otherwise.
+    /// A human-readable reason why the task is parked or has failed. Empty otherwise.
     pub note: String,
-    /// The other nodes that hold its newest checkpoint, or its output, as its holder said last: empty at first
-    /// after a move, until another node has acknowledged one.
+    /// The other nodes that hold the task's newest checkpoint or its output, as last reported by
+    /// the owner. After a move, the list is empty until a replica has acknowledged a checkpoint.
     pub replicas: Vec<NodeId>,
-    /// The run has ended and its retention is over: its output is kept no longer, and the next `run` of
-    /// the name starts another.
+    /// Whether the run has ended and its retention has expired. If so, the output is gone, and the
+    /// next `Node::run` with this name starts a new run.
     pub expired: bool,
     /// The last session that was seen to run it, since it last started.
     #[serde(skip)]
@@ -93,41 +93,43 @@ impl Entry {
     }
 }
 
-/// What is being done with a task.
+/// The lifecycle state of a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum TaskState {
-    /// Found on this node's disk when it started; whether somebody runs it is not known yet. The
-    /// entry's node is this one, which has a checkpoint or at least the task's arguments; its epoch
-    /// is the one that was written under.
+    /// The node found the task on its disk at startup, and does not know yet whether another node
+    /// runs it. The entry names this node, which has a checkpoint or at least the task's arguments.
+    /// The entry's epoch is the one under which that data was written.
     Stored,
-    /// Claimed; starts when the other nodes have been asked.
+    /// A node has claimed the task, and starts it after checking with the other nodes.
     Starting,
-    /// On its way from one node to another.
+    /// The task is being handed over to another node.
     Moving,
-    /// Its new owner looks for its newest checkpoint.
+    /// The task's new owner is looking for the newest checkpoint.
     Recovering,
-    /// Running.
+    /// The task is running.
     Running,
-    /// Stopped on request, until it is resumed.
+    /// The task was paused on request, and waits for `resume`.
     Paused,
-    /// No node can run it now; its state is kept.
+    /// No node can run the task at present. Its state is kept.
     Parked,
-    /// It crashed three owners in a row without progress; it waits for `resume`.
+    /// The task is a poison task: it crashed three owners in a row without making progress. It
+    /// waits for `resume` or a new revision.
     Quarantined,
-    /// Stopped by its owner and not yet taken by another.
+    /// The owner has stopped the task, and no other node has taken it yet.
     Released,
-    /// Another run of the name has won.
+    /// This run ended because another run with the same name won a conflict.
     Superseded,
-    /// Ended with an output.
+    /// The run ended with an output.
     Finished,
-    /// Ended with an error.
+    /// The run ended with an error.
     Failed,
-    /// Ended by request.
+    /// The run was cancelled on request.
     Cancelled,
-    /// Only a store or the queue has it, as after [`Node::enqueue`](crate::Node::enqueue). Gossip knows no
-    /// such task: only [`AnyTask::info`](crate::AnyTask::info) tells of it.
+    /// The task is in the store or the queue and has not started, as after
+    /// [`Node::enqueue`](crate::Node::enqueue). Waiting tasks are not gossiped, so only
+    /// [`AnyTask::info`](crate::AnyTask::info) reports this state.
     Waiting,
 }
 
@@ -153,12 +155,12 @@ impl TaskState {
         }
     }
 
-    /// Whether the run has ended.
+    /// Returns whether the run has ended.
     pub const fn is_ended(self) -> bool {
         matches!(self, Self::Finished | Self::Failed | Self::Cancelled | Self::Superseded)
     }
 
-    /// The state as one word, as in metrics and JSON.
+    /// Returns the state's name as it appears in metrics and JSON.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Stored => "stored",

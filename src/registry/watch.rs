@@ -15,78 +15,80 @@ use crate::rules::branch::Progress;
 use crate::rules::ids::{Name, NodeId};
 use crate::rules::lease::Epoch;
 
-/// Something that happened to a name, as this node saw it.
+/// A change to a task, as observed by this node.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case", tag = "event")]
 #[non_exhaustive]
 pub enum TaskEvent {
-    /// It runs, for the first time in this run or after a pause.
+    /// The task started running, for the first time in this run or after a pause.
     Started {
         /// The task.
         name: Name,
-        /// Where.
+        /// The node that runs the task.
         node: NodeId,
-        /// Under which epoch.
+        /// The epoch under which the task runs.
         epoch: Epoch,
     },
-    /// It runs on another node, or in another process of the same one.
+    /// The task moved to another node, or to a new process of the same node.
     Moved {
         /// The task.
         name: Name,
-        /// Where it ran before.
+        /// The previous owner.
         from: NodeId,
-        /// Where it runs now.
+        /// The new owner.
         to: NodeId,
-        /// Under which epoch.
+        /// The epoch under which the new owner runs the task.
         epoch: Epoch,
     },
-    /// How far it was at a checkpoint that this node keeps or starts from; other nodes tell nothing of it.
+    /// This node stored, or resumed from, a checkpoint that reports progress. Nodes without the
+    /// checkpoint do not emit this event.
     Progress {
         /// The task.
         name: Name,
-        /// How far.
+        /// The task's progress at the checkpoint.
         progress: Progress,
     },
-    /// It was paused.
+    /// The task was paused.
     Paused {
         /// The task.
         name: Name,
     },
-    /// It waits: no node can run it, or it is in quarantine.
+    /// The task was parked because no node can run it, or was quarantined.
     Parked {
         /// The task.
         name: Name,
-        /// What it waits for, for people.
+        /// A human-readable description of what the task needs in order to continue.
         needs: String,
     },
-    /// Its run ended.
+    /// The task's run ended.
     Finished {
         /// The task.
         name: Name,
-        /// How: finished, failed, cancelled or superseded.
+        /// The final state: finished, failed, cancelled or superseded.
         state: TaskState,
     },
-    /// Two nodes held it at once, and one of them has stopped. Every node that the loser has a link to is told.
+    /// Two nodes held the task at once, and one of them has stopped its copy. Every node that is
+    /// connected to the losing node emits this event.
     Conflict {
         /// The task.
         name: Name,
-        /// Who goes on.
+        /// The node whose copy continues.
         kept: NodeId,
-        /// Who stopped.
+        /// The node whose copy stopped.
         stopped: NodeId,
-        /// For how long both ran it. Zero if one of them only held it.
+        /// How long both nodes ran the task. Zero if one node held the task without running it.
         overlap: Duration,
     },
-    /// Its record is gone: the retention is over.
+    /// The task's record was removed, because its retention expired.
     Forgotten {
         /// The task.
         name: Name,
     },
-    /// The watcher was too slow and missed events; this is how things stand now.
+    /// The receiver was too slow and missed events. This event carries the current state instead.
     Lagged {
-        /// How many changes were missed at least, of any name.
+        /// A lower bound on the number of missed changes, including changes outside the prefix.
         missed: u64,
-        /// Everything under the prefix.
+        /// The current entries of all tasks under the watched prefix.
         entries: Vec<Entry>,
     },
 }
@@ -129,7 +131,8 @@ pub(super) fn describe(old: Option<&Entry>, new: Option<&Entry>) -> Option<TaskE
     }
 }
 
-/// The stream behind `Node::watch`: endless, bounded, never in the way of the node. Cancel-safe.
+/// The endless stream of task events that `Node::watch` returns. Its buffer is bounded, so a slow
+/// receiver gets [`TaskEvent::Lagged`] and never blocks the node. Cancel-safe.
 #[derive(Debug)]
 pub struct Watch {
     registry: Arc<Registry>,

@@ -5,8 +5,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use crate::clock::ms;
 use crate::rules::ids::{InvalidName, Name};
 
-/// How a task waits in [`Node::enqueue`](crate::Node::enqueue). By default it starts as soon as a node has room, after
-/// those that were enqueued before it.
+/// Options for [`Node::enqueue`](crate::Node::enqueue): priority, start time and concurrency limit.
+/// By default, tasks start in the order in which they were enqueued, as soon as a node has
+/// capacity.
 ///
 /// ```
 /// use handover::Enqueue;
@@ -19,22 +20,22 @@ use crate::rules::ids::{InvalidName, Name};
 #[non_exhaustive]
 #[must_use]
 pub struct Enqueue {
-    /// See [`Enqueue::priority`].
+    /// The task's priority. See [`Enqueue::priority`].
     pub priority: i32,
-    /// See [`Enqueue::at`]; in Unix milliseconds.
+    /// The earliest start time, in Unix milliseconds. See [`Enqueue::at`].
     pub not_before_ms: Option<u64>,
-    /// See [`Enqueue::limit`].
+    /// The task's concurrency limit. See [`Enqueue::limit`].
     pub limit: Option<Limit>,
-    /// See [`Enqueue::again`].
+    /// Whether a new run replaces an ended run of the same name. See [`Enqueue::again`].
     pub again: bool,
 }
 
-/// How many tasks with a key may be under way in the whole cluster.
+/// A cluster-wide limit on the number of tasks with the same key that have started and not ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limit {
-    /// Follows the rules of names.
+    /// The key that the limited tasks share. It must be valid as a task name.
     pub key: Name,
-    /// At least 1.
+    /// The maximum number of tasks, at least 1.
     pub max: u32,
 }
 
@@ -42,35 +43,38 @@ impl Enqueue {
     /// The end of the year 9999, which every database can write.
     const LATEST_MS: u64 = 253_402_300_799_000;
 
-    /// Tasks of a higher priority start first. Default: 0. No running task is stopped for another.
+    /// Sets the priority. Tasks with a higher priority start first, but never preempt a running
+    /// task. Default: 0.
     pub const fn priority(mut self, priority: i32) -> Self {
         self.priority = priority;
         self
     }
 
-    /// The task does not start before this time, by the store's clock.
+    /// Sets the earliest time at which the task may start. With a store, the store's clock decides.
     pub fn at(mut self, time: SystemTime) -> Self {
         let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
         self.not_before_ms = Some(ms(since).min(Self::LATEST_MS));
         self
     }
 
-    /// As [`Enqueue::at`], from now by this machine's clock.
+    /// Like [`Enqueue::at`], with the time `delay` from now on this machine's clock.
     pub fn after(self, delay: Duration) -> Self {
         self.at(SystemTime::now() + delay.min(Duration::from_millis(Self::LATEST_MS)))
     }
 
-    /// The task starts only while fewer than `max` tasks with this key are under way: started and not ended, paused ones
-    /// included. A `max` of 0 counts as 1. A task has one limit; the last call sets it.
+    /// Sets a concurrency limit. The task starts only while fewer than `max` tasks with this key
+    /// have started and not ended, including paused tasks. A `max` of 0 counts as 1. A task has at
+    /// most one limit, so a later call replaces the earlier limit.
     ///
     /// # Errors
-    /// The key breaks the rules of names.
+    /// The key is not valid as a task name.
     pub fn limit(mut self, key: impl AsRef<str>, max: u32) -> Result<Self, InvalidName> {
         self.limit = Some(Limit { key: Name::new(key)?, max: max.clamp(1, i32::MAX as u32) });
         Ok(self)
     }
 
-    /// Begins another run if the name's last one has ended, as [`Node::rerun`](crate::Node::rerun) does.
+    /// Starts a new run if the name's previous run has ended, as
+    /// [`Node::rerun`](crate::Node::rerun) does.
     pub const fn again(mut self) -> Self {
         self.again = true;
         self

@@ -18,8 +18,8 @@ use crate::clock::{SharedClock, SystemClock};
 use crate::rules::ids::Name;
 use crate::rules::lease::{Epoch, Fence};
 
-/// A [`Store`] in this process's memory: the model for other stores, and a stand-in for a database in tests. Clones share
-/// their records. A poll takes time in proportion to all records.
+/// An in-memory [`Store`]: the reference for other implementations, and a substitute for a database
+/// in tests. Clones share their records. The cost of a poll grows with the total number of records.
 #[derive(Clone, Debug)]
 pub struct MemoryStore {
     tables: Arc<Mutex<Tables>>,
@@ -73,18 +73,19 @@ impl Default for MemoryStore {
 }
 
 impl MemoryStore {
-    /// An empty store, whose waiting tasks go by this clock.
+    /// Creates an empty store that uses this clock for start times and retention.
     pub fn with_clock(clock: SharedClock) -> Self {
         Self { tables: Arc::default(), wakes: watch::Sender::new(()), clock }
     }
 
-    /// A copy of the records as they are now, for [`MemoryStore::fail_over`].
+    /// Returns a snapshot of the current records, for [`MemoryStore::fail_over`].
     #[must_use]
     pub fn standby(&self) -> Self {
         Self { tables: Arc::new(Mutex::new(self.lock().clone())), ..self.clone() }
     }
 
-    /// Forgets everything since the copy was made, and begins a new generation.
+    /// Simulates a failover: discards all changes since `standby` was taken, and begins a new
+    /// generation.
     pub fn fail_over(&self, standby: &Self) {
         let mut copy = standby.lock().clone();
         let mut tables = self.lock();
@@ -92,7 +93,8 @@ impl MemoryStore {
         *tables = copy;
     }
 
-    /// Does an effect if the token is the task's newest, and keeps all claims out meanwhile: as a fenced transaction does.
+    /// Runs `effect` if `fence` is the task's current fencing token, and returns `None` otherwise.
+    /// Claims wait until `effect` returns, as they wait for a fenced transaction.
     pub fn fenced<T>(&self, name: &str, fence: &Fence, effect: impl FnOnce() -> T) -> Option<T> {
         let tables = self.lock();
         let row = tables.rows.get(&Name::new(name).ok()?).filter(|row| row.end.is_none())?;

@@ -1,9 +1,12 @@
-//! A store that decides and keeps: what [`Mode::External`](crate::Mode::External) asks of a database.
+//! The interface to the database that assigns tasks and keeps their state in
+//! [`Mode::External`](crate::Mode::External).
 //!
-//! Most users need only the crate `handover-postgres` and [`NodeBuilder::store`](crate::NodeBuilder::store). This module is
-//! for people who write another store: implement [`Store`], read [`MemoryStore`] as the model, and pass [`conformance`].
+//! Most users need only the crate `handover-postgres` and
+//! [`NodeBuilder::store`](crate::NodeBuilder::store). To support another database, implement
+//! [`Store`], use [`MemoryStore`] as the reference, and run the [`conformance`] suite.
 //!
-//! The store has one record for each name. Gossip says which node should try to run a task; the record says which node may.
+//! The store has one record for each task name. Gossip decides which node should try to run a task,
+//! and the record decides which node is allowed to run it.
 
 pub(crate) mod client;
 pub mod conformance;
@@ -27,49 +30,58 @@ pub use self::requests::{
 };
 use crate::rules::ids::Name;
 
-/// An epoch is its generation, shifted left by so many bits, plus a counter. A store begins a new generation whenever it
-/// may have forgotten a write, as after a failover, so that it gives no epoch twice.
+/// The position of the generation within an epoch: an epoch is `generation << GENERATION_SHIFT`,
+/// plus a counter.
+///
+/// A store begins a new generation whenever it may have lost a write, as after a failover. That
+/// way, it never assigns the same epoch twice.
 pub const GENERATION_SHIFT: u32 = 40;
 
-/// A run is paused when so many new clusters in a row have taken it from the store and died before its next checkpoint.
+/// The number of consecutive crashes after which the store pauses a run. A crash counts when a new
+/// cluster takes the run from the store and dies before the run's next checkpoint.
 pub const MAX_DEATHS: u32 = 5;
 
-/// See the [module](self).
+/// A database that assigns tasks to sessions and keeps their checkpoints. See the [module](self).
 ///
-/// A node drops a call that takes too long, and repeats every call that has failed. Each request says what its repetition
-/// does.
+/// A node drops a call that takes too long, and retries every call that fails. The documentation of
+/// each request says what happens when the request is repeated.
 #[async_trait]
 pub trait Store: fmt::Debug + Send + Sync + 'static {
-    /// Makes each write atomically, and answers in the same order once all are durable. No name occurs twice in a call.
+    /// Applies each write atomically. Returns one answer per write, in the same order, once all
+    /// writes are durable. No task name occurs twice in one call.
     ///
     /// # Errors
-    /// Any of the writes may have been made.
+    /// After an error, any of the writes may have been applied.
     async fn write(&self, session: &str, writes: &[Write]) -> Result<Vec<Answer>, StoreError>;
 
-    /// Shows that a session lives, and gives it work. Need not be durable.
+    /// Records a session's heartbeat, and assigns runs to the session. The changes need not be
+    /// durable.
     ///
     /// # Errors
-    /// Runs may have been given to the session: the next poll has [`Poll::again`].
+    /// After an error, runs may have been assigned to the session. The node therefore sets
+    /// [`Poll::again`] in its next poll.
     async fn poll(&self, session: &str, poll: &Poll) -> Result<Polled, StoreError>;
 
-    /// The record of a name, without its checkpoint.
+    /// Reads the record of a task name, without its checkpoint.
     ///
     /// # Errors
     /// The store did not answer.
     async fn read(&self, name: &Name) -> Result<Option<Record>, StoreError>;
 
-    /// Changes whenever a poll may find new work. It may miss changes, or never change: nodes also poll each second.
-    /// Called once by each node, inside a tokio runtime.
+    /// Returns a channel that signals when a poll may find new work. The channel may miss changes
+    /// or never signal, because nodes also poll every second. Each node calls this method once,
+    /// inside a tokio runtime.
     fn wakes(&self) -> watch::Receiver<()>;
 }
 
-/// A store did not answer, or not with what was asked. The change may have been made or not.
+/// A request to the store failed, or got an invalid answer. The requested change may or may not
+/// have been applied.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the store cannot be asked: {0}")]
 pub struct StoreError(String);
 
 impl StoreError {
-    /// From the cause, in one line for the person on call.
+    /// Creates an error from its cause, formatted as a single line for the log.
     pub fn new(cause: impl fmt::Display) -> Self {
         Self(crate::error::one_line(cause))
     }

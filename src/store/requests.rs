@@ -9,205 +9,227 @@ use super::{Enqueue, Limit};
 use crate::rules::ids::{Kind, Name};
 use crate::rules::lease::Epoch;
 
-/// The part of a run that never changes.
+/// The immutable part of a run: its kind, arguments and placement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Work {
     /// The task's kind.
     pub kind: Kind,
-    /// MessagePack with field names; 4 KiB at most.
+    /// The task's arguments as MessagePack with field names, at most 4 KiB.
     pub args: Bytes,
-    /// The nodes that may run it, opaque to the store; empty for all.
+    /// The nodes that may run the task, opaque to the store. Empty means all nodes.
     pub nodes: Bytes,
 }
 
-/// A task's state.
+/// A task's saved state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Checkpoint {
-    /// The number of steps behind it.
+    /// The number of steps completed before this checkpoint.
     pub seq: u64,
-    /// Opaque to the store, and checksummed; 64 MiB and a header at most.
+    /// The encoded state with a checksum, opaque to the store. At most 64 MiB plus a header.
     pub bytes: Bytes,
 }
 
-/// How a run has ended.
+/// How a run ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum End {
-    /// With this output, of 64 KiB at most.
+    /// The run finished with this output, of at most 64 KiB.
     Finished(Bytes),
-    /// With this error, in one line. The record keeps its checkpoint.
+    /// The run failed with this one-line error. The record keeps its checkpoint.
     Failed(String),
-    /// By an order.
+    /// The run was cancelled.
     Cancelled,
 }
 
-/// One change of one record.
+/// One change to one task's record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Write {
-    /// The task.
+    /// The task's name.
     pub name: Name,
-    /// The run. Version 7: of two runs of a name the later has the greater id.
+    /// The run's id, a version 7 UUID. A later run of the same name has a greater id.
     pub run: Uuid,
-    /// The change.
+    /// The change to apply.
     pub change: Change,
 }
 
-/// See [`Write`]. All but the first three answer [`Answer::OtherRun`] unless the record is of their run.
+/// The operation of a [`Write`]. Except for `Enqueue`, `Start` and `Claim`, each operation answers
+/// [`Answer::OtherRun`] if the record does not belong to the write's run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// Makes a record that waits, unless there is one; with [`Enqueue::again`] it replaces another run that has ended.
-    /// Answers [`Answer::Run`].
+    /// Creates a waiting record, unless the name already has a record. With [`Enqueue::again`], it
+    /// replaces the record of a different run that has ended. Answers [`Answer::Run`].
     Enqueue(Work, Enqueue),
-    /// Makes a record that has started and has this session as its keeper, unless there is one; it replaces an earlier run
-    /// that has ended. Answers [`Answer::Run`].
+    /// Creates a started record with this session as its keeper, unless the name already has a
+    /// record. It replaces the record of an earlier run that has ended. Answers [`Answer::Run`].
     Start(Work),
-    /// As [`Change::Start`], and then asks for the right to run.
+    /// Creates the record as [`Change::Start`] does, and then requests the right to run the task.
     Claim(Claim),
-    /// Keeps a checkpoint, or only asks whether the session still holds the task. A checkpoint behind the record's is
-    /// passed over. Answers [`Answer::Holds`], with a new epoch if the generation is new; or a refusal.
+    /// Saves a checkpoint, or only confirms that the session still holds the task. A checkpoint
+    /// older than the record's checkpoint is ignored. Answers [`Answer::Holds`], with a new epoch
+    /// if the generation has changed, or a refusal.
     Keep {
-        /// The session's right.
+        /// The right that the session got from its claim.
         held: Held,
-        /// None keeps the one that is there.
+        /// The new checkpoint. `None` keeps the record's checkpoint.
         checkpoint: Option<Checkpoint>,
-        /// The task has stopped here: any session may claim it.
+        /// Whether the task has stopped on this session, so that any session may claim it.
         release: bool,
     },
-    /// Ends the run. Answers [`Answer::Ended`] with the end that stands, or a refusal.
+    /// Ends the run. Answers [`Answer::Ended`] with the end that the record now has, or a refusal.
     End {
-        /// The session's right. Without it a run is cancelled in any case, and otherwise ended only if nobody holds it.
+        /// The right that the session got from its claim. With `None`, a cancellation always
+        /// applies, and any other end applies only if no session holds the task.
         held: Option<Held>,
-        /// How.
+        /// How the run ended.
         end: End,
-        /// The last state of a run that has failed.
+        /// The last state of a failed run.
         checkpoint: Option<Checkpoint>,
-        /// The record may be deleted after so long.
+        /// The time after which the record may be deleted.
         retention: Duration,
     },
-    /// Notes that a run which has started, and which nobody holds, is to stand still. Answers [`Answer::Paused`].
+    /// Marks a run as paused, if it has started and no session holds it. Answers
+    /// [`Answer::Paused`].
     Pause,
 }
 
-/// A request for the right to run a task. Repeated, it yields the same epoch.
+/// A request for the right to run a task. Repeating the request yields the same epoch.
 ///
-/// It succeeds unless another session holds the task, and is not `over`.
+/// The claim succeeds unless the task is held by another session that is not named in `over`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claim {
-    /// For a record that is missing.
+    /// The data from which the record is created if it is missing.
     pub work: Work,
-    /// The epoch that gossip knows this attempt by. It tells two claims of one session apart; the greater is the later.
+    /// The epoch of this claim in gossip. It orders the claims of one session: a later claim has a
+    /// greater value.
     pub lease: u64,
-    /// A session that has handed the task over, or has died.
+    /// A session from which the task may be taken, because that session has handed it over or has
+    /// died.
     pub over: Option<String>,
-    /// The checkpoint that the claimant has from gossip.
+    /// The checkpoint that the claimant received from its peers.
     pub offer: Option<Offer>,
-    /// The cluster did not know the run: a pause stands, and a death is counted ([`MAX_DEATHS`](super::MAX_DEATHS)).
+    /// Whether the cluster did not know the run. If so, a paused run stays paused, and a crash is
+    /// counted towards [`MAX_DEATHS`](super::MAX_DEATHS).
     pub fresh: bool,
-    /// Somebody has retried the run: a failure is taken back.
+    /// Whether a caller has retried the run. If so, the claim reopens a failed run.
     pub revives: bool,
 }
 
-/// A checkpoint that a claimant has. The claimant goes on from it if it is not behind the record's, and the record's last
-/// owner wrote it since that owner's claim, or the record has no owner. In a new generation a later lease than the owner's
-/// will do too: the store may have forgotten that claim.
+/// A checkpoint that a claimant already has.
+///
+/// The claimant resumes from this checkpoint if it is not older than the record's checkpoint, and
+/// one of these conditions holds:
+///
+/// - The record has no owner.
+/// - The record's last owner wrote the checkpoint after claiming the task.
+/// - The generation has changed, and the checkpoint has a later lease than the owner's. The store
+///   may have lost that later claim.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Offer {
-    /// The session that wrote it; none for a node in another mode, whose work counts in any case.
+    /// The session that wrote the checkpoint. `None` stands for a node in another mode, whose
+    /// checkpoint is accepted regardless of the record's owner.
     pub writer: Option<String>,
-    /// The epoch that gossip knew that session by.
+    /// The epoch in gossip under which the writer held the task.
     pub lease: u64,
-    /// The number of steps behind it.
+    /// The number of steps completed before the checkpoint.
     pub seq: u64,
 }
 
-/// The right that a claim has given. It stands while the record names this session and lease, or has forgotten the claim: its
-/// epoch is of an earlier generation, and not above this one.
+/// The right to run a task, granted by a claim.
+///
+/// The right is valid while the record names this session and lease. It is also valid if the store
+/// has lost the claim, which means that the record's epoch belongs to an earlier generation and is
+/// not above this epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Held {
-    /// As in the claim.
+    /// The value of [`Claim::lease`] in the claim.
     pub lease: u64,
-    /// The last epoch that the store gave.
+    /// The last epoch that the store assigned to the session.
     pub epoch: Epoch,
 }
 
 /// The answer to a [`Write`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// The name has this run, of this kind.
+    /// The name's record belongs to this run, of this kind.
     Run(Uuid, Kind),
-    /// The session holds the task under this epoch. To a claim: it goes on from its offer.
+    /// The session holds the task under this epoch. After a claim, the task resumes from the
+    /// offered checkpoint.
     Holds(Epoch),
-    /// The claim has succeeded under this epoch, and the task goes on from this checkpoint, or from its beginning.
+    /// The claim succeeded under this epoch. The task resumes from this checkpoint, or starts from
+    /// the beginning if there is none.
     HoldsFrom(Epoch, Option<Checkpoint>),
-    /// This session has claimed the task last.
+    /// The request is refused, because the named session made the latest claim.
     HeldBy(String),
-    /// The run is to stand still.
+    /// The run is paused.
     Paused,
-    /// The run has ended. A claim of a failed run gets the last checkpoint too.
+    /// The run has ended. The answer to a claim of a failed run includes the last checkpoint.
     Ended(End, Option<Checkpoint>),
-    /// The name has another run, or no record.
+    /// The name has no record, or its record belongs to another run.
     OtherRun,
-    /// A transaction has locked the record. Nothing has changed, and the node asks again.
+    /// A transaction has locked the record. Nothing has changed, and the node will retry.
     Busy,
 }
 
-/// A request for work. The store does these things in the order of the fields.
+/// A request for work. The store processes the fields in the order of their declaration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Poll {
-    /// Counts this session's beat up, lists all beats, and deletes some records whose retention is over.
+    /// Whether to increment this session's heartbeat counter, list the counters of all sessions,
+    /// and delete some records whose retention has expired.
     pub beat: bool,
-    /// Sessions that are gone. Their runs lose their keeper, and nobody holds them. Their beats are deleted.
+    /// Sessions that are gone. The store deletes their heartbeat counters, and their runs lose both
+    /// keeper and holder.
     pub evict: Vec<String>,
-    /// This session's runs that nobody holds in the present generation lose their keeper.
+    /// Whether to unassign the runs that this session keeps but that no session holds in the
+    /// current generation.
     pub again: bool,
-    /// The session becomes the keeper of so many runs at most: first of started ones without a keeper, then of waiting
-    /// ones that may start, by priority and then by age.
+    /// The maximum number of runs to assign to this session as their keeper. Started runs without a
+    /// keeper come first. Waiting runs that may start follow, by priority and then by age.
     pub room: usize,
-    /// The kinds that it runs, each with a room of its own.
+    /// The kinds that the session runs, each with the maximum number of runs to assign.
     pub kinds: Vec<(Kind, usize)>,
 }
 
 /// The answer to a [`Poll`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Polled {
-    /// See [`GENERATION_SHIFT`](super::GENERATION_SHIFT).
+    /// The store's current generation. See [`GENERATION_SHIFT`](super::GENERATION_SHIFT).
     pub generation: u64,
-    /// Each session that has beaten or keeps a run, with the number of its beats.
+    /// The heartbeat counter of each session that has sent a heartbeat or keeps a run.
     pub beats: Vec<(String, u64)>,
-    /// The runs that the session keeps now: it has to see to it that the cluster runs them.
+    /// The runs that this poll assigned to the session. The session must start them in the cluster.
     pub runs: Vec<(Name, Uuid, Work)>,
-    /// The time until another poll may find more, if that is known.
+    /// The time until another poll may find more work, if known.
     pub next: Option<Duration>,
 }
 
-/// The record of a name.
+/// The store's record of a task name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// Its run.
+    /// The id of the name's run.
     pub run: Uuid,
-    /// The run's kind and args.
+    /// The run's kind and arguments.
     pub work: Work,
-    /// How far the run is.
+    /// Whether the run is waiting, has started or has ended.
     pub stage: Stage,
 }
 
-/// How far a run is.
+/// The stage of a run in the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// It has not started.
+    /// The run has not started.
     Waiting(Waits),
-    /// It has started, and not ended.
+    /// The run has started and not ended.
     Started,
-    /// It has ended.
+    /// The run has ended.
     Ended(End),
 }
 
-/// The thing that an enqueued task waits for.
+/// The reason why an enqueued task has not started.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Waits {
-    /// This time, in Unix milliseconds.
+    /// The task waits for this start time, in Unix milliseconds.
     Time(u64),
-    /// The end of another task with its key.
+    /// The task's concurrency limit is reached, so another task with the same key must end first.
     Limit(Limit),
-    /// A node that runs its kind and has room.
+    /// The task waits for a node that runs its kind and has capacity.
     Room,
 }

@@ -8,15 +8,15 @@ use serde::de::DeserializeOwned;
 use crate::codec;
 use crate::rules::limits;
 
-/// What is encoded; each has its own limit and its own way out when the limit is met.
+/// The part of a task that is encoded or decoded. Each part has its own size limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Value {
-    /// A task's args: gossiped to every node.
+    /// A task's arguments, which are gossiped to every node. At most 4 KiB.
     Args,
-    /// A task's state: replicated and handed over.
+    /// A task's state, which is replicated and handed over. At most 64 MiB.
     State,
-    /// A task's output: kept for the retention on several nodes.
+    /// A task's output, which several nodes keep for the retention period. At most 64 KiB.
     Output,
 }
 
@@ -71,20 +71,20 @@ impl Limits {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum EncodeError {
-    /// It is longer than its limit.
+    /// The encoded value exceeds its size limit.
     #[error("{} over the limit of {limit} bytes: {}", what.noun(), what.advice())]
     TooLarge {
-        /// What it is.
+        /// The part of the task that is too large.
         what: Value,
         /// The limit in bytes.
         limit: usize,
     },
-    /// Its `Serialize` refused, or it is nested too deeply to be read again.
+    /// Serialization failed, or the value is nested too deeply to be decoded again.
     #[error("{} cannot be encoded: {why}; look at its Serialize implementation", what.noun())]
     Refused {
-        /// What it is.
+        /// The part of the task that could not be encoded.
         what: Value,
-        /// Why.
+        /// The cause of the failure.
         why: String,
     },
 }
@@ -93,27 +93,27 @@ pub enum EncodeError {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DecodeError {
-    /// They are longer than the limit; nothing was decoded.
+    /// The bytes exceed the size limit, so nothing was decoded.
     #[error("{} of {len} bytes over the limit of {limit} bytes: {}", what.noun(), what.advice())]
     TooLarge {
-        /// What they should be.
+        /// The part of the task that is too large.
         what: Value,
-        /// Their length.
+        /// The length of the encoded value, in bytes.
         len: usize,
         /// The limit in bytes.
         limit: usize,
     },
-    /// They do not fit the type.
+    /// The bytes cannot be deserialized as the expected type.
     #[error(
         "{} of {len} bytes does not fit the type of this build ({why}): fields that only one build has need a default in the other; any other change needs a new version of the state",
         what.noun()
     )]
     Mismatch {
-        /// What they should be.
+        /// The part of the task that could not be decoded.
         what: Value,
-        /// Their length.
+        /// The length of the encoded value, in bytes.
         len: usize,
-        /// Where they differ.
+        /// The deserializer's description of the mismatch.
         why: String,
     },
 }

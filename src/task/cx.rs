@@ -33,7 +33,8 @@ use crate::rules::lease::{Epoch, Fence, Lease};
 use crate::rules::limits;
 use crate::rules::time::Time;
 
-/// What a step is given beside its args and state.
+/// The context of a step: the task's identity, progress reports, fencing token, messages and
+/// background work.
 pub struct Cx {
     shared: Arc<Shared>,
     turn: Turn,
@@ -116,34 +117,36 @@ pub(crate) struct Turn {
 }
 
 impl Cx {
-    /// Longest note kept, in bytes.
+    /// The maximum length of a [note](Cx::note), in bytes.
     pub const MAX_NOTE: usize = 256;
 
-    /// The name the task was started under.
+    /// Returns the name under which the task was started.
     pub fn name(&self) -> &str {
         self.shared.spec.name.as_str()
     }
 
-    /// Which run of the name this is. Its uuid stays the same wherever the task goes.
+    /// Returns the id of the current run. Its UUID stays the same when the task moves.
     pub fn run(&self) -> RunId {
         self.shared.spec.run
     }
 
-    /// 1, or more if the attempts before this one failed without progress since.
+    /// Returns the number of this attempt: 1, plus the number of consecutive failures since the
+    /// task last made progress.
     pub fn attempt(&self) -> u32 {
         self.turn.attempt
     }
 
-    /// The wall clock of this node, in whole milliseconds. Unlike [`SystemTime::now`], it follows
-    /// the clock that a simulation gives the node.
+    /// Returns this node's wall-clock time, in whole milliseconds. Unlike [`SystemTime::now`], it
+    /// follows the clock that a simulation gives the node.
     ///
-    /// The clock can be set back or forward, and the task's next node may have another time.
+    /// The clock can be set back or forward, and the task's next node may have a different time.
     pub fn now(&self) -> SystemTime {
         UNIX_EPOCH + Duration::from_millis(self.shared.clock.wall_ms())
     }
 
-    /// Says how far the task is, in units of its own; `total` is 0 when unknown. Readable from every
-    /// node; it decides nothing.
+    /// Reports the task's progress, in units of your choice. Pass 0 as `total` if the total is
+    /// unknown. Every node can read the progress. It does not affect how the task runs, except that
+    /// [`Reconciled::MoreProgress`](crate::Reconciled::MoreProgress) compares it.
     pub fn progress(&self, done: u64, total: u64) {
         let mut progress = self.lock();
         let progress = progress.get_or_insert_default();
@@ -153,62 +156,70 @@ impl Cx {
         }
     }
 
-    /// A line for people beside the progress; cut to [`Cx::MAX_NOTE`] bytes.
+    /// Sets a line of text that operators see beside the progress. The text is truncated to
+    /// [`Cx::MAX_NOTE`] bytes.
     pub fn note(&self, text: impl Into<String>) {
         let text = limits::clipped(text.into(), Self::MAX_NOTE);
         self.lock().get_or_insert_default().note = text;
     }
 
-    /// Whether this node hands its tasks over. A long step may end early then, with
-    /// [`Step::More`](crate::Step::More).
+    /// Returns whether this node is draining, that is, handing its tasks over. A long step can then
+    /// return [`Step::More`](crate::Step::More) early.
     pub fn draining(&self) -> bool {
         self.shared.drain.borrow().is_some()
     }
 
-    /// How much of the drain's budget is left; none while the node does not drain.
+    /// Returns the remaining drain budget, or `None` if the node is not draining.
     pub fn drain_deadline(&self) -> Option<Duration> {
         let deadline = (*self.shared.drain.borrow())?;
         Some(deadline.since(self.shared.clock.boot()))
     }
 
-    /// Waits until this task is to go to another node, or to stop for another reason. A step that waits for something
-    /// should end early then, with [`Step::More`](crate::Step::More), or it keeps a drain waiting. Cancel-safe.
+    /// Waits until this task must move to another node, or stop for another reason. A step that is
+    /// waiting for something else should then return [`Step::More`](crate::Step::More), or it
+    /// delays the drain. Cancel-safe.
     ///
-    /// When many tasks move at once, this returns when it is this task's turn, so that the task
-    /// works until then: at the latest when half of the drain's remaining budget is spent.
+    /// When many tasks move at once, each task keeps working until its turn to move. This method
+    /// returns when that turn comes, and at the latest when half of the remaining drain budget is
+    /// spent.
     pub async fn leaving(&self) {
         self.shared.leaving().await;
     }
 
-    /// Cancelled when this task is to go to another node, or to stop for another reason; unlike [`Cx::leaving`], without
-    /// waiting for the task's turn. A closure in [`Cx::blocking`] should look at it now and then and return early, since nothing else can stop
-    /// it: a drain waits for it, and drops its step when the budget is spent.
+    /// Returns a token that is cancelled when this task must move to another node, or stop for
+    /// another reason. Unlike [`Cx::leaving`], the token does not wait for the task's turn to move.
+    ///
+    /// A closure in [`Cx::blocking`] should check the token regularly and return early, because
+    /// nothing else can stop the closure. A drain waits for the closure, and drops its step when
+    /// the drain budget is spent.
     pub fn stopping(&self) -> CancellationToken {
         self.shared.stopping.clone()
     }
 
-    /// The fencing token of the lease this step runs under, for stores and sinks that refuse what
-    /// is older. Read it in every step: a task can go on under a higher epoch without stopping.
-    /// In [`Mode::External`](crate::Mode::External) its epoch is the one that the store has given.
+    /// Returns the fencing token of the lease under which this step runs. Send the token with each
+    /// write, so that the receiver can refuse a previous owner of the task.
+    ///
+    /// Read the token in every step, because a task's epoch can rise while the task keeps running.
+    /// In [`Mode::External`](crate::Mode::External), the store assigns the token's epoch.
     pub fn fence(&self) -> Fence {
         let Turn { lease, token, .. } = &self.turn;
         Fence::of(token.unwrap_or(lease.epoch), &lease.session)
     }
 
-    /// The idempotency key of an effect that must not happen twice: 32 hexadecimal digits, made of
-    /// this run and the label `effect/instance`, and of nothing else.
+    /// Returns the idempotency key for an effect that must not happen twice. The key has 32
+    /// hexadecimal digits, and depends only on this run and the label `effect/instance`.
     ///
-    /// `effect` says what is done, and `instance` which one of those: the number of the instalment,
-    /// the id of the order. Take `instance` from the args or the state. A constant is right only
-    /// for an effect that happens once in the whole run, because a provider ignores every later
-    /// request with the same key. The clock, a random number or [`Cx::attempt`] give each
-    /// repetition a new key, and so repeat the effect.
+    /// `effect` names the action. `instance` identifies one occurrence of the action, such as the
+    /// number of an instalment or the id of an order. Take `instance` from the arguments or the
+    /// state. A constant is correct only for an effect that happens once in the whole run, because
+    /// a provider ignores every later request with the same key. Do not use the clock, a random
+    /// number or [`Cx::attempt`]: each repetition would get a new key, and repeat the effect.
     ///
-    /// The key is the same in every step and attempt, on every node, after a crash and after
-    /// [`Handle::retry`](crate::Handle::retry), and in every release of this library. Another run
-    /// has other keys: one that [`Node::rerun`](crate::Node::rerun) starts, or that
-    /// [`Node::run`](crate::Node::run) starts after the last run is forgotten. For an effect that
-    /// must happen once across runs, use an id from your own data as the key.
+    /// The key is the same in every step and attempt, on every node, after a crash, after
+    /// [`Handle::retry`](crate::Handle::retry), and in every release of this library. A new run has
+    /// different keys. [`Node::rerun`](crate::Node::rerun) starts a new run, and so does
+    /// [`Node::run`](crate::Node::run) after the previous run's retention has expired. For an
+    /// effect that must happen once across runs, use an id from your own data as the key.
     ///
     /// ```
     /// # use handover::{Cx, Result, Step};
@@ -226,25 +237,27 @@ impl Cx {
         self.key(step, &format!("{effect}/{instance}"))
     }
 
-    /// A key made of this run, the number of this step and `label`: 32 hexadecimal digits. Use
-    /// [`Cx::effect_key`] in new code, because the number of a step is not stable.
+    /// Returns a key of 32 hexadecimal digits that depends on this run, the step number and
+    /// `label`. Use [`Cx::effect_key`] in new code, because the step number is not stable.
     ///
-    /// The number counts the steps of the run that returned [`Step::More`](crate::Step::More) or
-    /// [`Step::Wait`](crate::Step::Wait); in a [`Run`](crate::Run), its checkpoints. The key changes
-    /// exactly when that count, the run or the label does. So the same effect gets a new key:
+    /// The step number counts the steps of the run that returned [`Step::More`](crate::Step::More)
+    /// or [`Step::Wait`](crate::Step::Wait). In a [`Run`](crate::Run), it counts the checkpoints.
+    /// The key changes exactly when the step number, the run or the label changes. So the same
+    /// effect gets a new key in these cases:
     ///
-    /// - when a step tries the effect, returns `Wait` or `More`, and the next step tries again.
-    ///   Return an error instead, such as [`Error::retry_after`];
-    /// - when the task resumes from an earlier state, and reaches the effect in more or fewer steps
-    ///   than before, as a task does that polls. That can happen after a crash or a partition, and
-    ///   after an error or an interrupted step if the state is larger than 4 KiB. Calling
-    ///   [`Cx::checkpoint_now`] in the step before the effect prevents it after an error or a crash;
-    /// - when [`Task::reconcile`](crate::Task::reconcile) merges two states, which counts as a step.
+    /// - A step tries the effect and returns `Wait` or `More`, and the next step tries again.
+    ///   Return an error instead, such as [`Error::retry_after`].
+    /// - The task resumes from an earlier state, and reaches the effect in more or fewer steps than
+    ///   before, as a polling task does. That can happen after a crash or a network partition. If
+    ///   the state is larger than 4 KiB, it can also happen after an error or an interrupted step.
+    ///   Calling [`Cx::checkpoint_now`] in the step before the effect prevents it after an error or
+    ///   a crash.
+    /// - [`Task::reconcile`](crate::Task::reconcile) merges two states, which counts as a step.
     ///
     /// A step that is repeated from the state right before it keeps its key, on any node.
     ///
-    /// The two functions never return the same key. When you switch to `effect_key`, keep this key
-    /// for any effect that a running task may already have tried.
+    /// This method and `effect_key` never return the same key. When you switch to `effect_key`,
+    /// keep using this method for any effect that a running task may already have tried.
     pub fn idempotency_key(&self, label: &str) -> String {
         self.key(self.turn.seq, label)
     }
@@ -261,15 +274,19 @@ impl Cx {
         hash.finalize()[..16].iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
-    /// The next message that was sent to this task by [`Handle::call`](crate::Handle::call) or
-    /// [`Handle::cast`](crate::Handle::cast), where one waits. This node takes them from when this is first called until
-    /// the task leaves; before and after that a call waits where it was made. A message of another type is refused.
+    /// Returns the next message sent to this task with [`Handle::call`](crate::Handle::call) or
+    /// [`Handle::cast`](crate::Handle::cast), or `None` if no message is waiting.
+    ///
+    /// The node accepts messages for the task from the first call of this method until the task
+    /// leaves the node. Outside that period, a call waits on the caller's node. A message that does
+    /// not have the type `M` is refused.
     pub fn try_receive<M: Message>(&self) -> Option<Request<M>> {
         self.shared.inbox.try_receive()
     }
 
-    /// As [`Cx::try_receive`], but waits for a message; none once the task is to leave ([`Cx::leaving`]): end the step
-    /// then, with [`Step::More`](crate::Step::More). Cancel-safe.
+    /// Like [`Cx::try_receive`], but waits for a message. Returns `None` once the task must move or
+    /// stop (see [`Cx::leaving`]). The step should then return [`Step::More`](crate::Step::More).
+    /// Cancel-safe.
     pub async fn receive<M: Message>(&self) -> Option<Request<M>> {
         let _waiting = self.waiting(Wait::Message);
         tokio::select! {
@@ -279,25 +296,28 @@ impl Cx {
         }
     }
 
-    /// Marks this step: if it returns `Ok`, its state is committed whatever the throttle says, and
-    /// the next step does not begin before a replica has acknowledged it (or there is no peer that
-    /// could), or in [`Mode::External`](crate::Mode::External) the store. Put the effect that cannot be undone into that next step.
+    /// Requests a checkpoint at the end of this step, regardless of the commit interval. Use it in
+    /// the step before an effect that cannot be undone.
     ///
-    /// It does not wait here, and does nothing if the step fails.
+    /// If this step returns `Ok`, the next step begins only after a replica has acknowledged the
+    /// checkpoint, unless no peer could be a replica. In [`Mode::External`](crate::Mode::External),
+    /// the store must acknowledge the checkpoint.
+    ///
+    /// This method returns at once. It has no effect if the step fails.
     pub fn checkpoint_now(&mut self) {
         self.force = true;
     }
 
-    /// Runs a closure that blocks or computes for long on the runtime's blocking threads.
+    /// Runs a blocking or CPU-heavy closure on the runtime's blocking threads.
     ///
-    /// It starts at once. The step is over only when it has returned: a step that is dropped or
-    /// fails, and a task that is told to stop, wait for it, so that nothing of the step runs on
-    /// beside its repetition. It cannot be cancelled from outside once it runs; see
-    /// [`Cx::stopping`].
+    /// The closure starts at once, and the step is not complete until the closure has returned. The
+    /// library also waits for the closure when the step fails or is dropped, and when the task must
+    /// stop. So the closure never runs at the same time as a repetition of its step. A running
+    /// closure cannot be cancelled from outside; see [`Cx::stopping`].
     ///
     /// # Errors
-    /// The future yields a retryable error if the closure panicked, or was not begun because its
-    /// step had already been dropped. Dropping the future does not stop the closure.
+    /// The returned future yields a retryable error if the closure panicked, or if the step was
+    /// dropped before the closure started. Dropping the future does not stop the closure.
     ///
     /// ```
     /// use handover::{Cx, Result};
@@ -318,14 +338,14 @@ impl Cx {
         Tracked(shared.tracker.spawn_blocking_on(run, &shared.handle))
     }
 
-    /// Runs a future beside the step, on the same runtime.
+    /// Runs a future concurrently with the step, on the same runtime.
     ///
-    /// It starts at once. The step is over only when it has returned; if the step is dropped or
-    /// fails, it is dropped too.
+    /// The future starts at once, and the step is not complete until the future has finished. If
+    /// the step fails or is dropped, the future is dropped too.
     ///
     /// # Errors
-    /// The future yields a retryable error if the spawned one panicked, or was dropped with its
-    /// step. Dropping the future does not stop the spawned one.
+    /// The returned [`Tracked`] yields a retryable error if the spawned future panicked, or was
+    /// dropped with its step. Dropping the `Tracked` does not stop the spawned future.
     pub fn spawn<F>(&self, future: F) -> Tracked<F::Output>
     where
         F: Future + Send + 'static,
@@ -435,8 +455,8 @@ impl fmt::Debug for Cx {
     }
 }
 
-/// Work begun with [`Cx::blocking`] or [`Cx::spawn`]: yields its result. Cancel-safe; dropping it
-/// stops nothing.
+/// A future that yields the result of work started with [`Cx::blocking`] or [`Cx::spawn`].
+/// Cancel-safe. Dropping it does not stop the work.
 #[derive(Debug)]
 #[must_use = "the work runs, but its result is lost"]
 pub struct Tracked<T>(JoinHandle<Option<T>>);

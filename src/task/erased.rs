@@ -21,15 +21,15 @@ use crate::rules::mode::Mode;
 use crate::rules::reconcile::{Choice, Side};
 use crate::rules::record::Versions;
 
-/// Whatever a node can run: every [`Task`], and every [`Run`](super::Run) inside
-/// [`Running`](super::Running). Implemented by the library alone.
+/// A type that a node can run: any [`Task`], or any [`Run`](super::Run) wrapped in
+/// [`Running`](super::Running). This trait is sealed, so only the library implements it.
 pub trait Job: Sized + Send + Sync + 'static {
-    /// What a run is started with.
+    /// The arguments with which a run starts.
     type Args: Serialize + DeserializeOwned + Send + Sync;
-    /// What a run yields.
+    /// The result of a finished run.
     type Output: Serialize + DeserializeOwned + Send;
 
-    /// The kind's name.
+    /// Returns the name of the kind.
     fn kind() -> &'static str;
 
     #[doc(hidden)]

@@ -17,17 +17,17 @@ use crate::rules::ids::{InvalidName, Kind};
 use crate::rules::mode::Mode;
 use crate::rules::record::Versions;
 
-/// Why a kind was not registered.
+/// Why a kind of task could not be registered.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RegisterError {
-    /// Another task is registered under the same kind.
+    /// Another task type is registered with the same `KIND`.
     #[error("the kind {0} is registered twice: give each task a KIND of its own")]
     Duplicate(Kind),
-    /// The kind's name is not allowed.
+    /// The kind's name is invalid.
     #[error("the kind's name is not allowed: {0}")]
     Name(#[from] InvalidName),
-    /// The oldest readable state version is above the one that is written.
+    /// `OLDEST_STATE_VERSION` is greater than `STATE_VERSION`.
     #[error(
         "the kind {kind} reads state versions from {oldest} but writes {newest}: \
          OLDEST_STATE_VERSION must not be above STATE_VERSION"
@@ -35,9 +35,9 @@ pub enum RegisterError {
     Versions {
         /// The kind.
         kind: Kind,
-        /// Its `OLDEST_STATE_VERSION`.
+        /// The kind's `OLDEST_STATE_VERSION`.
         oldest: u32,
-        /// Its `STATE_VERSION`.
+        /// The kind's `STATE_VERSION`.
         newest: u32,
     },
 }

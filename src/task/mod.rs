@@ -54,18 +54,21 @@ pub use self::run::{Run, RunCx, Running};
 pub(crate) use self::runner::{Blocking, Runner, RunnerConfig};
 pub(crate) use self::task_loop::Past;
 
-/// A kind of task, as a step that is repeated until it is done.
+/// A kind of task, written as one step that the library calls in a loop until the task is done.
 ///
-/// The library owns the loop. After a step has returned `Ok`, the state is what goes on: it is
-/// committed from time to time, handed over when the node is told to stop, and taken up from the
-/// last replicated commit when the node dies. A step that fails, panics or is dropped leaves no
-/// trace in the state: the last kept state is decoded again. Between a crash and the commit before
-/// it, and in a step that is repeated, effects on the outside can happen again; give them
-/// positions, [`Cx::effect_key`] or [`Cx::fence`].
+/// When a step returns `Ok`, the library keeps the state that the step left behind. About once a
+/// second, it commits that state as a checkpoint and copies the checkpoint to other nodes. When the
+/// node shuts down, it hands the state over to another node. When the node dies, another node
+/// resumes from the last replicated checkpoint.
 ///
-/// States of up to 4 KiB are kept after every step, so that a failed step repeats only itself.
-/// Larger ones are kept when a commit is due and, once a step has failed, after every step: what a
-/// failure repeats is bounded by the throttle's interval.
+/// If a step fails, panics or is dropped, its changes to the state are discarded, and the last kept
+/// state is restored. External effects are not undone, so they can happen again when a step is
+/// repeated or after a crash. Make each effect idempotent, with a position such as a file offset or
+/// with [`Cx::effect_key`], and fence it with [`Cx::fence`].
+///
+/// A state of up to 4 KiB is kept after every step, so a failure repeats only the failed step. A
+/// larger state is kept when a commit is due, and after every step once a step has failed. With a
+/// large state, a failure therefore repeats at most the steps of one commit interval.
 ///
 /// ```
 /// use handover::{Cx, Result, Step, Task};
@@ -75,7 +78,7 @@ pub(crate) use self::task_loop::Past;
 /// struct Sum;
 ///
 /// #[derive(Default, Serialize, Deserialize)]
-/// #[serde(default)] // a field added later is no obstacle, in either direction
+/// #[serde(default)] // lets old and new builds read each other's state after you add a field
 /// struct Position {
 ///     next: u64,
 ///     sum: u64,
@@ -97,39 +100,54 @@ pub(crate) use self::task_loop::Past;
 /// }
 /// ```
 pub trait Task: Send + Sync + 'static {
-    /// The kind's name, unique among a node's kinds and the same on all nodes: at most 64 bytes, no
-    /// control characters.
+    /// The name of this kind of task. It must be unique among a node's kinds and the same on all
+    /// nodes. It may have at most 64 bytes, and no control characters.
     const KIND: &'static str;
 
-    /// The version of the state's format that this code writes. Raise it when older code can no
-    /// longer read it; fields with a default need no new version.
+    /// The version of the state format that this build writes. Raise it when older builds can no
+    /// longer read the state. Adding a field with a default needs no new version.
     const STATE_VERSION: u32 = 1;
 
-    /// The oldest version that [`Task::upgrade`] accepts. Left as it is when [`Task::STATE_VERSION`] is raised, no older state is
-    /// read: a task that has one is parked as soon as no node of the older build is left.
+    /// The oldest state version that [`Task::upgrade`] accepts. Default: [`Task::STATE_VERSION`].
+    ///
+    /// If you raise `STATE_VERSION` and keep this default, the build reads no older state. A task
+    /// with an older state is then parked as soon as the last node of the older build has left.
     const OLDEST_STATE_VERSION: u32 = Self::STATE_VERSION;
 
-    /// What a run is started with. Gossiped to every node, so at most 4 KiB when encoded.
+    /// The arguments with which a run starts. They are gossiped to every node, so they are limited
+    /// to 4 KiB when encoded.
     type Args: Serialize + DeserializeOwned + Send + Sync;
 
-    /// What one step leaves to the next: the checkpoint. At most 64 MiB when encoded; a task whose
-    /// state grows over that is parked with the last state that fits, for a build that stores less, and a
-    /// `resume`. The event [`Warning`](crate::NodeEvent::Warning) tells when a state has reached half of that. Needs a format that describes itself (what `derive` makes): MessagePack with field names is used.
+    /// The data that one step passes to the next, and that a checkpoint saves.
+    ///
+    /// The state is encoded as MessagePack with field names, so the type must serialize in a
+    /// self-describing way, as derived implementations do.
+    ///
+    /// The limit is 64 MiB when encoded. A [`Warning`](crate::NodeEvent::Warning) event reports a
+    /// state that has reached half of the limit. A task whose state exceeds the limit is parked
+    /// with the last state that fit. To continue, deploy a build that stores less and `resume` the
+    /// task.
     type State: Default + Serialize + DeserializeOwned + Send;
 
-    /// What the run yields. At most 64 KiB when encoded; a longer one parks the task as too long a
-    /// state does.
+    /// The result of a finished run. The limit is 64 KiB when encoded. A larger output parks the
+    /// task, as an oversized state does.
     type Output: Serialize + DeserializeOwned + Send;
 
-    /// Does one piece of the work. Handover happens between steps, so let one take seconds rather
-    /// than minutes; one that goes on after the drain's
-    /// budget, or the grace of another stop, is dropped at an `await`.
+    /// Does one piece of the work, and updates `state`.
+    ///
+    /// A handover happens between steps, so a step should take seconds rather than minutes. A step
+    /// that outlasts the drain budget, or the grace period of any other stop, is dropped at its
+    /// next `await`.
     ///
     /// # Errors
-    /// A retryable error discards the step and repeats it after a delay, a fatal one, or the last one that
-    /// [`Task::retry`] allows, ends the run as failed. The state before the step is kept for
-    /// [`Timing::retention`](crate::Timing::retention), and [`Handle::retry`](crate::Handle::retry) goes on from it; of states
-    /// over 4 KiB it may be an earlier one, of the last commit. A panic counts as a retryable error.
+    /// A retryable error discards the step's changes to the state, and the step is repeated after a
+    /// delay. A panic counts as a retryable error.
+    ///
+    /// The run fails after a fatal error, or when the attempts that [`Task::retry`] allows are used
+    /// up. The state from before the failed step is kept for
+    /// [`Timing::retention`](crate::Timing::retention), and [`Handle::retry`](crate::Handle::retry)
+    /// resumes from that state. If the state is larger than 4 KiB, the kept state may be the older
+    /// one of the last commit.
     fn step(
         &self,
         cx: &mut Cx,
@@ -137,41 +155,50 @@ pub trait Task: Send + Sync + 'static {
         state: &mut Self::State,
     ) -> impl Future<Output = Result<Step<Self::Output>>> + Send;
 
-    /// When a failed step is tried again.
+    /// The retry policy: how often, and after which delays, a failed step is attempted again.
     fn retry(&self) -> Retry {
         Retry::default()
     }
 
-    /// How long one step may take; none, the default, for no limit. A step that takes longer is dropped at its next `await`,
-    /// and counts as a failed attempt with the error "the step timed out". The next attempt waits for closures of
-    /// [`Cx::blocking`], which nothing can drop. The time begins anew after each wait in [`Cx::receive`] or [`Cx::wait`].
+    /// The time limit for one step. Default: `None`, no limit.
+    ///
+    /// A step that exceeds the limit is dropped at its next `await`, and counts as a failed attempt
+    /// with the error "the step timed out". Closures passed to [`Cx::blocking`] cannot be dropped,
+    /// so the next attempt waits for them. The timer restarts after each wait in [`Cx::receive`] or
+    /// [`Cx::wait`].
     fn timeout(&self) -> Option<Duration> {
         None
     }
 
-    /// How long a run may take; none, the default, for no limit. The time counts from the start of
-    /// the run's first step, so a wait in a [queue](crate::Node::enqueue) does not count. From then on
-    /// it follows the nodes' wall clocks, through moves, pauses and restarts.
+    /// The time limit for a whole run. Default: `None`, no limit.
     ///
-    /// Once the time is over, the step is dropped and the run fails with "the run timed out"; a paused
-    /// or parked task fails when it resumes. The state is kept as after any failure.
+    /// The timer starts with the run's first step, so time spent in a [queue](crate::Node::enqueue)
+    /// does not count. It follows the nodes' wall clocks, and keeps running through moves, pauses
+    /// and restarts.
+    ///
+    /// When the limit is reached, the step is dropped and the run fails with "the run timed out". A
+    /// paused or parked task fails when it resumes. The state is kept as after any failure.
     /// [`Handle::retry`](crate::Handle::retry) lifts the limit for the rest of the run.
     fn run_timeout(&self) -> Option<Duration> {
         None
     }
 
-    /// How long the output of a run of this kind, or the last state of a failed one, is kept; none, the default, for
-    /// [`Timing::retention`](crate::Timing::retention), and for seven days in a [store](crate::NodeBuilder::store), which keeps it for an hour at least. Until then
-    /// `run` joins the ended run. Ten years at most. Nodes of the first release go by their `Timing`.
+    /// How long the output of a finished run, or the last state of a failed run, is kept. During
+    /// that time, `Node::run` with the same name joins the ended run. The maximum is ten years.
+    ///
+    /// The default, `None`, means [`Timing::retention`](crate::Timing::retention), or seven days
+    /// with a [store](crate::NodeBuilder::store). A store keeps an ended run for at least an hour.
+    /// Nodes of the first release ignore this method and use their `Timing`.
     fn retention(&self) -> Option<Duration> {
         None
     }
 
-    /// Reads a state that older code wrote, of a version from [`Task::OLDEST_STATE_VERSION`] up to
-    /// but not including [`Task::STATE_VERSION`]. The default expects that it fits the present type.
+    /// Decodes a state that an older build wrote. The version `from` is at least
+    /// [`Task::OLDEST_STATE_VERSION`] and below [`Task::STATE_VERSION`]. The default implementation
+    /// decodes the bytes as the current state type.
     ///
     /// # Errors
-    /// The task is then parked for a node that can read the state; nothing is lost.
+    /// An error parks the task until a node can read the state. The state is not lost.
     ///
     /// ```
     /// # use handover::{Cx, Result, Step, Task};
@@ -203,18 +230,18 @@ pub trait Task: Send + Sync + 'static {
         decode(state)
     }
 
-    /// Writes a state for older code, in a version from [`Task::OLDEST_STATE_VERSION`] up to but not
-    /// including [`Task::STATE_VERSION`]; [`encode`](fn@encode) makes the bytes. None, which is the
-    /// default, where that cannot be done.
+    /// Encodes the state for an older build, with [`encode`](fn@encode). The version `to` is at
+    /// least [`Task::OLDEST_STATE_VERSION`] and below [`Task::STATE_VERSION`]. Returns `None`, as
+    /// the default implementation does, if the state cannot be written in that version.
     ///
-    /// During a deploy, states are written in the newest version that all nodes read, so that a
-    /// rollback loses nothing. Where this returns none they are written in the newest version at
-    /// once, and the last checkpoint of the older one is kept until no node that needs it has been
-    /// seen for [`Timing::finalize_after`](crate::Timing::finalize_after): a rollback goes on from
-    /// there. `Status::kinds` shows both.
+    /// During a deploy, states are written in the newest version that all nodes can read, so that a
+    /// rollback loses nothing. If this method returns `None`, states are written in the newest
+    /// version at once, and a rollback resumes from the last checkpoint of the older version. That
+    /// checkpoint is kept until no node that needs it has been seen for
+    /// [`Timing::finalize_after`](crate::Timing::finalize_after). `Status::kinds` shows both cases.
     ///
     /// # Errors
-    /// As an error of the step, which is then repeated.
+    /// An error counts as an error of the step, and the step is repeated.
     ///
     /// ```
     /// # use handover::{Cx, Result, Step, Task};
@@ -240,7 +267,7 @@ pub trait Task: Send + Sync + 'static {
     ///     }
     ///
     ///     fn downgrade(&self, _to: u32, state: &Bytes) -> Result<Option<Vec<u8>>> {
-    ///         // What was read beyond the last megabyte is read again after a rollback.
+    ///         // After a rollback, the bytes beyond the last whole megabyte are read again.
     ///         handover::encode(&Megabytes { read_mb: state.read >> 20 }).map(Some)
     ///     }
     ///     # async fn step(&self, _: &mut Cx, _: &(), _: &mut Bytes) -> Result<Step<()>> { Ok(Step::Done(())) }
@@ -251,17 +278,20 @@ pub trait Task: Send + Sync + 'static {
         Ok(None)
     }
 
-    /// Chooses what state goes on after two copies of a task have run at once, as on both sides of a cut that has
-    /// healed, or after its newest checkpoint had been out of reach for a while. Which copy goes on is
-    /// decided by the order of their claims alone, and that one calls this, between two steps; `mine` is its own.
-    /// Of more than two copies it is called for two at a time. It should not take longer than the stop's grace:
-    /// the task stands still, and after that goes on as by default.
+    /// Chooses the state from which the task continues when its checkpoints have diverged. That
+    /// happens when two copies of the task ran at once, as on both sides of a network partition, or
+    /// when the newest checkpoint was unreachable for a while.
     ///
-    /// Default: [`Reconciled::MoreProgress`]. The work of the other copy is lost then; its effects are not. For
-    /// work on both sides that must not be lost, merge.
+    /// The order of the copies' claims alone decides which copy survives. The surviving copy calls
+    /// this method between two steps, and `mine` is its own branch. With more than two copies, the
+    /// method is called for two branches at a time. The task stalls during the call. If the call
+    /// takes longer than [`Timing::stop_grace`](crate::Timing::stop_grace), the default applies.
+    ///
+    /// The default is [`Reconciled::MoreProgress`], which discards the other branch's state but
+    /// does not undo its effects. Merge the states if you need the work of both branches.
     ///
     /// # Errors
-    /// More progress decides then, as after a panic. Nothing is lost that would not be without this.
+    /// After an error or a panic, the branch with more progress wins, as by default.
     ///
     /// ```
     /// # use handover::{Branch, Cx, Reconciled, Result, Step, Task};
@@ -295,35 +325,41 @@ pub trait Task: Send + Sync + 'static {
         Ok(Reconciled::MoreProgress)
     }
 
-    /// Whether a node that is told to stop should finish tasks of this kind itself if it can. They
-    /// go on until they end, or the drain's budget leaves just enough time to move them; then they
-    /// move. Default: they move at once.
+    /// Whether a draining node tries to finish tasks of this kind instead of handing them over. A
+    /// pinned task keeps running until it ends, or until the drain budget leaves just enough time
+    /// to move it. Default: `false`, the tasks move at once.
     fn pin(&self) -> bool {
         false
     }
 
-    /// How many tasks of this kind one node runs at most; none for no limit but the node's.
+    /// The maximum number of tasks of this kind that one node runs. With the default, `None`, only
+    /// the node's overall limit applies.
     fn max_running(&self) -> Option<usize> {
         None
     }
 
-    /// The mode of tasks of this kind; none for the node's. It has to be the same on all nodes. A node that is not
-    /// heard stops those tasks alone whose mode says so, and goes on with the others. Where a kind is in
-    /// [`Mode::Quorum`] the node needs [`voters`](crate::NodeBuilder::voters), and has the default timing of that mode, as every node that names voters.
+    /// The mode for tasks of this kind, which must be the same on all nodes. The default, `None`,
+    /// means the node's mode.
+    ///
+    /// An isolated node stops only the tasks whose mode requires it, and keeps running the others.
+    /// If any kind uses [`Mode::Quorum`], the node needs [`voters`](crate::NodeBuilder::voters).
+    /// Like every node with voters, it then uses the default timing of that mode.
     fn mode(&self) -> Option<Mode> {
         None
     }
 }
 
-/// What follows a step that went well.
+/// The result of a successful step, which says what happens next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step<O> {
-    /// Another step.
+    /// Run the next step.
     More,
-    /// Nothing: the run has ended with this output.
+    /// Finish the run with this output.
     Done(O),
-    /// Another step after a while. A handover cuts the wait short: the next node calls the step at
-    /// once, so look at the time if it matters. To repeat the same step later, return
+    /// Run the next step after this delay.
+    ///
+    /// A handover ends the wait early, because the next node calls the step at once. If the time
+    /// matters, check the clock in the step. To repeat the same step later, return
     /// [`Error::retry_after`](crate::Error::retry_after).
     Wait(Duration),
 }
@@ -331,7 +367,7 @@ pub enum Step<O> {
 /// Encodes a state as the library does (MessagePack with field names), for [`Task::downgrade`].
 ///
 /// # Errors
-/// The type refuses to be encoded, or the state is over its limit.
+/// Serialization fails, or the encoded state exceeds 64 MiB.
 pub fn encode<T: Serialize>(state: &T) -> Result<Vec<u8>> {
     Ok(codec::encode(state, Value::State, &codec::Limits::default())?.into())
 }
@@ -339,7 +375,7 @@ pub fn encode<T: Serialize>(state: &T) -> Result<Vec<u8>> {
 /// Decodes a state as the library does (MessagePack with field names), for [`Task::upgrade`].
 ///
 /// # Errors
-/// The bytes do not fit the type.
+/// The bytes cannot be deserialized as `T`, or exceed 64 MiB.
 pub fn decode<T: DeserializeOwned>(state: &[u8]) -> Result<T> {
     Ok(codec::decode(state, Value::State, &codec::Limits::default())?)
 }

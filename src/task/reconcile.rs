@@ -13,35 +13,38 @@ use crate::rules::ids::NodeId;
 use crate::rules::lease::Epoch;
 use crate::rules::reconcile::{Choice, Side, reconcile};
 
-/// One of two copies of a task that ran at the same time, as it stood when it stopped.
+/// The last state of one of two copies of a task that ran at the same time.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Branch<S> {
-    /// Its state, upgraded to the present version.
+    /// The copy's state, upgraded to the current version.
     pub state: S,
-    /// How far it said that it was; none if it never said, or if it is merged already.
+    /// The progress that the copy reported. `None` if it reported none, or if this branch is the
+    /// result of a merge.
     pub progress: Option<Progress>,
-    /// The steps that went well since the run began, on whatever node. What both copies have in common is counted
-    /// in both.
+    /// The number of successful steps since the run began, on any node. Steps from before the
+    /// copies diverged count in both branches.
     pub steps: u64,
-    /// Where it ran last.
+    /// The node on which the copy last ran.
     pub node: NodeId,
-    /// Under which epoch: effects fenced with a lower one than the other's were refused since that one came.
+    /// The epoch under which the copy ran. A receiver that checks fencing tokens has refused the
+    /// lower of the two epochs since it first saw the higher one.
     pub epoch: Epoch,
 }
 
-/// What state a task goes on from, of two.
+/// The state from which a task continues after two branches are reconciled.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Reconciled<S> {
-    /// The one that is further: by the `done` of their progress if both tell any, else by their steps; that of the
-    /// copy that goes on if they are equal.
+    /// The state of the branch with more progress. If both branches reported progress, their `done`
+    /// values are compared, and otherwise their numbers of steps. The surviving copy wins a tie.
     MoreProgress,
-    /// That of the copy that goes on.
+    /// The state of the surviving copy.
     Mine,
-    /// The other.
+    /// The state of the other copy.
     Theirs,
-    /// Something new, made of both. It counts one step more than either.
+    /// A new state that combines both branches. Its number of steps is one more than that of the
+    /// longer branch.
     Merged(S),
 }
 

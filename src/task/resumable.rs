@@ -7,14 +7,16 @@ use super::codec::{self, Limits, Value};
 use super::dropped::loss;
 use super::{Task, decode};
 
-/// Checks that a task goes on from states that released builds have written, without losing a field of them, and that
-/// what it writes for older builds can be read again. For the task's own tests: keep a state of each
-/// version ([`encode`](fn@super::encode) makes one) in a directory, in files whose names begin with the
-/// version, like `2.halfway`.
+/// A test helper that checks a task against states written by your released builds.
+///
+/// It checks that the task can resume from each state without losing a field, and that the task can
+/// read back the states that it writes for older builds. Keep a state of each version in
+/// `directory`, in a file whose name begins with the version, such as `2.halfway`.
+/// [`encode`](fn@super::encode) produces the contents of such a file.
 ///
 /// # Panics
-/// With the file and the reason, if a state cannot be gone on from, if the task writes for an older
-/// build what it cannot read itself, or if there are no states.
+/// Panics with the file name and the reason if the task cannot resume from a state, or cannot read
+/// back a state that it wrote. Also panics if the directory contains no states.
 ///
 /// ```no_run
 /// # struct Copy;

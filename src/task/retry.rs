@@ -2,11 +2,15 @@
 
 use std::time::Duration;
 
-/// How a kind of task retries: exponential backoff with jitter, under a budget of attempts in a row.
+/// The retry policy of a kind of task: exponential backoff with jitter, and a limit on consecutive
+/// attempts.
 ///
-/// The budget is per task and starts afresh as soon as the step that failed has succeeded, and after every
-/// handover and takeover: they cost no attempt. After half of the attempts, and eight at most, another node tries the step, if
-/// there is one that has not, in case the node is what is broken; that one counts on. Tasks that [`pin`](crate::Task::pin) stay.
+/// Each task counts its own attempts. The count is reset when the failed step succeeds, and after
+/// every handover and takeover. A move never uses up an attempt.
+///
+/// The node itself may be the cause of the failures. So after half of the attempts, or at most
+/// eight, the task moves to a node that has not tried the step yet, if there is one. This move
+/// keeps the count of attempts. Tasks that are [pinned](crate::Task::pin) do not move.
 ///
 /// ```
 /// use std::time::Duration;
@@ -23,29 +27,33 @@ pub struct Retry {
 }
 
 impl Default for Retry {
-    /// Thirty attempts in a row, between them 100 ms, doubling up to 60 s: a quarter of an hour for what a step needs to be
-    /// back. After that the run has failed. Its last state is kept for
-    /// [`Timing::retention`](crate::Timing::retention): [`Handle::retry`](crate::Handle::retry) goes on from there.
+    /// Allows 30 consecutive attempts, with delays that start at 100 ms and double up to 60 s. That
+    /// gives a failed dependency about 15 minutes to recover before the run fails.
+    ///
+    /// The last state of a failed run is kept for [`Timing::retention`](crate::Timing::retention),
+    /// and [`Handle::retry`](crate::Handle::retry) resumes from that state.
     fn default() -> Self {
         Self { attempts: 30, first: Duration::from_millis(100), longest: Duration::from_secs(60) }
     }
 }
 
 impl Retry {
-    /// The first failure ends the task.
+    /// Allows a single attempt, so the first error fails the run.
     #[must_use]
     pub fn never() -> Self {
         Self::default().attempts(1)
     }
 
-    /// How often in a row a step may be attempted; at least once.
+    /// Sets the maximum number of consecutive attempts of a step, including the first attempt. Zero
+    /// counts as one.
     #[must_use]
     pub fn attempts(self, attempts: u32) -> Self {
         Self { attempts, ..self }
     }
 
-    /// The delay after the first failure, and the longest that doubling it may lead to. With a
-    /// [store](crate::NodeBuilder::store), a delay is 20 ms at least.
+    /// Sets the delay after the first failure, and the maximum delay. The delay doubles with each
+    /// failure, and jitter shortens it by up to half. With a [store](crate::NodeBuilder::store), a
+    /// delay is at least 20 ms.
     #[must_use]
     pub fn delays(self, first: Duration, longest: Duration) -> Self {
         Self { first, longest, ..self }

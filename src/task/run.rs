@@ -24,13 +24,15 @@ use crate::error::{Error, Result};
 use crate::rules::mode::Mode;
 use crate::rules::record::Versions;
 
-/// A kind of task as one long future, for work that holds something between its checkpoints: an
-/// open connection, a warm cache, a stream. Registered and started as [`Running`]. Prefer
-/// [`Task`](super::Task) where nothing is held: with it, no checkpoint can be forgotten or placed
-/// a line too early.
+/// A kind of task written as one long future that takes its own checkpoints. Wrap it in [`Running`]
+/// to register and start it.
 ///
-/// Between two checkpoints the same holds as within one step of a task. `run` is called anew after
-/// every failure and on every node, and begins where [`RunCx::state`] says.
+/// Use this trait for work that holds a resource across checkpoints, such as an open connection, a
+/// warm cache or a stream. Otherwise prefer [`Task`](super::Task), with which you cannot forget a
+/// checkpoint or take one too early.
+///
+/// The code between two checkpoints has the same guarantees as one step of a `Task`. The method
+/// `run` is called again after every failure and every move, and must resume from [`RunCx::state`].
 ///
 /// ```
 /// use handover::{Result, Run, RunCx};
@@ -48,96 +50,98 @@ use crate::rules::record::Versions;
 ///         while next < *rows {
 ///             next += 1; // import row `next`, then say that it is done
 ///             cx.progress(next, *rows);
-///             cx.checkpoint(&next).await?; // the hand-over point
+///             cx.checkpoint(&next).await?; // the task can move here
 ///         }
 ///         Ok(next)
 ///     }
 /// }
 /// ```
 pub trait Run: Send + Sync + 'static {
-    /// As [`Task::KIND`](super::Task::KIND).
+    /// See [`Task::KIND`](super::Task::KIND).
     const KIND: &'static str;
 
-    /// As [`Task::STATE_VERSION`](super::Task::STATE_VERSION).
+    /// See [`Task::STATE_VERSION`](super::Task::STATE_VERSION).
     const STATE_VERSION: u32 = 1;
 
-    /// As [`Task::OLDEST_STATE_VERSION`](super::Task::OLDEST_STATE_VERSION).
+    /// See [`Task::OLDEST_STATE_VERSION`](super::Task::OLDEST_STATE_VERSION).
     const OLDEST_STATE_VERSION: u32 = Self::STATE_VERSION;
 
-    /// As [`Task::Args`](super::Task::Args).
+    /// See [`Task::Args`](super::Task::Args).
     type Args: Serialize + DeserializeOwned + Send + Sync;
 
-    /// As [`Task::State`](super::Task::State).
+    /// See [`Task::State`](super::Task::State).
     type State: Default + Serialize + DeserializeOwned + Send;
 
-    /// As [`Task::Output`](super::Task::Output).
+    /// See [`Task::Output`](super::Task::Output).
     type Output: Serialize + DeserializeOwned + Send;
 
-    /// Does the work from [`RunCx::state`] on to the end.
+    /// Does the work, from the state that [`RunCx::state`] returns to the end of the run.
     ///
     /// # Errors
-    /// As [`Task::step`](super::Task::step); the error of [`RunCx::checkpoint`] is to be passed on.
+    /// Errors are handled as in [`Task::step`](super::Task::step). Propagate any error of
+    /// [`RunCx::checkpoint`] with `?`.
     fn run(
         &self,
         cx: &mut RunCx<Self::State>,
         args: &Self::Args,
     ) -> impl Future<Output = Result<Self::Output>> + Send;
 
-    /// As [`Task::retry`](super::Task::retry). A checkpoint counts as progress.
+    /// See [`Task::retry`](super::Task::retry). A checkpoint resets the count of attempts.
     fn retry(&self) -> Retry {
         Retry::default()
     }
 
-    /// As [`Task::timeout`](super::Task::timeout), from one checkpoint to the next.
+    /// See [`Task::timeout`](super::Task::timeout). The limit applies to the time from one
+    /// checkpoint to the next.
     fn timeout(&self) -> Option<Duration> {
         None
     }
 
-    /// As [`Task::run_timeout`](super::Task::run_timeout).
+    /// See [`Task::run_timeout`](super::Task::run_timeout).
     fn run_timeout(&self) -> Option<Duration> {
         None
     }
 
-    /// As [`Task::retention`](super::Task::retention).
+    /// See [`Task::retention`](super::Task::retention).
     fn retention(&self) -> Option<Duration> {
         None
     }
 
-    /// As [`Task::upgrade`](super::Task::upgrade).
+    /// See [`Task::upgrade`](super::Task::upgrade).
     ///
     /// # Errors
-    /// As there.
+    /// An error parks the task until a node can read the state.
     fn upgrade(&self, from: u32, state: &[u8]) -> Result<Self::State> {
         let _ = from;
         super::decode(state)
     }
 
-    /// As [`Task::downgrade`](super::Task::downgrade).
+    /// See [`Task::downgrade`](super::Task::downgrade).
     ///
     /// # Errors
-    /// As there, of the checkpoint.
+    /// [`RunCx::checkpoint`] returns the error to the run.
     fn downgrade(&self, to: u32, state: &Self::State) -> Result<Option<Vec<u8>>> {
         let _ = (to, state);
         Ok(None)
     }
 
-    /// As [`Task::pin`](super::Task::pin).
+    /// See [`Task::pin`](super::Task::pin).
     fn pin(&self) -> bool {
         false
     }
 
-    /// As [`Task::max_running`](super::Task::max_running).
+    /// See [`Task::max_running`](super::Task::max_running).
     fn max_running(&self) -> Option<usize> {
         None
     }
 
-    /// As [`Task::mode`](super::Task::mode).
+    /// See [`Task::mode`](super::Task::mode).
     fn mode(&self) -> Option<Mode> {
         None
     }
 }
 
-/// Makes a [`Run`] something a node can run.
+/// Wraps a [`Run`], so that a node can register and start it.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Running<R>(pub R);
 
@@ -154,7 +158,7 @@ impl<R: Run> Job for Running<R> {
     }
 }
 
-/// What a run is given: everything of [`Cx`], and its checkpoints.
+/// The context of a [`Run`]. It dereferences to [`Cx`], and adds methods for checkpoints.
 pub struct RunCx<S> {
     cx: Cx,
     /// Reads the newest state as bytes.
@@ -188,10 +192,11 @@ struct Answer {
 }
 
 impl<S: Serialize + Send> RunCx<S> {
-    /// The state of the last checkpoint: at first, the one to begin with.
+    /// Returns the state of the last checkpoint, or the default state before the first checkpoint.
     ///
     /// # Errors
-    /// Its `Deserialize` does not read what its `Serialize` wrote.
+    /// The state's `Deserialize` implementation cannot read what its `Serialize` implementation
+    /// wrote.
     pub fn state(&self) -> Result<S> {
         let mut opened = self.opened.lock().unwrap_or_else(PoisonError::into_inner);
         match opened.take() {
@@ -203,17 +208,20 @@ impl<S: Serialize + Send> RunCx<S> {
         }
     }
 
-    /// Declares everything up to here as done: from now on the run goes on from this state,
-    /// wherever it does. Commits it if the throttle lets it through. The state is encoded by the
-    /// call itself, before the future is polled.
+    /// Marks the work up to this point as done. After a failure or a handover, the run resumes from
+    /// `state`. The state is committed if a commit is due. This call encodes the state at once,
+    /// before the returned future is polled.
     ///
-    /// Cancel-safe: a checkpoint whose future is dropped may or may not count.
+    /// Cancel-safe. If the future is dropped, the checkpoint may or may not take effect.
     ///
     /// # Errors
-    /// An error for which [`Error::is_moved`] holds when the task is handed over: pass it on with
-    /// `?`, after putting things in order if need be (within what is left of
-    /// [`Timing::stop_grace`](crate::Timing::stop_grace), or in a drain for that long; then the future is dropped). A fatal error if the state is too large; returned from the run,
-    /// it parks the task with its last kept state.
+    /// If the task is being handed over, returns an error for which [`Error::is_moved`] is true.
+    /// Clean up if necessary, and propagate the error with `?`. The cleanup may take the rest of
+    /// [`Timing::stop_grace`](crate::Timing::stop_grace), or all of `stop_grace` during a drain.
+    /// After that time, the run's future is dropped.
+    ///
+    /// If the state is too large, returns a fatal error. Propagating that error parks the task with
+    /// its last kept state.
     pub fn checkpoint<'a>(
         &'a mut self,
         state: &S,
@@ -222,12 +230,12 @@ impl<S: Serialize + Send> RunCx<S> {
         async move { self.post(state?, false).await }
     }
 
-    /// Like [`RunCx::checkpoint`], but commits whatever the throttle says, and returns only when a
-    /// replica has acknowledged it (or there is no peer that could): for the moment before an
-    /// effect that cannot be undone.
+    /// Like [`RunCx::checkpoint`], but commits regardless of the commit interval. Returns only
+    /// after a replica has acknowledged the checkpoint, unless no peer could be a replica. Call it
+    /// before an effect that cannot be undone.
     ///
     /// # Errors
-    /// As there.
+    /// The same as for [`RunCx::checkpoint`].
     pub fn checkpoint_now<'a>(
         &'a mut self,
         state: &S,

@@ -7,20 +7,20 @@ use crate::rules::ids::InvalidName;
 use crate::store::{Enqueue, Work};
 
 impl Enqueue {
-    /// As [`Enqueue::limit`], with the key `kind:` and the kind's name.
+    /// Like [`Enqueue::limit`], with the key `kind:` followed by the name of the kind `T`.
     ///
     /// # Errors
-    /// The kind's name breaks the rules of names.
+    /// The resulting key is not valid as a task name.
     pub fn limit_kind<T: Job>(self, max: u32) -> Result<Self, InvalidName> {
         self.limit(format!("kind:{}", T::kind()), max)
     }
 }
 
 impl Work {
-    /// The args of a task as the library encodes them.
+    /// Encodes a task's arguments as the library does.
     ///
     /// # Errors
-    /// They cannot be encoded, or are over their limit.
+    /// Serialization fails, or the encoded arguments exceed 4 KiB.
     pub fn encode_args<T: Job>(args: &T::Args) -> Result<Bytes, EncodeError> {
         Kinds::default().encode_args(args)
     }

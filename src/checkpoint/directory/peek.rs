@@ -134,7 +134,7 @@ fn unreadable(path: &Path, source: io::Error) -> ReadDirectoryError {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadDirectoryError {
-    /// A node runs on it, or has started while it was read.
+    /// A node is using the directory, or started while the directory was being read.
     #[error(
         "a node runs on the data directory {path:?}{}: ask that node, or stop it first",
         holder.map(|pid| format!(" (process {pid})")).unwrap_or_default()
@@ -143,10 +143,10 @@ pub enum ReadDirectoryError {
     InUse {
         /// The directory.
         path: PathBuf,
-        /// The process, as far as known.
+        /// The id of the node's process, if known.
         holder: Option<u32>,
     },
-    /// No node has written there.
+    /// The path is not a node's data directory.
     #[error(
         "{path:?} is no data directory: give the directory that has the files `identity` and `checkpoints.redb`"
     )]
@@ -155,7 +155,7 @@ pub enum ReadDirectoryError {
         /// The path.
         path: PathBuf,
     },
-    /// A release with another format has written it.
+    /// The directory has a format that this release cannot read.
     #[error(
         "the data directory {path:?} has format version {found}, which this release cannot read: use the release that wrote it, or a later one"
     )]
@@ -163,19 +163,19 @@ pub enum ReadDirectoryError {
     OtherFormat {
         /// The directory.
         path: PathBuf,
-        /// The version.
+        /// The directory's format version.
         found: u16,
     },
-    /// Its identity file is damaged or missing.
+    /// The directory's identity file is damaged or missing.
     #[error("the identity file in the data directory {path:?} is unreadable ({what}): restore it")]
     #[non_exhaustive]
     Damaged {
         /// The directory.
         path: PathBuf,
-        /// The fault.
+        /// A description of the damage.
         what: String,
     },
-    /// The system refuses, or has no such path.
+    /// The path does not exist, or the operating system refused to read it.
     #[error(
         "{path:?} cannot be read: {source}; check the path, and read it as the user that the node runs as"
     )]
@@ -183,7 +183,7 @@ pub enum ReadDirectoryError {
     Unreadable {
         /// The directory, or a file in it.
         path: PathBuf,
-        /// The system's error.
+        /// The operating system's error.
         source: io::Error,
     },
 }

@@ -1,4 +1,4 @@
-//! The suite that each [`Store`] has to pass.
+//! The test suite that every [`Store`] implementation must pass.
 //!
 //! ```
 //! # #[tokio::main] async fn main() -> Result<(), handover::store::conformance::Violation> {
@@ -8,7 +8,8 @@
 //! # Ok(()) }
 //! ```
 //!
-//! It cannot fail a store over, nor lock a record from outside: test those with the store's own means.
+//! The suite cannot trigger a failover, or lock a record from outside. Test those cases separately,
+//! with your database's own tools.
 
 mod laws;
 mod model;
@@ -17,7 +18,7 @@ use std::ops::Range;
 
 use super::{Store, StoreError};
 
-/// The first thing that a store has done wrong.
+/// The first check that a store failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Violation(String);
@@ -28,11 +29,13 @@ impl From<StoreError> for Violation {
     }
 }
 
-/// Tests a store that is empty and that nobody else uses: first by the laws that nodes rely on, then for each seed by some
-/// hundred random requests, which it has to answer as a [`MemoryStore`](super::MemoryStore) does.
+/// Tests a store, which must be empty and have no other clients.
+///
+/// The suite first checks the laws that nodes rely on. Then it sends a few hundred random requests
+/// for each seed, which the store must answer as a [`MemoryStore`](super::MemoryStore) does.
 ///
 /// # Errors
-/// The law, or the seed and the request, at which the store has failed.
+/// The error names the violated law, or the seed and the request that got a wrong answer.
 pub async fn check(store: &dyn Store, seeds: Range<u64>) -> Result<(), Violation> {
     laws::check(store).await?;
     for seed in seeds {
