@@ -127,8 +127,7 @@ impl Task {
                 self.drain_one(env);
             }
             Doing::Running | Doing::Kept(_) => {
-                self.look_trial(env);
-                self.look_held_back(env);
+                self.look_quarantine(env);
                 self.look_parked(env);
                 self.look_replicas(env);
                 self.look_callers(env);
@@ -149,8 +148,7 @@ impl Machine {
     /// Looks at every name something was learned about, and sends what was gathered.
     pub(crate) fn finish(&mut self) {
         self.look_at_dirty();
-        while std::mem::take(&mut self.env.trials.due) {
-            self.next_trial();
+        while self.start_due_retry() {
             self.look_at_dirty();
         }
         for (to, asks) in std::mem::take(&mut self.env.out.asks) {

@@ -6,8 +6,8 @@ use super::config::MachineConfig;
 use super::local::Local;
 use super::{
     agenda, begin::boot, begin::voting, fence, fence::standstill, handover::balance,
-    handover::burst, handover::drain, holding, knowledge, publish, quarantine::trials,
-    run::children, run::versions, takeover, takeover::evidence,
+    handover::burst, handover::drain, holding, knowledge, publish, quarantine, run::children,
+    run::versions, takeover, takeover::evidence,
 };
 use crate::ids::{RunId, SessionId};
 use crate::io::{Action, CallError, Now};
@@ -35,7 +35,7 @@ pub(crate) struct Env {
     pub versions: versions::Revisions,
     pub boot: boot::Boot,
     pub families: children::Families,
-    pub trials: trials::Trials,
+    pub trials: quarantine::Trials,
     pub balance: balance::Balance,
     pub burst: burst::Burst,
     pub ballots: voting::Ballots,
@@ -91,7 +91,7 @@ impl Env {
             versions: versions::Revisions::default(),
             boot: boot::Boot::default(),
             families: children::Families::default(),
-            trials: trials::Trials::default(),
+            trials: quarantine::Trials::default(),
             balance: balance::Balance::default(),
             burst: burst::Burst::default(),
             ballots: voting::Ballots::new(now.at, config.timing.silence_floor, config.max_names),

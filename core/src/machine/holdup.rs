@@ -158,7 +158,7 @@ impl Task {
                 Needs::Build(_) => Holdup::Unread(self.why_kept(env, local)),
                 Needs::Trial => Holdup::Trial {
                     since: local.parking.as_ref().and_then(|it| it.since).unwrap_or(env.now.at),
-                    needs_node: env.is_last_copy() && self.blame.deadline.is_none(),
+                    needs_node: self.needs_node_for_retry(env),
                 },
                 Needs::State if local.draft.lost => Holdup::StateLost,
                 // The claim's note tells these, on every node.

@@ -178,8 +178,7 @@ impl Machine {
         self.env.tick_inquiry();
         self.tick_versions();
         self.tick_votes();
-        self.next_trial();
-        self.tell_often();
+        self.tick_quarantine();
         self.starts_tick();
         self.tick_orders();
         let permit = self.env.now.at + self.env.config.timing.permit();

@@ -13,7 +13,7 @@ use super::conflict::Owed;
 use super::end::outputs::End;
 use super::local::Local;
 use super::publish::Shown;
-use super::quarantine::blame::Blame;
+use super::quarantine::Blame;
 use super::run::deliver::Gift;
 use super::run::keep::Written;
 use crate::branch::{Branches, Header, Position};

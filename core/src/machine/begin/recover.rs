@@ -7,12 +7,11 @@ use bytes::Bytes;
 
 use crate::branch::{Branches, Header, Position};
 use crate::claim::Phase;
-use crate::deaths::Standing;
 use crate::ids::{RunId, SessionId};
 use crate::io::{self, Action, Notice};
 use crate::machine::doing::{Doing, Finding};
 use crate::machine::local::{HeldThere, Local, Prior, Purpose, Resumed};
-use crate::machine::phases::{Holds, Still};
+use crate::machine::phases::Holds;
 use crate::machine::run::keep::writing;
 use crate::machine::task::Task;
 use crate::machine::{Env, OnLostState};
@@ -423,20 +422,9 @@ impl Task {
         if self.keep_instead(env) {
             return;
         }
-        self.forgive_after_handover();
-        let untried = self.local.as_deref().is_some_and(|local| self.is_untried(local));
-        self.edit(|local| local.steps.untried = untried);
-        let has_run = self.local.as_deref().is_some_and(|local| local.steps.began.is_some());
-        match self.standing(env) {
-            Standing::HeldBack => {
-                self.heed();
-                return self.keep_as(env, Still::QUARANTINED, String::new());
-            }
-            // One that only stood still here, to be reconciled, had been in a step until then, and this process lives.
-            Standing::Suspect if !has_run && self.waits_for_trial(env) => return,
-            _ => {}
+        if self.isolate_instead(env) {
+            return;
         }
-        self.note_deaths(env);
         // The last thing before it runs: until here it was in nobody's way.
         let may_run = |local: &Local| env.has_votes(local) && env.is_noted(local);
         if !self.local.as_deref().is_some_and(may_run) {

@@ -12,7 +12,7 @@ use crate::machine::copies::Copies;
 use crate::machine::doing::Doing;
 use crate::machine::local::{Arrival, Local, Purpose};
 use crate::machine::phases::{Last, Subset};
-use crate::machine::quarantine::blame::Blame;
+use crate::machine::quarantine::Blame;
 use crate::machine::task::Task;
 use crate::record::{NodeRecord, NodeState};
 

@@ -12,7 +12,7 @@ use crate::time::Time;
 
 impl Machine {
     /// Compares the deaths of the tasks that are kept here with those of the tasks that are held back anywhere.
-    pub(crate) fn acquit(&mut self) {
+    pub(super) fn acquit(&mut self) {
         let found = self.found_killers();
         for name in self.env.trials.held_back.clone().into_keys() {
             self.on(&name, |task, env| task.try_again(env, &found));

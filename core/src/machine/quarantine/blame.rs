@@ -16,7 +16,6 @@ use crate::machine::task::Task;
 use crate::members::Peer;
 use crate::message::Testimony;
 use crate::planted::{Bug, planted};
-use crate::record::NodeRecord;
 use crate::stored::{Running, StoredDeaths, StoredRun};
 use crate::time::Time;
 
@@ -24,13 +23,13 @@ use crate::time::Time;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Blame {
     /// When its owner on another node began, or last committed, as far as heard here.
-    pub heard: Option<Time>,
+    pub(super) heard: Option<Time>,
     /// When the trial of a suspect that waits here must have ended.
-    pub deadline: Option<Time>,
+    pub(super) deadline: Option<Time>,
     /// The deaths of a run that this node's disk told of when it started.
     stored: Option<Box<(RunId, Deaths)>>,
     /// The step of a run that the process before this one had cut off.
-    pub cut: Option<Box<(RunId, Cut)>>,
+    pub(crate) cut: Option<Box<(RunId, Cut)>>,
 }
 
 impl Task {
@@ -93,7 +92,7 @@ impl Task {
 
     /// Whether the process that died with a task was of a revision under which the task had not got through a step: a
     /// deploy may have broken it.
-    pub(crate) fn is_untried(&self, local: &Local) -> bool {
+    pub(super) fn is_untried(&self, local: &Local) -> bool {
         let died = local.draft.deaths.last_revision().filter(|_| local.draft.strikes > 0);
         let held = self.held.get(&local.draft.run).into_iter().flat_map(Branches::iter);
         let mut writers =
@@ -166,7 +165,7 @@ impl Task {
 
     /// Clears the deaths of a task that ended a step after them and was handed over. A task that serves messages in one
     /// long step never commits otherwise, and would collect the crashes of months.
-    pub(crate) fn forgive_after_handover(&mut self) {
+    pub(super) fn forgive_after_handover(&mut self) {
         let Some(local) = self.local.as_deref_mut() else { return };
         let Some(state) = local.latest.as_ref() else { return };
         let is_handed_over =
@@ -248,7 +247,7 @@ impl Env {
     }
 
     /// When a session that is gone was last there, for all that is known.
-    pub(crate) fn died_at(&self, session: &SessionId) -> Option<Time> {
+    pub(super) fn died_at(&self, session: &SessionId) -> Option<Time> {
         let peer = self.members.get(session)?;
         match peer.gone? {
             (Gone::Silent, _) => Some(peer.news),
@@ -256,18 +255,7 @@ impl Env {
         }
     }
 
-    /// Whether a session ended without a goodbye, for all that is known here.
-    pub(crate) fn has_died(&self, session: &SessionId) -> bool {
-        let gone = self.members.get(session).and_then(|peer| peer.gone);
-        matches!(gone, Some((Gone::Dead | Gone::Silent, _)))
-    }
-
     fn revision_of(&self, session: &SessionId) -> u64 {
         self.record_of(session).map_or(0, |record| revision(&record.revision))
-    }
-
-    pub(crate) fn record_of(&self, session: &SessionId) -> Option<&NodeRecord> {
-        let known = self.members.get(session).and_then(|peer| peer.record.as_ref());
-        known.or_else(|| self.graves.epitaphs.get(session))
     }
 }

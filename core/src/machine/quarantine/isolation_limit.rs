@@ -14,7 +14,7 @@ const ISOLATION: Duration = Duration::from_secs(29);
 impl Task {
     /// Whether a suspect resumes without a trial, because the trial would not end in time. Otherwise sets an alarm for
     /// that moment.
-    pub(crate) fn is_out_of_time(&mut self, env: &mut Env) -> bool {
+    pub(super) fn is_out_of_time(&mut self, env: &mut Env) -> bool {
         let Some(local) = self.local.as_deref() else { return false };
         let deaths = &local.draft.deaths;
         // To lose the only copy of every task's state is worse than a wait, which the operator sees.
@@ -37,7 +37,7 @@ impl Task {
     }
 
     /// Whether a task that leaves a wait is on trial, as it would be after a start.
-    pub(crate) fn needs_trial_when_awake(&self) -> bool {
+    pub(super) fn needs_trial_when_awake(&self) -> bool {
         self.local.as_deref().is_some_and(|local| {
             let claim = &local.draft;
             claim.is_likely_poison()
@@ -48,12 +48,12 @@ impl Task {
 
 impl Env {
     /// Whether this is the last of three or more nodes, and neither a disk nor a store would outlive its process.
-    pub(crate) fn is_last_copy(&self) -> bool {
+    pub(super) fn is_last_copy(&self) -> bool {
         self.others_there() == 0 && !self.outlives_crash() && self.lost_nodes().len() > 1
     }
 
     /// Whether the states on this node survive a crash of its process.
-    pub(crate) fn outlives_crash(&self) -> bool {
+    pub(super) fn outlives_crash(&self) -> bool {
         self.config.durable || self.config.mode == Mode::External
     }
 }

@@ -1,8 +1,113 @@
 //! Poison tasks: tasks that crash their process (Rule 28).
+//!
+//! A crash counts against each task that was in a step (`blame`, `waits`). Tasks with repeated
+//! crashes are suspects, and get an isolated retry, which the code calls a trial (`trials`,
+//! `overlap`, `isolation_limit`). A task that crashes its process there is quarantined, and the
+//! other suspects resume (`acquittal`). `deaths` is the record that travels in a claim.
+//!
+//! The state of the rule is private to this folder. The other rules decide through the methods
+//! below. They count crashes through the `pub(crate)` methods of `blame`, and report waits to `waits`.
 
-pub(crate) mod acquittal;
-pub(crate) mod blame;
+mod acquittal;
+mod blame;
 pub mod deaths;
-pub(crate) mod isolation_limit;
-pub(crate) mod trials;
-pub(crate) mod waits;
+mod isolation_limit;
+mod overlap;
+mod trials;
+mod waits;
+
+pub(super) use self::blame::Blame;
+use self::deaths::Standing;
+pub(super) use self::trials::Trials;
+use super::local::Purpose;
+use super::phases::Still;
+use super::task::Task;
+use super::{Env, Machine};
+use crate::ids::Name;
+use crate::time::Time;
+
+impl Task {
+    /// Decides whether a task that is ready to start may run. Returns true if the task was
+    /// quarantined instead, or was parked until its isolated retry.
+    pub(super) fn isolate_instead(&mut self, env: &mut Env) -> bool {
+        self.forgive_after_handover();
+        let untried = self.local.as_deref().is_some_and(|local| self.is_untried(local));
+        self.edit(|local| local.steps.untried = untried);
+        let has_run = self.local.as_deref().is_some_and(|local| local.steps.began.is_some());
+        match self.standing(env) {
+            Standing::HeldBack => {
+                self.heed();
+                self.keep_as(env, Still::QUARANTINED, String::new());
+                return true;
+            }
+            // One that only stood still here, to be reconciled, had been in a step until then, and this process lives.
+            Standing::Suspect if !has_run && self.waits_for_trial(env) => return true,
+            _ => {}
+        }
+        self.note_deaths(env);
+        false
+    }
+
+    /// Ends an isolated retry that has passed, and retries a quarantined task on a new revision.
+    pub(super) fn look_quarantine(&mut self, env: &mut Env) {
+        self.look_trial(env);
+        self.look_held_back(env);
+    }
+
+    /// Returns whether a parked task has to wait for its isolated retry, and queues the task if so.
+    pub(super) fn waits_for_retry(&mut self, env: &mut Env) -> bool {
+        let waits = self.is_suspect(env) && !self.is_out_of_time(env);
+        if waits {
+            env.await_trial(&self.name);
+        }
+        waits
+    }
+
+    /// Takes a task that resumes off the queue. A suspect that skips its retry is cleared.
+    pub(super) fn stop_waiting_for_retry(&mut self, env: &mut Env, purpose: Purpose) {
+        env.trials.waiting.remove(&self.name);
+        if purpose == Purpose::Run && self.is_suspect(env) {
+            self.edit(|local| local.draft.deaths.clear(local.draft.epoch.next()));
+            self.publish(env);
+        }
+    }
+
+    /// Whether a suspect waits without a deadline, until another node joins.
+    pub(super) fn needs_node_for_retry(&self, env: &Env) -> bool {
+        env.is_last_copy() && self.blame.deadline.is_none()
+    }
+}
+
+impl Machine {
+    pub(super) fn tick_quarantine(&mut self) {
+        self.next_trial();
+        self.tell_often();
+    }
+
+    /// Starts the next isolated retry if the last one has ended. Returns whether one had ended.
+    pub(super) fn start_due_retry(&mut self) -> bool {
+        let is_due = std::mem::take(&mut self.env.trials.due);
+        if is_due {
+            self.next_trial();
+        }
+        is_due
+    }
+}
+
+impl Blame {
+    /// The owner on another node has committed, and began its present step at this time.
+    pub(super) const fn on_commit(&mut self, step_began: Time) {
+        self.heard = Some(step_began);
+    }
+}
+
+impl Trials {
+    /// The task in the isolated retry on this node has committed.
+    pub(super) const fn on_passed(&mut self) {
+        self.due = true;
+    }
+
+    pub(super) fn on_quarantined(&mut self, name: &Name, now: Time) {
+        self.held_back.entry(name.clone()).or_insert(now);
+    }
+}

@@ -25,19 +25,19 @@ const SUSPECTED: usize = 3;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Trials {
     /// What other sessions have on trial, or had when they died, with the number of that claim.
-    pub(crate) others: BTreeMap<SessionId, (u64, Name)>,
+    pub(super) others: BTreeMap<SessionId, (u64, Name)>,
     /// One is over: it is the next one's turn.
-    pub(crate) due: bool,
+    pub(super) due: bool,
     /// The task that this node has on trial, as of the last tick.
-    pub(crate) mine: Option<Name>,
+    pub(super) mine: Option<Name>,
     /// When the suspect that started last would crash this process, if the next suspect may overlap with it.
-    pub(crate) expected: Option<Time>,
+    pub(super) expected: Option<Time>,
     /// Suspects that started before the present trial has ended, and when each takes the trial over.
-    pub(crate) early: VecDeque<(Name, Time)>,
+    pub(super) early: VecDeque<(Name, Time)>,
     /// Suspects kept here.
-    pub(crate) waiting: BTreeSet<Name>,
+    pub(super) waiting: BTreeSet<Name>,
     /// Tasks that were held back, here or elsewhere, and since when that is known here. Some may have gone on since.
-    pub(crate) held_back: BTreeMap<Name, Time>,
+    pub(super) held_back: BTreeMap<Name, Time>,
     /// No other node is there, and a person was told that suspects wait for one.
     stands_still: bool,
     /// The most processes that have died with a task which started here since the last tick.
@@ -49,7 +49,7 @@ impl Trials {
     fn learn(&mut self, claim: &Claim, now: Time) {
         let Claim { name, session, number, .. } = claim;
         if claim.phase == Phase::Quarantined {
-            self.held_back.entry(name.clone()).or_insert(now);
+            self.on_quarantined(name, now);
         }
         let known = self.others.get(session);
         if claim.deaths.is_on_trial() && claim.phase.is_held() {
@@ -62,7 +62,7 @@ impl Trials {
     }
 
     /// Notes that this node has put a task on trial.
-    pub(crate) fn begin(&mut self, name: &Name, expected: Option<Time>) {
+    pub(super) fn begin(&mut self, name: &Name, expected: Option<Time>) {
         (self.mine, self.expected) = (Some(name.clone()), expected);
     }
 
@@ -77,7 +77,7 @@ impl Trials {
 }
 
 /// Whether the code of a task may be running under such a claim: gossip can be late to say so.
-pub(crate) const fn is_in_hand(phase: &Phase) -> bool {
+pub(super) const fn is_in_hand(phase: &Phase) -> bool {
     matches!(phase, Phase::Claimed | Phase::Incoming { .. } | Phase::Recovering | Phase::Running)
 }
 
@@ -112,7 +112,7 @@ impl Task {
     }
 
     /// Whether the task may run here like any other.
-    pub(crate) fn standing(&self, env: &Env) -> Standing {
+    pub(super) fn standing(&self, env: &Env) -> Standing {
         let Some(local) = &self.local else { return Standing::Free };
         match local.draft.standing(&env.config.record.revision) {
             Standing::Free if local.draft.deaths.is_cleared() => Standing::Free,
@@ -123,7 +123,7 @@ impl Task {
     }
 
     /// A suspect that is ready to run: keeps it until its turn, unless it is on trial.
-    pub(crate) fn waits_for_trial(&mut self, env: &mut Env) -> bool {
+    pub(super) fn waits_for_trial(&mut self, env: &mut Env) -> bool {
         let Some(local) = &self.local else { return true };
         // Others may have begun at the same moment: all but one node go on trying.
         let before = env.others_trying().filter(|session| **session < env.config.me).count();
@@ -159,7 +159,7 @@ impl Task {
     }
 
     /// A task starts: it may get some steps further in each process, and end that process all the same.
-    pub(crate) fn note_deaths(&mut self, env: &mut Env) {
+    pub(super) fn note_deaths(&mut self, env: &mut Env) {
         // The trial here may have lost its reason.
         env.agenda.dirty.extend(env.trials.mine.clone());
         let all = self.local.as_deref().map_or(0, |local| local.draft.deaths.all());
@@ -171,7 +171,7 @@ impl Task {
 
     /// A task that is held back goes on, on trial, as soon as a node of another revision than those is there whose
     /// processes it has ended.
-    pub(crate) fn look_held_back(&mut self, env: &mut Env) {
+    pub(super) fn look_held_back(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         let kept = local.lies_here();
         if !kept || *local.phase() != Phase::Quarantined {
@@ -194,7 +194,7 @@ impl Task {
     }
 
     /// A trial is over when its process has lived for long enough.
-    pub(crate) fn look_trial(&mut self, env: &mut Env) {
+    pub(super) fn look_trial(&mut self, env: &mut Env) {
         env.note_turn(&self.name);
         let Some(local) = &self.local else { return };
         if !local.draft.deaths.is_on_trial() || !matches!(local.doing, Doing::Running) {
@@ -213,7 +213,7 @@ impl Task {
     }
 
     /// Ends the trial of a task that runs. Its deaths count until it commits, and a move brings no second trial.
-    pub(crate) fn end_trial(&mut self, env: &mut Env) {
+    pub(super) fn end_trial(&mut self, env: &mut Env) {
         self.edit(|local| {
             local.set_on_trial(false);
             local.draft.deaths.clear(local.draft.epoch);
@@ -225,7 +225,7 @@ impl Task {
     }
 
     /// Claims a suspect, if it can run here.
-    pub(crate) fn try_it(&mut self, env: &mut Env, purpose: Purpose) -> bool {
+    pub(super) fn try_it(&mut self, env: &mut Env, purpose: Purpose) -> bool {
         let Some(local) = &self.local else { return false };
         let kept = local.lies_here();
         let (spec, version) = (local.spec.clone(), self.state_version(local));
@@ -252,7 +252,7 @@ impl Task {
 impl Machine {
     /// Names the tasks that clearly more processes have died with than with others: few, since some move with the one that
     /// ends them. Nobody holds them back: they get on, and a long task is in a step whenever somebody kills processes.
-    pub(crate) fn tell_often(&mut self) {
+    pub(super) fn tell_often(&mut self) {
         let Some(most) = self.env.trials.often.take() else { return };
         let is_near = |claim: &Claim| claim.deaths.all() > most / 4 * 3;
         let near = self.tasks.iter().filter(|task| task.claims.iter().any(is_near));
@@ -268,7 +268,7 @@ impl Machine {
     }
 
     /// Tries the next suspect, if nobody else's work is at risk.
-    pub(crate) fn next_trial(&mut self) {
+    pub(super) fn next_trial(&mut self) {
         self.acquit();
         self.pass_trial_on();
         if !self.is_trying() {
@@ -310,13 +310,13 @@ impl Machine {
     }
 
     /// The shortest trial first: a task that crashes its process quickly is found before long tasks have had their turn.
-    pub(crate) fn next_suspect(&self) -> Option<Name> {
+    pub(super) fn next_suspect(&self) -> Option<Name> {
         let lived = |name: &&Name| self.tasks.local(name).map(|task| task.draft.deaths.longest());
         self.env.trials.waiting.iter().min_by_key(lived).cloned()
     }
 
     /// Ends the trial on this node before its time.
-    pub(crate) fn end_own_trial(&mut self) {
+    pub(super) fn end_own_trial(&mut self) {
         if let Some(name) = self.env.trials.mine.clone().filter(|_| self.is_trying()) {
             self.on(&name, Task::end_trial);
         }
@@ -358,7 +358,7 @@ impl Env {
     }
 
     /// A suspect waits for its turn, or until it is none any more.
-    pub(crate) fn await_trial(&mut self, name: &Name) {
+    pub(super) fn await_trial(&mut self, name: &Name) {
         self.trials.waiting.insert(name.clone());
         self.alarm_in(name, self.config.timing.silence_floor);
     }
@@ -368,12 +368,12 @@ impl Env {
     }
 
     /// Nodes that go on if this one dies.
-    pub(crate) fn others_there(&self) -> usize {
+    pub(super) fn others_there(&self) -> usize {
         self.members.iter().filter(|(_, peer)| peer.keeps()).count()
     }
 
     /// Whether a trial may begin here: some node must remain that has no suspect on trial.
-    pub(crate) fn may_try(&self) -> bool {
+    pub(super) fn may_try(&self) -> bool {
         self.others_trying().count() < self.others_there() || self.is_alone()
     }
 
@@ -387,7 +387,7 @@ impl Env {
     }
 
     /// The nodes that crashed, or that the disk knows of, and that have not come back; and since when.
-    pub(crate) fn lost_nodes(&self) -> BTreeMap<NodeId, Time> {
+    pub(super) fn lost_nodes(&self) -> BTreeMap<NodeId, Time> {
         self.missing().into_iter().chain(self.boot.missing()).collect()
     }
 

@@ -51,7 +51,7 @@ impl Task {
     }
 
     /// Publishes the claim, stores it, and sends it to the replicas at once. Returns whether a peer will answer.
-    pub(crate) fn announce(&mut self, env: &mut Env) -> bool {
+    pub(super) fn announce(&mut self, env: &mut Env) -> bool {
         self.publish(env);
         self.keep_run(env);
         let replicas = self.replica_targets(env);
@@ -61,7 +61,7 @@ impl Task {
     }
 
     /// The disk has the task's record. Without replicas, the next process of this node reads there that the task woke.
-    pub(crate) fn wake_if_alone(&mut self, env: &mut Env) {
+    pub(super) fn wake_if_alone(&mut self, env: &mut Env) {
         let is_waking = self.local.as_deref().is_some_and(|local| local.steps.waking);
         if is_waking && self.replica_targets(env).is_empty() {
             self.wake(env);

@@ -35,7 +35,7 @@ impl Task {
         let is_old = self.claims.epoch().is_some_and(|seen| seen > claim.epoch);
         if claim.session == *from && !claim.phase.is_free() && !is_old {
             self.learn_claim(env, claim.clone());
-            self.blame.heard = Some(env.now.at.back(in_step));
+            self.blame.on_commit(env.now.at.back(in_step));
         }
         self.revoke_failure(env);
         let reply = |result| Message::CheckpointReply { name: name.clone(), run, position, result };

@@ -51,7 +51,7 @@ impl Task {
         self.set_kept(env, phase.clone(), note.clone());
         match *phase {
             Phase::Quarantined => {
-                env.trials.held_back.entry(self.name.clone()).or_insert(env.now.at);
+                env.trials.on_quarantined(&self.name, env.now.at);
                 env.tell(Notice::Quarantined { name: self.name.clone(), why: note });
             }
             Phase::Parked { .. } => env.tell(Notice::Parked { name: self.name.clone(), why: note }),
@@ -101,11 +101,7 @@ impl Task {
 
     /// Claims a parked task again. A suspect that is not put on trial runs all the same.
     pub(crate) fn unpark_for(&mut self, env: &mut Env, spec: Spec, purpose: Purpose) {
-        env.trials.waiting.remove(&self.name);
-        if purpose == Purpose::Run && self.is_suspect(env) {
-            self.edit(|local| local.draft.deaths.clear(local.draft.epoch.next()));
-            self.publish(env);
-        }
+        self.stop_waiting_for_retry(env, purpose);
         self.claim(env, spec, Cause::Unparked, purpose);
     }
 
@@ -170,10 +166,10 @@ impl Task {
             return;
         }
         let version = self.state_version(local);
-        let (spec, suspect) = (local.spec.clone(), self.is_suspect(env));
+        let spec = local.spec.clone();
         if self.may_take(env, &spec, version) {
-            if suspect && !self.is_out_of_time(env) {
-                return env.await_trial(&self.name);
+            if self.waits_for_retry(env) {
+                return;
             }
             return self.unpark_for(env, spec, Purpose::Run);
         }

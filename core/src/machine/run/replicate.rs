@@ -309,7 +309,7 @@ impl Task {
             self.keep_run(env);
         }
         if tried {
-            env.trials.due = true;
+            env.trials.on_passed();
         }
     }
 

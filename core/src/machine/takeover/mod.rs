@@ -3,7 +3,6 @@
 pub(crate) mod evidence;
 pub(crate) mod goodbyes;
 pub(crate) mod hearsay;
-pub(crate) mod overlap;
 pub(crate) mod reason;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -286,6 +285,17 @@ impl Task {
 }
 
 impl Env {
+    /// Whether a session ended without a goodbye, for all that is known here.
+    pub(crate) fn has_died(&self, session: &SessionId) -> bool {
+        let gone = self.members.get(session).and_then(|peer| peer.gone);
+        matches!(gone, Some((Gone::Dead | Gone::Silent, _)))
+    }
+
+    pub(crate) fn record_of(&self, session: &SessionId) -> Option<&NodeRecord> {
+        let known = self.members.get(session).and_then(|peer| peer.record.as_ref());
+        known.or_else(|| self.graves.epitaphs.get(session))
+    }
+
     pub(crate) fn is_buried(&self, session: &SessionId) -> bool {
         self.graves.buried.contains_key(session)
     }

@@ -18,7 +18,7 @@ const MIN_SPACING: Duration = Duration::from_millis(300);
 impl Machine {
     /// Starts the next suspect before the present trial has ended, if the suspects that wait would otherwise run out of
     /// time.
-    pub(crate) fn overlap_trial(&mut self) {
+    pub(super) fn overlap_trial(&mut self) {
         let Some(previous) = self.env.trials.expected else { return };
         let Some(name) = self.next_suspect() else { return };
         let Some(task) = self.tasks.get(&name) else { return };
@@ -46,7 +46,7 @@ impl Machine {
     }
 
     /// Passes the trial to the suspect that started early, when its turn has come.
-    pub(crate) fn pass_trial_on(&mut self) {
+    pub(super) fn pass_trial_on(&mut self) {
         while let Some((name, turn)) = self.env.trials.early.front().cloned() {
             if self.env.now.at < turn {
                 return self.env.alarm(&name, turn);
@@ -72,7 +72,7 @@ impl Task {
 
 impl Env {
     /// Has [`Machine::pass_trial_on`] called if it is this task's turn.
-    pub(crate) fn note_turn(&mut self, name: &Name) {
+    pub(super) fn note_turn(&mut self, name: &Name) {
         let next: Option<&(Name, Time)> = self.trials.early.front();
         match next.filter(|(next, _)| next == name) {
             Some((_, turn)) if self.now.at < *turn => self.alarm(name, *turn),
