@@ -87,7 +87,7 @@ fn start(name: &str, seed: Option<&str>) -> Result<(Child, String)> {
     let mut child = command.spawn()?;
     let mut lines =
         BufReader::new(child.stdout.take().ok_or_else(|| Error::fatal("no output"))?).lines();
-    let mut line = || lines.next().ok_or_else(|| Error::fatal("it has ended"));
+    let mut line = || lines.next().ok_or_else(|| Error::fatal("the chat process has ended"));
     let (address, joined) = (line()??, line()??);
     println!("{joined}");
     std::thread::spawn(move || {

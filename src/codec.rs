@@ -32,11 +32,11 @@ pub(crate) enum EncodeError {
 pub(crate) enum DecodeError {
     /// They are no such value: a missing field without a default, an unknown variant, another type.
     #[error(
-        "the bytes are no value of this type: {0}; give added fields a default, and read old variants under their old names"
+        "the bytes cannot be decoded as this type: {0}; give added fields a default, and read old variants under their old names"
     )]
     Mismatch(String),
     /// A value, and then something else.
-    #[error("{0} bytes follow the value: these are not the bytes that were encoded")]
+    #[error("{0} unexpected bytes follow the encoded value")]
     Trailing(usize),
 }
 
@@ -53,7 +53,9 @@ pub(crate) fn encode<T: Serialize + ?Sized>(value: &T, limit: usize) -> Result<B
     }
     let unreadable = |error| match error {
         DecodeError::Mismatch(why) => {
-            format!("it could not be read again ({why}), {MAX_DEPTH} levels are the most")
+            format!(
+                "the encoded value cannot be decoded again ({why}); the nesting limit is {MAX_DEPTH} levels"
+            )
         }
         error => error.to_string(),
     };

@@ -120,7 +120,7 @@ impl Error {
     pub(crate) fn moved() -> Self {
         Self::new(
             Class::Moved,
-            "the task is handed over: return, it goes on elsewhere from its last checkpoint".into(),
+            "the task is being handed over: return this error, and the task resumes on another node from its last checkpoint".into(),
         )
     }
 

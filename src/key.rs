@@ -57,7 +57,7 @@ impl fmt::Debug for Key {
 /// The secret passed to [`Key::from_secret`] is too short to be safe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the secret is {len} bytes long, under the minimum of {least}: draw one at random, as `openssl rand -base64 32` does"
+    "the secret is {len} bytes long, under the minimum of {least}: generate a random key, for example with `openssl rand -base64 32`"
 )]
 #[non_exhaustive]
 pub struct SecretTooShort {

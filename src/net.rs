@@ -156,7 +156,7 @@ impl Default for NetworkLimits {
 
 /// A network limit is outside the range in which a node can communicate with its peers.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the network limit {what} is {value}: choose {} {least}, or peers are not heard", if .value < .least { "at least" } else { "at most" })]
+#[error("the network limit {what} is {value}: choose {} {least}, or the node cannot communicate with its peers", if .value < .least { "at least" } else { "at most" })]
 #[non_exhaustive]
 pub struct InvalidLimit {
     /// The name of the field in [`NetworkLimits`].

@@ -29,7 +29,7 @@ pub enum Error {
     },
     /// The database has this encoding, which cannot represent all Unicode text.
     #[error(
-        "the database has the encoding {0}, which lacks characters that names and errors may have: use one with UTF8"
+        "the database has the encoding {0}, which cannot represent all task names and errors: use a database with the encoding UTF8"
     )]
     Encoding(String),
     /// The task's name or kind is invalid.
@@ -51,7 +51,7 @@ pub enum Error {
     /// [`fence`](crate::fence) refused the transaction. Return this error from the step. It does
     /// not count as a failed attempt.
     #[error(
-        "this copy has lost its task, or the database has failed over: the transaction is refused"
+        "the transaction is refused: this copy has lost its task, or the database has failed over"
     )]
     Fenced,
 }
@@ -73,7 +73,7 @@ pub(crate) fn explain(error: &tokio_postgres::Error) -> String {
     };
     let advice = match *refusal.code() {
         SqlState::INSUFFICIENT_PRIVILEGE => "; grant the rights that docs/guides/postgres.md lists",
-        SqlState::INVALID_SCHEMA_NAME => "; `Postgres::connect` makes the schema",
+        SqlState::INVALID_SCHEMA_NAME => "; `Postgres::connect` creates the schema",
         SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE | SqlState::READ_ONLY_SQL_TRANSACTION => {
             "; connect to the primary, not to a standby"
         }

@@ -31,7 +31,7 @@ pub(crate) fn polled(rows: &[Row]) -> Result<Polled, Unreadable> {
                 Ok(name) => polled.runs.push((name, row.try_get("run_")?, work(row)?)),
                 // One bad row must not keep all others from starting.
                 Err(error) => tracing::error!(
-                    target: "handover::store", "a row of handover.tasks is passed over: {error}; delete it, and use handover.start"
+                    target: "handover::store", "a row of handover.tasks is skipped: {error}; delete the row, and create the task with handover.start"
                 ),
             },
             // A later version of the schema may send other rows.

@@ -33,7 +33,7 @@ pub(crate) async fn migrate(client: &Client) -> Result<(), Error> {
                 return Err(error.into());
             }
         } else {
-            tracing::info!(target: "handover::store", version = version + 1, "the schema `handover` has a new version");
+            tracing::info!(target: "handover::store", version = version + 1, "migrated the schema `handover` to a new version");
         }
     }
 }

@@ -158,6 +158,6 @@ pub(crate) type Unreadable = Box<dyn std::error::Error + Send + Sync>;
 
 fn unreadable(error: Unreadable) -> StoreError {
     StoreError::new(format!(
-        "a row of handover.tasks cannot be read ({error}): was it changed by hand?"
+        "a row of handover.tasks cannot be read ({error}): check the row for manual changes"
     ))
 }

@@ -66,13 +66,13 @@ pub enum ScheduleError {
         why: String,
     },
     /// The time zone is unknown.
-    #[error("no time zone is called {0:?}: give a name such as \"Europe/Berlin\" or \"UTC\"")]
+    #[error("the time zone {0:?} is unknown: give a name such as \"Europe/Berlin\" or \"UTC\"")]
     Zone(String),
     /// The schedule's name, followed by a timestamp, is not a valid task name.
-    #[error("the schedule's name, with a time after it, cannot be used: {0}")]
+    #[error("the schedule's name, followed by a timestamp, is not a valid task name: {0}")]
     Name(#[from] InvalidName),
     /// Another schedule has the same name.
-    #[error("two schedules are called {0:?}: give each a name of its own")]
+    #[error("two schedules are called {0:?}: give each schedule a unique name")]
     Duplicate(String),
 }
 
@@ -195,7 +195,7 @@ impl Schedule {
         let time = self.times.local(due)?;
         match (self.start)(cx.node()?, run_name(name, time.timestamp()), &time).await {
             Err(RunError::Full | RunError::QueueFull) => {
-                cx.note(format!("the run of {time} waits for a node with room"));
+                cx.note(format!("the run of {time} waits for a node with capacity"));
                 return Ok(Some(SOON));
             }
             started => started?,
@@ -217,17 +217,17 @@ impl Schedule {
             Next::Commit => {}
             Next::Skipped(until) => {
                 let until = times.local(until)?;
-                tracing::warn!(target: "handover::schedule", name, "times up to {until} were missed, and are skipped");
+                tracing::warn!(target: "handover::schedule", name, "occurrences up to {until} were missed, and are skipped");
             }
             Next::ClockWentBack(from) => {
                 let (from, now) = (times.local(from)?, times.local(now.as_second())?);
                 tracing::warn!(target: "handover::schedule", name, "the clock went back from {from} to {now}: the schedule follows it, and repeats no run");
             }
             Next::Wait(None) => {
-                let expired = "it names no time that is still to come, so no run will start";
+                let expired = "it matches no future time, so no run will start";
                 self.warn_expired.call_once(|| warn_about(name, times, expired));
                 cx.note(
-                    "no time of its expression is still to come: change it, or cancel the task",
+                    "the cron expression matches no future time: change the expression, or cancel the task",
                 );
                 return Ok(Some(LOOK));
             }
@@ -236,7 +236,9 @@ impl Schedule {
                 let (mut note, mut look) = (format!("the next run is at {time}"), LOOK);
                 if let Some(until) = served.ahead_of(now.as_second()) {
                     let until = times.local(until)?;
-                    note += &format!("; this node's clock is before {until}, which is served");
+                    note += &format!(
+                        "; this node's clock is before {until}, which the schedule has already handled"
+                    );
                     look = SOON;
                 }
                 cx.note(note);

@@ -91,7 +91,7 @@ fn months_without_the_day(cron: &Cron) -> Option<String> {
     let short = MONTHS.iter().zip(1..).filter(|((_, len), n)| *len < day && months.contains(n));
     let short: Vec<&str> = short.map(|((name, _), _)| *name).collect();
     (!short.is_empty()).then(|| {
-        format!("day {day} never comes in {}: write `L` for the last day", short.join(", "))
+        format!("day {day} does not exist in {}: write `L` for the last day", short.join(", "))
     })
 }
 
@@ -131,9 +131,9 @@ mod tests {
 
     #[test]
     fn day_that_some_months_lack_is_explained() {
-        assert!(surprises("0 0 31 3,6,9,12 *").contains("31 never comes in June, September:"));
-        assert!(surprises("0 0 30 * *").contains("30 never comes in February:"));
-        assert!(surprises("0 0 30 2 MON").contains("30 never comes in February:"));
+        assert!(surprises("0 0 31 3,6,9,12 *").contains("31 does not exist in June, September:"));
+        assert!(surprises("0 0 30 * *").contains("30 does not exist in February:"));
+        assert!(surprises("0 0 30 2 MON").contains("30 does not exist in February:"));
     }
 
     #[test]

@@ -68,7 +68,7 @@ impl Times {
             missed,
             late: Duration::from_secs(120),
         };
-        times.after(0).ok_or_else(|| bad("it never comes true".into()))?;
+        times.after(0).ok_or_else(|| bad("it matches no date".into()))?;
         Ok(times)
     }
 
@@ -170,16 +170,16 @@ mod tests {
             Times::new(cron, zone, Missed::Skip).unwrap();
         }
         for (cron, zone, cause) in [
-            ("0 0 30 2 *", "UTC", "never comes true"),
-            ("0 0 31 4,6 *", "UTC", "never comes true"),
-            ("0 0 0 29 2 * 2031", "UTC", "never comes true"),
+            ("0 0 30 2 *", "UTC", "matches no date"),
+            ("0 0 31 4,6 *", "UTC", "matches no date"),
+            ("0 0 0 29 2 * 2031", "UTC", "matches no date"),
             ("0 9, 17 * * *", "UTC", "cannot be used"),
             ("0 9 ,17 * * *", "UTC", "cannot be used"),
             ("* /5 * * * *", "UTC", "cannot be used"),
             ("\u{feff}0 9 * * *", "UTC", "\\u{feff}"),
             ("61 * * * *", "UTC", "cannot be used"),
             ("", "UTC", "cannot be used"),
-            ("@daily", "Berlin", "no time zone is called"),
+            ("@daily", "Berlin", "the time zone \"Berlin\" is unknown"),
         ] {
             let refused = Times::new(cron, zone, Missed::Skip).unwrap_err().to_string();
             assert!(refused.contains(cause), "{refused}");

@@ -177,7 +177,9 @@ impl Catalog {
 
     fn put(&mut self, spec: &Spec, header: &Header) -> Result<Plan, StoreError> {
         if (&header.name, header.run) != (&spec.name, spec.run) {
-            return Err(StoreError::Invalid("the spec is not the checkpoint's"));
+            return Err(StoreError::Invalid(
+                "the run's specification does not match the checkpoint",
+            ));
         }
         let run_key = (spec.name.clone(), spec.run);
         let known = self.runs.get(&run_key);
@@ -223,7 +225,7 @@ impl Catalog {
     fn end(&mut self, end: &StoredEnd, spec: &Spec, output: bool) -> Result<Plan, StoreError> {
         let claim = &end.claim;
         if (&claim.name, claim.run) != (&spec.name, spec.run) {
-            return Err(StoreError::Invalid("the spec is not the claim's"));
+            return Err(StoreError::Invalid("the run's specification does not match the claim"));
         }
         if !claim.phase.is_terminal() {
             return Err(StoreError::Invalid("the claim is not terminal"));

@@ -31,7 +31,7 @@ const FORMAT: Format = Format { magic: *b"HOID", version: 1, max_header: 0, max_
 pub enum DirectoryError {
     /// Another node has locked the directory.
     #[error(
-        "the data directory {path:?} is in use{}: stop that process, or give each node a directory of its own",
+        "the data directory {path:?} is in use{}: stop that process, or give each node its own directory",
         holder.map(|pid| format!(" by process {pid}")).unwrap_or_default()
     )]
     Locked {
@@ -42,7 +42,7 @@ pub enum DirectoryError {
     },
     /// The directory belongs to another node.
     #[error(
-        "the data directory {path:?} belongs to node {found}, this is node {expected}: give the node its own directory, or its own name back"
+        "the data directory {path:?} belongs to node {found}, but this is node {expected}: give this node its own directory, or restore its previous node id"
     )]
     OtherNode {
         /// The directory.
@@ -54,7 +54,7 @@ pub enum DirectoryError {
     },
     /// The directory belongs to another cluster.
     #[error(
-        "the data directory {path:?} belongs to cluster {found:?}, this is cluster {expected:?}: its tasks must not start here; use another directory"
+        "the data directory {path:?} belongs to cluster {found:?}, but this is cluster {expected:?}: use another directory, so that the other cluster's tasks do not start here"
     )]
     OtherCluster {
         /// The directory.
@@ -66,7 +66,7 @@ pub enum DirectoryError {
     },
     /// The directory cannot be created, read or written.
     #[error(
-        "the data directory {path:?} cannot be used: {source}; it must be a directory this process may write to, on a disk with room"
+        "the data directory {path:?} cannot be used: {source}; check that it is a directory that this process may write to, on a disk with free space"
     )]
     Unusable {
         /// The directory.
@@ -380,7 +380,7 @@ fn read(path: &Path) -> Result<Option<Identity>, DirectoryError> {
 }
 
 fn parse(body: &[u8]) -> Result<Identity, FrameError> {
-    rmp_serde::from_slice(body).map_err(|_| FrameError::Corrupt("its content makes no sense"))
+    rmp_serde::from_slice(body).map_err(|_| FrameError::Corrupt("its content cannot be decoded"))
 }
 
 /// Replaces the identity file in one step: after a crash it is the old or the new one.

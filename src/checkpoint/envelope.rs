@@ -24,7 +24,7 @@ pub(crate) fn check(header: &Header, state: &[u8]) -> Result<(), FrameError> {
         });
     }
     if !header.describes(state) {
-        return Err(FrameError::Corrupt("its state is not the one it speaks of"));
+        return Err(FrameError::Corrupt("its state does not match its header"));
     }
     Ok(())
 }

@@ -30,11 +30,11 @@ pub(crate) struct Format {
 #[non_exhaustive]
 pub(crate) enum FrameError {
     /// They begin with something else.
-    #[error("this is no record of the expected kind: its first bytes are foreign")]
+    #[error("the record does not begin with the expected magic bytes")]
     Foreign,
     /// Intact, and written by a newer build.
     #[error(
-        "the record has format version {found}, this build reads up to {supported}: run the build that wrote it, or a newer one"
+        "the record has format version {found}, but this build reads up to {supported}: run the build that wrote it, or a newer one"
     )]
     NewerFormat {
         /// Its version.
@@ -43,7 +43,7 @@ pub(crate) enum FrameError {
         supported: u16,
     },
     /// They end before the record does.
-    #[error("the record is cut off: {found} bytes of {expected}")]
+    #[error("the record is truncated: {found} bytes of {expected}")]
     Truncated {
         /// How many bytes there are.
         found: u64,
@@ -54,7 +54,7 @@ pub(crate) enum FrameError {
     #[error("the record is damaged: {0}")]
     Corrupt(&'static str),
     /// A part is over its limit.
-    #[error("the {what} of {len} bytes is over the limit of {limit} bytes: store less of it")]
+    #[error("the {what} of {len} bytes is over the limit of {limit} bytes: store less data")]
     TooLarge {
         /// Which part.
         what: &'static str,
@@ -111,7 +111,7 @@ impl Format {
                 true if version > self.version => {
                     FrameError::NewerFormat { found: version, supported: self.version }
                 }
-                true => FrameError::Corrupt("its version was never in use"),
+                true => FrameError::Corrupt("its format version is invalid"),
                 false => FrameError::Corrupt("its checksum does not match"),
             });
         }

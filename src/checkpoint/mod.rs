@@ -165,7 +165,9 @@ impl Write {
 #[non_exhaustive]
 pub(crate) enum StoreError {
     /// No room.
-    #[error("the checkpoint store is full ({0}): give it more room, or run fewer or smaller tasks")]
+    #[error(
+        "the checkpoint store is full ({0}): give it more space, or run fewer or smaller tasks"
+    )]
     Full(String),
     /// The system failed.
     #[error("the checkpoint store failed: {message}; check the disk of the data directory")]
@@ -182,7 +184,7 @@ pub(crate) enum StoreError {
     #[error("the checkpoint cannot be stored: {0}")]
     Unfit(#[from] FrameError),
     /// The write contradicts itself.
-    #[error("the write contradicts itself: {0}")]
+    #[error("the write is inconsistent: {0}")]
     Invalid(&'static str),
     /// There are as many unreconciled branches as are kept of one run.
     #[error(
@@ -271,7 +273,7 @@ impl fmt::Display for Damage {
                     Some(header) => {
                         write!(f, "fell back to {}/{}", header.position.epoch, header.position.seq)
                     }
-                    None => f.write_str("none is left here, its replicas may have it"),
+                    None => f.write_str("this node has no other checkpoint of the run, but a replica may have one"),
                 }
             }
             Self::Run { name, run, what } => {
@@ -281,7 +283,7 @@ impl fmt::Display for Damage {
                 write!(f, "the output of task {name} (run {run}) is unusable here: {what}")
             }
             Self::Missing => f.write_str(
-                "the checkpoint file of this node is gone: it starts without, and its replicas may have what was in it",
+                "the checkpoint file of this node is gone: the node starts without its checkpoints, which replicas may still have",
             ),
             Self::File { what, aside, saved } => {
                 write!(f, "the checkpoint file is damaged: {what}; ")?;

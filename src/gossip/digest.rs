@@ -234,7 +234,7 @@ impl Screen {
                     ?id,
                     heartbeat,
                     unsaid,
-                    "a node's generation or heartbeat is ahead of its time: check its clock"
+                    "a node's generation or heartbeat is in the future: check its clock"
                 );
             }
             return Err(Rejected::Implausible);
@@ -260,7 +260,7 @@ impl Screen {
                     ?id,
                     known = listed(),
                     unsaid,
-                    "too many nodes, those that died lately included: one is refused until others are forgotten"
+                    "too many nodes, including recently dead ones: new nodes are refused until dead ones are forgotten"
                 );
             }
             return Err(Rejected::Limit);
@@ -272,7 +272,7 @@ impl Screen {
                 target: "handover::gossip",
                 known = listed() + 1,
                 unsaid,
-                "nearly as many nodes, those that died lately included, as gossip can carry"
+                "the number of nodes, including recently dead ones, is close to the limit of gossip"
             );
         }
         self.bytes = bytes;

@@ -285,7 +285,7 @@ pub(crate) enum GossipEvent {
 pub(crate) enum GossipError {
     /// Somebody else listens there.
     #[error(
-        "the datagram address {address} is in use: stop the process that listens there, or choose another port"
+        "the UDP address {address} is in use: stop the process that listens there, or choose another port"
     )]
     AddressInUse {
         /// The address.
@@ -293,7 +293,7 @@ pub(crate) enum GossipError {
     },
     /// The system refused the socket.
     #[error(
-        "cannot bind datagrams to {address}: {source}; choose an address of this machine that the process may use"
+        "cannot bind a UDP socket to {address}: {source}; choose an address of this machine that the process may use"
     )]
     Bind {
         /// The address.
@@ -302,7 +302,7 @@ pub(crate) enum GossipError {
         source: io::Error,
     },
     /// A limit makes no sense.
-    #[error("the limit {what} is {value}: choose one from {least} to {most}")]
+    #[error("the limit {what} is {value}: choose a value from {least} to {most}")]
     Limit {
         /// Which.
         what: &'static str,
@@ -332,8 +332,7 @@ pub(crate) struct RecordTooLarge {
 /// What a node says of itself is more than its peers take in one message. Nothing was changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "what this node tells others of itself takes {len} bytes, over the limit of {limit}: register fewer kinds \
-     of tasks, or give them shorter names"
+    "this node's gossip record takes {len} bytes, over the limit of {limit}: register fewer kinds of tasks, or give them shorter names"
 )]
 pub struct OwnRecordTooLarge {
     /// What it takes.

@@ -244,7 +244,7 @@ impl Peers {
                     peer = %session,
                     %address,
                     unsaid,
-                    "a peer advertises an address outside of the networks allowed: it is not used"
+                    "a peer advertises an address outside the allowed networks: the address is ignored"
                 );
             }
         }

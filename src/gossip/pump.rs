@@ -188,7 +188,7 @@ impl Pump {
         let shared = Arc::clone(&self.shared);
         loop {
             tokio::select! {
-                () = cancel.cancelled() => return "it was told to".into(),
+                () = cancel.cancelled() => return "shutdown was requested".into(),
                 received = socket.recv_from(&mut buffer) => match received {
                     Ok((len, from)) => {
                         failures = 0;

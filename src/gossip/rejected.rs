@@ -56,12 +56,14 @@ impl Rejected {
     /// What is wrong with a datagram that this node cannot open, and what to do.
     pub(super) const fn is_strange(self) -> Option<&'static str> {
         match self {
-            Self::Version => Some("it seals in another format: run builds that fit each other"),
+            Self::Version => {
+                Some("it encrypts in an unknown format: run compatible builds on all nodes")
+            }
             Self::Key => Some(
-                "it seals under a key that this node does not hold: give all nodes of the cluster the same keys",
+                "it encrypts with a key that this node does not hold: give all nodes of the cluster the same keys",
             ),
             Self::Seal => Some(
-                "it is of another cluster, or not what it seems: give all nodes the same cluster name, and other clusters other keys",
+                "it uses another cluster name, or the datagrams are corrupt or forged: give all nodes the same cluster name, and give other clusters different keys",
             ),
             _ => None,
         }

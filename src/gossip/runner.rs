@@ -269,7 +269,7 @@ impl Runner {
                 () = cancel.cancelled() => return End::Told,
                 ended = &mut *pump => return match ended {
                     _ if cancel.is_cancelled() => End::Told,
-                    Ok(()) => End::Lost("what keeps the socket has ended".into()),
+                    Ok(()) => End::Lost("the task that owns the socket has ended".into()),
                     Err(error) => End::Lost(error.to_string()),
                 },
                 ended = &mut termination => return End::Of(Part::Engine, match ended {
@@ -356,7 +356,7 @@ impl Runner {
         metrics::counter!("handover_gossip_foreign_writes_total").increment(1);
         tracing::warn!(
             target: "handover::gossip",
-            "a peer had written what only this node may write: it was overwritten"
+            "a peer wrote gossip data that only this node may write: this node has overwritten it"
         );
         if state.max_version() > u64::MAX / 2 {
             // The engine would overflow; a new generation starts from 1.

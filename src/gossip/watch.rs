@@ -48,7 +48,7 @@ pub(super) async fn outcome<T>(work: impl Future<Output = T>) -> Result<T, Strin
 fn text_of(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().copied();
     let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str));
-    format!("it panicked: {}", text.unwrap_or("it did not say why"))
+    format!("it panicked: {}", text.unwrap_or("no message"))
 }
 
 /// Reports the ends of one task's work, and paces its beginnings.
@@ -79,7 +79,7 @@ impl Watch {
     pub(super) async fn ended(&mut self, part: Part, reason: &str) {
         let part = part.label();
         metrics::counter!("handover_gossip_restarts_total", "part" => part).increment(1);
-        tracing::error!(target: "handover::gossip", part, reason, "a part of gossip has ended and is started again");
+        tracing::error!(target: "handover::gossip", part, reason, "a gossip component ended unexpectedly and is being restarted");
         self.tell(GossipEvent::Ended { reason: format!("{part}: {reason}"), restarted: true })
             .await;
         if self.clock.boot().since(self.begun) > BACKOFF_MAX {

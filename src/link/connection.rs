@@ -30,13 +30,13 @@ const LAST_READ: Duration = Duration::from_millis(50);
 /// Why a connection ended.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Broken {
-    #[error("the peer closed it")]
+    #[error("the peer closed the connection")]
     Closed,
-    #[error("nothing was heard for too long")]
+    #[error("timed out waiting for data from the peer")]
     Silent,
-    #[error("it takes nothing of what it is sent")]
+    #[error("timed out sending data to the peer")]
     Stalled,
-    #[error("what it sends is not to be listened to")]
+    #[error("this node closed the connection because of what the peer sent")]
     Foul,
     #[error(transparent)]
     Io(#[from] io::Error),
@@ -44,9 +44,9 @@ pub(super) enum Broken {
     Seal(#[from] SealError),
     #[error(transparent)]
     Frame(#[from] FrameError),
-    #[error("all is sent and the node is closing")]
+    #[error("all messages are sent and the node is closing")]
     Finished,
-    #[error("nobody listens for events")]
+    #[error("the node has stopped receiving link events")]
     Unheard,
 }
 

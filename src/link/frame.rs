@@ -44,7 +44,7 @@ const MORE_HEADER: usize = 1 + 2;
 /// Why a peer's frame was not understood. The link is closed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum FrameError {
-    #[error("a record ends before its length")]
+    #[error("a record is shorter than its declared length")]
     Truncated,
     #[error("a message of {declared} bytes was announced, over the limit of {limit} bytes")]
     TooLarge { declared: u64, limit: usize },
@@ -52,9 +52,9 @@ pub(super) enum FrameError {
     Overrun,
     #[error("a message begins inside another of its class")]
     Interrupted,
-    #[error("a message goes on that never began")]
+    #[error("a fragment continues a message that never began")]
     NotBegun,
-    #[error("a piece holds nothing")]
+    #[error("a fragment is empty")]
     EmptyPiece,
 }
 

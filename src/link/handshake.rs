@@ -58,7 +58,7 @@ pub(super) enum DialError {
     WrongPeer { found: SessionId },
     #[error("the peer prefers another connection")]
     Rejected,
-    #[error("the peer does not hold the cluster's key, or is none")]
+    #[error("the peer failed authentication: check its address and the cluster's key")]
     NotAuthentic,
     #[error(transparent)]
     Io(io::Error),
@@ -80,11 +80,11 @@ impl From<io::Error> for DialError {
 /// Why somebody who connected was turned away, unanswered.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum AnswerError {
-    #[error("it speaks version {0}, not {VERSION}")]
+    #[error("the peer uses protocol version {0}, not {VERSION}")]
     Version(u8),
-    #[error("it names a key that is not in the ring: {0:02x?}")]
+    #[error("the peer uses a key that is not in this node's keyring: {0:02x?}")]
     UnknownKey([u8; 4]),
-    #[error("it does not hold the key it names, belongs to another cluster, or is none of us")]
+    #[error("the peer failed authentication: check its key and cluster name")]
     NotAuthentic,
     #[error(transparent)]
     Io(#[from] io::Error),

@@ -35,7 +35,7 @@ pub(super) async fn listen(mut listener: Box<dyn Listener>, shared: Arc<Shared>)
                 Err(reason) => {
                     metrics::counter!("handover_link_rejected_total", "reason" => reason)
                         .increment(1);
-                    tracing::debug!(target: "handover::link", %from, reason, "turned away");
+                    tracing::debug!(target: "handover::link", %from, reason, "rejected a connection");
                 }
             },
             Err(error) => {
@@ -111,10 +111,10 @@ impl Door {
                     shared.deliver(candidate);
                 }
                 Ok(Err(why)) => {
-                    tracing::debug!(target: "handover::link", %from, %why, "turned away");
+                    tracing::debug!(target: "handover::link", %from, %why, "rejected a connection");
                 }
                 Err(_) => {
-                    tracing::debug!(target: "handover::link", %from, "no handshake in time");
+                    tracing::debug!(target: "handover::link", %from, "the handshake timed out");
                 }
             }
         });

@@ -216,7 +216,7 @@ pub(crate) enum LinkEvent {
 pub(crate) enum LinkError {
     /// The address cannot be listened on.
     #[error(
-        "cannot listen for links on {address}: {source}; choose a free address of this machine"
+        "cannot listen for TCP connections on {address}: {source}; choose a free address of this machine"
     )]
     Listen {
         /// Which.
@@ -287,7 +287,7 @@ impl Shared {
                     target: "handover::link",
                     peer = %candidate.session,
                     limit = self.limits.peers,
-                    "turned a peer away: there are as many links as are allowed"
+                    "rejected a peer: the maximum number of links is reached"
                 );
                 return;
             }

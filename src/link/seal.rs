@@ -22,7 +22,7 @@ const PATTERN: &str = "Noise_NNpsk0_25519_AESGCM_SHA256";
 
 /// A frame could not be sealed or opened. The link is closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a frame is not what the peer sealed")]
+#[error("a frame failed authentication")]
 pub(super) struct SealError;
 
 /// ring's cipher is several times faster; randomness stays with the default, which a simulation can

@@ -37,7 +37,9 @@ impl Body {
     pub(crate) fn new<M: Message>(message: M) -> Self {
         Self::Here(Box::new(message), |message| match message.downcast_ref::<M>() {
             Some(message) => codec::encode(message, MAX_BODY),
-            None => Err(EncodeError::Unencodable("it is of another type".into())),
+            None => {
+                Err(EncodeError::Unencodable("the value has a different type than expected".into()))
+            }
         })
     }
 

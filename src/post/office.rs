@@ -259,7 +259,7 @@ fn read(by: &SessionId, message: &Bytes) -> Option<(Scope, Letter)> {
         Ok(letter) => Some(letter),
         Err(error) => {
             counter!("handover_mail_dropped_total", "why" => "undecodable").increment(1);
-            tracing::debug!(target: "handover::link", peer = %by, %error, "a letter was dropped");
+            tracing::debug!(target: "handover::link", peer = %by, %error, "a message to a name was dropped");
             None
         }
     }
@@ -471,7 +471,7 @@ impl Office {
         };
         sent.map_err(|error| match error {
             SendError::TooLarge { .. } => {
-                Undeliverable::Refused(Undelivered::Refused("it is too long".into()))
+                Undeliverable::Refused(Undelivered::Refused("the value is too large".into()))
             }
             _ => Undeliverable::NoWay,
         })

@@ -117,5 +117,5 @@ fn read<M: Message>(envelope: Envelope) -> Option<Request<M>> {
 /// Nobody waits for an answer to a message that cannot be read: whoever runs this node sees that there are some.
 pub(crate) fn misunderstood(refused: &Undelivered) {
     counter!("handover_mail_dropped_total", "why" => "refused").increment(1);
-    tracing::debug!(target: "handover::node", ?refused, "a message was of another type than whoever serves its name takes");
+    tracing::debug!(target: "handover::node", ?refused, "a message was dropped because its receiver expects a different type");
 }

@@ -173,7 +173,9 @@ impl Client {
             let answers = patiently(bytes, self.store.write(&self.session, &writes)).await;
             let answers = answers.and_then(|answers| match answers.len() == writes.len() {
                 true => Ok(answers),
-                false => Err(StoreError::new("it has answered another number of writes")),
+                false => Err(StoreError::new(
+                    "the number of answers does not match the number of writes",
+                )),
             });
             self.note(1, answers.as_ref().err());
             let has_failed = answers.is_err();
@@ -264,7 +266,7 @@ impl Client {
             match (was_away, sight.trouble()) {
                 (false, Some(error)) => tracing::warn!(
                     target: "handover::store", grace = ?self.grace,
-                    "{error}; nothing is claimed, and tasks pause after their grace until it answers again"
+                    "{error}; until the store answers again, this node claims no tasks, and running tasks pause after their grace period"
                 ),
                 (true, None) => tracing::info!(target: "handover::store", "the store answers again"),
                 _ => return false,

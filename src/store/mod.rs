@@ -77,7 +77,7 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
 /// A request to the store failed, or got an invalid answer. The requested change may or may not
 /// have been applied.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the store cannot be asked: {0}")]
+#[error("the request to the store failed: {0}")]
 pub struct StoreError(String);
 
 impl StoreError {

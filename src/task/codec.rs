@@ -80,7 +80,7 @@ pub enum EncodeError {
         limit: usize,
     },
     /// Serialization failed, or the value is nested too deeply to be decoded again.
-    #[error("{} cannot be encoded: {why}; look at its Serialize implementation", what.noun())]
+    #[error("{} cannot be encoded: {why}; check its Serialize implementation", what.noun())]
     Refused {
         /// The part of the task that could not be encoded.
         what: Value,
@@ -105,7 +105,7 @@ pub enum DecodeError {
     },
     /// The bytes cannot be deserialized as the expected type.
     #[error(
-        "{} of {len} bytes does not fit the type of this build ({why}): fields that only one build has need a default in the other; any other change needs a new version of the state",
+        "{} of {len} bytes does not fit the type of this build ({why}): a field that only one build has needs a default; any other change needs a new version of the state",
         what.noun()
     )]
     Mismatch {

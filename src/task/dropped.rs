@@ -42,13 +42,11 @@ impl Loss {
             Self::Fields { dropped, filled } => {
                 let (dropped, filled) = (listed(dropped), listed(filled));
                 format!(
-                    "this build would drop {dropped} and begin {filled} at the default, as after a rename: run a build \
-                     that knows {dropped}, or have {filled} read it {read}; `resume` goes on without it"
+                    "this build would drop {dropped} and reset {filled} to the default, as after a rename: run a build that knows {dropped}, or make {filled} read the old data {read}; `resume` continues without that data"
                 )
             }
             Self::Values(values) => format!(
-                "this build does not know the value {}, and would read something else, as with `#[serde(other)]`: run a \
-                 build that knows it, or have a variant read it {read}; `resume` goes on without it",
+                "this build does not know the value {}, and would read something else, as with `#[serde(other)]`: run a build that knows the value, or make a variant read it {read}; `resume` continues without that value",
                 few(values),
             ),
         }

@@ -198,8 +198,7 @@ pub(crate) fn decode<A: DeserializeOwned, S: Default + DeserializeOwned>(
     };
     if !reads.reads(version) {
         return Err(Unreadable(format!(
-            "its state is of version {version}, this build reads {} to {}: \
-             start a node whose build reads it",
+            "the task's state has version {version}, but this build reads {} to {}: start a node whose build reads that version",
             reads.oldest, reads.newest
         )));
     }

@@ -173,12 +173,12 @@ impl Hold {
                 self.orders.send_if_modified(|orders| orders.token.replace(*epoch) != Some(*epoch));
                 return true;
             }
-            Answer::HeldBy(owner) => format!("{owner} goes on with the task"),
+            Answer::HeldBy(owner) => format!("{owner} owns the task"),
             Answer::Ended(..) => "the run has ended".to_owned(),
-            _ => "the store has another run of the name, or none".to_owned(),
+            _ => "the store has a different run under this name, or no record".to_owned(),
         };
         let name = &self.spec.name;
-        tracing::warn!(target: "handover::store", %name, "the store has refused this copy, which stops: {}", one_line(then));
+        tracing::warn!(target: "handover::store", %name, "the store has refused this copy of the task, so the copy stops: {}", one_line(then));
         self.stopping.cancel();
         self.orders.send_modify(|orders| {
             orders.token = None;

@@ -22,7 +22,7 @@ use crate::rules::record::Versions;
 #[non_exhaustive]
 pub enum RegisterError {
     /// Another task type is registered with the same `KIND`.
-    #[error("the kind {0} is registered twice: give each task a KIND of its own")]
+    #[error("the kind {0} is registered twice: give each task type its own KIND")]
     Duplicate(Kind),
     /// The kind's name is invalid.
     #[error("the kind's name is not allowed: {0}")]

@@ -93,7 +93,7 @@ pub(super) fn choose(
         choice.unwrap_or_else(|error| {
             tracing::error!(
                 target: "handover::conflict", name = %spec.name, error = crate::error::one_line(&error),
-                "the task's code does not say what state goes on: more progress decides",
+                "`Task::reconcile` failed: the task continues from the branch with more progress",
             );
             Choice::MoreProgress
         })

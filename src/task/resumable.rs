@@ -46,7 +46,7 @@ pub fn assert_resumable<T: Task>(task: &T, directory: impl AsRef<Path>) {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let digits: String = name.chars().take_while(char::is_ascii_digit).collect();
         let version = digits.parse().unwrap_or_else(|_| {
-            panic!("{at}: the name of a state has to begin with the version that it is of")
+            panic!("{at}: the name of a state file has to begin with the state's version")
         });
         let bytes = fs::read(&path).unwrap_or_else(|error| panic!("{at}: {error}"));
         let state = read(task, version, &bytes).unwrap_or_else(|why| panic!("{at}: {why}"));
@@ -59,7 +59,9 @@ pub fn assert_resumable<T: Task>(task: &T, directory: impl AsRef<Path>) {
 fn read<T: Task>(task: &T, version: u32, bytes: &[u8]) -> Result<T::State, String> {
     let (oldest, newest) = (T::OLDEST_STATE_VERSION, T::STATE_VERSION);
     if !(oldest..=newest).contains(&version) {
-        return Err(format!("it is of version {version}, the task reads {oldest} to {newest}"));
+        return Err(format!(
+            "the state has version {version}, but the task reads {oldest} to {newest}"
+        ));
     }
     let newer = || loss::<T::State>(bytes, Value::State, &Limits::default());
     if let Some(loss) = (version == newest).then(newer).flatten() {
@@ -72,7 +74,7 @@ fn read<T: Task>(task: &T, version: u32, bytes: &[u8]) -> Result<T::State, Strin
 /// Whatever the task writes of a state, it reads again.
 fn check_written<T: Task>(task: &T, state: &T::State) -> Result<(), String> {
     let limits = Limits::default();
-    let cannot = |version, why| format!("it cannot be written in version {version}: {why}");
+    let cannot = |version, why| format!("the state cannot be written in version {version}: {why}");
     for version in T::OLDEST_STATE_VERSION..=T::STATE_VERSION {
         let written = if version == T::STATE_VERSION {
             codec::encode(state, Value::State, &limits).map(|bytes| Some(bytes.into()))
@@ -85,8 +87,9 @@ fn check_written<T: Task>(task: &T, state: &T::State) -> Result<(), String> {
         let written: Option<Vec<u8>> =
             written.map_err(|error| cannot(version, error.to_string()))?;
         if let Some(written) = written {
-            read(task, version, &written)
-                .map_err(|why| format!("what the task writes in version {version}: {why}"))?;
+            read(task, version, &written).map_err(|why| {
+                format!("the task cannot read the state that it writes in version {version}: {why}")
+            })?;
         }
     }
     Ok(())

@@ -173,7 +173,7 @@ impl Runner {
             && !entry.is_over()
         {
             // Two loops of one name would be the one thing never to happen.
-            tracing::error!(target: "handover::task", %name, "already runs: not started again");
+            tracing::error!(target: "handover::task", %name, "the task is already running, and is not started again");
             return;
         }
         self.sweep();
@@ -579,7 +579,7 @@ impl Runner {
     fn refuse(&self, spec: &Spec, lease: &Lease) {
         let events = self.events.clone();
         let why =
-            format!("this node does not register the kind {}: start one that does", spec.kind);
+            format!("this node does not register the kind {}: start a node that does", spec.kind);
         let unreadable = Event::Stuck {
             name: spec.name.clone(),
             epoch: lease.epoch,

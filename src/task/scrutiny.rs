@@ -46,19 +46,13 @@ impl Trouble {
         let Spec { name, kind, .. } = spec;
         match self {
             Self::Long(len) => format!(
-                "the state of {name} (kind {kind}) has {len} bytes, more than half of the {limit} that it may have: over \
-                 that the task is parked; keep bulk data in a file or a store, and its address in the state"
+                "the state of {name} (kind {kind}) has {len} bytes, more than half of the limit of {limit}: above the limit, the task is parked; keep bulk data in a file or a store, and its address in the state"
             ),
             Self::Unreadable(why) => format!(
-                "the state of {name} (kind {kind}) was written and cannot be read again ({why}): the task goes on here, \
-                 and stops when it moves, or when a step fails; mend how {state_type} is serialised: \
-                 `skip_serializing_if` needs a default, and inside `flatten`, `tag` and `untagged` serde reads neither \
-                 addresses nor numbers of 128 bits"
+                "the state of {name} (kind {kind}) was written and cannot be read again ({why}): the task continues on this node, but stops when it moves or a step fails; fix how {state_type} is serialised: `skip_serializing_if` needs a default, and inside `flatten`, `tag` and `untagged` serde cannot read addresses or 128-bit numbers"
             ),
             Self::Forgotten(fields) => format!(
-                "the state of {name} (kind {kind}) is read again without {}: the task goes on here, and loses that when it \
-                 moves, or when a step fails; mend how {state_type} is serialised: with `untagged`, serde takes the first \
-                 variant that fits",
+                "the state of {name} (kind {kind}) is read again without {}: the task continues on this node, but loses that data when it moves or a step fails; fix how {state_type} is serialised: with `untagged`, serde takes the first variant that fits",
                 listed(fields),
             ),
         }

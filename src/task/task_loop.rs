@@ -361,7 +361,7 @@ impl TaskLoop {
                     Err(Unreadable(why)) => {
                         let by = self.line.other_revision();
                         let by = by.map(|by| {
-                            format!("; revision {by} wrote its state, and can go on with it")
+                            format!("; revision {by} wrote its state, and can resume it")
                         });
                         return Attempt::Unreadable(why + &by.unwrap_or_default());
                     }
@@ -512,7 +512,7 @@ impl TaskLoop {
         if self.line.ahead() <= 1 || !self.scrutiny.closes_in(seq) {
             return false;
         }
-        tracing::info!(target: "handover::task", seq, "repeats the steps since the last kept state, to keep each");
+        tracing::info!(target: "handover::task", seq, "repeating the steps since the last kept state, and keeping the state after each step");
         discard(self.instance.take());
         self.fall_back();
         true
@@ -602,12 +602,12 @@ impl TaskLoop {
             }
             None => {
                 let then = match error.is_stuck() {
-                    true => "it is parked with its last state: mend the cause, then `resume`",
+                    true => "it is parked with its last state: fix the cause, then `resume`",
                     false => {
-                        "the run has failed, and keeps its last state for the time of `retention`: mend the cause, then `Handle::retry`"
+                        "the run has failed, and its last state is kept for the retention period: fix the cause, then call `Handle::retry`"
                     }
                 };
-                tracing::error!(target: "handover::task", error = one_line(error), attempts, "the task does not go on; {then}");
+                tracing::error!(target: "handover::task", error = one_line(error), attempts, "the task cannot continue; {then}");
                 Err(if error.is_fatal() {
                     error.to_string()
                 } else {

@@ -110,7 +110,7 @@ async fn a_killed_nodes_directory_tells_what_its_next_process_does() {
     process.line_with("started").await;
     let pid = process.child.id().unwrap();
     let refused = handover(&["dir", path.to_str().unwrap()]).exits(1).await;
-    refused.warns("a node runs on").warns(&format!("process {pid}"));
+    refused.warns("a node is using").warns(&format!("process {pid}"));
 
     // A copy shows when the writes have reached the disk.
     until(async || {
@@ -197,7 +197,7 @@ async fn a_later_format_and_other_paths_are_refused() {
     let empty = tempdir().unwrap();
     assert_eq!(dir(empty.path(), &["--json"], 1).await.json()["error"], "not_a_data_directory");
     let [file, missing] = ["identity", "missing"].map(|name| directory.path().join(name));
-    handover(&["dir", file.to_str().unwrap()]).exits(1).await.warns("is no data directory");
+    handover(&["dir", file.to_str().unwrap()]).exits(1).await.warns("is not a data directory");
     handover(&["dir", missing.to_str().unwrap()]).exits(1).await.warns("check the path");
     assert!(!missing.exists());
 }

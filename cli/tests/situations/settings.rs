@@ -31,7 +31,7 @@ fn a_wrong_name_of_the_cluster() {
     let from = format!("datagrams from {}", b.gossip);
     a.status(&[
         &from,
-        "their sender is of another cluster",
+        "their sender uses another cluster name",
         "give all nodes the same cluster name",
     ]);
     b.status(&["b is alone: no seed answers", "name"]);

@@ -136,7 +136,7 @@ fn unreadable(path: &Path, source: io::Error) -> ReadDirectoryError {
 pub enum ReadDirectoryError {
     /// A node is using the directory, or started while the directory was being read.
     #[error(
-        "a node runs on the data directory {path:?}{}: ask that node, or stop it first",
+        "a node is using the data directory {path:?}{}: query that node, or stop it first",
         holder.map(|pid| format!(" (process {pid})")).unwrap_or_default()
     )]
     #[non_exhaustive]
@@ -148,7 +148,7 @@ pub enum ReadDirectoryError {
     },
     /// The path is not a node's data directory.
     #[error(
-        "{path:?} is no data directory: give the directory that has the files `identity` and `checkpoints.redb`"
+        "{path:?} is not a data directory: pass the directory that contains the files `identity` and `checkpoints.redb`"
     )]
     #[non_exhaustive]
     NotADataDirectory {

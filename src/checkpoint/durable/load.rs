@@ -169,7 +169,7 @@ pub(super) fn replace(
     let failed = |fault| match fault {
         Fault::Failed(error) => OpenError::from(error),
         Fault::Broken(what) => {
-            OpenError::Io { message: format!("a new checkpoint file cannot be made: {what}") }
+            OpenError::Io { message: format!("a new checkpoint file cannot be created: {what}") }
         }
     };
     let (database, aside) = replaced.map_err(failed)?;
@@ -269,7 +269,7 @@ fn scan(database: &Database) -> Result<Scan, Fault> {
             }
             match Row::open(table, value.value()) {
                 Ok(row) if row.key() != key => {
-                    return Err(Fault::Broken("a row stands under a foreign key".into()));
+                    return Err(Fault::Broken("a row is stored under the wrong key".into()));
                 }
                 Ok(Row::Run(record)) => {
                     scan.records.insert(record.key(), *record);
@@ -363,7 +363,7 @@ fn report(catalog: &Catalog, table: Table, key: &[u8], error: &FrameError) -> Da
         Some(((name, run), checkpoint)) => (name, run, checkpoint),
         None => {
             return Damage::File {
-                what: format!("a row cannot be told: {what}"),
+                what: format!("a row cannot be identified: {what}"),
                 aside: None,
                 saved: 0,
             };

@@ -424,7 +424,7 @@ impl CheckpointStore for DurableStore {
         let row = inner.read(self.medium.as_ref(), Table::Checkpoints, &row_key)?;
         let what = match row.map(|row| envelope::decode(&row)) {
             Some(Ok((header, state))) if header == expected => return Ok(Some((header, state))),
-            Some(Ok(_)) => "another checkpoint stands in its place".into(),
+            Some(Ok(_)) => "a different checkpoint is stored under its key".into(),
             Some(Err(error)) => error.to_string(),
             None => "it is missing".into(),
         };

@@ -85,7 +85,7 @@ impl Control {
             }
             Action::Permit { until, fences } => self.runner.permit(Permit { until, fences }),
             Action::EndProcess { running } => {
-                tracing::error!(target: "handover::task", ?running, "code goes on that was to stop, and others are about to run it: the process ends");
+                tracing::error!(target: "handover::task", ?running, "a task's code did not stop, and another node is about to run the task: ending the process");
                 (self.abort)();
             }
             Action::WriteVersion { kind, version } => {

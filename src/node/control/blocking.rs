@@ -67,9 +67,9 @@ impl Control {
             if GAUGES * *looks >= PATIENCE && self.runtime.told.insert(name.clone()) {
                 let lasts = GAUGES * *looks;
                 if *writes {
-                    tracing::warn!(target: "handover::task", %name, "writing the state of {name} has taken {lasts:?} so far, and keeps a thread from all other tasks: the state is long, or its Serialize slow. Keep bulk data in a file or a store, and its address in the state");
+                    tracing::warn!(target: "handover::task", %name, "writing the state of {name} has taken {lasts:?} so far, and blocks a thread that other tasks need. Check the state's size and its Serialize implementation. Keep bulk data in a file or a store, and its address in the state");
                 } else {
-                    tracing::warn!(target: "handover::task", %name, "code of {name} has run for {lasts:?} without an `await`: nothing can stop it, and it keeps a thread from all other tasks. Do such work in `Cx::blocking`, or await `yield_now` now and then");
+                    tracing::warn!(target: "handover::task", %name, "code of {name} has run for {lasts:?} without an `await`: it cannot be stopped, and blocks a thread that other tasks need. Move such work to `Cx::blocking`, or await `yield_now` regularly");
                 }
                 self.board.tell(NodeEvent::Blocking { name: name.clone(), lasts });
             }
@@ -91,7 +91,7 @@ impl Control {
         self.feed(Event::Blocked(is_blocked.then(|| by.clone())));
         self.show_state(self.machine.state());
         if !is_blocked {
-            tracing::info!(target: "handover::node", session = %self.me, "the runtime of the tasks works again");
+            tracing::info!(target: "handover::node", session = %self.me, "the tasks' runtime is no longer blocked");
             return self.board.tell(NodeEvent::RuntimeUnblocked);
         }
         let lasts = self.silence_floor;
@@ -100,15 +100,17 @@ impl Control {
             by => by.iter().map(Name::as_str).collect::<Vec<_>>().join(", "),
         };
         let next = match self.runtime.ends {
-            true if self.machine.may_end() => "the process ends, so that its tasks go on",
+            true if self.machine.may_end() => {
+                "the process ends, so that other nodes take over its tasks"
+            }
             true => {
-                "the process goes on, since its tasks would be lost with it: start another node"
+                "the process keeps running, because its tasks would be lost with it: start another node"
             }
             false => {
-                "it is not ready, and keeps its tasks until it works again or its process ends (`end_if_blocked`)"
+                "the node is not ready, and keeps its tasks until the runtime recovers or the process ends (`end_if_blocked`)"
             }
         };
-        tracing::error!(target: "handover::node", session = %self.me, "nothing has run for {lasts:?} on the runtime that this node's tasks share: its threads are in code of {names} that does not `await`. All tasks of this node stand still; {next}");
+        tracing::error!(target: "handover::node", session = %self.me, "nothing has run for {lasts:?} on the runtime that this node's tasks share: its threads are in code of {names} that does not `await`. All tasks of this node are stalled; {next}");
         self.board.tell(NodeEvent::RuntimeBlocked { by, lasts });
     }
 }

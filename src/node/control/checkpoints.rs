@@ -57,7 +57,7 @@ impl Control {
                 Pending::Write(written) => self.on_written(written, Some(why)),
                 Pending::Load(header) => self.on_loaded(header, Err(why)),
                 Pending::End { .. } => {
-                    tracing::debug!(target: "handover::task", why, "an end is copied later");
+                    tracing::debug!(target: "handover::task", why, "the result of a run will be replicated later");
                 }
                 Pending::Output(whom) => self.reply(whom, None),
             }
@@ -100,7 +100,7 @@ impl Control {
                 self.feed(Event::LoadedEnd { name, run, output });
             }
             (pending, reply) => {
-                tracing::error!(target: "handover::task", ?pending, ?reply, "the store's answer does not fit the question");
+                tracing::error!(target: "handover::task", ?pending, ?reply, "the checkpoint store's answer does not match the request");
             }
         }
         self.report_damage(answer.damage);
@@ -147,7 +147,7 @@ impl Control {
                 self.checkpoints.unrecorded.remove(&name);
                 if let Some(error) = error {
                     self.checkpoints.unrecorded.insert(name.clone());
-                    let text = format!("{name} would not outlive a restart of all nodes: {error}");
+                    let text = format!("{name} would not survive a restart of all nodes: {error}");
                     self.warn_unstored(text, false);
                 }
                 self.feed(Event::StoredRun { name });

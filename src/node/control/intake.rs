@@ -56,12 +56,11 @@ impl Control {
                 self.want(&of);
             }
             GossipEvent::Stranger { from, why } => {
-                tracing::warn!(target: "handover::gossip", %from, why, "datagrams that cannot be opened");
+                tracing::warn!(target: "handover::gossip", %from, why, "received datagrams that cannot be decrypted");
                 self.announce(NodeEvent::Stranger { from, why: why.to_owned() });
             }
             GossipEvent::Unanswered { by } => self.warn(format!(
-                "{by} is heard, and has answered no message for long: if a network between the nodes drops long datagrams, \
-                 as some tunnels do, lower `NetworkLimits::max_datagram` on all nodes"
+                "{by} sends heartbeats, but has not answered gossip messages for a long time: if a network between the nodes drops large datagrams, as some tunnels do, lower `NetworkLimits::max_datagram` on all nodes"
             )),
             GossipEvent::Heartbeat { of } => self.feed(Event::Heartbeat { of }),
             GossipEvent::Suspicion { of, suspected } => {
@@ -131,7 +130,7 @@ impl Control {
             self.board.tell(NodeEvent::GossipRestarted { why: reason });
         } else if !std::mem::replace(&mut self.mute, true) && self.shutdown.ending.is_none() {
             self.warn(format!(
-                "gossip has ended for good ({reason}): this node will be taken for dead; restart it"
+                "gossip has stopped permanently ({reason}): this node will be declared dead; restart it"
             ));
         }
     }
@@ -170,7 +169,7 @@ impl Control {
             LinkEvent::Refused { session } => self.on_link_down(session, true),
             LinkEvent::Frame { from, payload } => self.on_frame(from, &payload),
             LinkEvent::WrongPeer { expected, found, address } => {
-                tracing::debug!(target: "handover::link", %expected, %found, %address, "another session answers there");
+                tracing::debug!(target: "handover::link", %expected, %found, %address, "a different session answers at the peer's address");
             }
         }
     }

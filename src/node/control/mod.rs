@@ -222,7 +222,7 @@ impl Control {
         match input {
             Input::Command(command) => self.on_command(command),
             Input::Gossip(event) => self.on_gossip(event),
-            Input::Mute => self.on_gossip_ended("all of its tasks have ended".into(), false),
+            Input::Mute => self.on_gossip_ended("all tasks of this node have ended".into(), false),
             Input::Link(event) => self.on_link(event),
             Input::Runner(event) => self.on_runner(*event),
             Input::Store(answer) => self.on_store(*answer),
@@ -257,7 +257,7 @@ impl Control {
         self.show_drain(now);
         self.resume_transfers(now);
         if self.shutdown.draining.as_mut().is_some_and(|draining| draining.is_overdue(now)) {
-            tracing::warn!(target: "handover::drain", "the drain budget is spent: steps are dropped, what is left is released");
+            tracing::warn!(target: "handover::drain", "the drain budget is spent: running steps are dropped, and the remaining tasks are released");
             self.feed(Event::DrainNow);
         }
         let is_stored =
@@ -325,7 +325,7 @@ impl Control {
         for (peer, address) in self.peers.unlinked(now, self.silence_floor, self.machine.members())
         {
             if let Some(unsaid) = self.telemetry.log.unlinked.speak(now) {
-                tracing::warn!(target: "handover::link", unsaid, "{peer} is heard by datagrams and cannot be reached over TCP at {address}: open the port for TCP too, or mend `advertise`; if a machine is short of processor time, this passes");
+                tracing::warn!(target: "handover::link", unsaid, "{peer} is reachable over UDP but cannot be reached over TCP at {address}: check that the port is open for TCP and that `advertise` is correct; an overloaded machine can also cause this temporarily");
             }
             self.board.tell(NodeEvent::Unlinked { peer, address });
         }
@@ -383,7 +383,7 @@ impl Control {
         }
         drop(self.checkpoints.worker);
         if left && (asked.is_err() || timeout_at(flushed_by, emptied(&mut stored)).await.is_err()) {
-            tracing::error!(target: "handover::task", "the disk does not keep up: the last checkpoints may be missing on it");
+            tracing::error!(target: "handover::task", "the disk does not keep up: the last checkpoints may not have been written");
         }
         if !deserted {
             self.links.stop_listening();
@@ -395,7 +395,7 @@ impl Control {
             if !promised {
                 closures.await;
             } else if timeout(patience, closures).await.is_err() {
-                tracing::error!(target: "handover::node", "code goes on that others are about to run: the process is ended");
+                tracing::error!(target: "handover::node", "a task's code did not stop, and another node is about to run the task: ending the process");
                 (self.abort)();
             }
             self.links.stop_listening();
@@ -407,7 +407,7 @@ impl Control {
         let answered = timeout_at(until, emptied(&mut stored)).await;
         let closed = executor.blocking(move || disk.close(!deserted));
         if answered.is_err() || timeout_at(until, closed).await.is_err() {
-            tracing::error!(target: "handover::task", "the disk does not keep up: the store is closed without it");
+            tracing::error!(target: "handover::task", "the disk does not keep up: the node ends without waiting for the checkpoint store to close");
         }
         tracing::info!(target: "handover::node", session = %self.me, left, "the node has ended");
     }

@@ -190,7 +190,7 @@ impl Control {
     /// No task can run here any more: they are handed over as they stand, and nothing new may land.
     pub(crate) fn on_runtime_lost(&mut self) {
         self.runtime.is_lost = true;
-        tracing::error!(target: "handover::node", session = %self.me, "the runtime that tasks ran on has been shut down: they are handed over from their last commits");
+        tracing::error!(target: "handover::node", session = %self.me, "the tasks' runtime has been shut down: the tasks are handed over from their last checkpoints");
         self.board.tell(NodeEvent::RuntimeLost);
         // Nobody waits for this report; whoever drains later gets it.
         self.drain(AFTER_LOSS, oneshot::channel().0);
@@ -200,7 +200,7 @@ impl Control {
     fn hurry(&mut self, signal: Option<Signal>) {
         let now = self.clock.boot();
         if self.shutdown.draining.as_mut().is_some_and(|draining| draining.hurry(now, signal)) {
-            tracing::warn!(target: "handover::drain", "hurried: steps are dropped, last commits are handed over");
+            tracing::warn!(target: "handover::drain", "the drain is hurried: running steps are dropped, and the last checkpoints are handed over");
             self.feed(Event::DrainNow);
         }
     }

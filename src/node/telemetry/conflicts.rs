@@ -48,7 +48,7 @@ impl Control {
     /// This node's copy has stopped, and it is known, or will never be, since when the other has been running.
     pub(crate) fn on_overlap(&mut self, name: Name, theirs: Option<(Time, Duration)>) {
         if let Some((kept, overlap)) = self.telemetry.tally.overlapped(&name, theirs) {
-            tracing::warn!(target: "handover::conflict", %name, %kept, ?overlap, "two copies were there for so long, even if one stood still meanwhile");
+            tracing::warn!(target: "handover::conflict", %name, %kept, ?overlap, "two copies of the task overlapped; the overlap includes any time in which a copy was suspended");
             self.tell_conflict(name, kept, overlap, !overlap.is_zero());
         }
     }

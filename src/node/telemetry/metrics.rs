@@ -17,48 +17,56 @@ use crate::rules::reason::StartReason;
 /// Describes every metric to the recorder. Doing it again changes nothing.
 pub(crate) fn describe() {
     describe_gauge!("handover_tasks", Unit::Count, "Tasks this node holds, by kind and state");
-    describe_gauge!("handover_peers", Unit::Count, "Peers that are there, for all this node knows");
+    describe_gauge!("handover_peers", Unit::Count, "Peers that this node considers alive");
     describe_gauge!(
         "handover_fenced",
         Unit::Count,
-        "1 while this node is not heard and runs nothing in a mode, by mode"
+        "1 while this node is self-fenced and runs no tasks of a mode, by mode"
     );
     describe_gauge!(
         "handover_cut_off",
         Unit::Count,
-        "1 while nobody hears this node, in whatever mode"
+        "1 while no peer acknowledges this node's heartbeats, in any mode"
     );
     describe_gauge!(
         "handover_runtime_blocked",
         Unit::Count,
-        "1 while nothing runs on the runtime that this node's tasks share"
+        "1 while the runtime that this node's tasks share is blocked"
     );
-    describe_gauge!("handover_names", Unit::Count, "Names this node knows, of `max_names`");
-    describe_gauge!("handover_registrations", Unit::Count, "Names that nodes hold, in all");
+    describe_gauge!(
+        "handover_names",
+        Unit::Count,
+        "Task names this node knows, which count towards `max_names`"
+    );
+    describe_gauge!(
+        "handover_registrations",
+        Unit::Count,
+        "Names registered by all nodes together"
+    );
     describe_counter!(
         "handover_registrations_left_out_total",
         Unit::Count,
-        "Names that are not known here since their holder has more than `max_registrations`"
+        "Registered names that this node ignored because their holder exceeds `max_registrations`"
     );
     describe_counter!(
         "handover_registrations_lost_total",
         Unit::Count,
-        "Names that this node held and lost to another one that held them too"
+        "Registered names that this node lost in a conflict with another holder"
     );
     describe_counter!(
         "handover_mail_dropped_total",
         Unit::Count,
-        "Messages to names that were not delivered, by why"
+        "Messages to names that were not delivered, by reason"
     );
     describe_gauge!(
         "handover_gossip_one_way",
         Unit::Count,
-        "Peers to which the path seems open in one direction alone: heard without echoing this node, or heard by others alone"
+        "Peers that appear reachable in one direction only: they do not acknowledge this node's heartbeats, or only other nodes receive theirs"
     );
     describe_counter!(
         "handover_moves_total",
         Unit::Count,
-        "Tasks that came to run here after running elsewhere, by reason and revisions"
+        "Tasks that moved to this node, by reason and revisions"
     );
     describe_counter!(
         "handover_task_double_moves_total",
@@ -68,32 +76,32 @@ pub(crate) fn describe() {
     describe_counter!(
         "handover_start_reasons_total",
         Unit::Count,
-        "Tasks that were taken over or resumed here, by what had happened"
+        "Tasks that this node took over or resumed, by reason"
     );
     describe_histogram!(
         "handover_stood_still_seconds",
         Unit::Seconds,
-        "How long this process did not run at all"
+        "Duration of periods in which this process did not run at all"
     );
     describe_histogram!(
         "handover_move_gap_seconds",
         Unit::Seconds,
-        "Time in which nobody ran a task, by reason: from its stop to the news that it runs elsewhere; after a crash from the owner's last sign of life"
+        "Time in which no node ran a moving task, by reason: from the task's stop, or a crashed owner's last sign of life, until the task is known to run again"
     );
     describe_histogram!(
         "handover_overlap_seconds",
         Unit::Seconds,
-        "Time for which two nodes ran a task, told by the one that stopped: from the later start to its stop"
+        "Time for which two nodes ran the same task, from the later start until one copy stopped; reported by the node that stopped"
     );
     describe_histogram!(
         "handover_checkpoint_age_seconds",
         Unit::Seconds,
-        "Age of a task's newest checkpoint, by kind: when the next one was committed, and when a node went on from it"
+        "Age of a task's newest checkpoint, by kind; measured when the next checkpoint is committed, and when a node resumes from it"
     );
     describe_histogram!(
         "handover_work_redone_ratio",
         Unit::Count,
-        "Share of a run's work so far that a move made to be done again, by reason"
+        "Fraction of a run's work that was repeated because of a move, by reason"
     );
     describe_histogram!("handover_step_seconds", Unit::Seconds, "How long steps took, by kind");
     describe_histogram!(
@@ -114,47 +122,47 @@ pub(crate) fn describe() {
     describe_gauge!(
         "handover_one_way",
         Unit::Count,
-        "Tasks held here whose newest state a node cannot read that is there, or was lately, by kind"
+        "Tasks on this node whose newest state a current or recent node cannot read, by kind"
     );
     describe_counter!(
         "handover_unstored_total",
         Unit::Count,
-        "Checkpoints, ends and orders that could not be stored, by where"
+        "Checkpoints, results and commands that could not be stored, by location"
     );
     describe_counter!(
         "handover_unstoppable_total",
         Unit::Count,
-        "Tasks whose code had not returned when its grace was over"
+        "Tasks whose code had not returned when the grace period ended"
     );
     describe_counter!(
         "handover_steps_cut_total",
         Unit::Count,
-        "Steps that a drain of this node cut off, to be done again elsewhere"
+        "Steps that a drain of this node interrupted, and that another node repeats"
     );
     describe_counter!(
         "handover_conflicts_total",
         Unit::Count,
-        "Tasks that two nodes held at once, by which one went on"
+        "Tasks that two nodes held at once, by which copy continued"
     );
     describe_counter!(
         "handover_frames_rejected_total",
         Unit::Count,
-        "Frames of authenticated peers that were not taken in, by reason"
+        "Frames from authenticated peers that were rejected, by reason"
     );
     describe_counter!(
         "handover_records_rejected_total",
         Unit::Count,
-        "Gossiped records that were malformed or not their publisher's to write"
+        "Gossiped records that were malformed, or that their publisher may not write"
     );
     describe_counter!(
         "handover_messages_dropped_total",
         Unit::Count,
-        "Messages to peers that no link could take; what matters is sent again"
+        "Messages to peers that could not be queued on a link; essential messages are sent again"
     );
     describe_counter!(
         "handover_gossip_rejected_total",
         Unit::Count,
-        "Datagrams that were not taken in, by reason"
+        "Datagrams that were rejected, by reason"
     );
     describe_counter!(
         "handover_link_rejected_total",
@@ -164,12 +172,12 @@ pub(crate) fn describe() {
     describe_counter!(
         "handover_gossip_dropped_total",
         Unit::Count,
-        "Gossip that a full queue dropped, by what; it is repeated"
+        "Gossip dropped because a queue was full, by type; it is sent again"
     );
     describe_counter!(
         "handover_gossip_send_errors_total",
         Unit::Count,
-        "Datagrams that the system would not send"
+        "Datagrams that the operating system failed to send"
     );
     describe_counter!(
         "handover_link_rejected_total",
@@ -179,12 +187,12 @@ pub(crate) fn describe() {
     describe_counter!(
         "handover_gossip_restarts_total",
         Unit::Count,
-        "Times that a part of gossip ended unexpectedly and was started again, by part"
+        "Restarts of a gossip component that ended unexpectedly, by component"
     );
     describe_counter!(
         "handover_gossip_foreign_writes_total",
         Unit::Count,
-        "Times that a peer wrote what only this node may write; it was overwritten"
+        "Times that a peer wrote gossip data that only this node may write; this node overwrote the data"
     );
 }
 

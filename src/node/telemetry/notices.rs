@@ -34,12 +34,12 @@ impl Control {
                 self.on_state(state)
             }
             Notice::Fenced(mode) => {
-                tracing::error!(target: "handover::node", session = %self.me, %mode, "nobody hears this node, or too few do: it stops its tasks");
+                tracing::error!(target: "handover::node", session = %self.me, %mode, "self-fencing: too few peers acknowledge this node's heartbeats, so it stops its tasks");
                 self.fence(mode, true);
                 NodeEvent::Fenced { mode }
             }
             Notice::Unfenced(mode) => {
-                tracing::info!(target: "handover::node", session = %self.me, %mode, "heard again");
+                tracing::info!(target: "handover::node", session = %self.me, %mode, "self-fencing has ended: this node may run tasks again");
                 self.fence(mode, false);
                 NodeEvent::Unfenced { mode }
             }
@@ -48,7 +48,7 @@ impl Control {
                 NodeEvent::CutOff { missed }
             }
             Notice::CutOffEnded => {
-                tracing::info!(target: "handover::node", session = %self.me, "somebody hears this node again, or nobody is left who could");
+                tracing::info!(target: "handover::node", session = %self.me, "this node is no longer isolated: a peer acknowledges its heartbeats, or it has no peers left");
                 metrics::cut_off(false);
                 NodeEvent::CutOffEnded
             }
@@ -68,10 +68,10 @@ impl Control {
             Notice::StoodStill { lasted, elsewhere } => {
                 let tasks = elsewhere.iter().map(Name::as_str).take(LOGGED).collect::<Vec<_>>();
                 let then = match tasks.is_empty() {
-                    true => "all its tasks stayed here",
-                    false => "the tasks named went on elsewhere",
+                    true => "all its tasks stayed on this node",
+                    false => "other nodes took over the listed tasks",
                 };
-                tracing::warn!(target: "handover::node", session = %self.me, ?lasted, elsewhere = elsewhere.len(), tasks = tasks.join(", "), "this process stood still: it was stopped, its machine was paused, or it got no processor time; {then}");
+                tracing::warn!(target: "handover::node", session = %self.me, ?lasted, elsewhere = elsewhere.len(), tasks = tasks.join(", "), "this process did not run for a while: check for a stopped process, a paused machine or a lack of CPU time; {then}");
                 metrics::stood_still(lasted);
                 NodeEvent::StoodStill { lasted, elsewhere }
             }
@@ -93,12 +93,12 @@ impl Control {
                 NodeEvent::Parked { name, why }
             }
             Notice::Quarantined { name, why } => {
-                tracing::warn!(target: "handover::task", %name, "held back: {}", one_line(&why));
+                tracing::warn!(target: "handover::task", %name, "quarantined: {}", one_line(&why));
                 self.record_halt(&name, TaskState::Quarantined, &why);
                 NodeEvent::Quarantined { name }
             }
             Notice::Unstoppable { name } => {
-                tracing::error!(target: "handover::task", %name, "does not stop: it is released only when this process is gone");
+                tracing::error!(target: "handover::task", %name, "the task does not stop: it is released only when this process ends");
                 metrics::unstoppable();
                 if let Some(draining) = &mut self.shutdown.draining {
                     draining.unstoppable(&name);
@@ -115,16 +115,16 @@ impl Control {
                 NodeEvent::Reconciled { name, branches }
             }
             Notice::StateLost { name, what } => {
-                tracing::error!(target: "handover::takeover", %name, what = one_line(&what), "the newest state could not be had");
+                tracing::error!(target: "handover::takeover", %name, what = one_line(&what), "the task's newest state could not be recovered");
                 NodeEvent::StateLost { name, what }
             }
             Notice::Reborn { name } => {
-                tracing::warn!(target: "handover::conflict", %name, "a finished run had been born again and was ended");
+                tracing::warn!(target: "handover::conflict", %name, "a finished run had been started again, and that copy was stopped");
                 NodeEvent::Reborn { name }
             }
             Notice::Brake { until } => {
                 let pause = until.since(self.clock.boot());
-                tracing::warn!(target: "handover::takeover", ?pause, "too many nodes fell silent at once: takeover pauses");
+                tracing::warn!(target: "handover::takeover", ?pause, "too many nodes became unreachable at once: takeovers are paused");
                 NodeEvent::Brake { pause }
             }
             Notice::Unstored { text, elsewhere } => return self.warn_unstored(text, elsewhere),
@@ -156,7 +156,7 @@ impl Control {
             Some(0) => self.warn(text),
             Some(unsaid) => {
                 self.warn(format!(
-                    "{text} ({unsaid} more could not be stored since this was last told)"
+                    "{text} ({unsaid} more could not be stored since the last warning)"
                 ));
             }
         }
@@ -166,10 +166,10 @@ impl Control {
         metrics::cut_off(true);
         let missed: Vec<&str> = missed.iter().map(NodeId::as_str).take(MOST_NAMED).collect();
         let then = match self.machine.goes_on_alone() {
-            true => "its tasks go on here, and other nodes begin them too if they live",
-            false => "it stops its tasks",
+            true => "this node keeps running its tasks, and any surviving nodes start them too",
+            false => "this node stops its tasks",
         };
-        tracing::warn!(target: "handover::node", session = %self.me, ?missed, "nobody hears this node: it is cut off, or the others are down. In its mode {then}. Look at its network");
+        tracing::warn!(target: "handover::node", session = %self.me, ?missed, "no peer acknowledges this node's heartbeats: either the node is partitioned, or all its peers are down. In its mode, {then}. Check its network");
     }
 
     fn fence(&mut self, mode: Mode, fenced: bool) {
@@ -213,10 +213,10 @@ impl Control {
         match why {
             _ if !listed => {}
             Gone::Dead => {
-                tracing::warn!(target: "handover::node", %peer, revision, tasks, "a process died: it refuses connections and has not said goodbye; its tasks go on elsewhere");
+                tracing::warn!(target: "handover::node", %peer, revision, tasks, "a peer's process died: it refuses connections and did not announce a shutdown; other nodes take over its tasks");
             }
             Gone::Silent => {
-                tracing::warn!(target: "handover::node", %peer, revision, tasks, "nothing is heard of a node any more: its tasks go on elsewhere");
+                tracing::warn!(target: "handover::node", %peer, revision, tasks, "a peer is unreachable and was declared dead: other nodes take over its tasks");
             }
             _ => tracing::info!(target: "handover::node", %peer, ?why, "peer gone"),
         }
@@ -302,9 +302,9 @@ impl Control {
     fn on_step_cut(&mut self, cut: CutStep) -> NodeEvent {
         let CutStep { name, step, lost, times, .. } = cut.clone();
         if times < CUT_TOO_OFTEN {
-            tracing::info!(target: "handover::drain", %name, step, ?lost, times, "a step was cut off: it is done again");
+            tracing::info!(target: "handover::drain", %name, step, ?lost, times, "a step was interrupted, and will be repeated");
         } else {
-            tracing::warn!(target: "handover::drain", %name, step, ?lost, "{times} drains in a row have cut off the same step of {name}, which takes longer than they wait: raise `drain_budget`, and the grace period of the process with it, or make the steps shorter");
+            tracing::warn!(target: "handover::drain", %name, step, ?lost, "{times} drains in a row have interrupted the same step of {name}, because the step outlasts the drain: raise `drain_budget` and the process's termination grace period, or make the steps shorter");
         }
         metrics::step_cut();
         if let Some(draining) = &mut self.shutdown.draining {

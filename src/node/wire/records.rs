@@ -55,7 +55,7 @@ impl Named for Desired {
 pub(crate) enum BadRecord {
     #[error("it cannot be decoded: {0}")]
     Undecodable(String),
-    #[error("it is of another name ({0})")]
+    #[error("the record belongs to another name ({0})")]
     WrongName(Name),
     #[error("its publisher may not publish it")]
     WrongPublisher,

@@ -27,7 +27,9 @@ async fn one_owner_at_a_time(bench: &Bench<'_>) -> Checked {
     let claims = sessions.into_iter().zip(claims.into_iter().collect::<Checked<Vec<_>>>()?);
     let winners: Vec<_> = claims.filter_map(|(by, held)| Some((by, held?))).collect();
     let [(first, old)] = winners[..] else {
-        return Err(Violation(format!("one of several claims succeeds: found {winners:?}")));
+        return Err(Violation(format!(
+            "exactly one of several claims must succeed: found {winners:?}"
+        )));
     };
     expect("a repeated claim yields its epoch", bench.claim(first, "t", None).await?, Some(old))?;
     expect(
@@ -40,7 +42,7 @@ async fn one_owner_at_a_time(bench: &Bench<'_>) -> Checked {
     let Answer::HoldsFrom(epoch, state) =
         bench.write("z", "t", bench.claiming(Some(first))).await?
     else {
-        return Err(Violation("a claim over the owner succeeds: it has not".into()));
+        return Err(Violation("a claim over the owner must succeed, but was refused".into()));
     };
     expect("a claim gets the newest checkpoint", state, Some(checkpoint(5)))?;
     expect("epochs rise", epoch > old.epoch, true)?;

@@ -112,7 +112,7 @@ impl TaskLoop {
         if timeout(self.manners.closure_grace, self.cx.join()).await.is_err() {
             tracing::error!(
                 target: "handover::task",
-                "the task cannot be stopped: a closure does not return",
+                "the task cannot be stopped: a closure has not returned",
             );
             let unstoppable =
                 Event::Unstoppable { name: self.spec.name.clone(), epoch: self.line.lease().epoch };
@@ -141,7 +141,7 @@ impl TaskLoop {
             }
         };
         if !has_returned {
-            tracing::warn!(target: "handover::task", "the run did not return when it moved");
+            tracing::warn!(target: "handover::task", "`Run::run` did not return when the task was handed over");
         }
     }
 }

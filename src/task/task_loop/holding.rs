@@ -58,14 +58,14 @@ impl TaskLoop {
                     let waited = heard_since.map(|since| self.wires.now().since(since));
                     over = (waited > Some(hold.arrival.settles_in)).then(|| by.clone());
                     if owner.replace(by.clone()).as_ref() != Some(&by) {
-                        tracing::info!(target: "handover::store", "stands by: {} holds the task", one_line(&by));
+                        tracing::info!(target: "handover::store", "on standby: {} holds the task", one_line(&by));
                         self.show(Some(Held::Owner(by.into())));
                     }
                 }
                 Answer::Paused => {
                     tracing::warn!(
                         target: "handover::store",
-                        "the task is paused, by an order or since {MAX_DEATHS} processes in a row died with it: `resume` has it go on"
+                        "the task is paused in the store, either by a command or because {MAX_DEATHS} processes in a row died while running it: use `resume` to continue"
                     );
                     self.want(Want::Pause).await;
                 }
@@ -78,7 +78,7 @@ impl TaskLoop {
                     return Err(Unclaimed::Ended(Outcome::Failed(error)));
                 }
                 Answer::OtherRun | Answer::Run(..) | Answer::Busy => {
-                    let why = "the store has another run of this name: get the task by its name";
+                    let why = "the store has a different run under this name: get a new handle by the task's name";
                     return Err(Unclaimed::Ended(Outcome::Failed(why.to_owned())));
                 }
             }

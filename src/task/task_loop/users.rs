@@ -60,6 +60,6 @@ impl<T> Drop for Contained<'_, T> {
 pub(super) fn discard<T>(users: T) {
     if let Err(panic) = catch_unwind(AssertUnwindSafe(|| drop(users))) {
         let error = Error::panicked("dropping a task's code", &*panic);
-        tracing::warn!(target: "handover::task", error = one_line(&error), "the task goes on without it");
+        tracing::warn!(target: "handover::task", error = one_line(&error), "a destructor in the task's code panicked: the panic is ignored");
     }
 }

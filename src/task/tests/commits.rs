@@ -463,7 +463,7 @@ async fn a_newer_and_a_too_old_state_are_refused_with_the_versions_read() {
     world.resume(2, header, state);
     assert_eq!(
         unreadable(&mut world).await,
-        "its state is of version 4, this build reads 1 to 3: start a node whose build reads it"
+        "the task's state has version 4, but this build reads 1 to 3: start a node whose build reads that version"
     );
     let (header, state) = written_by::<1, 1>().await;
     let mut world = World::new(Versioned::<2, 3>);

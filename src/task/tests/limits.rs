@@ -123,7 +123,7 @@ async fn a_state_that_reaches_half_of_its_limit_is_told_once_before_the_task_is_
     world.start("a");
     let text = notice(&mut world).await;
     assert!(
-        text.contains("more than half of the 1000000") && text.contains("kind script"),
+        text.contains("more than half of the limit of 1000000") && text.contains("kind script"),
         "{text}"
     );
     loop {

@@ -194,9 +194,9 @@ fn states_of_released_builds_can_be_checked_in_a_tasks_own_tests() {
 
     for (files, why) in [
         (vec![], "no states"),
-        (vec![("tens", one.clone())], "begin with the version"),
+        (vec![("tens", one.clone())], "begin with the state's version"),
         (vec![("1.tens", three.clone())], "does not fit"),
-        (vec![("4", three)], "of version 4"),
+        (vec![("4", three)], "has version 4"),
         (vec![("3", encode(&Tens { tens: 4 }).unwrap())], "would drop `tens`"),
     ] {
         let error = resumable(&growing, &files).unwrap_err();
