@@ -115,7 +115,7 @@ function unlock(event) {
   event.preventDefault();
   const token = document.getElementById('token').value.trim();
   // A header cannot carry other characters.
-  if (!/^[ -~]+$/.test(token)) return lock('A token consists of letters, digits and punctuation of ASCII.');
+  if (!/^[ -~]+$/.test(token)) return lock('A token consists of ASCII letters, digits and punctuation.');
   setToken(token);
   locked = null;
   render();
@@ -127,7 +127,7 @@ function tokenForm({ complaint }) {
   // The field has no name, so that no submission could ever put it into a URL.
   return h('form.card.token', { onsubmit: unlock },
     title('Enter a token'),
-    h('p.quiet', { id: 'token-hint' }, 'The read token shows the cluster; the change token also gives orders. This tab keeps it until it is closed.'),
+    h('p.quiet', { id: 'token-hint' }, 'The read token shows the cluster; the change token also allows commands. The browser keeps the token until you close this tab.'),
     h('label', 'Token', h('input', {
       id: 'token', type: 'password', required: '', autocomplete: 'current-password',
       'aria-invalid': complaint && 'true', 'aria-describedby': complaint ? 'token-complaint' : 'token-hint',
@@ -140,14 +140,14 @@ function staleNotice() {
   const who = seen.overview ? h('bdi', seen.overview.seen_by) : 'The node';
   return h('p.stale', { id: 'stale' },
     h('strong', stale.status ? capital(stale.message) : [who, ' does not answer.']),
-    route.data && [' The page shows how things stood at ', clock(route.loadedAt), ' UTC.'],
-    ' It keeps trying; any other node can answer too.');
+    route.data && [' The page shows the state at ', clock(route.loadedAt), ' UTC.'],
+    ' The page keeps retrying; any other node can answer too.');
 }
 
 function bar(held) {
   const link = (path, text) => h('a', { href: href(path), 'aria-current': route.path === path && 'page' }, text);
   const [tone, text] = stale ? ['bad', 'Out of date']
-    : held ? ['warn', 'Selected text stands still']
+    : held ? ['warn', 'Paused for selected text']
     : live.streaming ? ['good', 'Live'] : ['over', 'Every 2 s'];
   return h('div.bar',
     h('p.brand', h('bdi', seen.overview?.cluster ?? 'handover')),
@@ -155,7 +155,7 @@ function bar(held) {
       h('nav', { 'aria-label': 'Views' }, link('', 'Overview'), link('tasks', 'Tasks'), link('history', 'History')),
       h('p.connection',
         (seen.overview || stale) && h('span.state', { key: 'state', id: 'connection', class: tone }, text),
-        hasToken() && h('button.plain', { type: 'button', onclick: () => lock() }, rights?.change === false ? 'Read only: change token' : 'Forget token')),
+        hasToken() && h('button.plain', { type: 'button', onclick: () => lock() }, rights?.change === false ? 'Read only: switch token' : 'Forget token')),
     ]);
 }
 

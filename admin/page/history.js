@@ -10,7 +10,7 @@ const MOST = 10000;
 /** The kind of an entry, such as "moved". A kind without facts is a string in JSON. */
 export const kindOf = ({ what }) => (typeof what === 'string' ? what : Object.keys(what)[0]);
 
-const LABELS = { moves: 'moved', ordered: 'order' };
+const LABELS = { moves: 'moved', ordered: 'command' };
 
 function label(entry) {
   const kind = kindOf(entry);
@@ -37,7 +37,7 @@ export function entries({ entries, total, complete_since_unix_ms: since, seen_by
   return [
     rows.length ? table('History', COLUMNS, rows) : h('p.card.empty', none),
     h('p.more', rows.length < total && `The newest ${number(rows.length)} of ${number(total)} entries. `,
-      'As ', h('bdi', seen_by), ' has it; complete since ', clock(since), ' UTC.'),
+      'As ', h('bdi', seen_by), ' sees it; complete since ', clock(since), ' UTC.'),
   ];
 }
 
@@ -54,8 +54,8 @@ export const history = {
     return [
       title('History'),
       filters(page,
-        textField(query, 'task', 'Task, its whole name'),
-        choice(query, 'since', 'Reaching back', SPANS),
+        textField(query, 'task', 'Full task name'),
+        choice(query, 'since', 'Period', SPANS),
         nodeChoice(page),
         checkbox(query, 'conflicts', 'Only conflicts')),
       !data ? page.instead : [

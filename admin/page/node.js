@@ -30,11 +30,11 @@ function dryRun(check) {
   return facts([
     ['Its tasks would go to', few(check.takers, ({ node, tasks }) => [nodeLink(node), ` (${number(tasks)})`]) ||
       (check.tasks ? 'no node' : 'it holds none')],
-    ['Without a taker', few(stranded, ({ task }) => taskLink(task))],
+    ['Tasks that no node can take', few(stranded, ({ task }) => taskLink(task))],
     ['Held only here', few(check.only_here, taskLink) || 'nothing'],
     [`Steps over ${duration(check.budget_ms)}`,
       few(check.long_steps, ({ task, step_ms }) => [taskLink(task), ` (${duration(step_ms)})`]) || 'none'],
-    ['Votes', votes && `${votes.staying} would stay, ${votes.needed} needed`],
+    ['Votes', votes && `${votes.staying} would remain, ${votes.needed} needed`],
   ]);
 }
 
@@ -59,8 +59,8 @@ async function drain({ node }, servesPage) {
     const sure = await ask({
       question: ['Drain ', h('bdi', node), '?'],
       text: [
-        h('p', 'It hands over its tasks, as on SIGTERM, and its process normally exits. A drain cannot be called off.'),
-        servesPage && h('p', h('strong', 'This node serves the page. '), 'Open it on another node to see the end of the drain.'),
+        h('p', 'The node hands over its tasks, as on SIGTERM, and its process normally exits. A drain cannot be cancelled.'),
+        servesPage && h('p', h('strong', 'This node serves the page. '), 'Open the page on another node to see the end of the drain.'),
         h('div.card', obstacles(check) || state(check.verdict, `Can it be stopped? ${capital(check.text)}`)),
       ],
       no: 'Keep it running',
@@ -77,16 +77,16 @@ async function drain({ node }, servesPage) {
 
 async function order(verb, node) {
   await post(`node/${verb}`, { node });
-  return `The order to ${verb} is given.`;
+  return `The ${verb} command was sent.`;
 }
 
 function buttons(info, servesPage) {
   const { node } = info;
-  const out = (info.gone && 'It is gone.') || (!['joining', 'up', 'cordoned'].includes(info.state) && `It is ${info.state}.`);
+  const out = (info.gone && 'The node is down or unreachable.') || (!['joining', 'up', 'cordoned'].includes(info.state) && `The node is ${info.state}.`);
   const cordoned = info.state === 'cordoned';
   return [
-    { label: 'Cordon', run: () => order('cordon', node), unless: out || (cordoned && 'It is cordoned.') },
-    { label: 'Uncordon', run: () => order('uncordon', node), unless: out || (!cordoned && 'It is not cordoned.') },
+    { label: 'Cordon', run: () => order('cordon', node), unless: out || (cordoned && 'The node is already cordoned.') },
+    { label: 'Uncordon', run: () => order('uncordon', node), unless: out || (!cordoned && 'The node is not cordoned.') },
     { label: 'Drain…', run: () => drain(info, servesPage), unless: out, danger: true },
   ];
 }
@@ -102,7 +102,7 @@ function drainSection(progress, end) {
     const { moved, parked, cut, left, elapsed_ms } = end.what.drained;
     return section('drain', 'Last drain', h('div.card',
       h('p.why', state(parked + cut + left ? 'wait' : 'yes', [`Drained in ${duration(elapsed_ms)}, at `, clock(end.at_unix_ms), ' UTC'])),
-      facts([['Handed over', count(moved, 'task')], ['Parked', parked], ['Steps cut off', cut], ['Left behind', left]])));
+      facts([['Handed over', count(moved, 'task')], ['Parked', parked], ['Steps interrupted', cut], ['Left behind', left]])));
   }
   if (!progress) return null;
   const { done, total, elapsed_ms, budget_ms, over } = progress;
@@ -144,8 +144,8 @@ function body(page, id) {
     info && section('facts', 'Facts', factsOf(info)),
     tasks.total > 0 && section('tasks', 'Tasks', taskTable(page, 'Tasks', tasks.tasks),
       tasks.total > TASKS && h('p.more', h('a', { href: href('tasks', { node: id }) }, `All ${count(tasks.total, 'task')}`))),
-    section('history', 'History', entries({ ...history, entries: history.entries.slice(0, ENTRIES) }, 'Nothing is recorded for it.'),
-      history.total > ENTRIES && h('p.more', h('a', { href: href('history', { node: id }) }, 'Its whole history'))),
+    section('history', 'History', entries({ ...history, entries: history.entries.slice(0, ENTRIES) }, 'Nothing is recorded for this node.'),
+      history.total > ENTRIES && h('p.more', h('a', { href: href('history', { node: id }) }, 'Full history of this node'))),
   ];
 }
 

@@ -2,7 +2,7 @@
 
 import { h, patch, say } from './dom.js';
 
-const READ_ONLY = 'This token may only read. Enter the change token to give orders.';
+const READ_ONLY = 'This token is read-only. Enter the change token to send commands.';
 const OUTCOME_MS = 20000;
 
 /**
@@ -24,7 +24,7 @@ export function orders(page, buttons) {
     try {
       tell(await run(tell));
     } catch (error) {
-      const unsure = error.word === 'no_answer' ? ' The order may have arrived nevertheless.' : '';
+      const unsure = error.word === 'no_answer' ? ' The command may still have been carried out.' : '';
       tell(`${label.replace('…', '')}: ${error.message}${unsure}`, true);
     } finally {
       memory.ordering = false;
@@ -42,7 +42,7 @@ export function orders(page, buttons) {
   // A refusal stays until the next order. Other outcomes would come to contradict the task's state.
   const lasts = memory.ordering || memory.outcome?.failed || Date.now() - memory.outcome?.at < OUTCOME_MS;
   const outcome = forbidden ? { text: forbidden } : lasts && memory.outcome;
-  return h('div.orders', { role: 'group', 'aria-label': 'Orders' }, buttons.map(button),
+  return h('div.orders', { role: 'group', 'aria-label': 'Commands' }, buttons.map(button),
     outcome && h('p.outcome', { key: 'outcome', class: outcome.failed && 'failed' }, outcome.text));
 }
 

@@ -48,10 +48,10 @@ export function state(word, text = word) {
 
 const UNANSWERED = {
   old_release: 'runs a release of handover that cannot answer',
-  gone: 'is gone or silent',
+  gone: 'is down or unreachable',
   no_link: 'cannot be reached over TCP',
   timed_out: 'did not answer in time',
-  moved: 'has just passed the task on',
+  moved: 'has just handed the task over',
 };
 
 /** Marks a task or a node that is only known from gossip. */

@@ -11,20 +11,20 @@ const ENDED = ['finished', 'failed', 'cancelled', 'superseded'];
 const HALTED = ['paused', 'parked', 'quarantined'];
 const CHILDREN = 25;
 const CAUSES = {
-  start: 'started afresh',
+  start: 'started from the beginning',
   drain: 'handed over in a drain',
   moved: 'handed over',
   rollback: 'handed over in a rollback',
   crash: 'taken over after a crash',
-  released: 'taken after its release',
+  released: 'taken over after its release',
   boot: 'resumed from disk',
-  unparked: 'taken out of parking',
+  unparked: 'resumed after being parked',
 };
 
 async function cancel({ name }) {
   const sure = await ask({
     question: ['Cancel ', h('bdi', name), '?'],
-    text: h('p', 'Its run ends and cannot be resumed; its children are cancelled too, unless they are detached. To stop it for a while, pause it instead.'),
+    text: h('p', 'The run ends and cannot be resumed. Its children are cancelled too, unless they are detached. To stop the task temporarily, pause it instead.'),
     no: 'Keep it',
     yes: 'Cancel the task',
     danger: true,
@@ -38,30 +38,30 @@ async function move({ name, node: from }, tell) {
   if (!others.length) return 'No other node is up and takes tasks.';
   const answer = await ask({
     question: ['Move ', h('bdi', name)],
-    text: h('p', 'It ends its step on ', h('bdi', from), ' and goes on with its state on the other node.'),
+    text: h('p', 'The task finishes its step on ', h('bdi', from), ' and continues with its state on the other node.'),
     fields: h('label', 'To', h('select', { name: 'to' },
       others.map(({ node, tasks }) => h('option', { value: node }, `${node} (${count(tasks, 'task')})`)))),
     no: 'Leave it',
     yes: 'Move the task',
   });
   if (!answer) return null;
-  tell(`Moving it to ${answer.to}…`);
+  tell(`Moving the task to ${answer.to}…`);
   const moved = await post('task/move', { name, to: answer.to });
-  return `It has moved to ${moved.node}.`;
+  return `The task has moved to ${moved.node}.`;
 }
 
 async function order(verb, name) {
   await post(`task/${verb}`, { name });
-  return `The order to ${verb} is given.`;
+  return `The ${verb} command was sent.`;
 }
 
 function buttons(task) {
   const { name } = task;
-  const ended = ENDED.includes(task.state) && 'Its run has ended.';
+  const ended = ENDED.includes(task.state) && 'The run has ended.';
   const halted = HALTED.includes(task.state) || task.why.reason === 'pausing';
   return [
-    { label: 'Pause', run: () => order('pause', name), unless: ended || (task.state === 'paused' && 'It is paused.') },
-    { label: 'Resume', run: () => order('resume', name), unless: ended || (!halted && 'It is not paused, parked or quarantined.') },
+    { label: 'Pause', run: () => order('pause', name), unless: ended || (task.state === 'paused' && 'The task is already paused.') },
+    { label: 'Resume', run: () => order('resume', name), unless: ended || (!halted && 'The task is not paused, parked or quarantined.') },
     { label: 'Retry', run: () => order('retry', name), unless: task.state !== 'failed' && 'Only a run that has failed can be retried.' },
     { label: 'Move…', run: (tell) => move(task, tell), unless: ended },
     { label: 'Cancel…', run: () => cancel(task), unless: ended, danger: true },
@@ -147,7 +147,7 @@ export const task = {
         data.task.unknown ? h('p.card.empty', capital(data.task.unknown)) : present(page, data.task),
         h('div.beside', !data.task.unknown && section('facts', 'Facts', factsOf(data.task)), route(data.history)),
         childrenOf(page, name, data.children),
-        section('history', 'History', entries(data.history, 'No move, failure or order is recorded for it.', true)),
+        section('history', 'History', entries(data.history, 'No move, failure or command is recorded for this task.', true)),
       ],
     ];
   },

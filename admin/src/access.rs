@@ -95,21 +95,23 @@ fn from_loopback(request: &Request) -> Result<(), ApiError> {
     };
     let cause = match request.extensions().get::<ConnectInfo<SocketAddr>>() {
         None => {
-            "it cannot tell where this request comes from: serve it with `into_make_service_with_connect_info::<SocketAddr>()`, or"
+            "the source address of this request is unknown: serve the router with \
+             `into_make_service_with_connect_info::<SocketAddr>()`, or"
         }
         Some(ConnectInfo(from)) if !is_loopback(from.ip()) => {
-            "this request comes from another host: ask on the node's own, or"
+            "this request comes from another host: send it from the node's own host, or"
         }
         _ if FORWARDED.iter().any(|name| request.headers().contains_key(*name)) => {
-            "a proxy has forwarded this request: ask directly, or"
+            "a proxy has forwarded this request: connect directly, or"
         }
         _ if !authority(request).is_some_and(names_loopback) => {
-            "this request names another host: ask for localhost or 127.0.0.1, or"
+            "this request names another host: use localhost or 127.0.0.1, or"
         }
         _ => return Ok(()),
     };
     let message = format!(
-        "without a token the router answers on loopback only, and {cause} give it tokens (`Admin::read_token`, `Admin::change_token`)"
+        "without a token the router answers on loopback only, and {cause} configure tokens \
+         (`Admin::read_token`, `Admin::change_token`)"
     );
     Err(ApiError::new(StatusCode::FORBIDDEN, "not_loopback", message))
 }
@@ -131,12 +133,12 @@ fn admit(shared: &Shared, request: &Request) -> Result<Right, ApiError> {
     let refuse = |word, message| Err(ApiError::new(StatusCode::FORBIDDEN, word, message));
     match matches!(*request.method(), Method::GET | Method::HEAD) {
         false if right == Right::Read => {
-            refuse("read_only", "this token may only read: use the change token")
+            refuse("read_only", "this token is read-only: use the change token")
         }
         // A browser adds no token by itself, so only a router without one is open to other pages.
         false if shared.tokens.change.is_none() && is_cross_origin(request) => refuse(
             "cross_origin",
-            "a page from elsewhere may change nothing: use this node's own page",
+            "a cross-origin request may not make changes: use this node's own page",
         ),
         _ => Ok(right),
     }

@@ -144,12 +144,12 @@ async fn order_task(
         ("move", Some(to)) => task.move_to(to.as_str()).await?,
         ("pause" | "resume" | "cancel" | "retry" | "move", _) => {
             return Err(ApiError::bad_request(
-                "`to` names the node of a move, and belongs to no other order",
+                "`to` is required for a move, and not allowed for other commands",
             ));
         }
         _ => return Err(not_found()),
     }
-    tracing::info!(target: "handover::admin", name = %asked.name, order, "an order was given");
+    tracing::info!(target: "handover::admin", name = %asked.name, order, "sent a command");
     Ok(Json(task.info().await?))
 }
 

@@ -12,12 +12,13 @@ use serde_json::json;
 pub enum SetupError {
     /// The token with this right could be guessed, or cannot be sent.
     #[error(
-        "the {0} token must have at least 16 visible ASCII characters and no others: make one with `handover keygen`"
+        "the {0} token must have at least 16 visible ASCII characters and no others: generate one \
+         with `handover keygen`"
     )]
     Token(&'static str),
     /// The read token would have the right to change.
     #[error(
-        "the read token and the change token are the same: make another with `handover keygen`"
+        "the read token and the change token are the same: generate another with `handover keygen`"
     )]
     SameTokens,
     /// The router cannot be mounted there.
@@ -68,7 +69,7 @@ impl From<NodeClosed> for ApiError {
         Self::new(
             StatusCode::SERVICE_UNAVAILABLE,
             "unavailable",
-            "this node has ended: ask another one",
+            "this node has shut down: ask another node",
         )
     }
 }
@@ -92,13 +93,13 @@ impl From<HandleError> for ApiError {
             HandleError::NotReady => Self::new(
                 StatusCode::SERVICE_UNAVAILABLE,
                 "not_ready",
-                "this node is joining, draining or cut off: give the order through another one",
+                "this node is joining, draining or isolated: send the command through another node",
             ),
             HandleError::Ended => {
-                refused("the task has ended already; only one that has failed can be retried")
+                refused("the task has ended already; only a failed task can be retried")
             }
             HandleError::Cancelled => {
-                refused("the task has been cancelled, which nothing takes back")
+                refused("the task has been cancelled, which cannot be undone")
             }
             other => refused(&other.to_string()),
         }

@@ -78,7 +78,7 @@ impl Hub {
         });
         if sender.receiver_count() >= MAX_STREAMS {
             return Err(ApiError::busy(format!(
-                "{MAX_STREAMS} streams are open on this node: close some, or ask another"
+                "{MAX_STREAMS} streams are open on this node: close some, or use another node"
             )));
         }
         Ok(sender.subscribe())

@@ -54,7 +54,9 @@ impl Default for Load {
 }
 
 fn busy() -> ApiError {
-    ApiError::busy("this node is asked too much at once: try again in a second, or ask another one")
+    ApiError::busy(
+        "this node has too many concurrent requests: try again in a second, or ask another node",
+    )
 }
 
 impl Load {

@@ -21,18 +21,18 @@ pub(crate) fn routes() -> Router<Arc<Shared>> {
 /// Asks no peer: a platform that restarted nodes for the network's faults would turn a cut into an outage.
 async fn live(State(shared): State<Arc<Shared>>) -> (StatusCode, &'static str) {
     let Ok(node) = shared.node() else {
-        return (StatusCode::SERVICE_UNAVAILABLE, "the node has ended\n");
+        return (StatusCode::SERVICE_UNAVAILABLE, "the node has shut down\n");
     };
     match timeout(PATIENCE, node.ping()).await {
         Ok(Ok(())) => (StatusCode::OK, "live\n"),
-        Ok(Err(_)) => (StatusCode::SERVICE_UNAVAILABLE, "the node has ended\n"),
-        Err(_) => (StatusCode::SERVICE_UNAVAILABLE, "the node's own thread does not answer\n"),
+        Ok(Err(_)) => (StatusCode::SERVICE_UNAVAILABLE, "the node has shut down\n"),
+        Err(_) => (StatusCode::SERVICE_UNAVAILABLE, "the node's control loop does not answer\n"),
     }
 }
 
 async fn ready(State(shared): State<Arc<Shared>>) -> (StatusCode, &'static str) {
     match shared.node().is_ok_and(|node| node.is_ready()) {
         true => (StatusCode::OK, "ready\n"),
-        false => (StatusCode::SERVICE_UNAVAILABLE, "not ready: `handover status` tells why\n"),
+        false => (StatusCode::SERVICE_UNAVAILABLE, "not ready: `handover status` shows why\n"),
     }
 }

@@ -22,7 +22,7 @@ pub(crate) type Render = Arc<dyn Fn() -> String + Send + Sync>;
 /// The process has a recorder of metrics already.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "this process records its metrics already: pass that recorder's `render` to `Admin::metrics`"
+    "this process already has a metrics recorder: pass that recorder's `render` to `Admin::metrics`"
 )]
 #[non_exhaustive]
 pub struct RecorderInstalled;
@@ -71,7 +71,7 @@ fn gauges(overview: &Overview) -> String {
     let all = [
         (
             "needs_you",
-            "Tasks and other troubles that need a person",
+            "Tasks and other problems that need an operator",
             plain(overview.needs_you as u64),
         ),
         (

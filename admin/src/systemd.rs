@@ -123,7 +123,8 @@ impl Notifier {
                 match self.send(&now.message(&told)) {
                     Ok(()) => told = now,
                     Err(error) if !std::mem::replace(&mut has_warned, true) => {
-                        tracing::warn!(target: "handover::admin", %error, "systemd takes no message at NOTIFY_SOCKET; trying on");
+                        tracing::warn!(target: "handover::admin", %error, "could not send to \
+                         systemd at NOTIFY_SOCKET; retrying");
                     }
                     Err(_) => {}
                 }
@@ -209,13 +210,13 @@ fn status(node: &Node, may_next_start: bool) -> String {
     let state = match node.state() {
         NodeState::Joining if peers == 0 => return "waiting for another node to answer".into(),
         NodeState::Joining => "joining: waiting for the others",
-        NodeState::Fencing | NodeState::Fenced => "not heard by enough nodes: tasks are stopped",
+        NodeState::Fencing | NodeState::Fenced => "too few nodes are reachable: tasks are stopped",
         _ if !node.is_ready() => "not ready",
         _ if !may_next_start => "waiting until it may vote",
         NodeState::Cordoned => "cordoned",
         _ => "up",
     };
-    format!("{state}; hears {peers} other {}", if peers == 1 { "node" } else { "nodes" })
+    format!("{state}; reaches {peers} other {}", if peers == 1 { "node" } else { "nodes" })
 }
 
 fn address(socket: &OsStr) -> Option<SocketAddr> {

@@ -124,7 +124,7 @@ async fn a_drain_is_counted_and_only_tasks_that_move_earn_time() {
     timeout(PATIENCE, slow.begun.acquire_many(3)).await.unwrap().unwrap().forget();
     let new = builder("new").seeds(old.address()).start().await.unwrap();
     old.wait_for(2).await.unwrap();
-    systemd.until("STATUS=up; hears 1 other node").await;
+    systemd.until("STATUS=up; reaches 1 other node").await;
 
     let draining = old.clone();
     let drain = tokio::spawn(async move { draining.drain().await });
@@ -163,7 +163,7 @@ async fn a_voter_says_what_it_waits_for_and_feeds_the_watchdog_without_any_peer(
     let joined = systemd.until("READY=1").await;
     assert!(a.may_next_start());
     assert!(
-        count(&joined, "STATUS=waiting until it may vote; hears 1 other node") > 0,
+        count(&joined, "STATUS=waiting until it may vote; reaches 1 other node") > 0,
         "{joined:?}"
     );
 }

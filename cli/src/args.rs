@@ -12,36 +12,36 @@ use crate::text::parse_duration;
 const AFTER: &str = "\
 Examples:
   handover status                    Is anything wrong?
-  handover why import/8812           Why does this task stand still?
-  handover tasks import/ --failing   Which imports fail?
+  handover why import/8812           Why is this task stalled?
+  handover tasks import/ --failing   Which imports are failing?
   handover can-stop shop-3           May this node be stopped now?
   handover twice --since 1d          Was anything run twice?
   handover help COMMAND              All options of a command, with examples
 
 Environment:
-  HANDOVER_URL     As --url: the router's address, with its mount path if it has
-                   one. Several, with commas between them, are tried in turn; an
-                   order that may have arrived at one is never sent to another
-  HANDOVER_TOKEN   The router's read token, or its change token for orders
-  NO_COLOR         No colours, also on a terminal
+  HANDOVER_URL     Same as --url: the admin router's address, with its mount
+                   path. Addresses in a comma-separated list are tried in turn.
+                   A command that may have reached one is never sent to another
+  HANDOVER_TOKEN   The router's read token, or its change token to make changes
+  NO_COLOR         No colours, even on a terminal
   COLUMNS          The width to wrap at
   HTTPS_PROXY, HTTP_PROXY, ALL_PROXY, NO_PROXY   Never used for loopback
 
 Exit codes:
   0   Done, or yes
-  1   The order was refused, or another error
+  1   The command was refused, or another error occurred
   2   The command line or the environment is wrong
-  3   A person should look: --check has found something, a drain has left
+  3   An operator should act: --check found a problem, a drain left
       tasks behind, or a data directory is damaged
   4   No such task or node
-  5   The outcome is not known: the order may have been carried out
+  5   The outcome is unknown: the command may have been carried out
   69  No handover admin answers
   75  Not now: the node should not be stopped
-  77  The token is missing, wrong, or may only read
+  77  The token is missing, wrong, or read-only
   78  A node would refuse this configuration
-With several names, the code is that of the first one that fails.";
+With several names, the first name that fails determines the exit code.";
 
-/// See and steer a handover cluster. Any node answers for all.
+/// Inspect and control a handover cluster. Any node answers for the whole cluster.
 #[derive(Debug, Parser)]
 #[command(name = "handover", version, after_help = AFTER, arg_required_else_help = true)]
 pub(crate) struct Args {
@@ -52,7 +52,7 @@ pub(crate) struct Args {
 }
 
 #[derive(Debug, clap::Args)]
-#[command(next_help_heading = "Options of every command")]
+#[command(next_help_heading = "Options for every command")]
 pub(crate) struct Common {
     /// The router's address [default: 127.0.0.1:7070]
     #[arg(long, global = true, value_hint = ValueHint::Url)]
@@ -60,35 +60,35 @@ pub(crate) struct Common {
     /// The file with the token [default: HANDOVER_TOKEN]
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) token_file: Option<PathBuf>,
-    /// The wait for an answer [default: 10s; orders 40s]
+    /// How long to wait for an answer [default: 10s; 40s for changes]
     #[arg(long, global = true, value_name = "DURATION", value_parser = positive)]
     pub(crate) timeout: Option<Duration>,
-    /// Print JSON, one value a line; errors too
+    /// Print results and errors as JSON, one value per line
     #[arg(long, global = true)]
     pub(crate) json: bool,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Show whether anything is wrong, and then the nodes
+    /// Show the cluster's problems and its nodes
     #[command(after_help = "Examples:
   handover status --watch
-  handover status --check >/dev/null || page-somebody")]
+  handover status --check >/dev/null || page-operator")]
     Status {
-        /// Exit with 3 if anything needs a person
+        /// Exit with 3 if anything needs an operator
         #[arg(long, conflicts_with = "watch")]
         check: bool,
         #[command(flatten)]
         watch: Watch,
     },
-    /// Say in one sentence why a task stands still, and the next step
+    /// Explain what a task is doing or waiting for, and what to do next
     #[command(after_help = "Example:\n  handover why import/8812")]
     Why {
         /// The task
         #[arg(value_parser = name)]
         name: Name,
     },
-    /// Show all that is known of a task, with its history
+    /// Show a task's details and history
     #[command(after_help = "Example:\n  handover show import/8812")]
     Show {
         /// The task
@@ -97,7 +97,7 @@ pub(crate) enum Command {
     },
     /// List tasks
     #[command(after_help = "\
-A state with a ? is the last that was heard: the task's node has not answered.
+A ? marks the last known state of a task whose node has not answered.
 
 Examples:
   handover tasks import/ --failing
@@ -106,49 +106,49 @@ Examples:
     Tasks(Tasks),
     /// Ask whether a node may be stopped now: exit 0 for yes, else 75
     #[command(after_help = "\
-The cluster remembers a yes for a minute, and tells no other node yes meanwhile.
-That needs the change token; --peek does not.
+A yes reserves the next stop for this node for one minute; other nodes must wait.
+The reservation needs the change token. With --peek, the read token is enough.
 
 Examples:
   handover can-stop shop-3 --peek -v
   handover can-stop shop-3 --wait 5m && systemctl restart shop")]
     CanStop(CanStop),
-    /// Have a node hand its tasks over, as on SIGTERM
+    /// Make a node hand its tasks over, as on SIGTERM
     #[command(after_help = "\
 The node's process normally exits afterwards. The command asks can-stop first,
 and exits with 75 unless the answer is yes. With --watch it exits with 0 after a
 clean drain, 3 if tasks were parked or left behind or the node died, and 5 if the
-end could not be seen: name another node in --url too, for this one stops answering.
+result is unknown. Add another node to --url, because the drained node exits.
 
 Example:
   handover drain shop-3 --watch --url shop-3:7070,shop-4:7070")]
     Drain(Drain),
-    /// Have a node take no more tasks until it restarts; it keeps those it has
+    /// Stop placing tasks on a node until it restarts; its current tasks stay
     #[command(after_help = "Example:\n  handover cordon shop-3")]
     Cordon {
         /// The node
         #[arg(value_parser = node)]
         node: NodeId,
     },
-    /// Have a cordoned node take tasks again
+    /// Let a cordoned node accept tasks again
     #[command(after_help = "Example:\n  handover uncordon shop-3")]
     Uncordon {
         /// The node
         #[arg(value_parser = node)]
         node: NodeId,
     },
-    /// Say whether any task ran on two nodes at once
+    /// Report whether any task ran on two nodes at once
     #[command(after_help = "Example:\n  handover twice --since 1d --check")]
     Twice {
-        /// How far back, such as 90s, 1h or 2d
+        /// How far back to look, such as 90s, 1h or 2d
         #[arg(long, default_value = "1h", value_name = "DURATION", value_parser = positive)]
         since: Duration,
         /// Exit with 3 if a task ran twice
         #[arg(long)]
         check: bool,
     },
-    /// List moves, crashes, drains, conflicts and orders
-    #[command(after_help = "Moves are summed up for each node, unless --task names a task.
+    /// List moves, crashes, drains, conflicts and commands
+    #[command(after_help = "Moves are summarized for each node, unless --task names a task.
 
 Examples:
   handover history --since 2d --node shop-3
@@ -156,19 +156,19 @@ Examples:
     History(History),
     /// Print events as they happen, until interrupted
     #[command(after_help = "\
-When its node stops, the command connects again, to the next --url if there is
-one. It gives up after a minute without any, or after --timeout.
+When the node stops, the command reconnects, to the next --url if there is one.
+The command exits if no node answers for a minute, or for --timeout.
 
 Example:
   handover events --json | jq 'select(.event == \"happening\")'")]
     Events,
-    /// Stop tasks after their present step, and keep their state
+    /// Stop tasks after their current step, and keep their state
     #[command(after_help = "Example:\n  handover pause import/8812 import/8813")]
     Pause(Names),
-    /// Let paused, parked or quarantined tasks go on
+    /// Resume paused, parked or quarantined tasks
     #[command(after_help = "\
-A task that is parked because its state is lost goes on without that state:
-read `handover why` first.
+A task that is parked because its state is lost resumes without that state.
+Run `handover why` first.
 
 Examples:
   handover resume import/8812
@@ -181,10 +181,10 @@ Examples:
         #[arg(long, conflicts_with = "names")]
         all_parked: bool,
     },
-    /// End tasks for good
+    /// Cancel tasks permanently
     #[command(after_help = "Example:\n  handover cancel import/8812")]
     Cancel(Names),
-    /// Try failed tasks again, from their last state
+    /// Retry failed tasks from their last state
     #[command(after_help = "Example:\n  handover retry import/8812")]
     Retry(Names),
     /// Hand tasks over to another node
@@ -192,15 +192,15 @@ Examples:
     Move {
         #[command(flatten)]
         names: Names,
-        /// The node that is to run them
+        /// The destination node
         #[arg(long, value_name = "NODE", value_parser = node)]
         to: NodeId,
     },
-    /// Say what a configuration promises, or why it is refused
+    /// Explain what a configuration guarantees, or why it is refused
     #[command(after_help = "\
-With any setting, or without --url and HANDOVER_URL, no node is asked; settings
-that are left out have the library's defaults. Otherwise the node that answers
-explains its own configuration.
+With --url or HANDOVER_URL and no settings, the command explains the
+configuration of the node that answers. Otherwise the command contacts no node,
+and uses the library's defaults for the settings that you omit.
 
 Examples:
   handover explain --mode quorum --voters a,b,c --data-dir /var/lib/shop
@@ -209,7 +209,7 @@ Examples:
     Explain(Settings),
     /// Read the data directory of a stopped node; changes nothing
     #[command(after_help = "\
-The command needs no cluster, and no right to write. It exits with 3 if it finds
+The command needs no cluster, and no write permission. It exits with 3 if it finds
 damage.
 
 Example:
@@ -219,7 +219,7 @@ Example:
         #[arg(value_hint = ValueHint::DirPath)]
         path: PathBuf,
     },
-    /// Print a new random secret, for a cluster key or a token
+    /// Generate a random secret for a cluster key or a token
     #[command(after_help = "Example:\n  (umask 077; handover keygen > cluster.key)")]
     Keygen,
     /// Print the completions for a shell
@@ -234,17 +234,17 @@ Example:
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Watch {
-    /// Show it again and again, until interrupted
+    /// Refresh the output until interrupted
     #[arg(short, long)]
     pub(crate) watch: bool,
-    /// The time between two looks of --watch
+    /// The refresh interval of --watch
     #[arg(long, default_value = "2s", value_name = "DURATION", value_parser = positive, requires = "watch")]
     pub(crate) interval: Duration,
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Names {
-    /// The tasks; the command goes on after one that fails
+    /// The tasks; an error for one task does not stop the command
     #[arg(value_name = "NAME", value_parser = name, required = true)]
     pub(crate) names: Vec<Name>,
 }
@@ -267,9 +267,9 @@ const STATES: [&str; 13] = [
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Tasks {
-    /// The beginning of their names
+    /// Only tasks whose names begin with this prefix
     pub(crate) prefix: Option<String>,
-    /// Only tasks that need a person, or whose last attempt failed
+    /// Only tasks that need an operator, or whose last attempt failed
     #[arg(long)]
     pub(crate) failing: bool,
     /// Only tasks of this kind
@@ -281,19 +281,19 @@ pub(crate) struct Tasks {
     /// Only tasks that this node holds
     #[arg(long, value_parser = node)]
     pub(crate) node: Option<NodeId>,
-    /// The order
+    /// The sort order
     #[arg(long, default_value = "name", value_name = "BY", value_parser = ["name", "kind", "state", "node", "started"])]
     pub(crate) sort: String,
     /// Reverse the order
     #[arg(short, long)]
     pub(crate) reverse: bool,
-    /// List so many
+    /// List at most N tasks
     #[arg(long, default_value_t = 100, value_name = "N", value_parser = count)]
     pub(crate) limit: usize,
-    /// Skip so many
+    /// Skip the first N tasks
     #[arg(long, default_value_t = 0, value_name = "N")]
     pub(crate) offset: usize,
-    /// List them all
+    /// List all matching tasks
     #[arg(short, long, conflicts_with = "limit")]
     pub(crate) all: bool,
     #[command(flatten)]
@@ -305,10 +305,10 @@ pub(crate) struct CanStop {
     /// The node
     #[arg(value_parser = node)]
     pub(crate) node: NodeId,
-    /// Only look: reserve nothing
+    /// Check without reserving the stop
     #[arg(long)]
     pub(crate) peek: bool,
-    /// Ask again until the answer is yes, for so long at most
+    /// Ask again until the answer is yes, for at most this duration
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) wait: Option<Duration>,
     /// List the node that would take each task
@@ -324,23 +324,23 @@ pub(crate) struct Drain {
     /// Follow the drain to its end, and show the tasks that it waits for
     #[arg(short, long)]
     pub(crate) watch: bool,
-    /// Drain it whatever can-stop would say
+    /// Drain the node without asking can-stop
     #[arg(long)]
     pub(crate) force: bool,
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct History {
-    /// How far back, such as 90s, 1h or 2d
+    /// How far back to look, such as 90s, 1h or 2d
     #[arg(long, default_value = "2d", value_name = "DURATION", value_parser = positive)]
     pub(crate) since: Duration,
     /// Only the entries about this task
     #[arg(long, value_name = "NAME", value_parser = name)]
     pub(crate) task: Option<Name>,
-    /// Only the entries of this node, or about it
+    /// Only the entries recorded by or about this node
     #[arg(long, value_parser = node)]
     pub(crate) node: Option<NodeId>,
-    /// List so many, the newest; 10000 at most
+    /// List the newest N entries; 10000 at most
     #[arg(long, default_value_t = 50, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=10_000))]
     pub(crate) limit: u16,
 }
@@ -349,28 +349,28 @@ pub(crate) struct History {
 #[derive(Debug, Default, PartialEq, clap::Args)]
 #[command(next_help_heading = "Settings, named as in NodeBuilder and Timing")]
 pub(crate) struct Settings {
-    /// The answer to a cut network
+    /// How nodes behave during a network partition
     #[arg(long, value_parser = modes())]
     pub(crate) mode: Option<Mode>,
-    /// The nodes that decide in quorum, with commas between them
+    /// The voters for the mode quorum, separated by commas
     #[arg(long, value_name = "NODES", value_delimiter = ',')]
     pub(crate) voters: Vec<String>,
     /// How many other nodes keep each checkpoint
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(..=64))]
     pub(crate) replicas: Option<u8>,
-    /// The node has a data directory; it is not touched
+    /// The node's data directory; the command does not access it
     #[arg(long, value_name = "PATH")]
     pub(crate) data_dir: Option<PathBuf>,
-    /// Whether a refused connection proves a death
+    /// Whether a refused connection proves that a process has died
     #[arg(long, value_name = "BOOL")]
     pub(crate) known_dead: Option<bool>,
-    /// The fate of a task whose copies are all gone
+    /// What happens to a task that has lost every copy of its checkpoint
     #[arg(long, value_name = "CHOICE", value_parser = choices())]
     pub(crate) on_lost_state: Option<OnLostState>,
     /// How long a drain waits for steps
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) drain_budget: Option<Duration>,
-    /// How long a node that drains still accepts requests
+    /// How long a draining node still accepts requests
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) accept_delay: Option<Duration>,
     /// The time between two checkpoints
@@ -379,19 +379,19 @@ pub(crate) struct Settings {
     /// The time between two rounds of gossip
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) gossip_interval: Option<Duration>,
-    /// The silence after which a node's tasks are taken over
+    /// The failure timeout: how long a node must be silent to be declared dead
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) silence_floor: Option<Duration>,
-    /// The time between one taker and the next
+    /// The delay before the next candidate node attempts a takeover
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) takeover_delay: Option<Duration>,
     /// How long a task may take to stop before its step is dropped
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) stop_grace: Option<Duration>,
-    /// How long an unheard node goes on in lonely and quorum
+    /// How long an isolated node keeps running tasks in lonely and quorum
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) fence_after: Option<Duration>,
-    /// How long a node that hears nobody waits before a takeover
+    /// How long a node that reaches no peer waits before a takeover
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) alone_after: Option<Duration>,
     /// How long a dead node is remembered
@@ -400,7 +400,7 @@ pub(crate) struct Settings {
     /// How long a task's output stays readable
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) retention: Option<Duration>,
-    /// How long a task's end is remembered after that
+    /// How long a task's tombstone is kept after the retention
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) tombstone_retention: Option<Duration>,
 }
@@ -433,7 +433,7 @@ fn node(text: &str) -> Result<NodeId, handover::InvalidName> {
 }
 
 fn count(text: &str) -> Result<usize, &'static str> {
-    text.parse().ok().filter(|count| *count > 0).ok_or("give a number from 1 on")
+    text.parse().ok().filter(|count| *count > 0).ok_or("give a number of 1 or more")
 }
 
 fn positive(text: &str) -> Result<Duration, &'static str> {

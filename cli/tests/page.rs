@@ -106,7 +106,7 @@ impl Scene {
 
         self.enter(READ_TOKEN);
         page.sees(".standing", &["running"]);
-        page.sees(".orders", &["may only read"]);
+        page.sees(".orders", &["is read-only"]);
         assert_eq!(
             page.eval("document.querySelector('.orders button:not([aria-disabled])')"),
             json!(null)
@@ -114,7 +114,7 @@ impl Scene {
         page.click("button", "Cancel…");
         assert_eq!(page.eval("document.querySelector('dialog').open"), false);
 
-        page.click("button", "change token");
+        page.click("button", "switch token");
         self.enter(CHANGE_TOKEN);
         page.sees("button:not([aria-disabled])", &["Pause"]);
         page.reload();
@@ -191,7 +191,7 @@ impl Scene {
         // The page's own node is the last. Its replacement has its address, as behind a load balancer.
         let http = self.shops[0].http.to_string();
         self.shops.remove(0).terminate();
-        self.page.sees("#stale", &["shop-0 does not answer", "how things stood at"]);
+        self.page.sees("#stale", &["shop-0 does not answer", "shows the state at"]);
         self.page.look("stale");
         self.start(0, "r42", &http);
         self.page.sees("#nodes tr", &["shop-0", "r42", "up"]);
@@ -249,7 +249,7 @@ impl Scene {
         page.sees("#why", &[ERROR]);
         let select = "(getSelection().selectAllChildren(document.querySelector('#why p')), String(getSelection()))";
         let selected = page.eval(select);
-        page.sees("#connection", &["Selected text stands still"]);
+        page.sees("#connection", &["Paused for selected text"]);
         assert_eq!(page.eval("String(getSelection())"), selected);
         page.eval("getSelection().empty()");
         page.sees("#connection", &["Live"]);
@@ -312,7 +312,7 @@ impl Scene {
         self.page.sees("dialog select:focus", &["shop-2"]);
         self.page.press("shop-2");
         self.page.click("dialog button", "Move the task");
-        self.page.sees(".orders", &["It has moved to shop-2"]);
+        self.page.sees(".orders", &["The task has moved to shop-2"]);
 
         self.go("");
         self.page.sees("#nodes tr", &["shop-2", "up"]);

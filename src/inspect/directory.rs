@@ -38,7 +38,8 @@ pub fn read_directory(path: impl AsRef<Path>) -> Result<Directory, ReadDirectory
     let mut damage: Vec<String> = found.damage.iter().map(told).collect();
     if is_set_aside {
         damage.push(format!(
-            "the last {} processes died while they opened the checkpoint file: the next one moves it aside, and starts \
+            "the last {} processes crashed while opening the checkpoint file; the next process \
+             moves the file aside, and starts \
              without these runs",
             found.died_opening
         ));
@@ -170,7 +171,7 @@ fn kept(run: &StoredRun, is_replaced: bool, standing: Standing) -> KeptRun {
     let want = run.desired.as_ref().map_or(Want::Run, |desired| desired.want);
     let goes_on = match best {
         Some(header) if header.position.seq > 0 => {
-            format!("goes on after step {}", header.position.seq)
+            format!("resumes after step {}", header.position.seq)
         }
         _ => "begins at its first step".into(),
     };
@@ -180,18 +181,24 @@ fn kept(run: &StoredRun, is_replaced: bool, standing: Standing) -> KeptRun {
             Phase::Cancelled => (AtStart::Ended, "was cancelled".into()),
             _ => (AtStart::Ended, "has finished".into()),
         },
-        _ if is_replaced => (AtStart::Replaced, "gives way to a later run".into()),
-        (_, Want::Cancel, _) => (AtStart::Cancelled, "is cancelled, as was ordered".into()),
-        _ if run.damaged && best.is_none() => {
-            (AtStart::Lost, "has no usable checkpoint here, and needs a replica's".into())
-        }
+        _ if is_replaced => (AtStart::Replaced, "is superseded by a later run".into()),
+        (_, Want::Cancel, _) => (AtStart::Cancelled, "is cancelled, as requested".into()),
+        _ if run.damaged && best.is_none() => (
+            AtStart::Lost,
+            "has no usable checkpoint here, and needs a checkpoint from a replica".into(),
+        ),
         (_, Want::Pause, _) => (AtStart::Paused, "stays paused".into()),
-        (.., Standing::HeldBack) => {
-            (AtStart::Quarantined, "is quarantined: its process died in its trial".into())
-        }
-        (.., Standing::Suspect) => {
-            (AtStart::Suspect, format!("{goes_on}, on trial: processes have died with it"))
-        }
+        (.., Standing::HeldBack) => (
+            AtStart::Quarantined,
+            "is quarantined: its process crashed during its isolated retry".into(),
+        ),
+        (.., Standing::Suspect) => (
+            AtStart::Suspect,
+            format!(
+                "{goes_on} as an isolated retry, because processes crashed \
+             while it ran"
+            ),
+        ),
         (.., Standing::Free) => (AtStart::Resumes, goes_on),
     };
     KeptRun {
@@ -244,12 +251,15 @@ fn standing(found: &Peeked, run: &StoredRun, tried: bool) -> Standing {
 fn told(damage: &Damage) -> String {
     match damage {
         Damage::File { what, saved, .. } => {
-            let saved =
-                if *saved > 0 { format!("; {saved} records can be saved") } else { String::new() };
+            let saved = if *saved > 0 {
+                format!("; {saved} records can be recovered")
+            } else {
+                String::new()
+            };
             format!("the checkpoint file is damaged: {what}{saved}")
         }
         Damage::Missing => {
-            "the checkpoint file is missing: replicas may have what was in it".into()
+            "the checkpoint file is missing: replicas may have copies of the checkpoints".into()
         }
         other => other.to_string(),
     }

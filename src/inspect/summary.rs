@@ -9,25 +9,25 @@ use crate::rules::ids::NodeId;
 use crate::rules::io::Gone;
 use crate::rules::record::{NodeRecord, NodeState};
 
-/// "as shop-2 sees it; it hears all 4 others". `missed` are nodes that do not answer, and do not count as gone yet.
+/// "as shop-2 sees it; it reaches all 4 others". `missed` are nodes that do not answer, and do not count as gone yet.
 pub(crate) fn view(me: &NodeId, nodes: &[NodeInfo], missed: &[NodeId]) -> String {
     let unheard = nodes.iter().filter(|node| node.gone.is_some() || missed.contains(&node.node));
     let unheard: Vec<&NodeId> = unheard.map(|node| &node.node).collect();
     let heard = nodes.len().saturating_sub(unheard.len() + 1);
     let hears = match (heard, unheard.as_slice()) {
         (0, []) => "it knows no other node".to_owned(),
-        (1, []) => "it hears the other node".to_owned(),
-        (2, []) => "it hears both others".to_owned(),
-        (heard, []) => format!("it hears all {heard} others"),
-        (0, unheard) => format!("it does not hear {}", list(unheard)),
+        (1, []) => "it reaches the other node".to_owned(),
+        (2, []) => "it reaches both others".to_owned(),
+        (heard, []) => format!("it reaches all {heard} others"),
+        (0, unheard) => format!("it cannot reach {}", list(unheard)),
         (heard, unheard) => {
-            format!("it hears {}, and not {}", count(heard, "other", "others"), list(unheard))
+            format!("it reaches {}, but not {}", count(heard, "other", "others"), list(unheard))
         }
     };
     format!("as {me} sees it; {hears}")
 }
 
-/// "212 tasks: 210 run, 2 move; 1 NEEDS YOU". `ownerless` counts the tasks that no live node holds, `tasks` all others.
+/// "212 tasks: 210 running, 2 moving; 1 NEEDS YOU". `ownerless` counts the tasks that no live node holds, `tasks` all others.
 pub(crate) fn summary(
     tasks: &BTreeMap<TaskState, usize>,
     ownerless: usize,
@@ -38,9 +38,9 @@ pub(crate) fn summary(
         states.iter().filter_map(|state| tasks.get(state)).sum()
     };
     let groups = [
-        (of(&[Running]), "runs", "run"),
-        (of(&[Stored, Starting, Moving, Recovering]), "moves", "move"),
-        (ownerless, "waits for a node", "wait for a node"),
+        (of(&[Running]), "running", "running"),
+        (of(&[Stored, Starting, Moving, Recovering]), "moving", "moving"),
+        (ownerless, "waiting for a node", "waiting for a node"),
         (of(&[Paused]), "paused", "paused"),
         (of(&[Parked, Quarantined]), "parked", "parked"),
         (of(&[Failed]), "failed", "failed"),
@@ -79,23 +79,25 @@ pub(crate) fn of_cluster(nodes: &[NodeInfo], full: bool, twice: bool) -> Vec<Tro
     let is_any_up = present().any(|node| node.state == NodeState::Up);
     if is_any_up && full {
         let text =
-            "every node is full: no task can start, and a node that stops or dies finds no taker";
+            "every node is full: no task can start, or move away from a node that stops or dies";
         troubles.push(trouble(
             None,
             Why::urgent("cluster_full", text, "raise `max_running`, or start another node"),
         ));
     }
     if let Some(node) = present().find(|node| !is_any_up && node.state == NodeState::Cordoned) {
-        let text = "every node that stays is cordoned: no task can start or be taken over";
+        let text = "every remaining node is cordoned: no task can start or be taken over";
         let why = Why::urgent("all_cordoned", text, "uncordon a node");
         troubles.push(trouble(None, why.with_command("uncordon", node.node.as_str())));
     }
     for node in nodes.iter().filter(|node| node.gone == Some(Gone::Silent)) {
-        let twice = if twice { "; if it lives, its tasks can run twice" } else { "" };
+        let twice =
+            if twice { "; if the node is still running, its tasks can run twice" } else { "" };
         let text = format!(
-            "is silent: the network is cut, its host is lost, or its process stands still{twice}"
+            "is unreachable: the network may be partitioned, its host down, or its process stalled{twice}"
         );
-        let advice = "mend its network, or make sure that its process has ended and start it again";
+        let advice = "check the node's network and host; before you restart the node, make sure \
+         that its old process has ended";
         troubles.push(trouble(Some(&node.node), Why::urgent("silent", text, advice)));
     }
     troubles

@@ -112,10 +112,10 @@ impl Unanswered {
     pub const fn text(self) -> &'static str {
         match self {
             Self::OldRelease => "runs a release of handover that cannot answer",
-            Self::Gone => "is gone or silent",
+            Self::Gone => "is down or unreachable",
             Self::NoLink => "cannot be reached over TCP",
             Self::TimedOut => "did not answer in time",
-            Self::Moved => "has just passed the task on",
+            Self::Moved => "has just handed the task over",
         }
     }
 }

@@ -35,25 +35,26 @@ fn sentence(by: &NodeId, what: &Happened) -> String {
     match what {
         Happened::Conflict { kept, stopped, twice: false, .. } => {
             format!(
-                "was held by {kept} and {stopped} at once, and did not run on {stopped} then; {kept} went on"
+                "was held by {kept} and {stopped} at once, but ran no step on {stopped} \
+                 meanwhile; {kept} continued"
             )
         }
         Happened::Conflict { kept, stopped, overlap_ms: 0, .. } => {
             format!(
-                "ran on {kept} and on {stopped}, for an unknown time; the result of {kept} stands"
+                "ran on {kept} and on {stopped}, for an unknown time; the result from {kept} was kept"
             )
         }
         Happened::Conflict { kept, stopped, overlap_ms, .. } => {
             format!(
-                "ran on {kept} and on {stopped} at once for {}; {kept} went on",
+                "ran on {kept} and on {stopped} at once for {}; {kept} continued",
                 span(*overlap_ms)
             )
         }
         Happened::Moved { from, to, cause, gap_ms, redone_ms, step } => {
             let how = match cause {
-                Cause::Crash => "went after a crash",
+                Cause::Crash => "was taken over after a crash",
                 Cause::Drain | Cause::Rollback => "was handed over in a drain",
-                Cause::Released => "was released and taken",
+                Cause::Released => "was released and taken over",
                 _ => "moved",
             };
             let step = step.map_or_else(String::new, |step| format!(" before step {step}"));
@@ -71,20 +72,20 @@ fn sentence(by: &NodeId, what: &Happened) -> String {
         Happened::Halted { state, why } => format!("was {state} on {by}: {why}"),
         Happened::Ordered { order, node } => {
             let node = node.as_ref().map_or_else(String::new, |node| format!(" {node}"));
-            format!("order given through {by}: {order}{node}")
+            format!("command sent through {by}: {order}{node}")
         }
         Happened::Joined { revision } => format!("{by} joined with revision {revision}"),
         Happened::Draining { tasks } => {
             format!("{by} began to drain, with {}", count(*tasks, "task", "tasks"))
         }
         Happened::Drained { moved, parked, cut, left, elapsed_ms } => {
-            let rest = [(parked, "parked"), (cut, "cut off in a step"), (left, "LEFT BEHIND")];
+            let rest = [(parked, "parked"), (cut, "interrupted in a step"), (left, "LEFT BEHIND")];
             let rest = rest.iter().filter(|(tasks, _)| **tasks > 0);
             let rest: String = rest.map(|(tasks, fate)| format!(", {tasks} {fate}")).collect();
             format!("{by} drained in {}: {moved} moved{rest}", span(*elapsed_ms))
         }
         Happened::Crashed { node, silent, tasks, .. } => {
-            let how = if *silent { "fell silent" } else { "died" };
+            let how = if *silent { "became unreachable" } else { "died" };
             format!("{node} {how} with {}", count(*tasks, "task", "tasks"))
         }
         Happened::Later => format!("{by} recorded something that only a later release can show"),
@@ -118,7 +119,7 @@ impl Totals {
         };
         for (times, one, many) in [
             (self.crashes, "crash", "crashes"),
-            (self.silences, "node fell silent", "nodes fell silent"),
+            (self.silences, "node became unreachable", "nodes became unreachable"),
         ] {
             if times > 0 {
                 text += &format!("; {}", count(times, one, many));

@@ -26,7 +26,7 @@ impl Obstacle {
 
     /// Another node was told yes.
     pub(crate) fn promised(node: &NodeId, left_ms: u64) -> Self {
-        let text = format!("{node} was told yes, which holds for another {}", span(left_ms));
+        let text = format!("{node} has reserved the next stop for another {}", span(left_ms));
         Self::new("promised", Verdict::Wait, text, "stop that node first, or wait")
     }
 }
@@ -109,13 +109,14 @@ impl Prospect {
             _ if drain.over => {
                 format!("its drain has left {} behind", count(left, "task", "tasks"))
             }
-            Some(step) => format!("it drains; {} is in a step", step.task),
-            None => format!("it drains: {} of {} handed over", drain.done, drain.total),
+            Some(step) => format!("the node is draining; {} is in a step", step.task),
+            None => format!("the node is draining: {} of {} handed over", drain.done, drain.total),
         };
         let (verdict, advice) = match drain.over {
             true => (
                 Verdict::No,
-                "ask why of each; they go on from their last checkpoints once the process has ended",
+                "run `handover why` for each task; the tasks resume from their last checkpoints \
+                 after the process exits",
             ),
             false => (Verdict::Wait, "wait for the end of the drain"),
         };
@@ -139,38 +140,47 @@ impl Prospect {
                 true => "would wait on its disk until it starts again",
                 false => "would be lost",
             };
-            let text = format!("no other node stays: {} {fate}{joins}", count(held, one, many));
+            let text =
+                format!("no other node would remain: {} {fate}{joins}", count(held, one, many));
             Obstacle::new("last_node", unless_joined, text, "start another node first")
         });
         let stranded = rehearsal.stranded.as_ref().filter(|_| rehearsal.has_keeper);
         let stranded = stranded.map(|(task, lack, all)| {
             let (_, lacks, advice) = lacking(lack, "other ");
             let more = if *all > 1 { format!(" and {} more", all - 1) } else { String::new() };
-            let text = format!("{task}{more} would stand still: {lacks}{joins}");
+            let text = format!("{task}{more} would stall: {lacks}{joins}");
             Obstacle::new("no_taker", unless_joined, text, &advice)
         });
         let voters = rehearsal.voters.as_ref().filter(|(staying, needed)| staying.len() < *needed);
         let voters = voters.map(|(staying, needed)| {
             let staying = count(staying.len(), "voter", "voters");
-            let text = format!("{staying} would stay, and a majority is {needed}{joins}");
+            let text = format!("{staying} would remain, and a majority is {needed}{joins}");
             Obstacle::new("voters", unless_joined, text, "bring the missing voters back first")
         });
         let long = self.steps.first().map(|LongStep { task, step_ms }| {
             let (takes, waits) = (span(*step_ms), span(self.budget_ms));
-            let text = format!("a step of {task} takes {takes} or more, and a drain waits {waits}");
-            let advice = "wait for its end, pause the task, or accept that the step is repeated";
+            let text =
+                format!("a step of {task} takes {takes} or more, and the drain budget is {waits}");
+            let advice =
+                "wait for the step to end, pause the task, or accept that the step is repeated";
             Obstacle::new("long_step", Verdict::Wait, text, advice)
         });
         // A drain that has begun waits for nobody's turn.
         let has_choice = self.drain.is_none();
         let draining = (has_choice && !rehearsal.draining.is_empty()).then(|| {
-            let text = format!("{} still hands tasks over", list(&rehearsal.draining));
+            let text = format!("{} is still draining", list(&rehearsal.draining));
             Obstacle::new("other_draining", Verdict::Wait, text, "wait for the end of that drain")
         });
         let cut = (has_choice && !rehearsal.outnumbered_by.is_empty()).then(|| {
             let silent = list(&rehearsal.outnumbered_by);
-            let text = format!("it hears no majority of the cluster: {silent} fell silent");
-            Obstacle::new("minority", Verdict::Wait, text, "mend the network first")
+            let text =
+                format!("the node reaches no majority of the cluster: {silent} became unreachable");
+            Obstacle::new(
+                "minority",
+                Verdict::Wait,
+                text,
+                "first check the network and the unreachable nodes",
+            )
         });
         let promised = self.promised.as_ref().filter(|_| has_choice);
         let promised = promised.map(|(node, left_ms)| Obstacle::promised(node, *left_ms));

@@ -97,46 +97,50 @@ impl Facts<'_> {
         match state {
             TaskState::Running => match (&self.account, unanswered) {
                 (Some((account, _)), _) => self.running(account),
-                (None, Some(_)) if self.cut_off => self.alone(&format!("runs on {node} as last heard")),
+                (None, Some(_)) if self.cut_off => self.alone(&format!("was last reported running on {node}")),
                 (None, Some(why)) => Why::calm(
                     "unanswered",
-                    format!("runs on {node} as last heard; that node {}", why.text()),
+                    format!("was last reported running on {node}; that node {}", why.text()),
                 )
-                .advise("ask that node itself, or see what `handover status` says of it"),
+                .advise("ask that node directly, or check the node with `handover status`"),
                 (None, None) => Why::calm("stopped", "has stopped, and is about to move or end"),
             },
             TaskState::Paused if self.is_overdue => Why::calm("paused", "is paused, and its run is over its time limit")
-                .advise("resume it, and retry it once it has failed: it then goes on without the limit")
+                .advise("resume the task, wait until it fails, then retry it; a retried run has no time limit")
                 .with_command("resume", name),
             TaskState::Paused => Why::calm("paused", "is paused, and keeps its state")
-                .advise("resume it to go on")
+                .advise("resume the task to continue")
                 .with_command("resume", name),
             // Only its owner knows whether `resume` would give up a state.
             TaskState::Parked if unanswered.is_some() => {
-                Why::urgent("parked", format!("is parked: {note}"), format!("ask {node} itself what it needs"))
+                Why::urgent("parked", format!("is parked: {note}"), format!("run `handover why` \
+                 against {node} for the next step"))
             }
             TaskState::Parked => Why::urgent(
                 "parked",
                 format!("is parked: {note}"),
-                "mend the cause, then resume it",
+                "fix the cause, then resume the task",
             )
             .with_command("resume", name),
             TaskState::Quarantined => Why::urgent(
                 "quarantined",
                 format!("is quarantined: {note}"),
-                "deploy a build in which the step is safe, or cancel the task; resumed as it is, it may end another process",
+                "deploy a build that fixes the step, or cancel the task; if you resume the task \
+                 without a fix, it may crash another process",
             )
             .with_command("show", name),
             TaskState::Failed => self.failed(),
             TaskState::Finished => Why::calm("finished", "has finished"),
             TaskState::Cancelled => Why::calm("cancelled", "was cancelled"),
-            TaskState::Superseded => Why::calm("superseded", "gave way to another run of its name"),
+            TaskState::Superseded => Why::calm("superseded", "was superseded by another run with \
+             the same name"),
             TaskState::Stored => Why::calm(
                 "stored",
-                format!("lies on the disk of {node}, which has just started and first asks the others for newer checkpoints"),
+                format!("is on the disk of {node}, which has just started and is asking its peers \
+                 for newer checkpoints"),
             ),
             TaskState::Waiting => Why::calm("waits_for_room", "waits for a node"),
-            TaskState::Released => Why::calm("released", format!("was let go of by {node}")),
+            TaskState::Released => Why::calm("released", format!("was released by {node}")),
             TaskState::Moving => Why::calm("moving", "is on its way to another node"),
             TaskState::Starting | TaskState::Recovering => {
                 Why::calm("starting", format!("is about to start on {node}"))
@@ -151,42 +155,47 @@ impl Facts<'_> {
             return Why::urgent(
                 "blocking",
                 format!(
-                    "has run for {} without an `await`, in step {step}: nothing can stop it, and it keeps a thread from all other tasks",
+                    "has run for {} without an `await`, in step {step}: the step cannot be \
+                     interrupted, and blocks a thread that other tasks need",
                     span(ms(blocks))
                 ),
-                "do such work in `Cx::blocking`; until then only the end of the process frees the task",
+                "restart the node's process if the step does not return; move blocking work into \
+                 `Cx::blocking`",
             );
         }
         if let Some(blockers) = &self.blockers {
-            let text =
-                format!("stands still: {} blocks all threads of its node", code_of(blockers));
+            let text = format!("is stalled: {} blocks all threads of its node", code_of(blockers));
             // The node's own trouble calls a person already.
-            return Why::calm("runtime_blocked", text)
-                .advise("restart that node's process: the task goes on from its last checkpoint");
+            return Why::calm("runtime_blocked", text).advise(
+                "restart that node's process; the task then resumes from its last checkpoint",
+            );
         }
         let is_hung = hangs(account, self.now, self.drain_budget);
         if let Some(error) = account.unjoined.as_ref().filter(|_| is_hung) {
             return Why::urgent(
                 "unstoppable",
                 format!(
-                    "cannot repeat step {step}, since a closure of `Cx::blocking` has not returned: {error}"
+                    "cannot repeat step {step}, because a closure of `Cx::blocking` has not returned: {error}"
                 ),
-                "end the node's process, which frees the task; give the closure a time limit of its own",
+                "restart the node's process to free the task; give the closure its own timeout",
             );
         }
         let cut = match self.cut {
             0 => String::new(),
-            times => format!("; {} cut it off", count(times, "drain has", "drains have")),
+            times => {
+                format!("; {} interrupted this step", count(times, "drain has", "drains have"))
+            }
         };
         if is_hung {
             let usual = match activity.usual_step_ms {
-                Some(usual) => format!("its steps take {}", span(usual.max(1))),
-                None => format!("a drain waits {}", span(ms(self.drain_budget))),
+                Some(usual) => format!("its steps usually take {}", span(usual.max(1))),
+                None => format!("the drain budget is {}", span(ms(self.drain_budget))),
             };
             return Why::urgent(
                 "step_hangs",
-                format!("is in step {step} for {lasts} without progress; {usual}{cut}"),
-                "look at what the step waits for, and set `Task::timeout`; pause and then resume drops the step and repeats it",
+                format!("has been in step {step} for {lasts} without progress; {usual}{cut}"),
+                "check what the step waits for, and set `Task::timeout`; to abort and repeat the \
+                 step, pause the task and then resume it",
             )
             .with_command("pause", name);
         }
@@ -206,7 +215,7 @@ impl Facts<'_> {
             let is_inherited = account.failure.as_ref().is_some_and(|it| it.is_inherited);
             return self.after_child(
                 failing(name, &activity, is_inherited),
-                "this task then goes on by itself",
+                "this task then continues automatically",
             );
         }
         if let Some(thing) = &activity.waits_for {
@@ -214,8 +223,10 @@ impl Facts<'_> {
         }
         let progress = match activity.next_try_ms {
             Some(next) => format!("sleeps between two steps; step {step} begins in {}", span(next)),
-            None if account.began.is_some() => format!("runs: step {step} for {lasts}{cut}"),
-            None => format!("runs: step {step} is next"),
+            None if account.began.is_some() => {
+                format!("is running: in step {step} for {lasts}{cut}")
+            }
+            None => format!("is running: step {step} is next"),
         };
         Why::calm(if activity.next_try_ms.is_some() { "sleeping" } else { "running" }, progress)
     }
@@ -226,26 +237,27 @@ impl Facts<'_> {
             self.now.since(account.busy_since) > PATIENCE + account.usual.unwrap_or_default();
         match (&account.held, account.children.first()) {
             (Some(Held::Replica), _) => Why::calm("unreplicated", text)
-                .advise("look at the links to the other nodes, and at their disks")
+                .advise("check the connections to the other nodes, and the disks of those nodes")
                 .urgent_if(is_long),
             (Some(Held::Permit), _) => {
-                Why::calm("unheard", text).advise("look at the node's network")
+                Why::calm("unheard", text).advise("check the node's network")
             }
             (Some(Held::Store), _) => Why::calm("waits_for_store", text).advise(
-                "see whether `handover status` shows the store as away, or a transaction has locked the task's record",
+                "check whether `handover status` shows the store as unavailable, and whether a \
+                 transaction has locked the task's record",
             ),
             (Some(Held::Owner(_)), _) => Why::calm("stands_by", text)
-                .advise("mend the network between the two nodes: until then the task runs there"),
+                .advise("check the network between the two nodes; meanwhile the task runs on the other node"),
             (None, Some(child)) if child.for_room => Why::calm("waits_for_room", text)
-                .advise("raise `max_running`, or start another node, if tasks do not end soon"),
+                .advise("if no task ends soon, raise `max_running` or start another node"),
             (None, Some(child)) => Why::calm("waits_for_child", text)
-                .advise("ask why the child takes its time")
+                .advise("check why the child has not finished")
                 .with_command("why", child.name.as_str()),
             (None, None) => {
                 // The step may do other work beside, which nothing here can see.
                 let lasts = span(account.began.map_or(0, |began| ms(self.now.since(began))));
                 let text =
-                    format!("is in step {} for {lasts}, and listens for {thing}", account.step);
+                    format!("has been in step {} for {lasts}, and listens for {thing}", account.step);
                 Why::calm("waits_for_message", text)
             }
         }
@@ -254,14 +266,17 @@ impl Facts<'_> {
     fn failed(&self) -> Why {
         let Entry { name, note, expired, .. } = self.entry;
         let (reason, advice) = match note.starts_with(RUN) {
-            true => {
-                ("run_timed_out", "retry it: it goes on from its last state, without the limit")
+            true => (
+                "run_timed_out",
+                "retry the task; it resumes from its last state, without the time limit",
+            ),
+            false => {
+                ("failed", "fix the cause, then retry the task; it resumes from its last state")
             }
-            false => ("failed", "mend the cause, then retry it: it goes on from its last state"),
         };
         let why = Why::calm(reason, format!("has failed: {note}"));
         match expired {
-            true => why.advise("its last state is kept no longer: start it anew"),
+            true => why.advise("the task's last state has expired; start the task again"),
             false => {
                 let why = why.advise(advice).with_command("retry", name.as_str()).urgent_if(true);
                 self.after_child(why, "then retry this task")
@@ -275,13 +290,13 @@ impl Facts<'_> {
         let of_child = Why { reason: "child_failed".to_owned(), ..why.clone() };
         match child.state {
             TaskState::Failed if !child.expired => of_child
-                .advise(format!("mend the cause and retry the child: {then}"))
+                .advise(format!("fix the cause and retry the child; {then}"))
                 .with_command("retry", child.name.as_str()),
             TaskState::Failed | TaskState::Cancelled => {
-                let advice = "the child does not go on: cancel this task, and start it anew";
+                let advice = "the child cannot be retried; cancel this task, and start it again";
                 match self.entry.state {
                     TaskState::Failed => Why { command: None, ..of_child }
-                        .advise("the child does not go on: start this task anew"),
+                        .advise("the child cannot be retried; start this task again"),
                     _ => of_child.advise(advice).with_command("cancel", self.entry.name.as_str()),
                 }
             }
@@ -294,15 +309,15 @@ impl Facts<'_> {
         Why::urgent(
             "alone",
             format!(
-                "{lead}; nobody hears {me}, which may be the one that is cut off, and so takes nothing over for now"
+                "{lead}; {me} reaches no other node and may itself be isolated, so it delays takeovers"
             ),
-            "mend the network, or ask another node",
+            "check the network, or ask another node",
         )
     }
 
     fn no_node(&self, lead: &str, lack: &Lack) -> Why {
         let (reason, text, advice) = lacking(lack, "");
-        let then = "the task then goes on by itself";
+        let then = "the task then resumes automatically";
         match self.cordoned.first().filter(|_| lack.refusal == Refusal::NotUp) {
             Some(first) => {
                 let (nodes, more) = (list(&self.cordoned), self.cordoned.len() > 1);
@@ -312,14 +327,14 @@ impl Facts<'_> {
                 Why::urgent(
                     reason,
                     text,
-                    format!("uncordon {first}, or start another node: {then}"),
+                    format!("uncordon {first}, or start another node; {then}"),
                 )
                 .with_command("uncordon", first.as_str())
             }
             None => Why::urgent(
                 reason,
                 format!("{lead} needs a node, and {text}"),
-                format!("{advice}: {then}"),
+                format!("{advice}; {then}"),
             ),
         }
     }
@@ -337,13 +352,14 @@ impl Facts<'_> {
             Holdup::Unread(why) => Why::urgent(
                 "unreadable",
                 format!("is parked: it cannot be read by {why}"),
-                "roll back, or deploy a build that reads its state: it then goes on by itself",
+                "roll back, or deploy a build that reads the task's state; the task then resumes automatically",
             ),
             // No command is proposed: `resume` gives work up for good.
             Holdup::StateLost => Why::urgent(
                 "state_lost",
-                "is parked: no node that answers holds its newest checkpoint",
-                "bring back a node that holds it; or resume the task, which then goes on from an older checkpoint, or begins anew",
+                "is parked: no reachable node holds its newest checkpoint",
+                "bring back a node that holds the checkpoint; or resume the task, which then \
+                 restarts from an older checkpoint or from the beginning",
             ),
             Holdup::Trial { since, needs_node } => {
                 suspect(name, self.now.since(*since), *needs_node)
@@ -351,14 +367,15 @@ impl Facts<'_> {
             Holdup::Answers(nodes) if nodes.is_empty() => {
                 Why::calm("starting", "is about to start")
             }
-            Holdup::Answers(nodes) => {
-                Why::calm("starting", format!("starts after the answer of {}", list(nodes)))
-            }
+            Holdup::Answers(nodes) => Why::calm(
+                "starting",
+                format!("waits for an answer from {} before it starts", list(nodes)),
+            ),
             Holdup::Checkpoint => Why::calm("starting", "starts once its checkpoint has arrived"),
             Holdup::Votes => Why::urgent(
                 "no_votes",
                 "waits for the votes of a majority of the voters",
-                "bring voters back, and give all nodes the same `voters`",
+                "check that the voters are up and reachable, and that all nodes have the same `voters`",
             ),
             Holdup::Stops(Stopping::Move(to)) => {
                 let to = to.as_ref().map_or_else(|| "another node".to_owned(), ToString::to_string);
@@ -369,20 +386,20 @@ impl Facts<'_> {
             }
             Holdup::Stops(Stopping::Restart) => Why::calm(
                 "resuming",
-                format!("was paused and resumed, and goes on from its last state after {step}"),
+                format!("was paused and resumed, and continues from its last state after {step}"),
             ),
             Holdup::Stops(Stopping::Cancel) => {
                 Why::calm("cancelling", format!("is cancelled, and stops at the end of {step}"))
             }
             Holdup::Stops(Stopping::Conflict) => Why::calm(
                 "conflict",
-                format!("has met another copy of itself, and stops at the end of {step}"),
+                format!("conflicts with another copy of the task, and stops at the end of {step}"),
             )
             .with_command("show", name),
             Holdup::Unstoppable => Why::urgent(
                 "unstoppable",
-                "was told to stop, and its code does not return",
-                "end the node's process, which frees the task; have the closure look at `Cx::stopping`",
+                "was asked to stop, but its code has not returned",
+                "restart the node's process to free the task; make blocking code check `Cx::stopping`",
             ),
             Holdup::Vacant { gone, since, bar } => {
                 self.vacant(*gone, self.now.since(*since), bar.as_ref())
@@ -393,10 +410,10 @@ impl Facts<'_> {
     fn vacant(&self, gone: Option<Gone>, lasts: Duration, bar: Option<&Bar>) -> Why {
         let (node, me) = (&self.entry.node, self.me);
         let lead = match gone {
-            Some(Gone::Dead | Gone::Superseded) => format!("runs nowhere: {node} has died"),
-            Some(Gone::Left) => format!("runs nowhere: {node} has left"),
-            Some(_) => format!("may still run on {node}, which is silent"),
-            None => format!("runs nowhere: {node} has stopped it"),
+            Some(Gone::Dead | Gone::Superseded) => format!("is not running: {node} has died"),
+            Some(Gone::Left) => format!("is not running: {node} has left"),
+            Some(_) => format!("may still run on {node}, which is unreachable"),
+            None => format!("is not running: {node} has stopped it"),
         };
         match bar {
             Some(Bar::NoNode(lack)) if gone == Some(Gone::Silent) => {
@@ -410,26 +427,27 @@ impl Facts<'_> {
             Some(Bar::Fenced(Mode::Quorum)) => Why::urgent(
                 "fenced",
                 format!("{lead}; {me} lacks a majority of the voters, and may not run it"),
-                "bring voters back, or mend the network, and give all nodes the same `voters`: the task then goes on by itself",
+                "check that the voters are up and reachable, and that all nodes have the same \
+                 `voters`; with a majority, the task resumes automatically",
             ),
             Some(Bar::Fenced(_)) => Why::urgent(
                 "fenced",
-                format!("{lead}; nobody hears {me}, which may not run it alone"),
-                "mend the network, or bring other nodes back: the task then goes on by itself",
+                format!("{lead}; {me} is isolated, and may not run the task alone"),
+                "check that the other nodes are up and reachable; the task then resumes automatically",
             ),
             Some(Bar::Alone) => self.alone(&lead),
             Some(Bar::Brake(until)) => Why::calm(
                 "brake",
                 format!(
-                    "{lead}; many nodes fell silent at once, so takeovers pause for another {}",
+                    "{lead}; many nodes became unreachable at once, so takeovers pause for another {}",
                     span(ms(until.since(self.now)))
                 ),
             )
-            .advise("look at the network"),
+            .advise("check the network"),
             None if lasts > PATIENCE * 3 => Why::urgent(
                 "takeover",
                 format!("{lead}; no node has taken it over in {}", span(ms(lasts))),
-                "see whether `handover status` shows a trouble of the nodes that could run it",
+                "check `handover status` for problems on the nodes that could run the task",
             ),
             None => Why::calm("takeover", format!("{lead}; another node is about to take it over")),
         }
@@ -438,19 +456,27 @@ impl Facts<'_> {
 
 /// A task that has been parked for `lasts`, and waits to be retried in isolation.
 fn suspect(name: &str, lasts: Duration, needs_node: bool) -> Why {
-    let lead = format!("was in a step when processes died, and is parked for {}", span(ms(lasts)));
+    let lead = format!(
+        "was in a step when processes crashed, and has been parked for {}",
+        span(ms(lasts))
+    );
     let text = match needs_node {
         true => {
             format!("{lead}: it may crash the last node, which has the only copy of all states")
         }
-        false => format!("{lead}: it waits to be retried while no other suspect runs"),
+        false => format!(
+            "{lead}: it waits for an isolated retry, during which no other suspected \
+         poison task runs"
+        ),
     };
     let advice = match (needs_node, lasts > PARKED) {
         (true, _) => "start another node, or resume the task and accept that risk",
         (_, true) => "resume the task if you know that it crashes no process",
         _ => {
-            return Why::calm("on_trial", text)
-                .advise("wait: it resumes by itself, or is quarantined");
+            return Why::calm("on_trial", text).advise(
+                "wait; the task is retried automatically, and quarantined if its process \
+                 crashes again",
+            );
         }
     };
     Why::urgent("on_trial", text, advice).with_command("resume", name)
@@ -471,13 +497,13 @@ fn waits_for(account: &Account) -> Option<String> {
     };
     Some(match (&account.held, account.children.first()) {
         (Some(Held::Replica), _) => "another node to acknowledge its forced checkpoint".to_owned(),
-        (Some(Held::Permit), _) => "its node to be heard again".to_owned(),
+        (Some(Held::Permit), _) => "peers to acknowledge its node's heartbeats again".to_owned(),
         (Some(Held::Store), _) => "its store to answer".to_owned(),
         (Some(Held::Owner(owner)), _) => {
-            format!("{owner} to let go of it, which holds it in the store")
+            format!("{owner}, its owner in the store, to release it")
         }
         (None, Some(child)) if child.for_room => {
-            format!("room for its child {}{more}: every node is full", child.name)
+            format!("a free slot for its child {}{more}: every node is full", child.name)
         }
         (None, Some(child)) => format!("its child {}{more}", child.name),
         (None, None) if account.receives() => "a message".to_owned(),
@@ -488,29 +514,30 @@ fn waits_for(account: &Account) -> Option<String> {
 fn failing(name: &str, activity: &Activity, is_inherited: bool) -> Why {
     let Activity { attempts, .. } = *activity;
     let lasts = activity.failing_ms.unwrap_or(0);
-    let error = activity
-        .last_error
-        .as_deref()
-        .unwrap_or("it has just moved here, and `handover show` has the error from before");
+    let error = activity.last_error.as_deref().unwrap_or(
+        "the task has just moved here, and `handover show` has the error from its previous node",
+    );
     let of = activity.max_attempts.filter(|max| *max < u32::MAX);
     let of = of.map_or_else(String::new, |max| format!(" of {max}"));
     let next = match activity.next_try_ms {
         Some(next) => format!("next in {}", span(next.max(1))),
-        None => "the next one runs".to_owned(),
+        None => "the next attempt is running".to_owned(),
     };
     let (reason, advice) = match error.starts_with(STEP) {
         true => (
             "step_timed_out",
-            "look at what the step waits for, or raise `Task::timeout`; a pause keeps it from using up its attempts",
+            "check what the step waits for, or raise `Task::timeout`; pause the task to save its \
+             remaining attempts",
         ),
         false => (
             "failing",
-            "mend the cause: it goes on by itself; a pause keeps it from using up its attempts",
+            "fix the cause, and the task continues automatically; pause the task to save its \
+             remaining attempts",
         ),
     };
     let at_most = if is_inherited { "up to " } else { "" };
     let text = format!(
-        "fails for {at_most}{}: {error}; {attempts}{of} attempts made, {next}",
+        "has been failing for {at_most}{}: {error}; {attempts}{of} attempts made, {next}",
         span(lasts)
     );
     Why::urgent(reason, text, advice)
@@ -546,9 +573,9 @@ pub(crate) fn lacking(lack: &Lack, other: &str) -> (&'static str, String, String
         _ => (
             "none_up",
             format!(
-                "every {other}node{nodes} that runs {kind} is cordoned, starting, stopping or cut off"
+                "every {other}node{nodes} that runs {kind} is cordoned, starting, stopping or unreachable"
             ),
-            "uncordon one, or start another node".to_owned(),
+            "uncordon a node, or start another node".to_owned(),
         ),
     }
 }

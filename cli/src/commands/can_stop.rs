@@ -73,19 +73,21 @@ pub(super) fn draw(page: &mut Page, check: &StopCheck, verbose: bool) {
     let takers =
         joined(check.takers.iter().map(|taker| format!("{} to {}", taker.tasks, taker.node)));
     let takers = if takers.is_empty() { takers } else { format!("; a drain would give {takers}") };
-    page.text(plain(format!("It holds {}{takers}.", counted(check.tasks, "task"))));
+    page.text(plain(format!("The node holds {}{takers}.", counted(check.tasks, "task"))));
     if !check.only_here.is_empty() {
         let tasks = counted(check.only_here.len(), "task");
-        page.text(plain(format!("It alone has the state of {tasks}: drain it, do not kill it.")));
+        page.text(plain(format!(
+            "Only this node has the state of {tasks}. Drain the node; do not kill it."
+        )));
     }
     if let Some(votes) = check.votes {
         page.text(plain(format!(
-            "Voters that would stay: {}; a majority is {}.",
+            "Voters that would remain: {}; a majority is {}.",
             votes.staying, votes.needed
         )));
     }
     if let Some(ms) = check.reserved_ms {
-        page.text(plain(format!("No other node is told yes for {}.", span(ms))));
+        page.text(plain(format!("The next stop is reserved for this node for {}.", span(ms))));
     }
     if verbose {
         details(page, check);
@@ -105,7 +107,7 @@ fn details(page: &mut Page, check: &StopCheck) {
     let alone = check.only_here.iter().map(|name| vec![plain(name)]);
     let tables: [(&[&str], Vec<_>); 3] = [
         (&["TASK", "WOULD GO TO"], moves.collect()),
-        (&["TASK", "STEP THAT WOULD BE CUT OFF"], steps.collect()),
+        (&["TASK", "STEP THAT WOULD BE INTERRUPTED"], steps.collect()),
         (&["STATE ON THIS NODE ALONE"], alone.collect()),
     ];
     for (head, rows) in tables.into_iter().filter(|(_, rows)| !rows.is_empty()) {

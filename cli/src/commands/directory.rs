@@ -46,7 +46,7 @@ fn draw(page: &mut Page, directory: &Directory) {
         )),
     );
     let stopped = match directory.stopped_in_order {
-        Some(true) => plain("in order, because it was told to"),
+        Some(true) => plain("gracefully, on request"),
         Some(false) => Tone::Warning.of("by a crash or a kill"),
         None => plain("not recorded"),
     };
@@ -66,7 +66,10 @@ fn draw(page: &mut Page, directory: &Directory) {
         page.blank();
         page.text(Tone::Bad.of("DAMAGE"));
         directory.damage.iter().for_each(|text| page.labelled(plain("-"), plain(text)));
-        page.text(plain("It may have kept more. Check the disk; a node that starts here gets what it lacks from replicas."));
+        page.text(plain(
+            "The directory may have held more runs. Check the disk. A node that \
+         starts on this directory fetches missing checkpoints from replicas.",
+        ));
     }
     if !runs.is_empty() {
         page.blank();

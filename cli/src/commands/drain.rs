@@ -58,7 +58,10 @@ pub(super) fn run(remote: &Remote, out: &mut Out, args: &Drain) -> Outcome {
     };
     match ordered {
         Ok(()) => out.either(&json!({ "node": node }), |page| {
-            page.text(plain(format!("{node} drains{}", if has_begun { " already" } else { "" })));
+            page.text(plain(format!(
+                "{node} is draining{}",
+                if has_begun { " already" } else { "" }
+            )));
             if !args.watch {
                 page.indented(prompt(&command("drain --watch", node.as_str())));
             }
@@ -71,7 +74,10 @@ pub(super) fn run(remote: &Remote, out: &mut Out, args: &Drain) -> Outcome {
         return Ok(Code::Done);
     }
     if before.seen_by == *node && before.nodes.len() > 1 && remote.has_one_address() {
-        out.note(&format!("{node} itself answers, and may exit before it tells the end: name another node in --url too."));
+        out.note(&format!(
+            "--url points at {node} itself, which may exit before it reports the \
+         result: name another node in --url too."
+        ));
     }
     let age_ms = report.filter(|_| has_begun).map_or(0, |report| report.up_ms);
     let from_unix_ms = before.now_unix_ms.saturating_sub(age_ms);
@@ -240,11 +246,11 @@ impl Follower<'_> {
     fn out_of_sight(&self, last: Option<DrainProgress>, nobody_answers: bool) -> Failure {
         let node = self.node;
         let last = last.map(|drain| {
-            format!(" ({} of {} were handed over at the last look)", drain.done, drain.total)
+            format!(" ({} of {} were handed over at the last check)", drain.done, drain.total)
         });
         let cause = match nobody_answers {
             true => "no node in --url answers any more; ask another node",
-            false => "the node does not tell of its drain, and has left no report; look",
+            false => "the node reports no progress, and has left no drain report; check",
         };
         let history = command("history --node", node.as_str());
         let message = format!(

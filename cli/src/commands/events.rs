@@ -87,7 +87,7 @@ fn described(event: &str, data: &Value) -> Span {
     match event {
         "gap" => {
             return Tone::Warning
-                .of("the stream has ended; events are missed until it is connected again");
+                .of("the stream has ended; events are missed until the command reconnects");
         }
         "lagged" => {
             return Tone::Warning

@@ -26,7 +26,7 @@ pub(super) fn give(
     for (at, name) in names.iter().enumerate() {
         if hopeless.is_some() && !out.json {
             out.note(&format!(
-                "The order was not sent for {}.",
+                "The command was not sent for {}.",
                 counted(names.len() - at, "further task")
             ));
             break;
@@ -37,7 +37,7 @@ pub(super) fn give(
             Some(code) => Err(Failure::new(
                 code,
                 "not_sent",
-                "the order was not sent, after the error before",
+                "the command was not sent, because of the previous error",
             )),
             None => remote.order::<TaskInfo>(&format!("task/{order}"), &query),
         };
@@ -75,13 +75,13 @@ fn told(order: &str, task: &TaskInfo) -> String {
             format!("{name} is cancelled, and has stopped")
         }
         ("resume", _) if task.why.needs_you => {
-            format!("{name} was told to resume, but it {}", task.why.text)
+            format!("{name} was asked to resume, but it {}", task.why.text)
         }
         ("resume", _) if ["paused", "pausing"].contains(&task.why.reason.as_str()) => {
-            format!("{name} was told to resume, and goes on in a moment")
+            format!("{name} was asked to resume, and continues in a moment")
         }
         ("move", state) => format!("{name} is on {node}, {}", state.as_str()),
-        _ => format!("{name} was told to {order}; now it {}", task.why.text),
+        _ => format!("{name} was asked to {order}; now it {}", task.why.text),
     }
 }
 
@@ -103,7 +103,7 @@ pub(super) fn cordon(remote: &Remote, out: &mut Out, node: &NodeId, on: bool) ->
     out.either(&answer, |page| {
         if on {
             page.text(plain(format!(
-                "{node} is cordoned: it keeps its tasks and takes no others, until"
+                "{node} is cordoned: it keeps its tasks and accepts no new ones, until it restarts or you run"
             )));
             page.indented(prompt(&command("uncordon", node.as_str())));
         } else {

@@ -87,7 +87,7 @@ fn sentence(page: &mut Page, task: &TaskInfo) {
     page.text(tone.of(format!("{} {text}", task.name)));
     if let Some(silence) = task.unanswered.filter(|it| !task.why.text.contains(it.text())) {
         page.indented(Tone::Warning.of(format!(
-            "This is the last that was heard: {} {}.",
+            "This is the last known state: {} {}.",
             task.node,
             silence.text()
         )));

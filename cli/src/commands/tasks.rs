@@ -139,7 +139,7 @@ fn remarks(list: &TaskPage) -> Vec<String> {
         tasks.iter().filter_map(|task| Some(format!("{} {}", task.node, task.unanswered?.text())));
     let silent: BTreeSet<String> = silent.collect();
     if !silent.is_empty() {
-        remarks.push(format!("A state with a ? is the last that was heard: {}.", joined(silent)));
+        remarks.push(format!("A ? marks the last known state: {}.", joined(silent)));
     }
     if !not_asked.is_empty() {
         remarks.push(format!(

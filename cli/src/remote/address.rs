@@ -37,7 +37,7 @@ impl Address {
         }
         let wrong = |why: &str| {
             Failure::usage(format!(
-                "{text:?} is no URL of a handover admin ({why}): give one like {DEFAULT}"
+                "{text:?} is not a valid admin URL ({why}): give one like {DEFAULT}"
             ))
         };
         let (scheme, rest) = text.split_once("://").unwrap_or(("http", text));
@@ -52,7 +52,7 @@ impl Address {
             return Err(wrong("it has no host"));
         };
         if authority.as_str() != host && uri.port_u16().is_none() {
-            return Err(wrong("its port is no number up to 65535"));
+            return Err(wrong("its port is not a number up to 65535"));
         }
         let host = host.trim_matches(['[', ']']).trim_end_matches('.').to_ascii_lowercase();
         let is_loopback = match host.parse::<IpAddr>() {

@@ -26,7 +26,7 @@ pub(super) fn cause(error: &ureq::Error) -> String {
         }
         ureq::Error::Io(error) => error.to_string(),
         ureq::Error::Timeout(Timeout::Resolve | Timeout::Connect) => "no connection in time".into(),
-        ureq::Error::Timeout(_) => "no answer in time; --timeout waits longer".into(),
+        ureq::Error::Timeout(_) => "no answer in time; raise --timeout to wait longer".into(),
         ureq::Error::Protocol(_) => "it does not speak HTTP".into(),
         error => error.to_string(),
     }
@@ -42,14 +42,18 @@ pub(super) fn unreachable(address: &Address, error: &ureq::Error) -> Failure {
 
 pub(super) fn uncertain(address: &Address, cause: &str) -> Failure {
     let message = format!(
-        "the order was sent to {address}, and its answer is missing ({cause}): it may have been carried out, so it was not \
-         sent again; look with `handover history` before you repeat it"
+        "the command was sent to {address}, but no answer arrived ({cause}); it may have been \
+         carried out, so it was not sent again; check `handover history` before you repeat it"
     );
     Failure::new(Code::Uncertain, "outcome_unknown", message)
 }
 
 pub(super) fn not_admin(address: &Address, sign: &str) -> Failure {
-    Failure::new(Code::Unreachable, "not_admin", format!("{address} is no handover admin ({sign})"))
+    Failure::new(
+        Code::Unreachable,
+        "not_admin",
+        format!("{address} is not a handover admin router ({sign})"),
+    )
 }
 
 /// One error for all the addresses that were tried.
@@ -93,7 +97,8 @@ pub(super) fn refused(
                 Code::Forbidden,
                 "forbidden",
                 format!(
-                    "something in front of {address} refuses the request (status {status}): log in there, or ask a node directly"
+                    "something in front of {address} refuses the request (status {status}): log \
+                     in to that proxy, or ask a node directly"
                 ),
             ),
             429 | 500.. => Failure::new(
@@ -113,13 +118,15 @@ pub(super) fn refused(
         ("wrong_token", _) => (
             Code::Forbidden,
             format!(
-                "{address} does not know the token in {source}: use the read token or the change token that the router was given"
+                "{address} does not accept the token in {source}: use the read token or the \
+                 change token that the router was given"
             ),
         ),
         ("read_only", _) => (
             Code::Forbidden,
             format!(
-                "nothing was changed, for this needs the router's change token: put that into {source}"
+                "nothing was changed, because this command needs the router's change token: put \
+                 that token into {source}"
             ),
         ),
         ("unknown_task" | "unknown_node", _) => (Code::NotFound, message),

@@ -166,7 +166,7 @@ impl Remote {
             _ => faults::not_admin(address, sign),
         };
         let json: Value =
-            serde_json::from_slice(&bytes).map_err(|_| unreadable("its answer is no JSON"))?;
+            serde_json::from_slice(&bytes).map_err(|_| unreadable("its answer is not JSON"))?;
         let value = T::deserialize(&json).map_err(|error| {
             unreadable(&format!("this release cannot read its answer: {error}"))
         })?;

@@ -45,7 +45,8 @@ impl Token {
         let secret = text.trim_start_matches('\u{feff}').trim();
         if bytes.len() > LONGEST || !secret.bytes().all(|byte| matches!(byte, b' '..=b'~')) {
             return Err(Failure::usage(format!(
-                "{source} holds no token: a token is one line of printable ASCII, such as `handover keygen` prints"
+                "{source} holds no token: a token is one line of printable ASCII, such as the \
+                 output of `handover keygen`"
             )));
         }
         Ok((!secret.is_empty()).then(|| Self { secret: secret.to_owned(), source }))

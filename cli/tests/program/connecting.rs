@@ -87,7 +87,7 @@ async fn an_address_where_no_admin_answers_says_what_to_do() {
                 .at(&other.url)
                 .exits(69)
                 .await
-                .warns("is no handover admin")
+                .warns("is not a handover admin")
                 .warns("mounted");
         }
         assert_eq!(other.count("POST"), 0);

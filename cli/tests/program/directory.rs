@@ -135,7 +135,7 @@ async fn a_killed_nodes_directory_tells_what_its_next_process_does() {
     ran.says("revision r1")
         .says("by a crash or a kill")
         .says("goes work 3 3/10 1 B")
-        .says("goes on after step 3");
+        .says("resumes after step 3");
     let found = read_directory(path).unwrap();
     let fates: Vec<_> = found.runs.iter().map(|run| run.at_start).collect();
     assert_eq!(fates, [AtStart::Ended, AtStart::Resumes, AtStart::Paused]);
@@ -151,7 +151,7 @@ async fn a_killed_nodes_directory_tells_what_its_next_process_does() {
     node.drain().await;
     node.leave().await.unwrap();
     until(async || read_directory(path).is_ok()).await;
-    dir(path, &[], 0).await.says("stopped in order");
+    dir(path, &[], 0).await.says("stopped gracefully");
 }
 
 #[tokio::test]

@@ -66,11 +66,11 @@ async fn explain_gives_the_figures_of_the_documentation() {
     let explain = async |args: &[&str]| handover(&[&["explain"], args].concat()).exits(0).await;
     explain(&[])
         .await
-        .says("killed process are taken over within some hundred milliseconds")
-        .says("after 10 s of silence, and run again within 13.2 s; within 43.2 s")
-        .says("for 53.6 s in a cut of 60 s")
+        .says("killed process are taken over within a few hundred milliseconds")
+        .says("after 10 s without a heartbeat, and run again within 13.2 s. They run again within 43.2 s")
+        .says("for 53.6 s in a partition of 60 s")
         .says("stops within 2.08 s")
-        .says("less than 8 s")
+        .says("shorter than 8 s")
         .says("grace period of 29 s")
         .says("no data directory");
     explain(&["--mode", "lonely", "--data-dir", "/nowhere"])
@@ -83,8 +83,8 @@ async fn explain_gives_the_figures_of_the_documentation() {
         .await
         .says("No task runs twice")
         .says("within 18.2 s")
-        .says("can go on for 7 s")
-        .says("needs 2 of these 3: 1 may be away")
+        .says("can continue its tasks for 7 s")
+        .says("needs 2 of these 3: 1 may be unavailable")
         .says("does not vote for 15 s");
 }
 
@@ -98,14 +98,14 @@ async fn explain_follows_each_setting() {
         ("--drain-budget 0 --accept-delay 20s", "grace period of 21 s"),
         ("--replicas 0", "loses the whole state"),
         ("--replicas 1 --voters a,b,c,d,e", "Raise the replicas to 2"),
-        ("--mode quorum --voters a,b", "none may be away"),
-        ("--checkpoint-every 5s", "steps of up to 5 s"),
-        ("--on-lost-state restart", "begins again"),
-        ("--mode lonely --stop-grace 2s --fence-after 3s", "after 3 s: its tasks do not run twice"),
+        ("--mode quorum --voters a,b", "none may be unavailable"),
+        ("--checkpoint-every 5s", "up to 5 s of earlier steps"),
+        ("--on-lost-state restart", "restarts from its initial state"),
+        ("--mode lonely --stop-grace 2s --fence-after 3s", "after 3 s; its tasks do not run twice"),
         ("--alone-after 30s", "waits up to 30 s"),
         (
             "--retention 10m --tombstone-retention 2d",
-            "10 min after its end. The end is remembered for another 48 h",
+            "10 min after its end. A tombstone records the end for another 48 h",
         ),
     ] {
         let args: Vec<_> = ["explain"].into_iter().chain(settings.split(' ')).collect();
@@ -150,7 +150,9 @@ async fn a_node_explains_itself_as_its_builder_does_with_the_modes_of_its_kinds(
     assert_eq!(node.explain(), builder().explain().unwrap());
     let of_kind = node.explain().into_iter().find(|text| text.contains("kind pay")).unwrap();
     assert!(of_kind.contains("mode quorum") && of_kind.contains("No task runs twice"), "{of_kind}");
-    assert!(node.explain().concat().contains("1 h after its end; of the kind pay, for 5 min"));
+    assert!(
+        node.explain().concat().contains("1 h after its end; for the kind pay, the time is 5 min")
+    );
     let endless = builder().drain_budget(Duration::MAX).checkpoint_every(Duration::MAX, 0);
     assert_eq!(endless.explain().unwrap().len(), node.explain().len());
     node.close().await;

@@ -50,7 +50,8 @@ async fn why_and_show_tell_of_a_failing_task_and_its_error_stays_text() {
         .says(r"> handover pause 'it'\''s $(odd) & ü/1?'");
     let sentence = why.out.lines().next().unwrap();
     assert!(
-        sentence.starts_with(&format!("{name} on b fails")) && sentence.contains("next in"),
+        sentence.starts_with(&format!("{name} on b has been failing"))
+            && sentence.contains("next in"),
         "{sentence}"
     );
     cluster.call(&["pause", name]).exits(0).await;
@@ -157,7 +158,7 @@ async fn a_task_whose_owner_does_not_answer_is_marked() {
         .exits(0)
         .await
         .says("t work running? b")
-        .warns("the last that was heard: b");
+        .warns("the last known state: b");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -169,7 +170,7 @@ async fn each_token_has_its_rights_and_its_error() {
     with("a-wrong-token-here", &["status"])
         .exits(77)
         .await
-        .warns("does not know the token")
+        .warns("does not accept the token")
         .hides("a-wrong");
     with(READ, &["status"]).exits(0).await;
     with(READ, &["can-stop", "a", "--peek"]).exits(0).await;

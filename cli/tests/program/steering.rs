@@ -59,7 +59,7 @@ async fn all_parked_means_no_paused_task() {
         .call(&["resume", "--all-parked"])
         .exits(0)
         .await
-        .says("parked was told to resume")
+        .says("parked was asked to resume")
         .hides("paused");
 }
 
@@ -71,10 +71,10 @@ async fn a_yes_is_reserved_and_a_peek_is_not() {
         .call(&["can-stop", other.id, "--peek", "--wait", "60s"])
         .exits(0)
         .await
-        .hides("No other node");
+        .hides("The next stop is reserved");
     let yes = cluster.call(&["can-stop", owner.id, "-v", "--wait", "50s"]).exits(0).await;
-    yes.says("It holds 1 task").says("No other node is told yes").says("TASK WOULD GO TO t");
-    cluster.soon_says(&["can-stop", other.id], "was told yes").await;
+    yes.says("The node holds 1 task").says("The next stop is reserved").says("TASK WOULD GO TO t");
+    cluster.soon_says(&["can-stop", other.id], "has reserved the next stop").await;
     let waited = cluster.call(&["can-stop", other.id, "--wait", "300ms", "--json"]).exits(75).await;
     assert_eq!(waited.json()["verdict"], "wait");
 }
@@ -85,8 +85,8 @@ async fn a_node_whose_tasks_nobody_would_take_is_drained_only_when_that_has_chan
     let (owner, other) = cluster.start("t", Does::Three).await;
     cluster.call(&["cordon", other.id]).exits(0).await.says("is cordoned");
     until(async || other.node.state() == NodeState::Cordoned).await;
-    cluster.soon_says(&["can-stop", owner.id, "--peek"], "would stand still").await;
-    cluster.call(&["drain", owner.id]).exits(75).await.says("would stand still").says("--force");
+    cluster.soon_says(&["can-stop", owner.id, "--peek"], "would stall").await;
+    cluster.call(&["drain", owner.id]).exits(75).await.says("would stall").says("--force");
     assert_eq!(
         cluster.call(&["drain", owner.id, "--json"]).exits(75).await.json()["error"],
         "not_now"
@@ -97,7 +97,7 @@ async fn a_node_whose_tasks_nobody_would_take_is_drained_only_when_that_has_chan
     assert!(waiting.remark().await.contains("asking again"));
     cluster.call(&["uncordon", other.id]).exits(0).await;
     assert_eq!(waiting.end().await.code, 0);
-    cluster.call(&["drain", owner.id]).exits(0).await.says("drains");
+    cluster.call(&["drain", owner.id]).exits(0).await.says("is draining");
     // It follows a drain that has begun, or is over.
     cluster.call(&["drain", owner.id, "--watch"]).exits(0).await.says("drained in").says("1 moved");
 }

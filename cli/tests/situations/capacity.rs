@@ -27,7 +27,7 @@ fn a_missing_label() {
     b.terminate();
     let parts = ["there is no node with the label gpu", "start a node with the label gpu"];
     a.why(&parts);
-    a.status(&[&parts[..], &["1 task: 1 waits for a node"]].concat());
+    a.status(&[&parts[..], &["1 task: 1 waiting for a node"]].concat());
     let c = site.node("c", Some(&a), &["--label", "gpu"]);
     a.sees_progress_on(&c);
     a.calms_down();
@@ -43,7 +43,7 @@ fn all_nodes_cordoned() {
     b.is_backed_up();
     b.terminate();
     let said = a.why(&["b has left", "a, which could run it, is cordoned"]);
-    a.status(&["every node that stays is cordoned", "> handover uncordon a"]);
+    a.status(&["every remaining node is cordoned", "> handover uncordon a"]);
     said.obey(&a);
     a.sees_progress_on(&a);
     a.calms_down();
@@ -57,7 +57,7 @@ fn too_many_names() {
         a.run(name, &[("steps", "1")]);
     }
     assert!(a.post("/start", &[("name", TASK)]).is_err());
-    a.status(&["a knows 3 tasks", "no new task starts", "raise `max_names`"]);
+    a.status(&["a knows 3 tasks", "no new task can start", "raise `max_names`"]);
     let b = site.node("b", Some(&a), &["--max-names", "4"]);
     a.terminate();
     b.calms_down();

@@ -12,13 +12,17 @@ fn a_cut_and_the_task_that_ran_twice() {
     c.is_backed_up();
     site.write("firewall", "tcp udp");
     c.status(&[
-        "it does not hear a, b",
-        "c is heard by nobody: it is cut off",
-        "look at its network",
-        "wait: it is not heard by a, b",
+        "it cannot reach a, b",
+        "c reaches no peer: either it is isolated",
+        "check the node's network, and run",
+        "wait: the node cannot reach a, b",
     ]);
-    a.status(&["c is silent: the network is cut", "its tasks can run twice", "mend its network"]);
-    a.why(&["runs: step"]).without("on c");
+    a.status(&[
+        "c is unreachable: the network may be partitioned",
+        "its tasks can run twice",
+        "check the node's network and host",
+    ]);
+    a.why(&["is running:"]).without("on c");
 
     site.write("firewall", "");
     a.status(&["nothing needs you", "RUN TWICE: 1", "`handover twice` names the tasks"]);
@@ -34,8 +38,8 @@ fn a_cut_between_two_nodes() {
     b.run_here(&[]);
     b.is_backed_up();
     site.write("firewall", "tcp udp");
-    a.why(&["runs on b as last heard; nobody hears a", "mend the network"]);
-    a.status(&["it does not hear b", "a is heard by nobody: it is cut off, or b is down"]);
+    a.why(&["was last reported running on b; a reaches no other node", "check the network"]);
+    a.status(&["it cannot reach b", "a reaches no peer: either it is isolated, or b is down"]);
     site.write("firewall", "");
     a.sees_progress_on(&b);
     a.status(&["nothing needs you", "run twice: none"]);
@@ -47,8 +51,14 @@ fn a_port_that_is_closed_for_tcp() {
     let a = site.node("a", None, &[]);
     site.write("firewall", "tcp");
     let b = site.spawn("b", Some(&a), &["--firewall", &site.path("firewall")]);
-    a.status(&["a hears b by UDP, and cannot connect over TCP", "open the port for TCP"]);
-    b.status(&["b hears a by UDP, and cannot connect over TCP", "open the port for TCP"]);
+    a.status(&[
+        "a receives gossip from b over UDP, but cannot connect over TCP",
+        "port is open for TCP",
+    ]);
+    b.status(&[
+        "b receives gossip from a over UDP, but cannot connect over TCP",
+        "port is open for TCP",
+    ]);
     site.write("firewall", "");
     a.sees_up(&b);
     a.calms_down();
@@ -63,10 +73,10 @@ fn a_lost_quorum() {
     a.is_backed_up();
     drop(b);
     a.status(&[
-        "a has stopped its tasks: fewer than 2 of the voters a, b, c hear it",
-        "bring voters back",
+        "a has stopped its tasks: fewer than 2 of the voters a, b, c acknowledge its heartbeats",
+        "check that the voters are up",
     ]);
-    a.why(&["a lacks a majority of the voters", "bring voters back"]);
+    a.why(&["a lacks a majority of the voters", "check that the voters are up"]);
     let _b = site.node("b", Some(&a), &voters);
     a.sees_progress_on(&a);
     a.calms_down();

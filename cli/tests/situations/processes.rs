@@ -23,13 +23,13 @@ fn a_poison_task() {
     });
     desk.why(&[
         "is quarantined: 3 processes died while it was in step",
-        "deploy a build in which the step is safe",
+        "deploy a build that fixes the step",
     ])
     .without("> handover resume");
     desk.status(&["1 NEEDS YOU", "is quarantined", "crashes"]);
     site.write("mended", "");
     let _mended = site.node("c", Some(&desk), &["--revision", "r2"]);
-    desk.why(&["runs: step"]);
+    desk.why(&["is running:"]);
 }
 
 #[test]
@@ -48,12 +48,12 @@ fn a_blocked_runtime() {
     a.run(TASK, &order);
     a.run("import/2", &order);
     a.status(&[
-        "b runs nothing: code of import/1, import/2 blocks all threads",
+        "b is stalled: code of import/1, import/2 blocks all threads",
         "restart the process",
         "`Cx::blocking`",
     ]);
-    a.why(&["without an `await`, in step 4", "`Cx::blocking`", "the end of the process"]);
-    a.says(&["why", "bystander"], &["stands still", "import/1, import/2", "restart"]);
+    a.why(&["without an `await`, in step 4", "`Cx::blocking`", "restart the node's process"]);
+    a.says(&["why", "bystander"], &["is stalled", "import/1, import/2", "restart"]);
     site.write("mended", "");
     drop(b);
     let b = site.node("b", Some(&a), &["--label", "old"]);
@@ -69,8 +69,8 @@ fn a_closure_that_does_not_stop() {
     a.why(&["step 4 for"]);
     a.order(&["cancel", TASK]);
     a.why(&[
-        "was told to stop, and its code does not return",
-        "end the node's process",
+        "was asked to stop, but its code has not returned",
+        "restart the node's process",
         "`Cx::stopping`",
     ]);
     drop(b);
@@ -87,8 +87,12 @@ fn a_frozen_process() {
     a.run(TASK, &[("only", "c")]);
     c.is_backed_up();
     c.signal(Signal::STOP);
-    a.status(&["c is silent", "its process stands still", "make sure that its process has ended"]);
-    a.why(&["may still run on c, which is silent", "bring c back"]);
+    a.status(&[
+        "c is unreachable",
+        "its process stalled",
+        "make sure that its old process has ended",
+    ]);
+    a.why(&["may still run on c, which is unreachable", "bring c back"]);
     c.signal(Signal::CONT);
     a.sees_progress_on(&c);
     a.calms_down();
@@ -113,9 +117,9 @@ fn a_full_disk() {
     let full = Rlimit { current: Some(0), ..getrlimit(Resource::Fsize) };
     prlimit(Some(b.pid()), Resource::Fsize, full).unwrap();
     a.status(&[
-        "b could not write to its store",
+        "b could not write to its checkpoint store",
         "File too large",
-        "make room in its data directory",
+        "check the free space",
     ]);
     a.sees_progress_on(&b);
 }
@@ -134,11 +138,15 @@ fn a_state_that_has_died_with_its_node() {
     let [a, b] = ["a", "b"].map(|id| site.spawn(id, Some(&last), &[]));
     a.sees_up(&b);
     for node in [&a, &b] {
-        node.why(&["runs on last as last heard"]);
+        node.why(&["was last reported running on last"]);
     }
     drop(last);
-    a.why(&["holds its newest checkpoint", "bring back a node that holds it", "begins anew"])
-        .without("> handover resume");
+    a.why(&[
+        "holds its newest checkpoint",
+        "bring back a node that holds the checkpoint",
+        "from the beginning",
+    ])
+    .without("> handover resume");
     a.order(&["resume", TASK]);
-    a.why(&["runs: step"]);
+    a.why(&["is running:"]);
 }

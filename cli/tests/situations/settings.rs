@@ -44,7 +44,7 @@ fn a_wrong_seed() {
     let nobody = UdpSocket::bind("127.0.0.1:0").unwrap();
     let seed = nobody.local_addr().unwrap().to_string();
     let a = site.spawn("a", None, &["--seed", &seed]);
-    a.status(&["a is alone: no seed answers", &seed, "check the seeds' addresses"]);
+    a.status(&["a is alone: no seed answers", &seed, "check the seed addresses"]);
     let _b = site.node("b", Some(&a), &[]);
     a.calms_down();
 }
@@ -54,9 +54,9 @@ fn different_voters() {
     let site = Site::new();
     let a = site.spawn("a", None, &["--voters", "a,b,c"]);
     let b = site.spawn("b", Some(&a), &["--voters", "a,b"]);
-    a.status(&["has another list of voters than", "give all nodes the same `voters`"]);
-    b.status(&["has another list of voters than", "and have the same list"])
-        .without("bring voters back");
+    a.status(&["has a different list of voters from", "give all nodes the same `voters`"]);
+    b.status(&["has a different list of voters from", "and have the same list"])
+        .without("check that the voters are up");
     drop(b);
     let b = site.node("b", Some(&a), &["--voters", "a,b,c"]);
     a.run(TASK, &[("only", "b")]);

@@ -18,19 +18,19 @@ fn a_step_that_fails() {
     let parts = [
         ": connection refused (crm:443);",
         "attempts made",
-        "mend the cause: it goes on by itself",
+        "fix the cause, and the task continues automatically",
     ];
     b.why(&parts);
     b.status(&[&parts[..], &["1 NEEDS YOU", TASK]].concat());
     site.write("mended", "");
-    b.why(&["runs: step"]);
+    b.why(&["is running:"]);
     b.calms_down();
 }
 
 #[test]
 fn a_step_that_panics() {
     let (site, a) = faulty(&[], &[("fault", "panics"), ("error", "index out of bounds")]);
-    a.why(&["a step panicked: index out of bounds", "mend the cause"]);
+    a.why(&["a step panicked: index out of bounds", "fix the cause"]);
     site.write("mended", "");
     a.sees_progress_on(&a);
 }
@@ -38,7 +38,7 @@ fn a_step_that_panics() {
 #[test]
 fn a_fatal_error() {
     let (site, a) = faulty(&[], &[("fault", "fatal"), ("error", "no such account")]);
-    let said = a.why(&["has failed: no such account", "mend the cause, then retry it"]);
+    let said = a.why(&["has failed: no such account", "fix the cause, then retry the task"]);
     a.status(&["1 failed; 1 NEEDS YOU", "no such account"]);
     site.write("mended", "");
     said.obey(&a);
@@ -49,17 +49,17 @@ fn a_fatal_error() {
 #[test]
 fn a_closure_that_outlasts_the_timeout_of_its_step() {
     let (_site, a) = faulty(&["--step-timeout-ms", "2000"], &[("fault", "closure")]);
-    a.why(&["`Cx::blocking` has not returned: the step timed out", "end the node's process"]);
+    a.why(&["`Cx::blocking` has not returned: the step timed out", "restart the node's process"]);
 }
 
 #[test]
 fn a_step_that_hangs() {
     let (site, a) = faulty(&[], &[("fault", "hangs")]);
     let said = a.why(&[
-        "is in step 4 for",
+        "has been in step 4 for",
         "without progress",
         "`Task::timeout`",
-        "pause and then resume",
+        "pause the task and then resume it",
     ]);
     a.status(&["1 NEEDS YOU", "without progress"]);
     site.write("mended", "");
@@ -73,7 +73,7 @@ fn a_step_that_times_out() {
     let (site, a) = faulty(&["--step-timeout-ms", "500"], &[("fault", "hangs"), ("step_ms", "10")]);
     a.why(&[
         "the step timed out after 500ms",
-        "look at what the step waits for, or raise `Task::timeout`",
+        "check what the step waits for, or raise `Task::timeout`",
     ]);
     site.write("mended", "");
     a.sees_progress_on(&a);
@@ -82,7 +82,8 @@ fn a_step_that_times_out() {
 #[test]
 fn a_run_that_times_out() {
     let (_site, a) = faulty(&["--run-timeout-ms", "1000"], &[]);
-    a.why(&["has failed: the run timed out after 1s (`Task::run_timeout`)", "retry it"]).obey(&a);
+    a.why(&["has failed: the run timed out after 1s (`Task::run_timeout`)", "retry the task"])
+        .obey(&a);
     a.sees_progress_on(&a);
 }
 
@@ -90,7 +91,7 @@ fn a_run_that_times_out() {
 fn a_task_that_somebody_has_paused() {
     let (_site, a) = faulty(&[], &[]);
     a.order(&["pause", TASK]);
-    let said = a.why(&["is paused", "resume it"]);
+    let said = a.why(&["is paused", "resume the task"]);
     a.status(&["1 paused; nothing needs you"]);
     said.obey(&a);
     a.sees_progress_on(&a);
@@ -102,7 +103,7 @@ fn a_state_over_the_limit() {
     let said = a.why(&[
         "is parked: after step 4: a state over the limit",
         "keep bulk data in a file",
-        "resume it",
+        "resume the task",
     ]);
     site.write("mended", "");
     said.obey(&a);
@@ -112,7 +113,7 @@ fn a_state_over_the_limit() {
 #[test]
 fn a_parent_that_waits_for_a_child_that_keeps_failing() {
     let (site, a) = faulty(&[], &[("fault", "fails"), ("children", "1"), ("steps", "5")]);
-    a.status(&["1 NEEDS YOU", "/part-0 on a fails for"]);
+    a.status(&["1 NEEDS YOU", "/part-0 on a has been failing for"]);
     let of_child = a.why(&["waits for its child import/1", "/part-0"]).obey(&a);
     assert!(of_child.has("connection refused (crm:443)"));
     site.write("mended", "");

@@ -158,7 +158,7 @@ impl Deploy {
             let all = deploy.jobs.values().map(|job| job.source.len).sum::<u64>();
             sum(|task| task.done) * 100 >= all * percent || deploy.is_finished()
         };
-        self.until(Duration::from_secs(120), "the tasks get on", enough).await
+        self.until(Duration::from_secs(120), "the tasks make progress", enough).await
     }
 
     /// Replaces one process by a new one: the new one up, then the old one down.
@@ -178,7 +178,7 @@ impl Deploy {
     pub async fn kill_the_busiest(&mut self) -> anyhow::Result<String> {
         if self.is_finished() {
             bail!(
-                "all tasks ended before the SIGKILL, which so was not tried: give the tasks more to \
+                "all tasks ended before the SIGKILL, so a crash was not tested: give the tasks more to \
                  do, with more --input or without --quick"
             );
         }
@@ -275,7 +275,7 @@ impl Deploy {
                 return Ok(());
             }
             if Instant::now() > deadline {
-                bail!("waited {within:?} in vain for this: {what}");
+                bail!("timed out after {within:?} waiting until {what}");
             }
             if self.last_status.elapsed() >= STATUS_EVERY {
                 self.last_status = Instant::now();
@@ -301,12 +301,12 @@ impl Deploy {
             let Some(status) = node.exited else { continue };
             let id = node.process.name().to_owned();
             match node.signalled {
-                None => bail!("{id} ended unasked: {status}"),
+                None => bail!("{id} exited unexpectedly: {status}"),
                 Some(_) if self.ends.iter().any(|end| end.node == id) => {}
                 Some(signalled) => {
                     let exited = meter::now();
                     let took = meter::millis(exited - signalled);
-                    self.board.say(&format!("{id} is gone after {took:.0} ms: {status}"));
+                    self.board.say(&format!("{id} exited after {took:.0} ms: {status}"));
                     self.exits.insert(id.clone(), status);
                     self.ends.push(ProcessEnd {
                         node: id,

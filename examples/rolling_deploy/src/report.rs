@@ -122,12 +122,16 @@ impl Report<'_> {
             faults.push("a task ran twice at once on one node".into());
         }
         for (node, status) in self.exits.iter().filter(|(_, status)| !status.success()) {
-            let why = "75 says that it kept tasks that no other node was given";
-            faults.push(format!("{node} was told to stop and ended with {status}, not 0 ({why})"));
+            let why = "75 means that the node could not hand over all its tasks";
+            faults
+                .push(format!("{node} was asked to stop and exited with {status}, not 0 ({why})"));
         }
         for (cause, what) in [(Cause::Sigterm, "SIGTERM"), (Cause::Sigkill, "SIGKILL")] {
             if self.measured.caused_by(cause).next().is_none() {
-                faults.push(format!("no task ran on a node that got {what}: it was not put to the test; give the tasks more to do, with more --input or without --quick"));
+                faults.push(format!(
+                    "no task ran on a node that got {what}: that case was not \
+                 tested; give the tasks more to do, with more --input or without --quick"
+                ));
             }
         }
         faults
@@ -166,7 +170,7 @@ impl Report<'_> {
         let after = self.after_the_kill();
         println!(
             "SIGKILL: gap p50 {p50} ms, p99 {p99} ms, max {max} ms, of which after the kill itself \
-             p50 {} ms, max {} ms (the rest is the step it cut off); overlap {} ms; \
+             p50 {} ms, max {} ms (the rest is the interrupted step); overlap {} ms; \
              redone at most {} per task",
             after.p50,
             after.max,
@@ -175,7 +179,7 @@ impl Report<'_> {
         );
         let unprompted = self.measured.moves.iter().filter(|m| m.unprompted).count();
         if unprompted > 0 {
-            println!("{unprompted} moves from nodes that had got no signal");
+            println!("{unprompted} moves from nodes that received no signal");
         }
         for fault in self.faults() {
             println!("FAULT: {fault}");
@@ -184,7 +188,7 @@ impl Report<'_> {
         if self.is_good() {
             println!(
                 "Nothing is lost, everything is verified, nothing ran twice at once, and every node that \
-                 was told to stop exited with 0."
+                 was asked to stop exited with 0."
             );
         }
     }

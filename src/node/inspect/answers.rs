@@ -188,8 +188,17 @@ impl Control {
         // The rehearsal counts on nodes until they are declared silent, which a node that nobody hears does late.
         let missed = self.inspection.symptoms.missed();
         if !missed.is_empty() && self.shutdown.draining.is_none() && check.tasks > 0 {
-            let text = format!("it is not heard by {}, and can hand nothing over", list(missed));
-            check.object(Obstacle::new("minority", Verdict::Wait, text, "mend the network first"));
+            let text = format!(
+                "the node cannot reach {}, and so cannot hand over its tasks",
+                list(missed)
+            );
+            check.object(Obstacle::new(
+                "minority",
+                Verdict::Wait,
+                text,
+                "first check the network \
+             and the unreachable nodes",
+            ));
         }
         check
     }

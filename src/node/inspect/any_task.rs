@@ -89,7 +89,8 @@ impl AnyTask {
     /// As there; and the run has not failed, so that there is nothing to retry.
     pub async fn retry(&self) -> Result<(), HandleError> {
         if self.handle().state() == Some(TaskState::Running) {
-            let text = "the run has not failed, it is running; pause and then resume makes its next attempt at once";
+            let text = "the run has not failed, it is running; to start its next attempt at once, \
+             pause the task and then resume it";
             return Err(HandleError::Refused(text.to_owned()));
         }
         self.handle().retry().await?;

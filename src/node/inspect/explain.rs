@@ -16,8 +16,8 @@ use crate::rules::timing::{Pace, Timing};
 const GOODBYE: Duration = Duration::from_secs(1);
 const BUSY_DISK: Duration = Duration::from_secs(10);
 
-const STORED: &str = "The store keeps each checkpoint: tasks outlive a stop of all nodes at once. It keeps an ended run for seven \
-                      days, unless the kind has a retention of its own.";
+const STORED: &str = "The store keeps each checkpoint, so tasks survive a stop of all nodes at \
+ once. The store keeps an ended run for seven days, unless the kind has its own retention.";
 
 impl NodeBuilder {
     /// Tells people what this configuration promises: how soon tasks are taken over, for how long one can run twice, how
@@ -116,13 +116,14 @@ impl Promises {
 
     fn deploy(&self) -> String {
         if self.drain_budget.is_zero() {
-            return "A node that is told to stop waits for no step, because its drain budget is zero: its tasks go on \
-                    elsewhere from their last commits."
+            return "A node that shuts down waits for no step, because its drain budget is zero. \
+             Its tasks resume on other nodes from their last commits."
                 .into();
         }
         format!(
-            "A node that is told to stop hands each task over between two steps, with its state, and no step is repeated. \
-             A step that outlasts the drain budget of {} is cut off and done again.",
+            "A node that shuts down hands each task over between two steps, with its state, and \
+             no step is repeated. \
+             A step that outlasts the drain budget of {} is interrupted and repeated.",
             time(self.drain_budget)
         )
     }
@@ -130,10 +131,10 @@ impl Promises {
     fn grace(&self) -> String {
         let drain = self.drain_budget.saturating_add(WIND_UP);
         let first = match self.accept_delay > drain {
-            true => format!("{} until it stops accepting", time(self.accept_delay)),
+            true => format!("{} until the node stops accepting requests", time(self.accept_delay)),
             false => {
                 format!(
-                    "{} to drain, {} to release the rest",
+                    "{} to drain, {} to release the remaining tasks",
                     time(self.drain_budget),
                     time(WIND_UP)
                 )
@@ -144,8 +145,9 @@ impl Promises {
             None => (Duration::ZERO, String::new()),
         };
         format!(
-            "The process needs a grace period of {} between SIGTERM and SIGKILL, and on top of that the time that you give \
-             open requests: {first}, {} to say goodbye{for_disk}.",
+            "The process needs a grace period of {} between SIGTERM and SIGKILL, plus the time \
+             that you allow for open requests. The period covers {first}, {} to leave the \
+             cluster{for_disk}.",
             time(drain.max(self.accept_delay).saturating_add(GOODBYE + disk)),
             time(GOODBYE),
         )
@@ -155,12 +157,14 @@ impl Promises {
         let silence = time(self.timing.silence_floor);
         if self.known_dead && !mode.fences() {
             return format!(
-                "The tasks of a killed process are taken over within some hundred milliseconds, because its host refuses \
-                 connections; after {silence} if it is killed in its drain."
+                "The tasks of a killed process are taken over within a few hundred milliseconds, \
+                 because its host refuses connections. If the process is killed during its drain, \
+                 the takeover begins after {silence}."
             );
         }
         format!(
-            "The tasks of a killed process are taken over after {silence} of silence, and run again within {}.",
+            "The tasks of a killed process are taken over after {silence} without a heartbeat, \
+             and run again within {}.",
             time(self.timing.gap_of_silence(&Pace::default()))
         )
     }
@@ -168,12 +172,17 @@ impl Promises {
     fn lost_host(&self, mode: Mode) -> String {
         let (timing, pace) = (&self.timing, Pace::default());
         let rest = match mode {
-            Mode::Quorum => "Without a majority of the voters nothing runs.".into(),
-            Mode::Lonely => "A node that is left alone stops its tasks too.".into(),
-            _ => format!("A node that is left alone waits up to {}.", time(timing.alone_after)),
+            Mode::Quorum => "Without a majority of the voters, no task runs.".into(),
+            Mode::Lonely => "A node that has no peer left stops its tasks too.".into(),
+            _ => format!(
+                "A node that has no peer left waits up to {} before it takes \
+             over.",
+                time(timing.alone_after)
+            ),
         };
         format!(
-            "The tasks of a lost host are taken over after {} of silence, and run again within {}; within {} if more than \
+            "The tasks of a lost host are taken over after {} without a heartbeat, and run again \
+             within {}. They run again within {} if more than \
              half of the nodes, and at least three, are lost at once. {rest}",
             time(timing.silence_floor),
             time(timing.gap_of_silence(&pace)),
@@ -187,7 +196,9 @@ impl Promises {
         if mode == Mode::Quorum {
             return format!(
                 "No task runs twice, as long as clocks keep their rate and a task's code stops within {}. A virtual machine \
-                 that is paused together with its clocks can go on for {}, or {} with the longest steps: only the fencing token covers that.",
+                 that is paused together with its clocks can continue its tasks for {} after the \
+                  pause, or {} with the longest steps. Only the fencing token protects against \
+                  that case.",
                 time(timing.stop_grace),
                 time(timing.fenced_within(&usual)),
                 time(timing.fenced_within(&longest)),
@@ -195,14 +206,16 @@ impl Promises {
         }
         if mode == Mode::External {
             return format!(
-                "The store accepts the writes of one copy of a task alone. Without the store a node begins steps for {} more, \
-                 and then waits; if it is cut off from its peers as well, its tasks can run twice for that long.",
+                "The store accepts writes from only one copy of a task. A node that cannot reach \
+                 the store starts new steps for {} more, and then waits. If the node cannot reach \
+                 its peers either, its tasks can run twice for that long.",
                 time(self.store_grace),
             );
         }
         let cut = timing.silence_floor.saturating_mul(6).max(Duration::from_secs(60));
         let halves = format!(
-            "for {} in a cut of {}, with steps of {}. The second copy stops within {} after the cut has ended, or {} with \
+            "for {} in a partition of {}, with steps of {}. The second copy stops within {} after \
+             the partition heals, or {} with \
              the longest steps.",
             time(timing.overlap_of_cut(cut, &usual)),
             time(cut),
@@ -222,8 +235,9 @@ impl Promises {
                 ),
             };
             return format!(
-                "A node that is cut off by itself stops after {}: {alone}. With two nodes or more on each side, a task can \
-                 run twice for as long as the cut lasts: {halves}",
+                "An isolated node stops its tasks after {}; {alone}. With two nodes or more on \
+                 each side, a task can \
+                 run twice for as long as the partition lasts: {halves}",
                 time(timing.fence_after)
             );
         }
@@ -233,8 +247,8 @@ impl Promises {
             false => "",
         };
         format!(
-            "A task can run twice for as long as the network is cut: {halves} A cut of less than {} doubles no running \
-             task{firewall}.",
+            "A task can run twice for as long as a network partition lasts: {halves} A partition \
+             shorter than {} duplicates no running task{firewall}.",
             time(harmless)
         )
     }
@@ -247,18 +261,20 @@ impl Promises {
         let (all, needed) = (self.voters.len(), self.voters.quorum());
         let away = all - needed;
         let spare = match away {
-            0 => "none may be away, not even for a deploy; name three or five".into(),
-            _ => format!("{away} may be away"),
+            0 => "none may be unavailable, not even for a deploy; configure three or five voters"
+                .into(),
+            _ => format!("{away} may be unavailable"),
         };
         let copies = match self.replicas < away {
             true => format!(
-                " Raise the replicas to {away}: the voters that are away could have every copy of a state."
+                " Raise the replicas to {away}, because the unavailable voters could hold every \
+                 copy of a state."
             ),
             false => String::new(),
         };
         Some(format!(
             "The voters are {}. A task in the mode quorum needs {needed} of these {all}: {spare}. A restarted voter does \
-             not vote for {}: leave that time between the restarts of two voters.{copies}",
+             not vote for {}, so leave that time between the restarts of two voters.{copies}",
             names.join(", "),
             time(self.timing.silence_floor),
         ))
@@ -273,11 +289,13 @@ impl Promises {
 
     fn repeated(&self) -> String {
         if self.checkpoint_interval.is_zero() {
-            return "A crash repeats the step under way, and those whose checkpoints were still on their way.".into();
+            return "A crash repeats the current step, and the steps whose checkpoints were not \
+             yet replicated."
+                .into();
         }
         format!(
-            "A crash repeats the step under way, and the steps of up to {} before it. A state larger than {} is saved less \
-             often: ten times that size, every {}.",
+            "A crash repeats the current step, and up to {} of earlier steps. A state larger than \
+             {} is saved less often; for example, a state of ten times that size is saved every {}.",
             time(self.checkpoint_interval),
             size(self.checkpoint_bytes),
             time(self.checkpoint_interval.saturating_mul(10)),
@@ -287,11 +305,13 @@ impl Promises {
     fn copies(&self) -> String {
         let kept = match self.replicas {
             0 => "No other node keeps a task's checkpoints.".into(),
-            1 => "Each checkpoint is on its owner and on 1 other node, if there is one: its state outlives the loss of 1 \
+            1 => "Each checkpoint is on its owner and on 1 other node, if the cluster has one, so \
+             a task's state survives the loss of 1 \
                   node."
                 .into(),
             n => format!(
-                "Each checkpoint is on its owner and on {n} other nodes, if there are so many: its state outlives the loss \
+                "Each checkpoint is on its owner and on {n} other nodes, if the cluster has \
+                 enough nodes, so a task's state survives the loss \
                  of {n} nodes at once."
             ),
         };
@@ -300,28 +320,30 @@ impl Promises {
             OnLostState::UseOlder => "resumes from the best older state that is left",
             _ => "is parked until a node that has its state returns, or the operator resumes it",
         };
-        format!("{kept} A task whose copies are all gone {lost}.")
+        format!("{kept} A task that has lost every copy of its newest checkpoint {lost}.")
     }
 
     fn disk(&self) -> String {
         match &self.data_dir {
             Some(path) => format!(
-                "Checkpoints are also in the data directory {}: tasks outlive a stop of all nodes at once.",
+                "Checkpoints are also in the data directory {}, so tasks survive a stop of all nodes at once.",
                 path.display()
             ),
             None => {
-                "The node has no data directory: if all nodes stop at once, their tasks are lost."
+                "The node has no data directory. If all nodes stop at once, their tasks are lost."
                     .into()
             }
         }
     }
 
     fn retention(&self) -> String {
-        let own =
-            |(kind, kept): (&Kind, &Duration)| format!("; of the kind {kind}, for {}", time(*kept));
+        let own = |(kind, kept): (&Kind, &Duration)| {
+            format!("; for the kind {kind}, the time is {}", time(*kept))
+        };
         format!(
-            "The output of a task stays readable for {} after its end{}. The end is remembered for another {}: a node or a \
-             data directory that is away for longer can start a finished task again.",
+            "The output of a task stays readable for {} after its end{}. A tombstone records the \
+             end for another {}. A node or a data directory that is unavailable for longer can \
+             start a finished task again.",
             time(self.timing.retention),
             self.retentions.iter().map(own).collect::<String>(),
             time(self.timing.tombstone_retention),
@@ -331,12 +353,12 @@ impl Promises {
 
 const fn meaning(mode: Mode) -> &'static str {
     match mode {
-        Mode::Lonely => {
-            "a node that nobody hears stops its tasks, so the cluster needs three nodes"
+        Mode::Lonely => "an isolated node stops its tasks, so the cluster needs three nodes",
+        Mode::Quorum => {
+            "a node runs a task only while a majority of the voters acknowledges its heartbeats"
         }
-        Mode::Quorum => "a node runs a task only while a majority of the voters hears it",
         Mode::External => "a store decides which node runs a task, and keeps its state",
-        _ => "a node goes on with its tasks, also when the network is cut",
+        _ => "a node continues to run its tasks, even during a network partition",
     }
 }
 

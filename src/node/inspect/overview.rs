@@ -94,7 +94,7 @@ impl Node {
         };
         let mut last_hour = self.history(&last_hour).await?.totals;
         if last_hour.twice > 0 {
-            last_hour.text += "; `handover twice` names the tasks: check their effects";
+            last_hour.text += "; `handover twice` names the tasks; check their effects";
         }
         let me = self.session().node.clone();
         Ok(Overview {

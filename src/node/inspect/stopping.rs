@@ -45,7 +45,7 @@ pub enum NodeError {
         known: Vec<NodeId>,
     },
     /// The node has not confirmed the order. After [`Unanswered::TimedOut`] it may obey all the same.
-    #[error("{node} {}: give the order on its own host, or try again", .why.text())]
+    #[error("{node} {}: send the command to that node directly, or try again", .why.text())]
     Unanswered {
         /// The node.
         node: NodeId,
@@ -87,12 +87,12 @@ impl Node {
             .votes
             .is_some_and(|votes| votes.staying.saturating_sub(not_voting.len()) < votes.needed)
         {
-            let text = format!("{} has just started, and gives no votes yet", list(&not_voting));
+            let text = format!("{} has just started, and cannot vote yet", list(&not_voting));
             check.object(Obstacle::new(
                 "young_voter",
                 Verdict::Wait,
                 text,
-                "wait for the silence floor",
+                "wait for one failure timeout (`silence_floor`)",
             ));
         }
         if check.verdict == Verdict::Yes {
@@ -182,7 +182,11 @@ impl Node {
                     Err(Unanswered::OldRelease | Unanswered::Gone) => {}
                     other => {
                         let why = other.err().unwrap_or(Unanswered::TimedOut).text();
-                        let text = format!("{} {why}, and may have told another node yes", of.node);
+                        let text = format!(
+                            "{} {why}, and may have reserved the next stop for \
+                         another node",
+                            of.node
+                        );
                         let obstacle =
                             Obstacle::new("unconfirmed", Verdict::Wait, text, "ask again");
                         return Ok((Some(obstacle), Vec::new()));
@@ -200,14 +204,15 @@ pub(super) fn unknown(node: NodeId, why: Unanswered) -> StopCheck {
     let mut check = StopCheck::blank(node);
     let advice = match why {
         Unanswered::OldRelease => {
-            "stop it with SIGTERM while no other node stops: its exit code tells how the drain went"
+            "stop the node with SIGTERM while no other node is stopping; its exit code reports \
+             the result of the drain"
         }
-        _ => "ask again, or ask that node itself",
+        _ => "ask again, or ask that node directly",
     };
     check.object(Obstacle::new(
         "unanswered",
         Verdict::Unknown,
-        format!("it {}", why.text()),
+        format!("the node {}", why.text()),
         advice,
     ));
     check
@@ -216,7 +221,7 @@ pub(super) fn unknown(node: NodeId, why: Unanswered) -> StopCheck {
 impl Control {
     /// None for an order that this build does not know.
     pub(super) fn obey(&mut self, order: NodeOrder) -> Option<()> {
-        tracing::info!(target: "handover::node", session = %self.me, ?order, "an order has arrived");
+        tracing::info!(target: "handover::node", session = %self.me, ?order, "received a command");
         match order {
             NodeOrder::Cordon => self.feed(Event::Cordon(true)),
             NodeOrder::Uncordon => self.feed(Event::Cordon(false)),

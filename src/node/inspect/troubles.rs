@@ -76,25 +76,21 @@ impl Control {
     }
 
     fn of_process(&self) -> Vec<Option<Why>> {
-        let restart = "restart the process: its tasks go on elsewhere";
+        let restart = "restart the process, and its tasks resume on other nodes";
         let blocked = self.runtime.is_blocked.then(|| {
             let code = code_of(&self.runtime.blockers());
-            let text = format!("runs nothing: {code} blocks all threads of its runtime");
+            let text = format!("is stalled: {code} blocks all threads of its runtime");
             Why::urgent(
                 "runtime_blocked",
                 text,
-                format!("{restart}; do such work in `Cx::blocking`"),
+                format!("{restart}; move blocking work into `Cx::blocking`"),
             )
         });
         let lost = self.runtime.is_lost.then(|| {
             Why::urgent("runtime_lost", "has lost the runtime that its tasks ran on", restart)
         });
         let mute = self.mute.then(|| {
-            Why::urgent(
-                "gossip_ended",
-                "does not gossip any more, and will be taken for dead",
-                restart,
-            )
+            Why::urgent("gossip_ended", "has stopped gossiping, and will be declared dead", restart)
         });
         vec![blocked, lost, mute]
     }
@@ -106,8 +102,14 @@ impl Control {
                 let voters = &self.machine.config().voters;
                 let all: Vec<&NodeId> = voters.iter().collect();
                 let (lack, advice) = match self.of_other_voters().is_empty() {
-                    true => ("hear it", "bring voters back, or mend the network"),
-                    false => ("hear it and have the same list", "give all nodes the same `voters`"),
+                    true => {
+                        ("acknowledge its heartbeats", "check that the voters are up and reachable")
+                    }
+                    false => (
+                        "are reachable and have the same list of voters",
+                        "give all nodes \
+                     the same `voters`",
+                    ),
                 };
                 let (needed, all) = (voters.quorum(), list(&all));
                 let text = format!(
@@ -117,36 +119,64 @@ impl Control {
             }
             _ => Why::urgent(
                 "fenced",
-                "has stopped its tasks: nobody hears it",
-                "mend its network, or bring other nodes back",
+                "has stopped its tasks: no peer acknowledges its heartbeats",
+                "check the node's network, and that the other nodes are up",
             ),
         });
         let cut_off = symptoms.cut_off.as_ref().filter(|_| fenced.is_none()).map(|missed| {
-            let (are, they) =
-                if missed.len() == 1 { ("is", "that node lives") } else { ("are", "they live") };
+            let (are, they) = if missed.len() == 1 {
+                (
+                    "is",
+                    "that node is still \
+                 running",
+                )
+            } else {
+                ("are", "they are still running")
+            };
             let twice = match self.machine.goes_on_alone() {
                 true => format!("; if {they}, tasks can run twice"),
                 false => String::new(),
             };
-            let text =
-                format!("is heard by nobody: it is cut off, or {} {are} down{twice}", list(missed));
-            Why::urgent("cut_off", text, "look at its network, and ask another node what it sees")
+            let text = format!(
+                "reaches no peer: either it is isolated, or {} {are} down{twice}",
+                list(missed)
+            );
+            Why::urgent(
+                "cut_off",
+                text,
+                "check the node's network, and run `handover status` \
+             against another node",
+            )
         });
         let stranger = symptoms.stranger.as_ref().filter(|(at, ..)| now.since(*at) < RECURS);
         let stranger = stranger.map(|(_, from, why)| {
-            let (cause, advice) = why.split_once(": ").unwrap_or((why, "look at that node"));
+            let (cause, advice) = why.split_once(": ").unwrap_or((why, "check that node"));
             let cause = cause.strip_prefix("it ").unwrap_or(cause);
-            let text = format!("cannot open the datagrams from {from}: their sender {cause}");
+            let text = format!("cannot read the datagrams from {from}: their sender {cause}");
             Why::urgent("stranger", text, advice)
         });
         let seeds = symptoms.seeds.as_ref().map(|tried| {
             let text = format!("is alone: no seed answers ({tried})");
-            Why::urgent("no_seed", text, "check the seeds' addresses, the cluster's key and its name: a node with another key or name gets no answer")
+            Why::urgent(
+                "no_seed",
+                text,
+                "check the seed addresses, the cluster key and the \
+             cluster name; seeds do not answer a node with a different key or name",
+            )
         });
         let unlinked = self.peers.told_unlinked(self.machine.members());
         let unlinked = (!unlinked.is_empty()).then(|| {
-            let text = format!("hears {} by UDP, and cannot connect over TCP: checkpoints and tasks do not get there directly", list(&unlinked));
-            Why::urgent("unlinked", text, "open the port for TCP too, or mend `advertise`")
+            let text = format!(
+                "receives gossip from {} over UDP, but cannot connect over TCP, so \
+             it cannot send checkpoints or tasks there directly",
+                list(&unlinked)
+            );
+            Why::urgent(
+                "unlinked",
+                text,
+                "check that the port is open for TCP too, and that \
+             `advertise` is correct",
+            )
         });
         vec![fenced, cut_off, stranger, seeds, unlinked]
     }
@@ -168,7 +198,7 @@ impl Control {
         let present = || self.machine.members().iter().filter(|(_, peer)| peer.is_present());
         let voters = (!others.is_empty()).then(|| {
             let text = format!(
-                "has another list of voters than {}, whose votes it does not count",
+                "has a different list of voters from {}, whose votes it does not count",
                 list(&others)
             );
             Why::urgent("other_voters", text, "give all nodes the same `voters`")
@@ -187,7 +217,7 @@ impl Control {
         let names = self.machine.names();
         let crowded = (names >= config.max_names).then(|| {
             let text = format!(
-                "knows {}, as many as it may: no new task starts",
+                "knows {} and has reached `max_names`, so no new task can start",
                 count(names, "task", "tasks")
             );
             Why::urgent(
@@ -203,10 +233,10 @@ impl Control {
             && self.inspection.symptoms.seeds.is_none();
         let joining = joining.then(|| {
             let text = format!(
-                "has been joining for {}: it waits to hear from nodes that it knows of",
+                "has been joining for {}: it waits for known peers to answer",
                 span(ms(age))
             );
-            Why::urgent("joining", text, "start the other nodes, or mend the network")
+            Why::urgent("joining", text, "start the other nodes, or check the network")
         });
         vec![voters, namesake, crowded, joining]
     }
@@ -218,7 +248,15 @@ impl Control {
         };
         let unstored = symptoms.unstored.as_ref().filter(lasts).map(|(at, text)| {
             let ago = span(ms(now.since(*at)));
-            Why::urgent("disk", format!("could not write to its store {ago} ago: {text}"), "make room in its data directory, or replace the disk; until then only replicas have new checkpoints")
+            Why::urgent(
+                "disk",
+                format!(
+                    "could not write to its checkpoint store {ago} ago: \
+             {text}"
+                ),
+                "check the free space and the disk of the data directory; until writes \
+              succeed, only replicas have new checkpoints",
+            )
         });
         let damage =
             symptoms.damage.as_ref().filter(|(at, _)| now.since(*at) < ONCE).map(|(_, what)| {

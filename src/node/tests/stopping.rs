@@ -49,7 +49,10 @@ async fn nodes_that_are_asked_at_once_get_one_yes_and_the_next_once_that_node_ha
         let again = until_reasons(&nodes[0], &id, &[]).await;
         assert_eq!(again.reserved_ms, Some(60_000), "the same node may be asked again");
         let other = until_reasons(&chosen, nodes[0].session().node.as_str(), &["promised"]).await;
-        assert!(other.text.starts_with(&format!("wait: {id} was told yes")), "{other:?}");
+        assert!(
+            other.text.starts_with(&format!("wait: {id} has reserved the next stop")),
+            "{other:?}"
+        );
         chosen.leave().await.unwrap();
     }
     nodes[0].close().await;
@@ -133,7 +136,7 @@ async fn a_voter_may_stop_only_while_a_majority_stays_that_votes() {
     assert_eq!((votes.staying, votes.needed), (2, 2));
     c.leave().await.unwrap();
     let check = until_reasons(&a, "b", &["voters"]).await;
-    assert_eq!(check.text, "no: 1 voter would stay, and a majority is 2");
+    assert_eq!(check.text, "no: 1 voter would remain, and a majority is 2");
     a.close().await;
     b.close().await;
 }
