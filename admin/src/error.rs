@@ -6,22 +6,22 @@ use axum::response::{IntoResponse, Response};
 use handover::{HandleError, InvalidName, NodeClosed, NodeError};
 use serde_json::json;
 
-/// Why no router was made.
+/// Why the router could not be built.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SetupError {
-    /// The token with this right could be guessed, or cannot be sent.
+    /// The named token ("read" or "change") is too short, or cannot be sent in an HTTP header.
     #[error(
         "the {0} token must have at least 16 visible ASCII characters and no others: generate one \
          with `handover keygen`"
     )]
     Token(&'static str),
-    /// The read token would have the right to change.
+    /// Both tokens are equal, so the read token would allow changes.
     #[error(
         "the read token and the change token are the same: generate another with `handover keygen`"
     )]
     SameTokens,
-    /// The router cannot be mounted there.
+    /// The mount path is invalid.
     #[error("the path {0:?} may have only `/`, letters, digits, `-` and `_`")]
     Path(String),
 }

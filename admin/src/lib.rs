@@ -1,5 +1,7 @@
-//! An axum router to see and steer a [handover] cluster: JSON, a stream of events, Prometheus text, probes and a page. Any node
-//! answers for the whole cluster. `docs/operations/operating.md` lists the routes; the program `handover` talks to them.
+//! An axum router for inspecting and controlling a [handover] cluster. The router serves a JSON
+//! API, an event stream, Prometheus metrics, health probes and a web page. Any node answers for the
+//! whole cluster. `docs/operations/operating.md` lists the routes. The `handover` command-line
+//! program is a client of these routes.
 //!
 //! ```no_run
 //! # async fn example(node: handover::Node) -> handover::Result<()> {
@@ -10,7 +12,8 @@
 //! # Ok(()) }
 //! ```
 //!
-//! Or beside your own routes, where others than the node's own host may ask:
+//! To accept requests from other hosts, configure tokens. You can also mount the router beside your
+//! own routes:
 //!
 //! ```no_run
 //! # fn example(node: handover::Node, app: axum::Router) -> handover::Result<()> {
@@ -48,10 +51,11 @@ use self::error::ApiError;
 pub use self::error::SetupError;
 pub use self::prometheus::{RecorderInstalled, record_metrics};
 
-/// Describes the router of one node.
+/// A builder for the admin router of one node.
 ///
-/// Without a token the router answers only requests from loopback that no proxy has forwarded, with all rights. With any
-/// token, every request for data needs one, from loopback too. `/live`, `/ready` and the page's files need none.
+/// Without tokens, the router answers only loopback requests that no proxy has forwarded, and gives
+/// them full access. Once any token is configured, every request for data needs a token, even from
+/// loopback. `/live`, `/ready` and the web page's static files never need a token.
 #[must_use = "the routes are made by `router()`"]
 pub struct Admin {
     node: WeakNode,
@@ -82,36 +86,40 @@ impl Shared {
 }
 
 impl Admin {
-    /// The router does not keep the node alive.
+    /// Creates a builder for this node's router. The router does not keep the node alive.
     pub fn new(node: &Node) -> Self {
         Self { node: node.downgrade(), read_token: None, change_token: None, metrics: None }
     }
 
-    /// The token that may read: at least 16 visible ASCII characters, such as `handover keygen` prints. White space around it
-    /// is ignored. Without a change token nobody may change anything.
+    /// Sets the token for read-only access. A token needs at least 16 visible ASCII characters;
+    /// `handover keygen` generates one. Surrounding whitespace is ignored. If you set only a read
+    /// token, the router refuses all changes.
     pub fn read_token(mut self, token: impl Into<String>) -> Self {
         self.read_token = Some(token.into());
         self
     }
 
-    /// The token that may read and change: pause, cancel, drain. It must differ from the read token.
+    /// Sets the token that allows reads and commands, such as pause, cancel and drain. The change
+    /// token must differ from the read token.
     pub fn change_token(mut self, token: impl Into<String>) -> Self {
         self.change_token = Some(token.into());
         self
     }
 
-    /// Adds Prometheus text to `/metrics`: that of [`record_metrics`], or of the recorder that your service has installed.
-    /// Without it, `/metrics` has the gauges of the first screen alone.
+    /// Appends the Prometheus text that `render` returns to `/metrics`. Pass the result of
+    /// [`record_metrics`], or the render function of your service's own recorder. Without this
+    /// call, `/metrics` has only the gauges of the cluster overview.
     pub fn metrics(mut self, render: impl Fn() -> String + Send + Sync + 'static) -> Self {
         self.metrics = Some(Arc::new(render));
         self
     }
 
-    /// The routes, with the page at `/`. Without a token, serve them with [`serve`] or with
-    /// `into_make_service_with_connect_info::<SocketAddr>()`, so that they know where a request comes from.
+    /// Builds the router, with the web page at `/`. A router without tokens must know each
+    /// request's source address, so serve it with [`serve`] or with
+    /// `into_make_service_with_connect_info::<SocketAddr>()`.
     ///
     /// # Errors
-    /// A token is too short or not fit for a header, or both are the same.
+    /// Fails if a token is too short or has invalid characters, or if both tokens are equal.
     pub fn router<S: Clone + Send + Sync + 'static>(self) -> Result<Router<S>, SetupError> {
         let shared = Arc::new(Shared {
             node: self.node,
@@ -128,10 +136,12 @@ impl Admin {
         Ok(guarded.merge(probes::routes()).merge(page::routes()).with_state(shared))
     }
 
-    /// The same under a path, such as `/admin`, to merge with your own routes.
+    /// Builds the router under a path such as `/admin`, so that you can merge it with your own
+    /// routes.
     ///
     /// # Errors
-    /// As for [`Admin::router`]; or the path is not made of `/`, letters, digits, `-` and `_`.
+    /// The same as for [`Admin::router`]. Also fails if the path has characters other than `/`,
+    /// letters, digits, `-` and `_`.
     pub fn router_at<S: Clone + Send + Sync + 'static>(
         self,
         path: &str,
@@ -148,11 +158,11 @@ impl Admin {
     }
 }
 
-/// Serves a router, and tells it where each request comes from. Spawn it: it runs until the process ends, so that probes and
-/// people are answered while the node drains.
+/// Serves a router, and passes each request's source address to the router. Spawn this future. It
+/// runs until the process ends, so probes and operators get answers while the node drains.
 ///
 /// # Errors
-/// As `axum::serve`.
+/// The same as for `axum::serve`.
 pub async fn serve(listener: TcpListener, router: Router) -> std::io::Result<()> {
     axum::serve(listener, router.into_make_service_with_connect_info::<SocketAddr>()).await
 }

@@ -19,7 +19,7 @@ const UPKEEP: Duration = Duration::from_secs(5);
 
 pub(crate) type Render = Arc<dyn Fn() -> String + Send + Sync>;
 
-/// The process has a recorder of metrics already.
+/// The process already has a metrics recorder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "this process already has a metrics recorder: pass that recorder's `render` to `Admin::metrics`"
@@ -27,14 +27,15 @@ pub(crate) type Render = Arc<dyn Fn() -> String + Send + Sync>;
 #[non_exhaustive]
 pub struct RecorderInstalled;
 
-/// Installs a Prometheus recorder for the whole process, and returns the argument for [`Admin::metrics`](crate::Admin::metrics).
-/// Call it before the node starts. It costs each step a sample, whether or not anybody reads them.
+/// Installs a Prometheus recorder for the whole process, and returns the render function for
+/// [`Admin::metrics`](crate::Admin::metrics). Call this function before the node starts. The
+/// recorder takes a sample for every step, even if no client reads the metrics.
 ///
 /// # Errors
-/// Another recorder has been installed.
+/// Fails if another recorder is already installed.
 ///
 /// # Panics
-/// Outside of a Tokio runtime.
+/// Panics if called outside a Tokio runtime.
 pub fn record_metrics() -> Result<impl Fn() -> String + Send + Sync + 'static, RecorderInstalled> {
     let recorder = PrometheusBuilder::new().install_recorder().map_err(|_| RecorderInstalled)?;
     let tidied = recorder.clone();

@@ -1,4 +1,4 @@
-//! Tells systemd how a node is: ready, stopping, how far its drain is, and that it is alive.
+//! Sends systemd notifications for a node: readiness, shutdown, drain progress and watchdog pings.
 //!
 //! ```no_run
 //! # async fn main_() -> handover::Result<()> {
@@ -9,11 +9,11 @@
 //!
 //! | message | when |
 //! |---|---|
-//! | `READY=1` | once [`Node::may_next_start`]: `systemctl restart` returns when the next host may follow |
-//! | `STATUS=` | whenever it changes: what the node waits for, or "handing over 12 of 40" |
+//! | `READY=1` | once [`Node::may_next_start`] is true, so `systemctl restart` returns when the next host may restart |
+//! | `STATUS=` | whenever the status changes; the status says what the node waits for, or "handing over 12 of 40" |
 //! | `STOPPING=1` | when the drain begins |
-//! | `EXTEND_TIMEOUT_USEC=` | 30 s from now, each time that more tasks have left the node |
-//! | `WATCHDOG=1` | at half of `WatchdogSec`, while your runtime and the node's control loop both answer; peers play no part |
+//! | `EXTEND_TIMEOUT_USEC=` | whenever more tasks have left the node; moves the deadline to 30 s from now |
+//! | `WATCHDOG=1` | at half of `WatchdogSec`, while your runtime and the node's control loop both respond, regardless of the peers |
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
@@ -32,32 +32,33 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// the goodbye, and a busy disk.
 const EXTENSION: Duration = Duration::from_secs(30);
 
-/// Keeps systemd informed for as long as the node lives, if `NOTIFY_SOCKET` is set. Returns whether it is.
+/// Sends notifications to systemd for the node's lifetime, if `NOTIFY_SOCKET` is set. Returns
+/// whether the variable is set.
 ///
-/// Call it once, on the runtime that serves your requests: the watchdog is fed from there. It does
-/// not keep the node alive, and never waits for systemd.
+/// Call this function once, on the runtime that serves your requests, because the watchdog pings
+/// come from that runtime. The notifier does not keep the node alive, and never waits for systemd.
 ///
 /// # Errors
-/// See [`NotifyError`]. Nothing is sent then.
+/// See [`NotifyError`]. After an error, no notification is sent.
 ///
 /// # Panics
-/// Outside of a tokio runtime with timers.
+/// Panics if called outside a Tokio runtime with timers enabled.
 pub fn notify(node: &Node) -> Result<bool, NotifyError> {
     Ok(Notifier::from_env()?.map(|notifier| notifier.spawn(node)).is_some())
 }
 
-/// Why systemd cannot be told anything.
+/// Why systemd notifications could not be set up.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum NotifyError {
-    /// A variable does not hold what systemd writes there.
+    /// An environment variable from systemd has an invalid value.
     #[error("{name} is {value:?}, and should be {expected}: leave it to systemd, or unset it")]
     Variable {
-        /// The variable.
+        /// The variable's name.
         name: &'static str,
-        /// Its value.
+        /// The variable's value.
         value: OsString,
-        /// The form that it should have.
+        /// A description of the expected format.
         expected: &'static str,
     },
     /// The process could not open a socket.
@@ -67,7 +68,8 @@ pub enum NotifyError {
     Socket(#[source] io::Error),
 }
 
-/// The same as [`notify`], for a socket and a watchdog that do not come from the environment.
+/// Sends the same notifications as [`notify`], but takes the socket and the watchdog timeout from
+/// the caller instead of the environment.
 #[derive(Debug)]
 pub struct Notifier {
     /// It stays unconnected: systemd binds its address anew when it is executed again.
@@ -77,10 +79,11 @@ pub struct Notifier {
 }
 
 impl Notifier {
-    /// Takes an absolute path or, on Linux, `@` and an abstract name.
+    /// Creates a notifier for a Unix socket. `socket` is an absolute path or, on Linux, `@`
+    /// followed by an abstract name.
     ///
     /// # Errors
-    /// See [`NotifyError`]. Nothing has to listen there yet.
+    /// See [`NotifyError`]. The socket does not need a listener yet.
     pub fn new(socket: impl AsRef<OsStr>) -> Result<Self, NotifyError> {
         let address = address(socket.as_ref()).ok_or_else(|| NotifyError::Variable {
             name: "NOTIFY_SOCKET",
@@ -92,16 +95,17 @@ impl Notifier {
         Ok(Self { socket, address, watchdog: None })
     }
 
-    /// Feeds a watchdog that bites after so long; zero for none, which is the default.
+    /// Sends pings for a watchdog with this timeout. Zero, the default, disables the pings.
     #[must_use]
     pub fn watchdog(self, after: Duration) -> Self {
         Self { watchdog: Some(after).filter(|after| !after.is_zero()), ..self }
     }
 
-    /// Begins to tell, from the runtime that this is called on, until the node has ended or is dropped.
+    /// Starts sending notifications from the current runtime, until the node shuts down or is
+    /// dropped.
     ///
     /// # Panics
-    /// Outside of a tokio runtime with timers.
+    /// Panics if called outside a Tokio runtime with timers enabled.
     pub fn spawn(self, node: &Node) {
         let node = node.downgrade();
         tokio::spawn(async move { tokio::join!(self.report(&node), self.feed(&node)) });

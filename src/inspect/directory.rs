@@ -13,15 +13,18 @@ use crate::rules::deaths::{self, Death, Standing};
 use crate::rules::ids::{Kind, Name, NodeId, RunId};
 use crate::rules::stored::{Running, StoredEnd, StoredRun};
 
-/// Reads the data directory of a node that is stopped, and changes no byte of it: it needs no right to write, makes no
-/// file, and repairs only in memory what a killed process has left. It tries the directory's lock for an instant before and after,
-/// and holds none while it reads, so a node can start meanwhile.
+/// Reads the data directory of a stopped node without modifying it.
 ///
-/// Blocks until it has read and checked the whole checkpoint file. If the structure of that file is damaged, the rows that
-/// can be saved are held in memory for that time.
+/// The function needs no write permission and creates no file. If a killed process left the
+/// checkpoint file unfinished, the repair happens in memory. The directory's lock is tested briefly
+/// before and after the read, but is not held during the read, so a node can start meanwhile.
+///
+/// The call blocks until the whole checkpoint file has been read and checked. If the file's
+/// structure is damaged, the recoverable rows are held in memory during the call.
 ///
 /// # Errors
-/// See [`ReadDirectoryError`]. Damaged checkpoints are no error: [`Directory::damage`] lists them.
+/// See [`ReadDirectoryError`]. Damaged checkpoints do not cause an error; [`Directory::damage`]
+/// lists them.
 pub fn read_directory(path: impl AsRef<Path>) -> Result<Directory, ReadDirectoryError> {
     let found = peek(path.as_ref())?;
     let is_set_aside = found.died_opening >= 2;
@@ -65,23 +68,25 @@ pub fn read_directory(path: impl AsRef<Path>) -> Result<Directory, ReadDirectory
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Directory {
-    /// The cluster that it belongs to.
+    /// The name of the cluster that the directory belongs to.
     pub cluster: String,
-    /// The node that it belongs to.
+    /// The node that the directory belongs to.
     pub node: NodeId,
-    /// The revision of the last process.
+    /// The revision of the last process that used the directory.
     pub revision: Option<String>,
-    /// The last sign of life of that process. It is the time of a file: a copy has it only if it has kept those.
+    /// When the last process was last known to be alive. The value is a file timestamp, so a copy
+    /// of the directory must preserve timestamps.
     pub alive_unix_ms: Option<u64>,
-    /// True if that process ended because it was told to, false if it crashed or was killed; none if it left no word.
+    /// `Some(true)` if the last process shut down on request, `Some(false)` if it crashed or was
+    /// killed, and `None` if the directory has no record.
     pub stopped_in_order: Option<bool>,
-    /// The other nodes that it remembers.
+    /// The peers that the node had saved in its member list.
     pub peers: Vec<NodeId>,
-    /// The length of the checkpoint file.
+    /// The size of the checkpoint file, in bytes.
     pub file_bytes: u64,
-    /// The runs of its own tasks, and those that it keeps as a replica, ordered by name and run.
+    /// The runs that the node owned or kept as a replica, ordered by name and run.
     pub runs: Vec<KeptRun>,
-    /// One sentence for each part that cannot be used.
+    /// One sentence for each damaged part of the directory.
     pub damage: Vec<String>,
 }
 
@@ -91,25 +96,26 @@ pub struct Directory {
 pub struct KeptRun {
     /// The task.
     pub name: Name,
-    /// Its kind.
+    /// The task's kind.
     pub kind: Kind,
-    /// Which run of the name.
+    /// Identifies this run among the runs with the same name.
     pub run: RunId,
-    /// The checkpoint that it would go on from.
+    /// The checkpoint from which the run would resume.
     pub checkpoint: Option<KeptCheckpoint>,
-    /// How many branches of it are kept.
+    /// The number of the run's branches that the directory holds.
     pub branches: usize,
-    /// Somebody has ordered it to pause.
+    /// Whether a pause was requested.
     pub pause: bool,
-    /// Somebody has ordered it to end.
+    /// Whether a cancellation was requested.
     pub cancel: bool,
-    /// How it has ended, if it has.
+    /// The run's final state, or `None` if the run has not ended.
     pub ended: Option<TaskState>,
-    /// When it has ended.
+    /// When the run ended.
     pub ended_unix_ms: Option<u64>,
-    /// Its fate when a node starts on the directory, unless another node has the task or knows more of it.
+    /// What happens to the run when a node starts on this directory, unless another node owns the
+    /// task or has newer information.
     pub at_start: AtStart,
-    /// The same for people, without a subject: "goes on after step 12".
+    /// `at_start` as a sentence without its subject, such as "resumes after step 12".
     pub text: String,
 }
 
@@ -117,42 +123,45 @@ pub struct KeptRun {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct KeptCheckpoint {
-    /// How many steps it contains.
+    /// The number of steps completed before the checkpoint.
     pub step: u64,
     /// The progress that the task had reported.
     pub progress: Option<Progress>,
-    /// The length of the state.
+    /// The size of the encoded state, in bytes.
     pub bytes: u64,
     /// The version of the state's format.
     pub state_version: u32,
-    /// When it was written, by its writer's clock.
+    /// When the checkpoint was written, by the writer's clock.
     pub written_unix_ms: u64,
-    /// The node that ran the task then.
+    /// The node that wrote the checkpoint.
     pub writer: NodeId,
-    /// That node's revision.
+    /// The writer's revision.
     pub revision: String,
 }
 
-/// The fate of a [`KeptRun`] when a node of the same revision starts on its directory.
+/// What happens to a [`KeptRun`] when a node of the same revision starts on the directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum AtStart {
-    /// It goes on from its checkpoint, or begins at its first step if it has none.
+    /// The run resumes from its checkpoint, or begins at its first step if it has no checkpoint.
     Resumes,
-    /// Processes have died with it: it goes on, on trial, when no other suspect runs.
+    /// The run is a suspected poison task, because processes crashed while it ran. The run gets an
+    /// isolated retry when no other suspect is running.
     Suspect,
-    /// Its process died while it was on trial: it waits for `resume`, or another revision.
+    /// The process crashed during the run's isolated retry. The run waits for `resume`, or for
+    /// another revision.
     Quarantined,
-    /// It stays paused.
+    /// The run stays paused.
     Paused,
-    /// It is cancelled, as was ordered.
+    /// The requested cancellation takes effect.
     Cancelled,
-    /// Its checkpoints here are all damaged: it needs those of a replica.
+    /// All of the run's checkpoints in this directory are damaged. The run needs a checkpoint from
+    /// a replica.
     Lost,
-    /// It has ended, and does not run again.
+    /// The run has ended, and does not start again.
     Ended,
-    /// The directory has a later run of the name.
+    /// The directory has a later run with the same name.
     Replaced,
 }
 

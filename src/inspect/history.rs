@@ -13,66 +13,71 @@ use crate::rules::limits;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Happening {
-    /// When, by the clock of the node that answers.
+    /// When the event happened, by the clock of the answering node.
     pub at_unix_ms: u64,
-    /// The node that recorded it.
+    /// The node that recorded the entry.
     pub node: NodeId,
-    /// The task, if it is about one.
+    /// The task that the entry is about, if any.
     pub task: Option<Name>,
-    /// One sentence, without the task's name.
+    /// A one-sentence description, without the task's name.
     pub text: String,
-    /// The facts.
+    /// The event as structured data.
     pub what: Happened,
 }
 
-/// The facts of a [`Happening`]. In JSON an object with one key, such as `{"conflict": {…}}`.
+/// The event of a [`Happening`]. In JSON, the event is an object with one key, such as
+/// `{"conflict": {…}}`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(remote = "Self", rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Happened {
-    /// Two nodes held the task at once. The recording node's copy is the one that stopped, unless that node cannot record.
+    /// Two nodes held the task at once (split brain). The node whose copy stopped records the
+    /// entry, unless that node's release keeps no history.
     #[non_exhaustive]
     Conflict {
-        /// The node that went on.
+        /// The node whose copy continued.
         kept: NodeId,
-        /// The node that stopped.
+        /// The node whose copy stopped.
         stopped: NodeId,
-        /// For how long both ran it, as far as that was measured.
+        /// How long both nodes ran the task, as far as the overlap was measured.
         overlap_ms: u64,
-        /// Both ran steps. False if one of them only held the task.
+        /// True if both nodes ran steps; false if one node only held the task.
         twice: bool,
     },
-    /// The task went from one process to another.
+    /// The task moved from one process to another.
     #[non_exhaustive]
     Moved {
-        /// The node that had it.
+        /// The previous owner.
         from: NodeId,
-        /// The node that has it.
+        /// The new owner.
         to: NodeId,
-        /// Why.
+        /// Why the task moved.
         #[serde(deserialize_with = "later::known")]
         cause: Cause,
-        /// For how long no node ran it, where that was measured.
+        /// How long no node ran the task, or `None` if the gap was not measured.
         gap_ms: Option<u64>,
-        /// The work that was done again: the time since its last checkpoint, or of the step that was cut off.
+        /// The duration of the repeated work: the time since the last checkpoint, or the time spent
+        /// in the interrupted step.
         redone_ms: u64,
-        /// The first step that ran on the new node, from 1.
+        /// The number of the first step on the new owner, counted from 1.
         step: Option<u64>,
     },
-    /// The sum of the moves that one node recorded at about the same time. It outlasts the single entries.
+    /// A summary of the moves that one node recorded at about the same time. Summaries are kept
+    /// longer than individual moves.
     #[non_exhaustive]
     Moves {
-        /// How many.
+        /// The number of moves.
         count: u64,
-        /// The longest gap.
+        /// The longest time for which one of the tasks ran on no node.
         longest_gap_ms: u64,
-        /// The most work that one of the tasks did again.
+        /// The longest duration of work that one of the tasks repeated.
         redone_ms: u64,
     },
-    /// The task's attempts fail. Recorded after the node's share of the attempts, and each time that their number has doubled.
+    /// The task's attempts keep failing. The entry is recorded when the task has used the attempts
+    /// allowed on one node, and again whenever the number of attempts has doubled.
     #[non_exhaustive]
     Failing {
-        /// How many in a row.
+        /// The number of consecutive failed attempts.
         attempts: u32,
         /// The last error.
         #[serde(deserialize_with = "limits::text::<_, { limits::TEXT }>")]
@@ -81,72 +86,75 @@ pub enum Happened {
     /// The task's run has failed, or the task was parked or quarantined.
     #[non_exhaustive]
     Halted {
-        /// Its state from then on.
+        /// The task's new state.
         #[serde(deserialize_with = "later::known")]
         state: crate::TaskState,
         /// The cause.
         #[serde(deserialize_with = "limits::text::<_, { limits::TEXT }>")]
         why: String,
     },
-    /// Somebody gave an order through [`AnyTask`](crate::AnyTask) or [`Node::order`](crate::Node::order).
+    /// A command was sent through [`AnyTask`](crate::AnyTask) or
+    /// [`Node::order`](crate::Node::order).
     #[non_exhaustive]
     Ordered {
-        /// "pause", "cancel", "drain"…
+        /// The command, such as "pause", "cancel" or "drain".
         #[serde(deserialize_with = "limits::text::<_, { limits::TEXT }>")]
         order: String,
-        /// The node that the order names.
+        /// The node that the command names, if any.
         node: Option<NodeId>,
     },
     /// The recording node has joined the cluster.
     #[non_exhaustive]
     Joined {
-        /// Its revision.
+        /// The node's revision.
         #[serde(deserialize_with = "limits::text::<_, { limits::TEXT }>")]
         revision: String,
     },
     /// The recording node has begun to drain.
     #[non_exhaustive]
     Draining {
-        /// How many tasks it held.
+        /// The number of tasks that the node held.
         tasks: usize,
     },
     /// The recording node has drained.
     #[non_exhaustive]
     Drained {
-        /// How many tasks went to other nodes, or were released to them.
+        /// The number of tasks that were handed over or released to other nodes.
         moved: usize,
-        /// How many are parked.
+        /// The number of parked tasks.
         parked: usize,
-        /// How many steps were cut off.
+        /// The number of interrupted steps.
         cut: usize,
-        /// How many tasks were left behind, or did not stop.
+        /// The number of tasks that were left behind or did not stop.
         left: usize,
-        /// How long it took.
+        /// How long the drain took.
         elapsed_ms: u64,
     },
-    /// A process ended or fell silent without a goodbye.
+    /// A process died or became unreachable without leaving the cluster.
     #[non_exhaustive]
     Crashed {
-        /// Its node.
+        /// The process's node.
         node: NodeId,
-        /// Tells the process from others of the node.
+        /// Distinguishes this process from other processes of the same node.
         process: u32,
-        /// It only fell silent: it may be cut off, or stand still.
+        /// True if the process only stopped sending heartbeats. Such a process may still be alive,
+        /// but partitioned or stalled.
         silent: bool,
-        /// How many tasks it held.
+        /// The number of tasks that the process held.
         tasks: usize,
     },
-    /// A later release recorded something that this one does not know.
+    /// An event that a newer release recorded and this release cannot decode.
     Later,
 }
 
 grows!(Happened, "later");
 
-/// Which part of the history to read. Every filter that is set must hold.
+/// Selects entries of the history. An entry must match every filter that is set.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct HistoryQuery {
-    /// How far back. Default: all that is kept, which is 48 hours at most.
+    /// How far back to look. By default, the query covers the whole history, which is at most 48
+    /// hours.
     pub since: Duration,
     /// Only the entries about this task.
     pub task: Option<Name>,
@@ -154,12 +162,13 @@ pub struct HistoryQuery {
     pub node: Option<NodeId>,
     /// Only conflicts.
     pub conflicts: bool,
-    /// How many entries to return, the newest: 200 by default, [`HistoryQuery::MAX_LIMIT`] at most.
+    /// The maximum number of entries to return, starting with the newest. The default is 200, and
+    /// the limit is [`HistoryQuery::MAX_LIMIT`].
     pub limit: usize,
 }
 
 impl HistoryQuery {
-    /// The most entries in one answer.
+    /// The maximum number of entries in one answer.
     pub const MAX_LIMIT: usize = 10_000;
 }
 
@@ -169,41 +178,43 @@ impl Default for HistoryQuery {
     }
 }
 
-/// A part of the history.
+/// The result of a [`HistoryQuery`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct History {
-    /// The node whose copy this is.
+    /// The node that answered from its copy of the history.
     pub seen_by: NodeId,
-    /// Entries of the kind asked for are complete from this time on. It is later than was asked for if the cluster's
-    /// history begins later, or if older entries had to make room.
+    /// No entry of the requested type is missing after this time. The time is later than requested
+    /// if the cluster's history begins later, or if older entries were evicted.
     pub complete_since_unix_ms: u64,
-    /// How many entries pass the filters.
+    /// The number of entries that match the filters.
     pub total: usize,
-    /// The newest of those, the newest first. Single moves are listed for a task; otherwise their sums are.
+    /// The newest matching entries, newest first. A query for one task lists individual moves;
+    /// other queries list summaries of moves.
     pub entries: Vec<Happening>,
-    /// The figures of the whole cluster for the time asked for.
+    /// The totals of the whole cluster for the requested period.
     pub totals: Totals,
 }
 
-/// A stretch of the history in figures.
+/// Totals for a period of the history.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Totals {
-    /// How often tasks went to another process.
+    /// The number of times that a task moved to another process.
     pub moves: u64,
-    /// The longest time for which a task stood still in a move.
+    /// The longest time for which a moving task ran on no node.
     pub longest_gap_ms: u64,
-    /// The most work that one task did again.
+    /// The longest duration of work that one task repeated.
     pub redone_ms: u64,
-    /// Processes that died.
+    /// The number of processes that died.
     pub crashes: u64,
-    /// Nodes that fell silent.
+    /// The number of nodes that became unreachable.
     pub silences: u64,
-    /// Drains that have ended.
+    /// The number of completed drains.
     pub drains: u64,
     /// How often two nodes ran a task at once.
     pub twice: u64,
-    /// "151 moves, longest gap 9 ms, 2 s redone; 1 crash; run twice: none"
+    /// The totals as text, such as "151 moves, longest gap 9 ms, 2 s redone; 1 crash; run twice:
+    /// none".
     pub text: String,
 }

@@ -1,16 +1,18 @@
-//! See and steer a cluster: the answers for the person on call. Any node answers for all.
+//! Types for inspecting and controlling a cluster. Any node answers for the whole cluster.
 //!
-//! | question | ask |
+//! | question | method |
 //! |---|---|
 //! | Is anything wrong? | [`Node::overview`](crate::Node::overview) |
 //! | Which node runs which task? | [`Node::tasks`](crate::Node::tasks) |
-//! | Why does this task stand still? | [`AnyTask::why`](crate::AnyTask::why) |
+//! | Why is this task stalled? | [`AnyTask::why`](crate::AnyTask::why) |
 //! | Can I stop this node? | [`Node::can_stop`](crate::Node::can_stop) |
 //! | Was anything run twice? | [`Node::history`](crate::Node::history) |
 //!
-//! The crate `handover-admin` serves these types as JSON. A field that ends in `_ms` is a duration in milliseconds, measured
-//! by one node's own clock; one that ends in `_unix_ms` is a time of day. Texts are for people, may change between
-//! releases, and can quote names and errors of users: show them as text.
+//! The crate `handover-admin` serves these types as JSON. A field that ends in `_ms` is a duration
+//! in milliseconds, measured on one node's clock. A field that ends in `_unix_ms` is a timestamp in
+//! milliseconds since the Unix epoch. Text fields are meant for display, and their wording may
+//! change between releases. They can contain task names and error messages from your code, so
+//! escape them before you put them into HTML.
 
 #[cfg(feature = "redb")]
 mod directory;

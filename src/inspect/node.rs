@@ -9,119 +9,125 @@ use crate::rules::ids::{Label, Name, NodeId};
 use crate::rules::io::Gone;
 use crate::rules::record::NodeState;
 
-/// The first screen: whether anything is wrong, and then the nodes.
+/// The cluster's problems and nodes, as `handover status` shows them.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Overview {
     /// The cluster's name.
     pub cluster: String,
-    /// The node whose view this is.
+    /// The node that answered. The overview is that node's view of the cluster.
     pub seen_by: NodeId,
-    /// The time on that node.
+    /// The current time on the answering node.
     pub now_unix_ms: u64,
-    /// "as shop-2 sees it; it hears all 4 others"
+    /// Which peers the answering node reaches, such as "as shop-2 sees it; it reaches all 4
+    /// others".
     pub view: String,
-    /// "212 tasks: 210 run, 2 move; 1 NEEDS YOU"
+    /// A one-line summary, such as "212 tasks: 210 running, 2 moving; 1 NEEDS YOU".
     pub summary: String,
-    /// "deploy r41 > r42: 3 of 5 nodes", while the nodes have different revisions.
+    /// The progress of a deploy, such as "deploy r41 > r42: 3 of 5 nodes". `None` if all nodes have
+    /// the same revision.
     pub deploy: Option<String>,
     /// How many tasks are known, by [state](crate::TaskState::as_str).
     pub tasks: BTreeMap<String, usize>,
-    /// How many tasks and other troubles need a person.
+    /// The number of problems that need an operator, including problems of tasks.
     pub needs_you: usize,
-    /// Those troubles, grouped where they are alike: those of nodes first, [`Overview::MAX_TROUBLES`] at most.
+    /// The problems that need an operator, with similar problems grouped. Problems of nodes come
+    /// first. The list has at most [`Overview::MAX_TROUBLES`] entries.
     pub troubles: Vec<Trouble>,
-    /// The nodes that are there, or have died or fallen silent, in the order of their ids.
+    /// The live, dead and unreachable nodes, ordered by id.
     pub nodes: Vec<NodeInfo>,
-    /// The last hour in figures.
+    /// The history's totals for the last hour.
     pub last_hour: Totals,
 }
 
 impl Overview {
-    /// Bound on [`Overview::troubles`].
+    /// The maximum length of [`Overview::troubles`].
     pub const MAX_TROUBLES: usize = 20;
 }
 
-/// Something that needs a person.
+/// A problem that needs an operator.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Trouble {
-    /// The task, if it is about one.
+    /// The affected task, if any.
     pub task: Option<Name>,
-    /// The task's node, or the node that it is about; none if it is about the whole cluster.
+    /// The affected node, or the affected task's node. `None` if the problem affects the whole
+    /// cluster.
     pub node: Option<NodeId>,
-    /// The cause, and the next step.
+    /// The cause, and what to do.
     pub why: Why,
-    /// How many more tasks of the kind, or more nodes, have the same reason.
+    /// The number of other nodes, or other tasks of the same kind, that have the same problem.
     pub alike: usize,
 }
 
-/// One node.
+/// One node in an [`Overview`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct NodeInfo {
-    /// Its id.
+    /// The node's id.
     pub node: NodeId,
-    /// Its revision; none until gossip has brought that.
+    /// The node's revision, or `None` until gossip has delivered it.
     pub revision: Option<String>,
-    /// Its state, as last heard.
+    /// The node's last known state.
     pub state: NodeState,
-    /// Why it counts as gone, if it does.
+    /// Why the node is considered gone, or `None` if the node is live.
     pub gone: Option<Gone>,
-    /// Its labels.
+    /// The node's labels.
     pub labels: Vec<Label>,
-    /// How many tasks it holds that have not ended.
+    /// The number of unfinished tasks that the node holds.
     pub tasks: usize,
-    /// How many it runs at most.
+    /// The node's capacity: the maximum number of tasks that it runs.
     pub max_running: Option<u32>,
-    /// Whether it may be stopped now. Reserves nothing, unlike [`Node::can_stop`](crate::Node::can_stop).
+    /// Whether the node may be stopped now. Unlike [`Node::can_stop`](crate::Node::can_stop), this
+    /// verdict does not reserve the stop.
     pub stop: Verdict,
-    /// The same with its first reason: "yes", "wait: render/77 is in a step for 41 s".
+    /// The verdict and its main reason, such as "yes" or "wait: shop-1 is still draining".
     pub stop_text: String,
-    /// The facts that only the node knows; none if it has not answered.
+    /// The node's own report, or `None` if the node did not answer.
     pub report: Option<NodeReport>,
-    /// Why it has not answered.
+    /// Why the node did not answer.
     pub unanswered: Option<Unanswered>,
 }
 
-/// The facts about a node that only it knows.
+/// Details that a node reports about itself when asked.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct NodeReport {
-    /// Whether it is [ready](crate::Node::is_ready).
+    /// Whether the node is [ready](crate::Node::is_ready).
     pub ready: bool,
-    /// The age of its process.
+    /// The uptime of the node's process.
     pub up_ms: u64,
-    /// The step that has been running there the longest.
+    /// The node's longest-running current step.
     pub longest_step: Option<LongStep>,
-    /// How far its drain is, once that has begun.
+    /// The progress of the node's drain, or `None` if no drain has begun.
     pub drain: Option<DrainProgress>,
 }
 
-/// A step that runs.
+/// A running step and its duration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct LongStep {
     /// The task.
     pub task: Name,
-    /// For how long the step has run; where it is weighed against a drain, its usual length if that is more.
+    /// How long the step has been running. In a [`StopCheck`](super::StopCheck), the value is the
+    /// task's usual step duration if that is longer.
     pub step_ms: u64,
 }
 
-/// How far a drain is.
+/// The progress of a drain.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct DrainProgress {
-    /// How many tasks the node has had to pass on.
+    /// The number of tasks that the drain has had to move so far.
     pub total: usize,
-    /// How many of those have moved, been released or ended.
+    /// The number of tasks that have moved, been released or ended.
     pub done: usize,
-    /// The time since the drain began; once it is over, how long it took.
+    /// The time since the drain began, or the total duration of a finished drain.
     pub elapsed_ms: u64,
-    /// Its budget.
+    /// How long the drain waits for steps to finish.
     pub budget_ms: u64,
-    /// The drain has given its report.
+    /// Whether the drain has finished and produced its report.
     pub over: bool,
 }

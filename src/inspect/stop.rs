@@ -6,60 +6,64 @@ use super::LongStep;
 use crate::rules::ids::{Name, NodeId};
 use crate::rules::{later, limits};
 
-/// A dry run of a node's drain. It changes no task.
+/// The result of a dry run of a node's drain. The dry run changes no task.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct StopCheck {
-    /// The node.
+    /// The node that would stop.
     pub node: NodeId,
-    /// The worst verdict of the obstacles.
+    /// The most severe verdict among the obstacles, or `Yes` if there are none.
     #[serde(deserialize_with = "later::known")]
     pub verdict: Verdict,
-    /// The verdict with its first reason: "yes", "no: no other node can run render/77".
+    /// The verdict and its main reason, such as "yes" or "wait: shop-1 is still draining".
     pub text: String,
-    /// The reasons, the worst first.
+    /// The reasons not to stop the node, most severe first.
     #[serde(deserialize_with = "limits::list::<_, _, { limits::OF_ONE }>")]
     pub obstacles: Vec<Obstacle>,
     /// How many tasks the node holds.
     pub tasks: usize,
-    /// How many of them each other node would get.
+    /// How many of the node's tasks each other node would receive.
     #[serde(deserialize_with = "limits::list::<_, _, { StopCheck::MAX_LISTED }>")]
     pub takers: Vec<Taker>,
-    /// Where each task would go, those without a taker first. The real drain chooses anew, by the loads of its moment.
+    /// The destination of each task. Tasks that no node can take come first. The real drain places
+    /// the tasks again, using the loads at that time.
     #[serde(deserialize_with = "limits::list::<_, _, { StopCheck::MAX_LISTED }>")]
     pub moves: Vec<Move>,
-    /// Tasks, its own or not, whose state or output no other live node is known to hold. A drain copies them to a node that
-    /// stays; killing the process would lose them, or leave them on its disk.
+    /// Tasks whose state or output no other live node is known to hold, including tasks for which
+    /// this node is only a replica. A drain copies this data to a remaining node. Killing the
+    /// process would lose the data, or leave it only on this node's disk.
     #[serde(deserialize_with = "limits::list::<_, _, { StopCheck::MAX_LISTED }>")]
     pub only_here: Vec<Name>,
-    /// Steps that take longer than the drain's budget, the longest first. A drain would cut them off.
+    /// Steps that take longer than the drain budget, longest first. A drain would interrupt these
+    /// steps.
     #[serde(deserialize_with = "limits::list::<_, _, { StopCheck::MAX_LISTED }>")]
     pub long_steps: Vec<LongStep>,
-    /// The node's drain budget.
+    /// How long a drain of this node waits for steps to finish.
     pub budget_ms: u64,
-    /// The voters, if the node is one.
+    /// The votes that would remain, or `None` if the node is not a voter.
     pub votes: Option<Votes>,
-    /// For how long the cluster remembers this yes, and tells no other node yes.
+    /// How long the next stop is reserved for this node, or `None` if nothing was reserved. During
+    /// the reservation, no other node gets the verdict `Yes`.
     pub reserved_ms: Option<u64>,
 }
 
 impl StopCheck {
-    /// Bound on each list of tasks.
+    /// The maximum length of each list of tasks in a `StopCheck`.
     pub const MAX_LISTED: usize = 10_000;
 }
 
-/// Whether a node may be stopped now, from the best to the worst.
+/// Whether a node may be stopped now. The variants are ordered from least to most severe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Verdict {
-    /// A drain would cost no work.
+    /// The node may be stopped. A drain would lose no work.
     Yes,
-    /// Not now. The obstacle is likely to pass: ask again.
+    /// The node should not be stopped yet. The obstacle is probably temporary, so ask again.
     Wait,
     /// The node could not be asked.
     Unknown,
-    /// Tasks would stand still or be lost, until somebody changes the cluster.
+    /// Tasks would stall or be lost. The verdict stays until an operator changes the cluster.
     No,
 }
 
@@ -71,43 +75,43 @@ impl later::Public for Verdict {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Obstacle {
-    /// One word for programs, such as `no_taker`. `docs/operations/operating.md` lists them.
+    /// A machine-readable code, such as `no_taker`. `docs/operations/operating.md` lists the codes.
     pub reason: String,
-    /// How bad it is.
+    /// The severity of the obstacle.
     #[serde(deserialize_with = "later::known")]
     pub verdict: Verdict,
-    /// One sentence.
+    /// A one-sentence description of the obstacle.
     pub text: String,
-    /// The next step.
+    /// What the operator should do.
     pub advice: String,
 }
 
-/// A node that would get tasks.
+/// A node that would receive tasks in a drain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Taker {
-    /// The node.
+    /// The receiving node.
     pub node: NodeId,
-    /// How many.
+    /// The number of tasks that the node would receive.
     pub tasks: usize,
 }
 
-/// Where one task would go.
+/// The destination of one task in a drain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Move {
     /// The task.
     pub task: Name,
-    /// Its next node; none if no node could take it.
+    /// The node that would receive the task, or `None` if no node could take the task.
     pub to: Option<NodeId>,
 }
 
-/// The voters of [`Mode::Quorum`](crate::Mode::Quorum) without one node.
+/// The votes in [`Mode::Quorum`](crate::Mode::Quorum) after one voter has stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Votes {
-    /// How many would stay and vote.
+    /// The number of voters that would remain and vote.
     pub staying: usize,
-    /// How many are a majority.
+    /// The number of votes that form a majority.
     pub needed: usize,
 }

@@ -7,30 +7,31 @@ use crate::rules::branch::Progress;
 use crate::rules::ids::{Kind, Name, NodeId, RunId};
 use crate::rules::later;
 
-/// One task: what every node knows, and what its owner says.
+/// A description of one task, combined from gossip and from the owner's answer.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct TaskInfo {
-    /// Its name.
+    /// The task's name.
     pub name: Name,
-    /// Its kind; none until gossip has brought that.
+    /// The task's kind, or `None` until gossip has delivered it.
     pub kind: Option<Kind>,
-    /// Its state.
+    /// The task's state.
     #[serde(deserialize_with = "later::known")]
     pub state: TaskState,
-    /// The node that holds it, or ended it.
+    /// The node that holds the task, or on which the task ended.
     pub node: NodeId,
-    /// Which run of the name.
+    /// Identifies this run among the runs with the same name.
     pub run: RunId,
-    /// When the run was asked for.
+    /// When the run was requested.
     pub started_unix_ms: Option<u64>,
-    /// The task that started it with [`Cx::child`](crate::Cx::child).
+    /// The parent that started this task with [`Cx::child`](crate::Cx::child), if any.
     pub parent: Option<Name>,
-    /// Why it moves on, or does not.
+    /// What the task is doing or waiting for.
     pub why: Why,
-    /// The facts that only its owner knows; none if the owner has not answered.
+    /// The details from the task's owner, or `None` if the owner did not answer.
     pub activity: Option<Activity>,
-    /// Why the owner has not answered. The other fields are then what gossip said last.
+    /// Why the owner did not answer. If this field is set, the other fields hold the last values
+    /// from gossip.
     #[serde(default, deserialize_with = "unanswered")]
     pub unanswered: Option<Unanswered>,
 }
@@ -39,50 +40,54 @@ fn unanswered<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Unanswered>, 
     Ok(Option::<later::Known<Unanswered>>::deserialize(from)?.map(|known| known.0))
 }
 
-/// The facts about a task that only its owner knows.
+/// Details about a task that only its owner knows.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct Activity {
-    /// For how long it has been in its state on this node.
+    /// How long the task has been in its current state on its owner.
     pub since_ms: Option<u64>,
-    /// The last progress that it reported.
+    /// The last progress that the task reported.
     pub progress: Option<Progress>,
-    /// For how long the progress has not changed.
+    /// The time since the progress last changed.
     pub progress_age_ms: Option<u64>,
-    /// The number of the step that runs or comes next, from 1.
+    /// The number of the current or next step, counted from 1.
     pub step: Option<u64>,
-    /// For how long the present step has run; none between steps.
+    /// How long the current step has been running, or `None` between steps.
     pub step_ms: Option<u64>,
-    /// How long its longer steps have taken of late, after their last wait for a message or a child; none before the first has ended on this node.
+    /// The duration of the task's longer recent steps. Each step is measured from its last wait for
+    /// a message or a child. `None` until a step has finished on the current owner.
     pub usual_step_ms: Option<u64>,
     /// How many attempts in a row have failed.
     pub attempts: u32,
-    /// After so many the run fails.
+    /// The number of consecutive failed attempts after which the run fails.
     pub max_attempts: Option<u32>,
-    /// For how long its attempts have been failing.
+    /// How long the task's attempts have been failing.
     pub failing_ms: Option<u64>,
-    /// The error of the last attempt that failed on this node, also once the task has got past it; 512 bytes at most.
+    /// The error of the last failed attempt on the current owner, truncated to 512 bytes. The error
+    /// stays after a later attempt succeeds.
     pub last_error: Option<String>,
-    /// The time until its next attempt, or until its next step after [`Step::Wait`](crate::Step::Wait).
+    /// The time until the next attempt, or until the next step after
+    /// [`Step::Wait`](crate::Step::Wait).
     pub next_try_ms: Option<u64>,
-    /// The thing that it waits for, such as "a message".
+    /// What the task waits for, such as "a message".
     pub waits_for: Option<String>,
 }
 
-/// Why a task or a node is as it is, and what a person can do.
+/// An explanation of the state of a task or a node, with advice for the operator.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Why {
-    /// One word for programs, such as `failing`. `docs/operations/operating.md` lists them; later releases add more.
+    /// A machine-readable code, such as `failing`. `docs/operations/operating.md` lists the codes.
+    /// Later releases may add more.
     pub reason: String,
-    /// One sentence without its subject: "fails for 4 min: connection refused; 13 of 30 attempts, next in 41 s".
+    /// One sentence without its subject, such as "is paused, and keeps its state".
     pub text: String,
-    /// The next step, where there is one.
+    /// What the operator can do, if anything.
     pub advice: Option<String>,
-    /// A command of the program `handover` for that step, quoted for a POSIX shell.
+    /// A `handover` command line that follows the advice, quoted for a POSIX shell.
     pub command: Option<String>,
-    /// Whether a person should act.
+    /// Whether an operator should act.
     pub needs_you: bool,
 }
 
@@ -91,15 +96,15 @@ pub struct Why {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Unanswered {
-    /// It runs a release of this library that cannot answer. It was not asked.
+    /// The node was not asked, because its release of this library cannot answer.
     OldRelease,
-    /// It has died, left or fallen silent. It was not asked.
+    /// The node was not asked, because it has died, left or stopped sending heartbeats.
     Gone,
-    /// No link leads to it. It was not asked.
+    /// The node was not asked, because there is no TCP connection to it.
     NoLink,
-    /// It was asked, and did not answer within a second.
+    /// The node did not answer within one second.
     TimedOut,
-    /// The task has left that node meanwhile.
+    /// The task left the node before the node answered.
     Moved,
 }
 
@@ -108,7 +113,7 @@ impl later::Public for Unanswered {
 }
 
 impl Unanswered {
-    /// For people; the node is the subject.
+    /// Returns a phrase that follows the node's name, such as "did not answer in time".
     pub const fn text(self) -> &'static str {
         match self {
             Self::OldRelease => "runs a release of handover that cannot answer",
@@ -120,7 +125,7 @@ impl Unanswered {
     }
 }
 
-/// Which tasks to list. Every filter that is set must hold.
+/// Selects the tasks to list. A task must match every filter that is set.
 ///
 /// ```
 /// let mut query = handover::inspect::TaskQuery::default();
@@ -129,28 +134,29 @@ impl Unanswered {
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct TaskQuery {
-    /// The beginning of their names.
+    /// Only tasks whose names begin with this prefix.
     pub prefix: String,
-    /// Their kind.
+    /// Only tasks of this kind.
     pub kind: Option<Kind>,
-    /// Their state.
+    /// Only tasks in this state.
     pub state: Option<TaskState>,
-    /// The node that holds them.
+    /// Only tasks that this node holds.
     pub node: Option<NodeId>,
-    /// Only tasks that need a person, or whose last attempt failed.
+    /// Only tasks that need an operator, or whose last attempt failed.
     pub failing: bool,
-    /// The order; names decide among equals.
+    /// The sort key. Ties are sorted by name.
     pub sort: Sort,
     /// Reverses the order.
     pub descending: bool,
-    /// How many to skip.
+    /// The number of matching tasks to skip.
     pub offset: usize,
-    /// How many to list: 100 by default, [`TaskQuery::MAX_LIMIT`] at most.
+    /// The maximum number of tasks to list. The default is 100, and the limit is
+    /// [`TaskQuery::MAX_LIMIT`].
     pub limit: usize,
 }
 
 impl TaskQuery {
-    /// The largest page.
+    /// The maximum number of tasks in one page.
     pub const MAX_LIMIT: usize = 1000;
 }
 
@@ -170,7 +176,7 @@ impl Default for TaskQuery {
     }
 }
 
-/// The order of a listing.
+/// The sort key of a task listing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
@@ -192,14 +198,15 @@ pub enum Sort {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct TaskPage {
-    /// The node whose view this is.
+    /// The node that answered. The listing is that node's view of the cluster.
     pub seen_by: NodeId,
-    /// How many tasks pass the filters.
+    /// The number of tasks that match the filters.
     pub total: usize,
-    /// How many of those come before this page.
+    /// The number of matching tasks before this page.
     pub offset: usize,
-    /// The page.
+    /// The tasks of this page.
     pub tasks: Vec<TaskInfo>,
-    /// With [`TaskQuery::failing`]: the nodes that could not be asked. Their failing attempts are missing.
+    /// The nodes that could not be asked, if [`TaskQuery::failing`] is set. Tasks whose attempts
+    /// fail on those nodes are missing from the listing.
     pub not_asked: Vec<NodeId>,
 }

@@ -8,10 +8,12 @@ use crate::rules::ids::{InvalidName, Name, NodeId};
 /// How often a task that moves is followed to its next node.
 const HOPS: usize = 3;
 
-/// A task of any kind, from any node: for people and tools that do not have its Rust type.
+/// An untyped handle to a task of any kind on any node, for tools that do not have the task's Rust
+/// type.
 ///
-/// It speaks of whatever run the name has at the time, and holds nothing of the task. Each order that succeeds is noted in
-/// the [history](Node::history). Every method can be cancelled by dropping its future; an order may still take effect.
+/// Each call applies to the current run with this name. The handle keeps none of the task's data.
+/// Each successful command is recorded in the [history](Node::history). You can cancel any method
+/// by dropping its future, but a command may still take effect.
 #[derive(Clone, Debug)]
 pub struct AnyTask {
     node: Node,
@@ -19,17 +21,19 @@ pub struct AnyTask {
 }
 
 impl Node {
-    /// A task without its type. Asks nobody: its methods tell if there is no such task.
+    /// Returns an untyped handle to the task with this name. The call contacts no node. If the task
+    /// does not exist, the handle's methods return an error.
     pub fn task(&self, name: impl AsRef<str>) -> AnyTask {
         AnyTask { node: self.clone(), name: Name::new(name) }
     }
 }
 
 impl AnyTask {
-    /// Everything that is known of it. Asks its owner, and waits a second at most for each node that it has to ask.
+    /// Returns the task's details. The method asks the task's owner, and waits at most one second
+    /// for each node that it asks.
     ///
     /// # Errors
-    /// The name is unknown here, or this node was closed.
+    /// Fails if this node knows no task with this name, or if this node was closed.
     pub async fn info(&self) -> Result<TaskInfo, HandleError> {
         let name = self.name.clone()?;
         if let Some(record) = self.node.unknown_record(&name).await? {
@@ -48,45 +52,47 @@ impl AnyTask {
         }
     }
 
-    /// Why it moves on or stands still, in one sentence, and the next step.
+    /// Explains in one sentence what the task is doing or waiting for, with advice for the
+    /// operator.
     ///
     /// # Errors
-    /// As for [`AnyTask::info`].
+    /// The same as for [`AnyTask::info`].
     pub async fn why(&self) -> Result<Why, HandleError> {
         Ok(self.info().await?.why)
     }
 
-    /// As [`Handle::pause`].
+    /// Pauses the task. See [`Handle::pause`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as for [`Handle::pause`].
     pub async fn pause(&self) -> Result<(), HandleError> {
         self.handle().pause().await?;
         self.note("pause", None).await
     }
 
-    /// As [`Handle::resume`].
+    /// Resumes the task. See [`Handle::resume`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as for [`Handle::resume`].
     pub async fn resume(&self) -> Result<(), HandleError> {
         self.handle().resume().await?;
         self.note("resume", None).await
     }
 
-    /// As [`Handle::cancel`]. Its [children](crate::Cx::child) are cancelled with it.
+    /// Cancels the task and its [children](crate::Cx::child). See [`Handle::cancel`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as for [`Handle::cancel`].
     pub async fn cancel(&self) -> Result<(), HandleError> {
         self.handle().cancel().await?;
         self.note("cancel", None).await
     }
 
-    /// As [`Handle::retry`]. This node need not run the task's kind.
+    /// Retries a failed run. This node need not register the task's kind. See [`Handle::retry`].
     ///
     /// # Errors
-    /// As there; and the run has not failed, so that there is nothing to retry.
+    /// The same as for [`Handle::retry`]. Also returns [`HandleError::Refused`] if the task is
+    /// running.
     pub async fn retry(&self) -> Result<(), HandleError> {
         if self.handle().state() == Some(TaskState::Running) {
             let text = "the run has not failed, it is running; to start its next attempt at once, \
@@ -97,10 +103,11 @@ impl AnyTask {
         self.note("retry", None).await
     }
 
-    /// As [`Handle::move_to`].
+    /// Hands the task over to the given node. See [`Handle::move_to`].
     ///
     /// # Errors
-    /// As there; and [`HandleError::Node`] if no live node has this id.
+    /// The same as for [`Handle::move_to`]. Also returns [`HandleError::Node`] if no live node has
+    /// this id.
     pub async fn move_to(&self, node: impl AsRef<str>) -> Result<(), HandleError> {
         self.node.session_of(node.as_ref()).await.map_err(HandleError::Node)?;
         self.handle().move_to(node.as_ref()).await?;

@@ -20,9 +20,10 @@ const STORED: &str = "The store keeps each checkpoint, so tasks survive a stop o
  once. The store keeps an ended run for seven days, unless the kind has its own retention.";
 
 impl NodeBuilder {
-    /// Tells people what this configuration promises: how soon tasks are taken over, for how long one can run twice, how
-    /// much work a crash costs, and which grace period the process needs. Each text is about one subject; the wording may
-    /// change between releases. Opens no socket and no file.
+    /// Describes the guarantees of this configuration: how soon tasks are taken over, how long a
+    /// task can run twice, how much work a crash repeats, and which grace period the process needs.
+    /// Each returned string covers one topic. The wording may change between releases. The method
+    /// opens no socket and no file.
     ///
     /// ```
     /// let promises = handover::Node::builder("shop").node_id("shop-0").explain()?;
@@ -31,15 +32,15 @@ impl NodeBuilder {
     /// ```
     ///
     /// # Errors
-    /// The error with which [`NodeBuilder::start`] would refuse these settings. `start` can still fail for a cause outside
-    /// of them, such as a port that is taken.
+    /// Returns the error with which [`NodeBuilder::start`] would refuse these settings. `start` can
+    /// still fail for other reasons, such as a port that is in use.
     pub fn explain(self) -> Result<Vec<String>, StartError> {
         Ok(Promises::of(&self.0.check()?).sentences())
     }
 }
 
 impl Node {
-    /// Tells people what this node's configuration promises, as [`NodeBuilder::explain`] does.
+    /// Describes the guarantees of this node's configuration. See [`NodeBuilder::explain`].
     pub fn explain(&self) -> Vec<String> {
         self.0.promises.sentences()
     }

@@ -244,15 +244,18 @@ impl Control {
 }
 
 impl Node {
-    /// Conflicts, moves, crashes, drains, failures and orders of the whole cluster, from this node's memory.
+    /// Returns the conflicts, moves, crashes, drains, failures and commands of the whole cluster,
+    /// from this node's memory.
     ///
-    /// Every node keeps the last 48 hours, and gives them to nodes that join, so the history outlives any number of rolling
-    /// deploys. It ends with the last process: it is not on disk. Each kind of entry has its own room, of 5,000 to 20,000;
-    /// [`History::complete_since_unix_ms`] tells if that ran out. The node that loses a conflict records it when the two
-    /// meet again: a node that was cut off and never came back shows only as having fallen silent.
+    /// Every node keeps the last 48 hours and copies them to nodes that join, so the history
+    /// survives rolling deploys. The history is not saved to disk, and is lost when all nodes stop.
+    /// Each type of entry has its own capacity, between 5,000 and 20,000 entries.
+    /// [`History::complete_since_unix_ms`] shows whether older entries were evicted. The node that
+    /// loses a conflict records the conflict when the two nodes reconnect. If a partitioned node
+    /// never returns, the history shows only that the node became unreachable.
     ///
     /// # Errors
-    /// The node was closed.
+    /// Fails if the node was closed.
     pub async fn history(&self, query: &HistoryQuery) -> Result<History, NodeClosed> {
         let query = query.clone();
         self.read(move |control| {
@@ -265,7 +268,8 @@ impl Node {
         .await
     }
 
-    /// The entries of the history as they arrive here from now on. Bounded; ends when the node closes.
+    /// Returns a stream of the history entries that reach this node after the call. The stream has
+    /// a bounded buffer, and ends when the node closes.
     pub fn happenings(&self) -> Happenings {
         Happenings(BroadcastStream::new(self.0.board.happenings()))
     }
@@ -279,7 +283,8 @@ impl Node {
     }
 }
 
-/// The stream behind [`Node::happenings`]. An `Err` tells how many entries a slow reader has missed. Cancel-safe.
+/// The stream that [`Node::happenings`] returns. An `Err` item holds the number of entries that a
+/// slow reader missed. Polling the stream is cancel-safe.
 #[derive(Debug)]
 pub struct Happenings(BroadcastStream<Arc<Happening>>);
 

@@ -19,12 +19,13 @@ struct Row {
 }
 
 impl Node {
-    /// One page of the cluster's tasks, with what their owners say. Waits a second at most for the owners, two with
-    /// [`TaskQuery::failing`]; a task whose owner has not answered [says so](TaskInfo::unanswered). Pages are cut anew for
-    /// each call: tasks that start or are forgotten in between shift them.
+    /// Returns one page of the cluster's tasks, with details from their owners. The method waits at
+    /// most one second for the owners, or two seconds with [`TaskQuery::failing`].
+    /// [`TaskInfo::unanswered`] marks a task whose owner did not answer. Each call computes its
+    /// page separately, so tasks that start or expire between calls shift the pages.
     ///
     /// # Errors
-    /// The node was closed.
+    /// Fails if the node was closed.
     pub async fn tasks(&self, query: &TaskQuery) -> Result<TaskPage, NodeClosed> {
         let (mut troubled, mut not_asked) = (None, Vec::new());
         if query.failing {

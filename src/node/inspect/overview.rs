@@ -28,11 +28,12 @@ struct Roll {
 }
 
 impl Node {
-    /// The first screen: whether anything needs a person, and how each node is. Asks every node once, and waits a second at
-    /// most. Its size does not grow with the number of tasks.
+    /// Returns the problems that need an operator, and the state of each node. The method asks
+    /// every node once, and waits at most one second. The size of the result does not grow with the
+    /// number of tasks.
     ///
     /// # Errors
-    /// The node was closed.
+    /// Fails if the node was closed.
     pub async fn overview(&self) -> Result<Overview, NodeClosed> {
         let Roll { nodes, deploy, full, missed, twice } =
             self.read(|control| control.roll()).await?;

@@ -13,43 +13,44 @@ use crate::rules::ids::{NodeId, SessionId};
 use crate::rules::io::Event;
 use crate::rules::later::grows;
 
-/// An order for any node of the cluster.
+/// A command that [`Node::order`] sends to any node of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self", rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum NodeOrder {
-    /// As [`Node::cordon`].
+    /// The node accepts no new tasks, as after [`Node::cordon`].
     Cordon,
-    /// As [`Node::uncordon`].
+    /// The node accepts tasks again, as after [`Node::uncordon`].
     Uncordon,
-    /// As SIGTERM: the node drains, and its [`Node::drain_on`] returns the report, so that most programs then leave and exit.
-    /// Nothing takes a drain back.
+    /// The node drains, as on SIGTERM. Its [`Node::drain_on`] returns the report, after which most
+    /// programs leave the cluster and exit. A drain cannot be undone.
     Drain,
-    /// An order of a later release. No node obeys it.
+    /// A command from a newer release. This release does not execute it.
     #[doc(hidden)]
     Later,
 }
 
 grows!(NodeOrder, "later");
 
-/// Why a node could not be asked, or given an order.
+/// Why a query or a command for a node failed.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum NodeError {
-    /// No node of this id is there.
+    /// No live node has this id.
     #[error("no live node is called {asked:?}: the nodes are {}", list(.known))]
     Unknown {
         /// The id that was asked for.
         asked: String,
-        /// The nodes that are there.
+        /// The ids of the live nodes.
         known: Vec<NodeId>,
     },
-    /// The node has not confirmed the order. After [`Unanswered::TimedOut`] it may obey all the same.
+    /// The node did not confirm the command. After [`Unanswered::TimedOut`], the node may still
+    /// execute the command.
     #[error("{node} {}: send the command to that node directly, or try again", .why.text())]
     Unanswered {
         /// The node.
         node: NodeId,
-        /// Why not.
+        /// Why the node did not answer.
         why: Unanswered,
     },
     /// This node was closed.
@@ -58,16 +59,19 @@ pub enum NodeError {
 }
 
 impl Node {
-    /// Tells whether any node of the cluster may be stopped now, by a dry run of its drain. The cluster remembers a yes for a
-    /// minute, or until that node drains or is gone: meanwhile it tells every other node to wait, whichever node is asked.
-    /// The same node may be asked again.
+    /// Checks whether the given node may be stopped now, using a dry run of its drain. The verdict
+    /// `Yes` reserves the next stop for that node for one minute, or until the node drains or is
+    /// gone. During the reservation, every other node must wait, regardless of which node handles
+    /// the call. You may repeat the call for the node that has the reservation.
     ///
-    /// A node that is heard and does not answer within a second makes the verdict `Wait`. Nodes of the first release are not
-    /// asked, and their own verdict is `Unknown`. Where two live processes share the id, the older one is meant. The dry run
-    /// calls a [`Strategy::own`](crate::Strategy::own) for each task. Cancel-safe: at worst the others wait for a minute.
+    /// The verdict is `Wait` if another node sends heartbeats but does not answer within one
+    /// second. Nodes that run the first release of this library are not asked, and the verdict for
+    /// such a node is `Unknown`. If two live processes share the id, the check applies to the older
+    /// process. The dry run calls a custom [`Strategy::own`](crate::Strategy::own) for each task.
+    /// The method is cancel-safe; at worst, other nodes wait for one minute.
     ///
     /// # Errors
-    /// No such node is there, or this one was closed.
+    /// Fails if no live node has this id, or if this node was closed.
     pub async fn can_stop(&self, node: impl AsRef<str>) -> Result<StopCheck, NodeError> {
         let (session, all) = self.session_of(node.as_ref()).await?;
         let first = self.check_stop(&session).await?;
@@ -103,17 +107,18 @@ impl Node {
         Ok(check)
     }
 
-    /// As [`Node::can_stop`], but the cluster remembers nothing: for people who only look.
+    /// Runs the same dry run as [`Node::can_stop`], but does not reserve the stop.
     ///
     /// # Errors
-    /// As there.
+    /// The same as for [`Node::can_stop`].
     pub async fn rehearse_stop(&self, node: impl AsRef<str>) -> Result<StopCheck, NodeError> {
         let (session, _) = self.session_of(node.as_ref()).await?;
         Ok(self.check_stop(&session).await?)
     }
 
-    /// Gives an order to any node of the cluster, and notes it in the history. Returns when that node has it. Where two live
-    /// processes share the id, the older one is meant.
+    /// Sends a command to any node of the cluster, and records the command in the history. Returns
+    /// when that node has received the command. If two live processes share the id, the older
+    /// process receives the command.
     ///
     /// # Errors
     /// See [`NodeError`].
@@ -129,7 +134,8 @@ impl Node {
         Ok(())
     }
 
-    /// How far this node's drain is; none before it has begun. Answered from memory, and at most 50 ms old.
+    /// Returns the progress of this node's drain, or `None` if no drain has begun. The value is
+    /// read from memory, and is at most 50 ms old.
     pub fn drain_progress(&self) -> Option<DrainProgress> {
         self.0.board.drain_progress()
     }
