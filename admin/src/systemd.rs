@@ -127,8 +127,7 @@ impl Notifier {
                 match self.send(&now.message(&told)) {
                     Ok(()) => told = now,
                     Err(error) if !std::mem::replace(&mut has_warned, true) => {
-                        tracing::warn!(target: "handover::admin", %error, "could not send to \
-                         systemd at NOTIFY_SOCKET; retrying");
+                        tracing::warn!(target: "handover::admin", %error, "could not send to systemd at NOTIFY_SOCKET; retrying");
                     }
                     Err(_) => {}
                 }

@@ -42,8 +42,7 @@ pub fn read_directory(path: impl AsRef<Path>) -> Result<Directory, ReadDirectory
     if is_set_aside {
         damage.push(format!(
             "the last {} processes crashed while opening the checkpoint file; the next process \
-             moves the file aside, and starts \
-             without these runs",
+             moves the file aside, and starts without these runs",
             found.died_opening
         ));
     }
@@ -203,10 +202,7 @@ fn kept(run: &StoredRun, is_replaced: bool, standing: Standing) -> KeptRun {
         ),
         (.., Standing::Suspect) => (
             AtStart::Suspect,
-            format!(
-                "{goes_on} as an isolated retry, because processes crashed \
-             while it ran"
-            ),
+            format!("{goes_on} as an isolated retry, because processes crashed while it ran"),
         ),
         (.., Standing::Free) => (AtStart::Resumes, goes_on),
     };

@@ -97,7 +97,7 @@ pub(crate) fn of_cluster(nodes: &[NodeInfo], full: bool, twice: bool) -> Vec<Tro
             "is unreachable: the network may be partitioned, its host down, or its process stalled{twice}"
         );
         let advice = "check the node's network and host; before you restart the node, make sure \
-         that its old process has ended";
+                      that its old process has ended";
         troubles.push(trouble(Some(&node.node), Why::urgent("silent", text, advice)));
     }
     troubles

@@ -113,8 +113,7 @@ impl Facts<'_> {
                 .with_command("resume", name),
             // Only its owner knows whether `resume` would give up a state.
             TaskState::Parked if unanswered.is_some() => {
-                Why::urgent("parked", format!("is parked: {note}"), format!("run `handover why` \
-                 against {node} for the next step"))
+                Why::urgent("parked", format!("is parked: {note}"), format!("run `handover why` against {node} for the next step"))
             }
             TaskState::Parked => Why::urgent(
                 "parked",
@@ -132,12 +131,11 @@ impl Facts<'_> {
             TaskState::Failed => self.failed(),
             TaskState::Finished => Why::calm("finished", "has finished"),
             TaskState::Cancelled => Why::calm("cancelled", "was cancelled"),
-            TaskState::Superseded => Why::calm("superseded", "was superseded by another run with \
-             the same name"),
+            TaskState::Superseded => Why::calm("superseded", "was superseded by another run with the same name"),
             TaskState::Stored => Why::calm(
                 "stored",
                 format!("is on the disk of {node}, which has just started and is asking its peers \
-                 for newer checkpoints"),
+                         for newer checkpoints"),
             ),
             TaskState::Waiting => Why::calm("waits_for_room", "waits for a node"),
             TaskState::Released => Why::calm("released", format!("was released by {node}")),
@@ -465,8 +463,8 @@ fn suspect(name: &str, lasts: Duration, needs_node: bool) -> Why {
             format!("{lead}: it may crash the last node, which has the only copy of all states")
         }
         false => format!(
-            "{lead}: it waits for an isolated retry, during which no other suspected \
-         poison task runs"
+            "{lead}: it waits for an isolated retry, during which no other suspected poison task \
+             runs"
         ),
     };
     let advice = match (needs_node, lasts > PARKED) {
@@ -474,8 +472,8 @@ fn suspect(name: &str, lasts: Duration, needs_node: bool) -> Why {
         (_, true) => "resume the task if you know that it crashes no process",
         _ => {
             return Why::calm("on_trial", text).advise(
-                "wait; the task is retried automatically, and quarantined if its process \
-                 crashes again",
+                "wait; the task is retried automatically, and quarantined if its process crashes \
+                 again",
             );
         }
     };

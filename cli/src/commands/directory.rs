@@ -67,8 +67,8 @@ fn draw(page: &mut Page, directory: &Directory) {
         page.text(Tone::Bad.of("DAMAGE"));
         directory.damage.iter().for_each(|text| page.labelled(plain("-"), plain(text)));
         page.text(plain(
-            "The directory may have held more runs. Check the disk. A node that \
-         starts on this directory fetches missing checkpoints from replicas.",
+            "The directory may have held more runs. Check the disk. A node that starts on this \
+             directory fetches missing checkpoints from replicas.",
         ));
     }
     if !runs.is_empty() {

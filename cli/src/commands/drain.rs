@@ -75,8 +75,8 @@ pub(super) fn run(remote: &Remote, out: &mut Out, args: &Drain) -> Outcome {
     }
     if before.seen_by == *node && before.nodes.len() > 1 && remote.has_one_address() {
         out.note(&format!(
-            "--url points at {node} itself, which may exit before it reports the \
-         result: name another node in --url too."
+            "--url points at {node} itself, which may exit before it reports the result: name \
+             another node in --url too."
         ));
     }
     let age_ms = report.filter(|_| has_begun).map_or(0, |report| report.up_ms);

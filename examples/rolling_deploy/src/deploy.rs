@@ -178,8 +178,8 @@ impl Deploy {
     pub async fn kill_the_busiest(&mut self) -> anyhow::Result<String> {
         if self.is_finished() {
             bail!(
-                "all tasks ended before the SIGKILL, so a crash was not tested: give the tasks more to \
-                 do, with more --input or without --quick"
+                "all tasks ended before the SIGKILL, so a crash was not tested: give the tasks \
+                 more to do, with more --input or without --quick"
             );
         }
         let victim = self

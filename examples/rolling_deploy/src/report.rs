@@ -129,8 +129,8 @@ impl Report<'_> {
         for (cause, what) in [(Cause::Sigterm, "SIGTERM"), (Cause::Sigkill, "SIGKILL")] {
             if self.measured.caused_by(cause).next().is_none() {
                 faults.push(format!(
-                    "no task ran on a node that got {what}: that case was not \
-                 tested; give the tasks more to do, with more --input or without --quick"
+                    "no task ran on a node that got {what}: that case was not tested; give the \
+                     tasks more to do, with more --input or without --quick"
                 ));
             }
         }
@@ -160,8 +160,8 @@ impl Report<'_> {
         );
         let Percentiles { p50, p99, max } = summary.sigterm.gap_ms;
         println!(
-            "SIGTERM: gap p50 {p50} ms, p99 {p99} ms, max {max} ms; overlap {} ms; \
-             work done / needed {:.4}; longest drain {} s",
+            "SIGTERM: gap p50 {p50} ms, p99 {p99} ms, max {max} ms; overlap {} ms; work done / \
+             needed {:.4}; longest drain {} s",
             summary.sigterm.overlap_ms_max,
             summary.sigterm.redone_ratio,
             summary.sigterm.drain_s_max
@@ -169,8 +169,8 @@ impl Report<'_> {
         let Percentiles { p50, p99, max } = summary.sigkill.gap_ms;
         let after = self.after_the_kill();
         println!(
-            "SIGKILL: gap p50 {p50} ms, p99 {p99} ms, max {max} ms, of which after the kill itself \
-             p50 {} ms, max {} ms (the rest is the interrupted step); overlap {} ms; \
+            "SIGKILL: gap p50 {p50} ms, p99 {p99} ms, max {max} ms, of which after the kill \
+             itself p50 {} ms, max {} ms (the rest is the interrupted step); overlap {} ms; \
              redone at most {} per task",
             after.p50,
             after.max,
@@ -187,8 +187,8 @@ impl Report<'_> {
         println!();
         if self.is_good() {
             println!(
-                "Nothing is lost, everything is verified, nothing ran twice at once, and every node that \
-                 was asked to stop exited with 0."
+                "Nothing is lost, everything is verified, nothing ran twice at once, and every \
+                 node that was asked to stop exited with 0."
             );
         }
     }

@@ -196,8 +196,7 @@ impl Control {
                 "minority",
                 Verdict::Wait,
                 text,
-                "first check the network \
-             and the unreachable nodes",
+                "first check the network and the unreachable nodes",
             ));
         }
         check

@@ -96,7 +96,7 @@ impl AnyTask {
     pub async fn retry(&self) -> Result<(), HandleError> {
         if self.handle().state() == Some(TaskState::Running) {
             let text = "the run has not failed, it is running; to start its next attempt at once, \
-             pause the task and then resume it";
+                        pause the task and then resume it";
             return Err(HandleError::Refused(text.to_owned()));
         }
         self.handle().retry().await?;

@@ -17,7 +17,8 @@ const GOODBYE: Duration = Duration::from_secs(1);
 const BUSY_DISK: Duration = Duration::from_secs(10);
 
 const STORED: &str = "The store keeps each checkpoint, so tasks survive a stop of all nodes at \
- once. The store keeps an ended run for seven days, unless the kind has its own retention.";
+                      once. The store keeps an ended run for seven days, unless the kind has its \
+                      own retention.";
 
 impl NodeBuilder {
     /// Describes the guarantees of this configuration: how soon tasks are taken over, how long a
@@ -118,13 +119,13 @@ impl Promises {
     fn deploy(&self) -> String {
         if self.drain_budget.is_zero() {
             return "A node that shuts down waits for no step, because its drain budget is zero. \
-             Its tasks resume on other nodes from their last commits."
+                    Its tasks resume on other nodes from their last commits."
                 .into();
         }
         format!(
             "A node that shuts down hands each task over between two steps, with its state, and \
-             no step is repeated. \
-             A step that outlasts the drain budget of {} is interrupted and repeated.",
+             no step is repeated. A step that outlasts the drain budget of {} is interrupted and \
+             repeated.",
             time(self.drain_budget)
         )
     }
@@ -176,15 +177,14 @@ impl Promises {
             Mode::Quorum => "Without a majority of the voters, no task runs.".into(),
             Mode::Lonely => "A node that has no peer left stops its tasks too.".into(),
             _ => format!(
-                "A node that has no peer left waits up to {} before it takes \
-             over.",
+                "A node that has no peer left waits up to {} before it takes over.",
                 time(timing.alone_after)
             ),
         };
         format!(
             "The tasks of a lost host are taken over after {} without a heartbeat, and run again \
-             within {}. They run again within {} if more than \
-             half of the nodes, and at least three, are lost at once. {rest}",
+             within {}. They run again within {} if more than half of the nodes, and at least \
+             three, are lost at once. {rest}",
             time(timing.silence_floor),
             time(timing.gap_of_silence(&pace)),
             time(timing.gap_of_many(&pace)),
@@ -196,10 +196,10 @@ impl Promises {
         let longest = Pace { step: timing.stop_grace.max(usual.step), ..usual };
         if mode == Mode::Quorum {
             return format!(
-                "No task runs twice, as long as clocks keep their rate and a task's code stops within {}. A virtual machine \
-                 that is paused together with its clocks can continue its tasks for {} after the \
-                  pause, or {} with the longest steps. Only the fencing token protects against \
-                  that case.",
+                "No task runs twice, as long as clocks keep their rate and a task's code stops \
+                 within {}. A virtual machine that is paused together with its clocks can \
+                 continue its tasks for {} after the pause, or {} with the longest steps. Only \
+                 the fencing token protects against that case.",
                 time(timing.stop_grace),
                 time(timing.fenced_within(&usual)),
                 time(timing.fenced_within(&longest)),
@@ -216,8 +216,7 @@ impl Promises {
         let cut = timing.silence_floor.saturating_mul(6).max(Duration::from_secs(60));
         let halves = format!(
             "for {} in a partition of {}, with steps of {}. The second copy stops within {} after \
-             the partition heals, or {} with \
-             the longest steps.",
+             the partition heals, or {} with the longest steps.",
             time(timing.overlap_of_cut(cut, &usual)),
             time(cut),
             time(usual.step),
@@ -237,8 +236,7 @@ impl Promises {
             };
             return format!(
                 "An isolated node stops its tasks after {}; {alone}. With two nodes or more on \
-                 each side, a task can \
-                 run twice for as long as the partition lasts: {halves}",
+                 each side, a task can run twice for as long as the partition lasts: {halves}",
                 time(timing.fence_after)
             );
         }
@@ -274,8 +272,9 @@ impl Promises {
             false => String::new(),
         };
         Some(format!(
-            "The voters are {}. A task in the mode quorum needs {needed} of these {all}: {spare}. A restarted voter does \
-             not vote for {}, so leave that time between the restarts of two voters.{copies}",
+            "The voters are {}. A task in the mode quorum needs {needed} of these {all}: {spare}. \
+             A restarted voter does not vote for {}, so leave that time between the restarts of \
+             two voters.{copies}",
             names.join(", "),
             time(self.timing.silence_floor),
         ))
@@ -291,12 +290,13 @@ impl Promises {
     fn repeated(&self) -> String {
         if self.checkpoint_interval.is_zero() {
             return "A crash repeats the current step, and the steps whose checkpoints were not \
-             yet replicated."
+                    yet replicated."
                 .into();
         }
         format!(
             "A crash repeats the current step, and up to {} of earlier steps. A state larger than \
-             {} is saved less often; for example, a state of ten times that size is saved every {}.",
+             {} is saved less often; for example, a state of ten times that size is saved every \
+             {}.",
             time(self.checkpoint_interval),
             size(self.checkpoint_bytes),
             time(self.checkpoint_interval.saturating_mul(10)),
@@ -307,13 +307,11 @@ impl Promises {
         let kept = match self.replicas {
             0 => "No other node keeps a task's checkpoints.".into(),
             1 => "Each checkpoint is on its owner and on 1 other node, if the cluster has one, so \
-             a task's state survives the loss of 1 \
-                  node."
+                  a task's state survives the loss of 1 node."
                 .into(),
             n => format!(
                 "Each checkpoint is on its owner and on {n} other nodes, if the cluster has \
-                 enough nodes, so a task's state survives the loss \
-                 of {n} nodes at once."
+                 enough nodes, so a task's state survives the loss of {n} nodes at once."
             ),
         };
         let lost = match self.on_lost_state {

@@ -189,8 +189,7 @@ impl Node {
                     other => {
                         let why = other.err().unwrap_or(Unanswered::TimedOut).text();
                         let text = format!(
-                            "{} {why}, and may have reserved the next stop for \
-                         another node",
+                            "{} {why}, and may have reserved the next stop for another node",
                             of.node
                         );
                         let obstacle =

@@ -107,8 +107,7 @@ impl Control {
                     }
                     false => (
                         "are reachable and have the same list of voters",
-                        "give all nodes \
-                     the same `voters`",
+                        "give all nodes the same `voters`",
                     ),
                 };
                 let (needed, all) = (voters.quorum(), list(&all));
@@ -125,11 +124,7 @@ impl Control {
         });
         let cut_off = symptoms.cut_off.as_ref().filter(|_| fenced.is_none()).map(|missed| {
             let (are, they) = if missed.len() == 1 {
-                (
-                    "is",
-                    "that node is still \
-                 running",
-                )
+                ("is", "that node is still running")
             } else {
                 ("are", "they are still running")
             };
@@ -144,8 +139,7 @@ impl Control {
             Why::urgent(
                 "cut_off",
                 text,
-                "check the node's network, and run `handover status` \
-             against another node",
+                "check the node's network, and run `handover status` against another node",
             )
         });
         let stranger = symptoms.stranger.as_ref().filter(|(at, ..)| now.since(*at) < RECURS);
@@ -160,22 +154,21 @@ impl Control {
             Why::urgent(
                 "no_seed",
                 text,
-                "check the seed addresses, the cluster key and the \
-             cluster name; seeds do not answer a node with a different key or name",
+                "check the seed addresses, the cluster key and the cluster name; seeds do not \
+                 answer a node with a different key or name",
             )
         });
         let unlinked = self.peers.told_unlinked(self.machine.members());
         let unlinked = (!unlinked.is_empty()).then(|| {
             let text = format!(
-                "receives gossip from {} over UDP, but cannot connect over TCP, so \
-             it cannot send checkpoints or tasks there directly",
+                "receives gossip from {} over UDP, but cannot connect over TCP, so it cannot send \
+                 checkpoints or tasks there directly",
                 list(&unlinked)
             );
             Why::urgent(
                 "unlinked",
                 text,
-                "check that the port is open for TCP too, and that \
-             `advertise` is correct",
+                "check that the port is open for TCP too, and that `advertise` is correct",
             )
         });
         vec![fenced, cut_off, stranger, seeds, unlinked]
@@ -250,12 +243,9 @@ impl Control {
             let ago = span(ms(now.since(*at)));
             Why::urgent(
                 "disk",
-                format!(
-                    "could not write to its checkpoint store {ago} ago: \
-             {text}"
-                ),
-                "check the free space and the disk of the data directory; until writes \
-              succeed, only replicas have new checkpoints",
+                format!("could not write to its checkpoint store {ago} ago: {text}"),
+                "check the free space and the disk of the data directory; until writes succeed, \
+                 only replicas have new checkpoints",
             )
         });
         let damage =
