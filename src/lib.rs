@@ -1,24 +1,30 @@
-//! Long-running tasks that outlive deploys and crashes, in a cluster that needs no database.
+//! Long-running tasks that survive deploys and crashes.
 //!
-//! A service embeds a [`Node`]. Its nodes find each other by gossip, agree eventually on who runs
-//! which named task, and pass tasks on: with their state when a node is told to stop, from the last
-//! replicated checkpoint when one dies.
+//! Each process of your service embeds a [`Node`]. The nodes find each other by gossip, and every
+//! node learns which node runs each named task. A node that shuts down hands its tasks over with
+//! their state. When a node dies, other nodes resume its tasks from their last replicated
+//! checkpoints.
 //!
-//! What a user writes is a [`Task`]: one step of the work, and the state that goes from step to
-//! step. The library owns the loop: it commits the state, replicates it, retries what fails, and
-//! moves the task between steps.
+//! The nodes can do this without a database. With a [store](NodeBuilder::store) such as Postgres,
+//! the database assigns the tasks and keeps their state, so that tasks survive the loss of all
+//! nodes.
+//!
+//! You implement [`Task`]: one step of the work, and the state that is carried from step to step.
+//! The library calls the step in a loop. It saves and replicates the state, retries failed steps,
+//! and moves the task between two steps. The tutorial, `docs/tutorial.md` in the repository, takes
+//! a task through a deploy and a crash.
 //!
 //! ```
 //! use std::time::Duration;
 //!
-//! use handover::{Cx, Node, Step, Task};
+//! use handover::prelude::*;
 //! use serde::{Deserialize, Serialize};
 //!
 //! /// Adds up the numbers below a bound.
 //! struct Sum;
 //!
 //! #[derive(Default, Serialize, Deserialize)]
-//! #[serde(default)] // an older build reads what a newer one wrote, and the other way round
+//! #[serde(default)] // lets older and newer builds read each other's state
 //! struct Position {
 //!     next: u64,
 //!     sum: u64,
@@ -30,7 +36,7 @@
 //!     type State = Position; // the checkpoint
 //!     type Output = u64;
 //!
-//!     async fn step(&self, cx: &mut Cx, bound: &u64, at: &mut Position) -> handover::Result<Step<u64>> {
+//!     async fn step(&self, cx: &mut Cx, bound: &u64, at: &mut Position) -> Result<Step<u64>> {
 //!         let end = (at.next + 1000).min(*bound);
 //!         at.sum += (at.next..end).sum::<u64>();
 //!         at.next = end;
@@ -40,8 +46,8 @@
 //! }
 //!
 //! #[tokio::main]
-//! async fn main() -> handover::Result<()> {
-//!     // Without seeds this node is a cluster of its own. With a key it may listen beyond loopback.
+//! async fn main() -> Result<()> {
+//!     // Without seeds, this node forms its own cluster. Without a key, it listens on loopback.
 //!     let node = Node::builder("shop")
 //!         .node_id("shop-0")
 //!         .task(Sum)
@@ -55,11 +61,11 @@
 //!         .await?;
 //!     node.wait_ready().await?;
 //!
-//!     // From any node: starts the task somewhere, or joins the run the name has already.
+//!     // Works on any node: starts the task, or joins the existing run with this name.
 //!     let sum = node.run::<Sum>("sum/1", 10_000).await?;
 //!     assert_eq!(sum.output().await?, 49_995_000);
 //!
-//!     // A service would wait for SIGTERM here: node.drain_on(handover::signal::term_or_int()).await
+//!     // A service would wait for SIGTERM: node.drain_on(handover::signal::term_or_int()).await
 //!     let report = node.drain().await;
 //!     node.leave().await?;
 //!     assert!(report.is_clean());
@@ -67,28 +73,44 @@
 //! }
 //! ```
 //!
-//! # What is promised, and what is not
+//! # Three ways to start a task
 //!
-//! Among nodes that hear each other, and have done so for some seconds, a task runs on at most one
-//! at a time, and a node dies or drains without its tasks being lost, as long as another node lives.
-//! The registry is eventually consistent: while the network is cut, or so slow that answers are late,
-//! and for some seconds after, a task can run on both sides; a process that stood still can finish a
-//! step that another node has begun again; and after a crash the steps since the last replicated
-//! checkpoint run again. Give effects on the outside a position, [`Cx::effect_key`], or
-//! [`Cx::fence`]. How long each of these windows is stands, as formulas, in section 2.3 of
-//! `docs/internals/protocol.md`.
+//! - [`Node::run`] starts a task at once, and fails if every node is full.
+//! - [`Node::enqueue`] lets a task wait for capacity and for the conditions in [`Enqueue`]. It
+//!   needs a [store](NodeBuilder::store) or the nodes' own [queue](NodeBuilder::queue).
+//! - [`Cx::child`] starts a child task from a step, and [`Cx::wait`] waits for the child's output.
+//!
+//! # Guarantees and limits
+//!
+//! Once the nodes have been able to reach each other for a few seconds, each task runs on at most
+//! one node at a time. A node can die or drain without losing its tasks, provided that another node
+//! is alive. The registry is eventually consistent, so work can be repeated in three cases:
+//!
+//! - During a network partition, and for a few seconds afterwards, a task can run on both sides. A
+//!   very slow network has the same effect. The [`Mode`] decides how far this is allowed.
+//! - A process that was suspended can finish a step that another node has already started again.
+//! - After a crash, the steps since the last replicated checkpoint run again.
+//!
+//! Protect external effects with a position from the task's state, an idempotency key
+//! ([`Cx::effect_key`]) or a fencing token ([`Cx::fence`]). `docs/guides/fencing.md` shows how, and
+//! `docs/duplicate-windows.md` says how long a task can run twice.
 //!
 //! # Where to look
 //!
-//! - [`Node`]: starting, finding and watching tasks; draining and leaving.
-//! - [`NodeBuilder`]: every setting with its default.
-//! - [`Task`] and [`Cx`]: what a task does and is given. [`Run`] is the form with a loop of one's own.
-//! - [`Handle`]: a task by name, from any node.
-//! - [`inspect`]: seeing and steering a cluster, for the person on call.
-//! - [`Nodes`], [`Strategy`] and [`Rebalancing`]: where tasks run, and whether they move when nodes join.
-//! - [`Names`]: what lives and dies with its node: names, groups, processes that answer messages, locks.
-//! - [`signal`]: SIGTERM and SIGINT. The library installs no handler unless asked, and ends the process only
-//!   where [`NodeBuilder::last_resort`] says so.
+//! - [`prelude`]: the items that most services import.
+//! - [`Node`] and [`NodeBuilder`]: start, find and watch tasks; shut down; all settings.
+//! - [`Task`], [`Cx`] and [`Handle`]: write a task, and control it from any node.
+//! - [`tasks`]: tasks with their own loop, fencing tokens, progress and identifiers.
+//! - [`nodes`]: the identifiers, status and keys of nodes.
+//! - [`placement`]: where tasks run, and whether they move when nodes join.
+//! - [`names`]: names, groups, processes and locks, which end with their node.
+//! - [`events`]: streams of events about nodes and tasks.
+//! - [`errors`]: the error type of each operation.
+//! - [`store`]: the interface to a database.
+//! - [`inspect`]: examine and control a cluster as an operator.
+//! - [`signal`]: SIGTERM and SIGINT. The library installs a signal handler only on request, and
+//!   ends the process only as described at [`NodeBuilder::last_resort`].
+//! - [`net`] and [`clock`]: network limits, and a replaceable network and clock for simulations.
 #![forbid(unsafe_code)]
 #![deny(missing_docs)]
 

@@ -43,14 +43,14 @@ pub fn higher(a: Option<Ancestor>, b: Option<Ancestor>) -> Option<Ancestor> {
     if order(&b) > order(&a) { b } else { a }
 }
 
-/// How far a task says it is, in units of its own.
+/// The progress that a task reports, in units that the task chooses.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Progress {
-    /// Units done.
+    /// The number of completed units.
     pub done: u64,
-    /// Units in all; zero when unknown.
+    /// The total number of units, or zero if it is unknown.
     pub total: u64,
-    /// A line for people.
+    /// A human-readable status line.
     #[serde(default, deserialize_with = "limits::text::<_, { limits::TEXT }>")]
     pub note: String,
 }

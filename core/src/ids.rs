@@ -11,36 +11,37 @@ use smol_str::SmolStr;
 use uuid::Uuid;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Why a text was refused as an identifier.
+/// The reason why a string is not a valid identifier.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidName {
-    /// Nothing was given.
+    /// The string is empty.
     #[error("a {what} must not be empty: give it at least one character")]
     Empty {
-        /// What was being named.
+        /// The type of identifier, such as "node id".
         what: &'static str,
     },
-    /// Longer than the limit.
+    /// The string is too long.
     #[error(
         "a {what} of {len} bytes is over the limit of {limit} bytes: shorten it, or hash the variable part"
     )]
     TooLong {
-        /// What was being named.
+        /// The type of identifier, such as "node id".
         what: &'static str,
-        /// Its length in bytes.
+        /// The string's length in bytes.
         len: usize,
         /// The limit in bytes.
         limit: usize,
     },
-    /// A control character would corrupt logs and terminals.
+    /// The string contains a control character, which would corrupt logs and terminals.
     #[error(
-        "a {what} must not contain control characters (one stands at byte {at}): remove or escape it"
+        "a {what} must not contain control characters (found at byte {at}): remove or escape \
+         them"
     )]
     Control {
-        /// What was being named.
+        /// The type of identifier, such as "node id".
         what: &'static str,
-        /// Byte offset of the first one.
+        /// The byte offset of the first control character.
         at: usize,
     },
 }
@@ -71,18 +72,19 @@ pub fn check_cluster(cluster: &str) -> Result<(), InvalidName> {
 macro_rules! text_id {
     ($name:ident, $what:literal, $limit:literal) => {
         impl $name {
-            /// Longest allowed, in bytes.
+            /// The maximum length in bytes.
             pub const MAX_LEN: usize = $limit;
 
-            /// Checks and takes the text.
+            /// Validates `text` and creates the identifier.
             ///
             /// # Errors
-            /// Empty, longer than [`Self::MAX_LEN`], or holding control characters.
+            /// The text is empty, is longer than [`Self::MAX_LEN`], or contains a control
+            /// character.
             pub fn new(text: impl AsRef<str>) -> Result<Self, InvalidName> {
                 checked(text.as_ref(), $what, $limit).map(Self::of)
             }
 
-            /// The text.
+            /// Returns the identifier as a string.
             pub fn as_str(&self) -> &str {
                 &self.text
             }
@@ -146,8 +148,8 @@ macro_rules! text_id {
 
 /// The name of a task, unique in the cluster.
 ///
-/// Names are ordered by a digest of their text, the same on every node: maps of names are searched
-/// all the time, and names tend to begin alike. Sort by [`Name::as_str`] what people read.
+/// `Ord` compares a hash of the text, which is the same on every node. This speeds up map lookups,
+/// because names often share a prefix. For alphabetical order, sort by [`Name::as_str`].
 #[derive(Clone)]
 pub struct Name {
     digest: u64,
@@ -213,25 +215,27 @@ macro_rules! short_id {
 }
 
 short_id! {
-    /// The stable name of a node, the same after a restart (a host name, a StatefulSet pod name).
+    /// The id of a node, which stays the same across restarts. Examples are a host name and the
+    /// name of a StatefulSet's pod.
     NodeId, "node id", 64
 }
 short_id! {
-    /// The kind of a task: which code runs it.
+    /// The kind of a task, which identifies the code that runs the task.
     Kind, "task kind", 64
 }
 short_id! {
-    /// What tells some nodes from others, such as where they are or what hardware they have.
+    /// A property by which tasks can select nodes, such as a zone or a type of hardware.
     Label, "label", 64
 }
 
-/// One life of one process of a node: what a lease is held by (Rule 1).
+/// The id of a session, which is one lifetime of a node's process. A task's lease is held by a
+/// session.
 #[derive(Clone, Eq, Deserialize)]
 pub struct SessionId {
-    /// The node.
+    /// The node's id.
     #[serde(rename = "n", alias = "node")]
     pub node: NodeId,
-    /// Drawn once per process; survives a restart of gossip inside it.
+    /// A value generated once per process. It stays the same if gossip restarts within the process.
     #[serde(rename = "p", alias = "nonce")]
     pub nonce: Uuid,
 }
@@ -304,13 +308,14 @@ impl fmt::Debug for SessionId {
     }
 }
 
-/// One run of a name (Rule 8): another uuid is another job. The number of one that goes on can rise.
+/// The id of one run of a named task. The `uuid` identifies the run, while the `number` can rise
+/// during the run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Deserialize)]
 pub struct RunId {
-    /// Ascending per name.
+    /// A number that increases with each run of the same name.
     #[serde(rename = "n", alias = "number")]
     pub number: u64,
-    /// Version 7, so that the lower one is the older run.
+    /// A version 7 UUID, so an older run has a lower value.
     #[serde(rename = "u", alias = "uuid")]
     pub uuid: Uuid,
 }

@@ -225,7 +225,7 @@ impl<'de, E: Error> VariantAccess<'de> for NoValue<E> {
 
     fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, E> {
         let text: StrDeserializer<'_, E> =
-            "a later build says something that this one does not know".into_deserializer();
+            "a later build sent a value that this build does not know".into_deserializer();
         seed.deserialize(text)
     }
 

@@ -6,8 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use super::ids::SessionId;
 
-/// Counts the changes of ownership of a name. It says nothing of progress, nor of recency across a
-/// partition: two sides can mint the same one, and the order of claims decides (Rule 9).
+/// A number that rises whenever a task changes owner.
+///
+/// The epoch does not measure progress, and does not show which side of a partition is more recent.
+/// Both sides can issue the same epoch, and the order of their claims then decides (Rule 9 in
+/// `docs/internals/protocol.md`).
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -38,11 +41,12 @@ pub struct Lease {
     pub session: SessionId,
 }
 
-/// A lease's place in the order, for stores and sinks that refuse what is older (fencing token;
-/// M. Kleppmann, "How to do distributed locking").
+/// A fencing token, with which a database or other receiver can reject writes from a previous
+/// owner. See M. Kleppmann, "How to do distributed locking".
 ///
-/// A store accepts when the epoch is above its high-water mark, or equal *and* of the same session:
-/// the first writer of an epoch owns it. It makes the check in the same transaction as the write.
+/// The receiver remembers the highest token that it has accepted. It accepts a token with a higher
+/// epoch, or with the same epoch *and* the same session. The first writer of an epoch therefore
+/// owns that epoch. The receiver must check the token in the same transaction as the write.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Fence {
     /// The lease's epoch.
@@ -52,7 +56,8 @@ pub struct Fence {
 }
 
 impl Fence {
-    /// Whether a store whose high-water mark is `high` accepts this token.
+    /// Returns whether a receiver should accept this token, given the highest token `high` that it
+    /// has accepted so far.
     ///
     /// ```
     /// # extern crate handover_core as handover;

@@ -315,7 +315,7 @@ pub enum Unfit {
     #[error("a message of this kind is never relayed")]
     Relayed,
     /// The state is not the one that its header speaks of.
-    #[error("its state has {found} bytes, and {declared} by its header")]
+    #[error("its state has {found} bytes, but its header declares {declared}")]
     OtherState {
         /// By the header.
         declared: u64,
@@ -526,10 +526,10 @@ pub enum Refusal {
     #[error("the node is not among those that may run the task")]
     Excluded,
     /// It runs as many as it may.
-    #[error("the node runs as many tasks as it may")]
+    #[error("the node is full (`max_running`)")]
     Full,
     /// It is joining, cordoned, draining or leaving.
-    #[error("the node takes no new tasks now")]
+    #[error("the node accepts no new tasks now")]
     NotUp,
     /// The name is held under a claim that is not below the offer.
     #[error("the name is already held under epoch {0}")]
@@ -538,14 +538,15 @@ pub enum Refusal {
     #[error("the node did not answer in time")]
     NoAnswer,
     /// It knows as many names as it may.
-    #[error("the node knows as many names as it may (`max_names`)")]
+    #[error("the node has reached its limit of task names (`max_names`)")]
     TooManyNames,
     /// The name has a run of a task of this other kind.
-    #[error("the name has a run of a task of kind {0}")]
+    #[error("the name belongs to a task of kind {0}")]
     OtherKind(Kind),
     /// A later build has another reason. To others it is one that passes.
     #[error(
-        "the node refuses the task for a reason that this build does not know: its own log may tell"
+        "the node refuses the task for a reason that this build does not know: check that node's \
+         log"
     )]
     #[serde(rename(serialize = "NotUp"))]
     Later,

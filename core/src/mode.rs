@@ -10,33 +10,43 @@ use xxhash_rust::xxh3::Xxh3Default;
 
 use super::ids::NodeId;
 
-/// What a node does when it cannot tell a dead peer from a cut: it goes on, at the price of duplicates,
-/// or it stops, at the price of standing still. Chosen for a node with
-/// `NodeBuilder::mode`, and for a kind of tasks with
-/// `Task::mode`; the same on all nodes.
+/// What a node does when it cannot tell a dead peer from a network partition.
+///
+/// A node that continues risks duplicates, and a node that stops risks stalled tasks. Set the mode
+/// for a node with `NodeBuilder::mode`, or for a kind of task with `Task::mode`. Use the same mode
+/// on all nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum Mode {
-    /// Goes on. A peer's tasks are taken over after the silence floor; under a partition a task can run on
-    /// both sides until they hear each other again.
+    /// Tasks keep running. A silent peer's tasks are taken over after the failure timeout
+    /// (`silence_floor`). During a partition, a task can run on both sides until the partition
+    /// heals.
     #[default]
     Available,
-    /// Goes on as long as anybody hears it. A node that nobody has echoed for
-    /// [`Timing::fence_after`](crate::Timing::fence_after) stops its tasks and takes none until it is heard
-    /// again. So a node that is cut off by itself, in one direction or in both, does not run tasks beside the
-    /// rest of the cluster for longer than it takes to stop them; two halves that each hear themselves still do.
-    /// For three nodes and more: of two, each stops when the other is lost. A node that is given seeds takes part once
-    /// another one does, however long that takes: let the first two start together, or, as in a StatefulSet, one after
-    /// the other by `Node::may_next_start`.
+    /// A node runs tasks as long as any peer acknowledges its heartbeats.
+    ///
+    /// After [`Timing::fence_after`](crate::Timing::fence_after) without an acknowledgement, the
+    /// node stops its tasks, and accepts none until it is reachable again. A single node that is
+    /// isolated, in one direction or both, therefore duplicates tasks only until it has stopped
+    /// them. If both sides of a partition have several nodes, both sides keep running tasks.
+    ///
+    /// Use this mode with three or more nodes. With two, each node stops its tasks when the other
+    /// fails. A node with seeds waits indefinitely for a second node before it joins. Start the
+    /// first two nodes together, or use `Node::may_next_start` to start them in sequence, as a
+    /// StatefulSet does.
     Lonely,
-    /// Goes on as long as a majority of the voters (`NodeBuilder::voters`) hears it, and begins nothing
-    /// without their votes. No task runs twice, under the assumptions in `docs/internals/protocol.md`, 2.3; where no
-    /// majority is left, none runs.
+    /// A node runs tasks as long as a majority of the voters (`NodeBuilder::voters`) acknowledges
+    /// its heartbeats, and starts no task without their votes.
+    ///
+    /// No task runs on two nodes at once, under the assumptions in section 2.3 of
+    /// `docs/internals/protocol.md`. Without a majority, no task runs.
     Quorum,
-    /// A store (`NodeBuilder::store`) outside of the cluster decides who has a task, and keeps its state. Tasks
-    /// outlive all nodes, and the store refuses each write of a copy that has lost its task. See `docs/guides/postgres.md`.
+    /// A database (`NodeBuilder::store`) decides which node owns each task, and keeps the task's
+    /// state. Tasks survive the loss of all nodes, and the store rejects every write from a
+    /// previous owner. See `docs/guides/postgres.md`.
     External,
-    /// One that this build does not know: what is held in it is seen, and not taken over (Rule 11).
+    /// A mode that this build does not know. Tasks in such a mode are visible, but this build does
+    /// not take them over.
     Unknown,
 }
 
@@ -55,7 +65,8 @@ impl Mode {
         }
     }
 
-    /// Whether a node that is not heard stops the tasks it runs in this mode.
+    /// Returns whether a node stops its tasks of this mode when its heartbeats are not acknowledged
+    /// (self-fencing).
     pub const fn fences(self) -> bool {
         matches!(self, Self::Lonely | Self::Quorum)
     }

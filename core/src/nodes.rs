@@ -5,10 +5,11 @@ use serde::{Deserialize, Serialize};
 use super::ids::{InvalidName, Label, NodeId};
 use super::limits;
 
-/// Which nodes may run a task. All may, until something is said; all that is said holds at once.
+/// A restriction on which nodes may run a task. By default, all nodes may. A node must satisfy
+/// every condition that you add.
 ///
-/// It belongs to a run as its arguments do: takeovers and handovers keep to it, and where no such node is left the task
-/// is parked until there is one.
+/// The restriction applies to the whole run, including takeovers and handovers. If no matching node
+/// is left, the task is parked until one is available.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Nodes {
     #[serde(
@@ -35,16 +36,16 @@ pub struct Nodes {
 }
 
 impl Nodes {
-    /// Every node.
+    /// Allows every node.
     #[must_use]
     pub fn all() -> Self {
         Self::default()
     }
 
-    /// Of those, the ones that have all these labels (`NodeBuilder::labels`).
+    /// Restricts the selection to nodes that have all of these labels (`NodeBuilder::labels`).
     ///
     /// # Errors
-    /// One is no label, or there would be more than 16.
+    /// A label is invalid, or the list would have more than 16 entries.
     pub fn labelled<L: AsRef<str>>(
         mut self,
         labels: impl IntoIterator<Item = L>,
@@ -55,10 +56,10 @@ impl Nodes {
         Ok(self)
     }
 
-    /// Of those, the ones that are named so.
+    /// Restricts the selection to the nodes with these ids.
     ///
     /// # Errors
-    /// One is no node id, or there would be more than 16.
+    /// An id is invalid, or the list would have more than 16 entries.
     pub fn only<N: AsRef<str>>(
         mut self,
         nodes: impl IntoIterator<Item = N>,
@@ -69,10 +70,10 @@ impl Nodes {
         Ok(self)
     }
 
-    /// Of those, all that are named otherwise.
+    /// Excludes the nodes with these ids.
     ///
     /// # Errors
-    /// One is no node id, or there would be more than 16.
+    /// An id is invalid, or the list would have more than 16 entries.
     pub fn except<N: AsRef<str>>(
         mut self,
         nodes: impl IntoIterator<Item = N>,
@@ -106,17 +107,20 @@ impl Nodes {
     }
 }
 
-/// Why nodes cannot be chosen like that.
+/// The reason why a selection of nodes is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidNodes {
-    /// No node or label can be named so.
+    /// A node id or label is invalid.
     #[error(transparent)]
     Name(#[from] InvalidName),
-    /// More than are gossiped with every run.
-    #[error("at most {limit} nodes or labels can be listed: give those nodes a label of their own")]
+    /// The list is too long to be gossiped with each run.
+    #[error(
+        "at most {limit} nodes or labels can be listed: give the nodes a common label, and \
+         select that label"
+    )]
     TooMany {
-        /// How many can be.
+        /// The maximum number of entries.
         limit: usize,
     },
 }

@@ -14,7 +14,7 @@ use super::nodes::Nodes;
 use super::record::{Load, NodeRecord};
 use super::time::Time;
 
-/// A node that may be given a task.
+/// A node on which a task could be placed.
 #[derive(Clone, Copy, Debug)]
 pub struct Candidate<'a> {
     /// Its session.
@@ -26,27 +26,27 @@ pub struct Candidate<'a> {
 }
 
 impl Candidate<'_> {
-    /// Which node it is.
+    /// Returns the node's id.
     pub fn node(&self) -> &NodeId {
         &self.session.node
     }
 
-    /// The revision of its program.
+    /// Returns the label of the node's build.
     pub fn revision(&self) -> &str {
         &self.record.revision
     }
 
-    /// Its labels.
+    /// Returns the node's labels.
     pub fn labels(&self) -> &[Label] {
         &self.record.labels
     }
 
-    /// How many tasks it runs, as far as is known here.
+    /// Returns the last known number of tasks that the node runs.
     pub fn running(&self) -> u32 {
         self.load.running
     }
 
-    /// How many it runs at most.
+    /// Returns the maximum number of tasks that the node runs.
     pub fn max_running(&self) -> u32 {
         self.record.max_running
     }
@@ -125,23 +125,27 @@ pub fn rendezvous<'a>(
     order
 }
 
-/// How a node chooses where tasks go that are started through it, or that it hands over. Whatever the strategy, of nodes
-/// with different revisions only those with the newest are considered. Takeovers go to whoever has the state.
+/// How a node chooses an owner for the tasks that it starts or hands over.
+///
+/// Every strategy considers only the candidates with the newest revision. Takeovers do not use the
+/// strategy: they go to a node that has the task's state.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub enum Strategy {
-    /// To whoever runs the least, as a part of what it takes; of those alike the first of the rendezvous order.
+    /// Chooses the node that uses the smallest fraction of its `max_running`. Rendezvous hashing
+    /// breaks ties.
     #[default]
     LeastLoaded,
-    /// A name always to the same node, as long as that is there (rendezvous hashing).
+    /// Always chooses the same node for a name, as long as that node is available (rendezvous
+    /// hashing).
     Rendezvous,
-    /// To any.
+    /// Chooses a node at random.
     Random,
-    /// Wherever a function of yours says ([`Strategy::own`]).
+    /// Chooses with your own function; see [`Strategy::own`].
     Own(Chooser),
 }
 
-/// Says which of some nodes is to have a task.
+/// A function that chooses the node for a task. [`Strategy::own`] creates it.
 #[derive(Clone)]
 pub struct Chooser(Arc<Choose>);
 
@@ -154,9 +158,12 @@ impl fmt::Debug for Chooser {
 }
 
 impl Strategy {
-    /// The function gets the task's name and the nodes that could have it, at least one, and returns the place in that
-    /// list of the one that is to. Should it return none, or one that is not there, the least loaded has it. It runs on
-    /// the node's own thread: it must neither block nor panic; a panic counts as none.
+    /// Creates a strategy from your own function.
+    ///
+    /// `choose` receives the task's name and at least one candidate, and returns the index of the
+    /// chosen candidate. If it returns `None` or an invalid index, the least loaded node is chosen.
+    /// The function runs on the node's own thread, and must not block or panic. A panic counts as
+    /// `None`.
     pub fn own(
         choose: impl Fn(&Name, &[Candidate<'_>]) -> Option<usize> + Send + Sync + 'static,
     ) -> Self {

@@ -7,25 +7,28 @@ use serde::Serialize;
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum StartReason {
-    /// The process that had the task has ended: its host refuses connections to it.
+    /// The previous owner's process has ended: its host refuses connections to it.
     Died,
-    /// The node that had the task was silent for the silence floor: its process stands still, its host is lost, or the
-    /// network is cut.
+    /// The previous owner was silent for the failure timeout (`silence_floor`). Possible causes are
+    /// a stalled process, a lost host, or a network partition.
     Silent,
-    /// The node that had the task was draining, and ended or fell silent before it could hand the task over.
+    /// The previous owner was draining, and ended or became silent before it could hand the task
+    /// over.
     DrainCut,
-    /// The task's code did not stop when its node told it to, so that only the end of the process freed the task.
+    /// The task's code did not stop on request, so the task became free only when its process
+    /// ended.
     Unstoppable,
-    /// The node that had the task reported that no other node heard it, and has had the time to stop its tasks.
+    /// The previous owner reported that its heartbeats were not acknowledged, and has had enough
+    /// time to stop its tasks.
     Fenced,
-    /// A newer process of the same node has replaced the one that had the task.
+    /// A newer process of the same node has replaced the previous owner.
     Replaced,
-    /// Somebody has resumed the task.
+    /// An operator or a program called `resume`.
     Resumed,
 }
 
 impl StartReason {
-    /// As in events and metrics.
+    /// Returns the name that events and metrics use for this reason.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Died => "died",
@@ -42,19 +45,25 @@ impl StartReason {
     #[doc(hidden)]
     pub const fn why(self) -> &'static str {
         match self {
-            Self::Died => "the process that had the task has ended",
+            Self::Died => "the previous owner's process has ended",
             Self::Silent => {
-                "the node that had the task is silent: its process stands still, its host is lost, or the network is cut"
+                "the previous owner is silent: its process may have stalled, its host may be \
+                 lost, or the network may be partitioned"
             }
             Self::DrainCut => {
-                "the node that had the task ended or fell silent in its drain: give the drain more time"
+                "the previous owner ended or became silent during its drain: if it was killed, \
+                 give the drain more time"
             }
             Self::Unstoppable => {
-                "the task's code did not stop when its node was told to: look for a closure that does not end"
+                "the task's code did not stop on request: look for a closure that does not \
+                 return"
             }
-            Self::Fenced => "no other node heard the one that had the task, which has stopped it",
-            Self::Replaced => "a newer process of its node has replaced the one that had the task",
-            Self::Resumed => "somebody has resumed the task",
+            Self::Fenced => {
+                "the previous owner stopped the task, because no peer acknowledged its \
+                 heartbeats"
+            }
+            Self::Replaced => "a newer process of the same node has replaced the previous owner",
+            Self::Resumed => "the task was resumed on request",
         }
     }
 }

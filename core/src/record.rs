@@ -20,20 +20,20 @@ use super::limits;
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum NodeState {
-    /// Learning what the others know; owns nothing (Rule 14).
+    /// The node is receiving its peers' records, and owns no tasks yet.
     #[default]
     Joining,
-    /// Takes part in everything.
+    /// The node is a full member, and accepts tasks.
     Up,
-    /// Keeps what it runs, takes nothing new.
+    /// The node keeps running its tasks, but accepts no new ones.
     Cordoned,
-    /// Hands its tasks over.
+    /// The node is handing its tasks over.
     Draining,
-    /// Has stopped everything and says goodbye.
+    /// The node has stopped all tasks, and is notifying its peers that it leaves.
     Leaving,
-    /// Lost its right to run and is stopping.
+    /// The node has lost its right to run tasks, and is stopping them.
     Fencing,
-    /// Has stopped; its heartbeat is off.
+    /// The node has stopped its tasks and its heartbeat.
     Fenced,
 }
 

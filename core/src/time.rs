@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// A point in boot time (CLOCK_BOOTTIME), in microseconds. Only differences mean anything, and only
-/// within one process: it is never compared with another node's.
+/// A reading of the boot clock (`CLOCK_BOOTTIME`), in microseconds. Only differences between
+/// readings of the same process are meaningful. Never compare the readings of different nodes.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -17,17 +17,17 @@ impl Time {
     /// The start of the boot clock.
     pub const ZERO: Self = Self(0);
 
-    /// The point `micros` microseconds after [`Time::ZERO`].
+    /// Returns the time `micros` microseconds after [`Time::ZERO`].
     pub const fn from_micros(micros: u64) -> Self {
         Self(signed(micros as u128))
     }
 
-    /// Microseconds since [`Time::ZERO`]; zero for what was before.
+    /// Returns the microseconds since [`Time::ZERO`], or zero for an earlier time.
     pub const fn as_micros(self) -> u64 {
         if self.0 > 0 { self.0 as u64 } else { 0 }
     }
 
-    /// How long after `earlier` this is; zero when it is not after.
+    /// Returns the duration since `earlier`, or zero if `earlier` is later than this time.
     pub const fn since(self, earlier: Self) -> Duration {
         let since = self.0.saturating_sub(earlier.0);
         Duration::from_micros(if since > 0 { since as u64 } else { 0 })

@@ -8,44 +8,52 @@ use super::mode::Mode;
 
 pub use self::bounds::Pace;
 
-/// The durations a node lives by. Symbols as in `docs/internals/protocol.md`. All nodes of a cluster should
-/// have the same; a taker goes by the silence floor that the owner of a task has published.
-/// `NodeBuilder::timing` has an example.
+/// The timeouts and intervals of a node. `NodeBuilder::timing` has an example.
+///
+/// Use the same values on all nodes. If they differ, a node that takes over a task uses the failure
+/// timeout that the task's owner published. The symbols in parentheses are those of
+/// `docs/internals/protocol.md`.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct Timing {
-    /// g: between rounds of gossip. Default 0.5 s.
+    /// The interval between two rounds of gossip (g). Default: 0.5 s.
     pub gossip_interval: Duration,
-    /// T: how long a session must be silent before its tasks are taken over. Default 10 s.
+    /// The failure timeout (T): how long a node must be silent before its tasks are taken over.
+    /// Default: 10 s.
     #[doc(alias = "lost_after")]
     pub silence_floor: Duration,
-    /// K: between one takeover rank and the next. Default one gossip interval.
+    /// How long each candidate for a takeover waits after the candidate ranked before it (K).
+    /// Default: 0.5 s, which is one gossip interval.
     pub takeover_delay: Duration,
-    /// How long a task that is told to stop may take to reach a step boundary before its step is dropped; in a drain
-    /// it has what is left of the budget. Default 10 s.
+    /// How long a task that must stop may take to finish its step before the step is interrupted.
+    /// During a drain, the rest of the drain budget applies instead. Default: 10 s.
     pub stop_grace: Duration,
-    /// F: how long after it was last heard a node begins to stop its tasks, in [`Mode::Lonely`] and
-    /// [`Mode::Quorum`]. In every mode, an echo older than that does not show that a node is heard. Default 5 s.
+    /// How long a node's heartbeats may go unacknowledged before it starts to stop its tasks (F),
+    /// in [`Mode::Lonely`] and [`Mode::Quorum`]. In every mode, an acknowledgement older than this
+    /// does not prove that the node is reachable. Default: 5 s.
     #[doc(alias = "stop_after")]
     pub fence_after: Duration,
-    /// How long a node that hears nobody waits before it takes anything over. Default 60 s.
+    /// How long a node that can reach no peer waits before it takes over any task. Default: 60 s.
     pub alone_after: Duration,
-    /// How long a node without seeds waits before it is up. Default 5 s.
+    /// How long a node without seeds waits before it is up. Default: 5 s.
     pub solo_after: Duration,
-    /// How long a booting node waits for the members it remembers. Default T.
+    /// How long a restarted node waits for the members that it remembers. Default: 10 s, the same
+    /// as `silence_floor`.
     pub boot_wait: Duration,
-    /// How long a taker looks for state at or above the floor. Default T.
+    /// How long a node that takes over a task searches for a checkpoint at least as new as the last
+    /// acknowledged one. Default: 10 s, the same as `silence_floor`.
     pub state_wait: Duration,
-    /// How long a terminal state and its output stay readable. Default 1 h.
+    /// How long the final state and output of an ended task stay readable. Default: 1 h.
     pub retention: Duration,
-    /// How long a tombstone outlives its retention. Default 24 h.
+    /// How long a task's tombstone is kept after `retention` has passed. Default: 24 h.
     pub tombstone_retention: Duration,
-    /// After how long a dead node is forgotten. Default 12 min.
+    /// How long a dead node is remembered. Default: 12 min.
     pub dead_node_grace: Duration,
-    /// How long a session stays in the address book unseen. Default 24 h.
+    /// How long a node remembers the address of a session that it has not seen. Default: 24 h.
     pub address_book: Duration,
-    /// How long after the last node of an older build was seen states are written as it reads them,
-    /// or the last that it reads is kept: the time in which a deploy can be rolled back. Default 10 min.
+    /// How long a deploy can be rolled back after the last node of the older build was seen. During
+    /// this time, nodes write states in a version that the older build reads, or keep the last
+    /// checkpoint that it can read. Default: 10 min.
     pub finalize_after: Duration,
 }
 
@@ -72,53 +80,56 @@ impl Default for Timing {
     }
 }
 
-/// Why a [`Timing`] was refused. Nothing has been started.
+/// The reason why a [`Timing`] was rejected. Nothing was started.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidTiming {
     /// A duration that must be positive is zero.
     #[error("{0} must be longer than zero")]
     Zero(&'static str),
-    /// A duration is shorter than a machine's clock and scheduler can keep.
-    #[error("{name} is {value:?}, under the limit of {limit:?}: choose a longer one")]
+    /// A duration is too short for a machine's clock and scheduler.
+    #[error("{name} is {value:?}, under the limit of {limit:?}: choose a longer duration")]
     TooShort {
-        /// Which.
+        /// The name of the setting.
         name: &'static str,
-        /// What was given.
+        /// The rejected value.
         value: Duration,
-        /// The shortest allowed.
+        /// The minimum value.
         limit: Duration,
     },
-    /// A duration is longer than any cluster lives. Sums of durations must not overflow.
-    #[error("{name} is {value:?}, over the limit of {limit:?}: choose a shorter one")]
+    /// A duration exceeds [`Timing::LONGEST`], a limit that keeps sums of durations from
+    /// overflowing.
+    #[error("{name} is {value:?}, over the limit of {limit:?}: choose a shorter duration")]
     TooLong {
-        /// Which.
+        /// The name of the setting.
         name: &'static str,
-        /// What was given.
+        /// The rejected value.
         value: Duration,
-        /// The longest allowed.
+        /// The maximum value.
         limit: Duration,
     },
-    /// A relation between two durations does not hold.
+    /// One duration exceeds another duration that limits it.
     #[error("{lesser} ({lesser_is:?}) must be at most {greater} ({greater_is:?}): {why}")]
     Order {
-        /// The symbol that is too long.
+        /// The setting or expression that is too long.
         lesser: &'static str,
-        /// Its value.
+        /// The value of `lesser`.
         lesser_is: Duration,
-        /// The symbol, or product, that bounds it.
+        /// The setting or expression that is the limit.
         greater: &'static str,
-        /// Its value.
+        /// The value of `greater`.
         greater_is: Duration,
-        /// What goes wrong otherwise.
+        /// The failure that the limit prevents.
         why: &'static str,
     },
 }
 
 impl Timing {
-    /// The preset of a mode. What `NodeBuilder::mode` uses unless other durations are
-    /// given; [`Timing::default`] but for [`Mode::Quorum`], where peers wait longer (T = 15 s) than a node that is
-    /// cut off takes to stop (S = 5 s).
+    /// Returns the default timing for a mode, which a node uses unless you set a timing.
+    ///
+    /// The result is [`Timing::default`] for every mode except [`Mode::Quorum`]. In `Quorum`, peers
+    /// must wait longer than an isolated node takes to stop its tasks. There, `stop_grace` is 5 s,
+    /// and `silence_floor`, `boot_wait` and `state_wait` are 15 s.
     #[must_use]
     pub fn of_mode(mode: Mode) -> Self {
         let default = Self::default();
@@ -135,14 +146,14 @@ impl Timing {
         }
     }
 
-    /// ε: how late a node may notice that it has to stop. One that is later, as on a starved machine, breaks the
-    /// promise of [`Mode::Quorum`].
+    /// How late a node may notice that it must stop its tasks (ε). A longer delay, for example on
+    /// an overloaded machine, breaks the guarantee of [`Mode::Quorum`].
     pub const LAG: Duration = Duration::from_secs(1);
 
-    /// The longest that any of the durations may be: a hundred years.
+    /// The maximum of every duration: 100 years.
     pub const LONGEST: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
-    /// The shortest that [`Timing::gossip_interval`] may be: a millisecond.
+    /// The minimum of [`Timing::gossip_interval`]: 1 ms.
     pub const SHORTEST: Duration = Duration::from_millis(1);
 
     /// Two-way evidence counts while the echoed counter was sent at most this long ago (Rule 4).
@@ -184,10 +195,10 @@ impl Timing {
         self.silence_floor / 2
     }
 
-    /// Checks what a mode takes for granted beyond [`Timing::check`].
+    /// Checks the constraints that `mode` adds to those of [`Timing::check`].
     ///
     /// # Errors
-    /// Names the first relation that does not hold, with both values and the reason.
+    /// Returns the first violated constraint, with both values and the reason.
     pub fn check_mode(&self, mode: Mode) -> Result<(), InvalidTiming> {
         if mode.fences() {
             order(
@@ -195,7 +206,7 @@ impl Timing {
                 self.gossip_interval.saturating_mul(2),
                 "fence_after",
                 self.fence_after,
-                "a few lost datagrams would stop all tasks of a node",
+                "otherwise a few lost datagrams would stop all tasks of a node",
             )?;
         }
         if mode == Mode::Quorum {
@@ -207,17 +218,17 @@ impl Timing {
                 fenced.saturating_add(fenced / 499),
                 "silence_floor",
                 self.silence_floor,
-                "others would begin a task before a node that is cut off has stopped it; \
-                 `Timing::of_mode(Mode::Quorum)` holds",
+                "otherwise other nodes could start a task before an isolated node has stopped \
+                 it; `Timing::of_mode(Mode::Quorum)` satisfies this limit",
             )?;
         }
         Ok(())
     }
 
-    /// Checks what the protocol takes for granted.
+    /// Checks the constraints that the protocol requires in every mode.
     ///
     /// # Errors
-    /// Names the first relation that does not hold, with both values and the reason.
+    /// Returns the first violated constraint, with its values and the reason.
     pub fn check(&self) -> Result<(), InvalidTiming> {
         for (name, value, may_be_zero) in [
             ("gossip_interval", self.gossip_interval, false),
@@ -252,35 +263,36 @@ impl Timing {
             self.gossip_interval.saturating_mul(8),
             "silence_floor",
             self.silence_floor,
-            "a few lost datagrams would look like a death",
+            "otherwise a few lost datagrams would make a node look dead",
         )?;
         order(
             "takeover_delay",
             self.takeover_delay,
             "silence_floor",
             self.silence_floor,
-            "the second in rank would wait longer for the first than a death takes to be known",
+            "otherwise the second candidate for a takeover would wait longer than the failure \
+             timeout",
         )?;
         order(
             "silence_floor",
             self.silence_floor,
             "alone_after",
             self.alone_after,
-            "a node that hears nobody would be quicker to take over than one that does",
+            "otherwise an isolated node would take over tasks sooner than a connected node",
         )?;
         order(
             "silence_floor",
             self.silence_floor,
             "dead_node_grace / 4",
             self.dead_node_grace / 4,
-            "a dead node's tasks would be forgotten before they are taken over",
+            "otherwise a dead node's tasks would be forgotten before they are taken over",
         )?;
         order(
             "2 dead_node_grace",
             self.dead_node_grace.saturating_mul(2),
             "tombstone_retention",
             self.tombstone_retention,
-            "a node that was away would revive finished tasks",
+            "otherwise a returning node could restart finished tasks",
         )
     }
 }

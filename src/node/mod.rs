@@ -57,22 +57,24 @@ use control::command::Command;
 /// Process groups deliver a signal twice: a second one this soon is the same one.
 const SAME_SIGNAL: Duration = Duration::from_secs(1);
 
-/// A node of the cluster: starts, finds and watches tasks, and hands its own over when told to.
+/// A member of the cluster. A node starts, finds and watches tasks, and hands its own tasks over
+/// when it shuts down.
 ///
-/// Cheap to clone; all clones are the same node. When the last one is dropped the node ends as if its
-/// process had been killed: call [`Node::leave`] instead.
+/// Cloning is cheap, and all clones refer to the same node. Dropping the last clone ends the node
+/// as if its process had been killed, so call [`Node::leave`] first.
 ///
-/// Every method can be cancelled by dropping its future, and none panics. What had been asked for by then
-/// may still happen.
+/// No method panics. You can cancel any method by dropping its future, but a request that was
+/// already sent may still take effect.
 #[derive(Clone)]
 pub struct Node(Arc<Inner>);
 
-/// A [`Node`] that does not keep the node alive: for background tasks that are to end with it.
+/// A reference that does not keep its [`Node`] alive. Use it in background work that should end
+/// with the node.
 #[derive(Clone, Debug)]
 pub struct WeakNode(Weak<Inner>);
 
 impl WeakNode {
-    /// The node, unless its last clone has been dropped.
+    /// Returns the node, or `None` if the node's last clone has been dropped.
     pub fn upgrade(&self) -> Option<Node> {
         self.0.upgrade().map(Node)
     }
@@ -115,28 +117,35 @@ impl fmt::Debug for Node {
 }
 
 impl Node {
-    /// Begins to describe a node of the named cluster. Nodes of different clusters never talk.
+    /// Returns a builder for a node of the named cluster. Nodes of different clusters never
+    /// communicate.
     ///
-    /// Give each cluster a name or a [key](NodeBuilder::key) of its own, also each test that runs beside others. A node
-    /// looks for a dead peer at that peer's address. If another cluster with the same name and key has a node there by
-    /// then, the two clusters merge, and tasks move between them.
+    /// Give each cluster its own name or [key](NodeBuilder::key), including the clusters of tests
+    /// that run in parallel. A node keeps probing the address of a dead peer. If another cluster
+    /// with the same name and key starts a node at that address, the two clusters merge and tasks
+    /// move between them.
     pub fn builder(cluster: impl Into<String>) -> NodeBuilder {
         NodeBuilder::new(cluster.into())
     }
 
-    /// Starts a task, or joins the run that the name has already, ended ones included while they are
-    /// retained. Where it runs is the cluster's choice. Returns once the task is known to another
-    /// node, where there is one; [`Node::whereis`] of this node knows it by then.
+    /// Starts a task, or joins the existing run with this name. A run that has ended is also
+    /// joined, for as long as it is retained.
     ///
-    /// The name alone says which task is meant: a call that joins a run changes nothing of it, and its
-    /// `args` are not used, whether or not they are those that the run was started with. A task of
-    /// another kind is not joined, which is an error. As everything about a name it is decided by
-    /// what this node knows: the error is certain once the run is known here, and calls that are
-    /// made at the same time on several nodes can all be answered with the one run that is started.
+    /// The cluster chooses the node that runs the task. The call returns once a second node knows
+    /// of the task, if the cluster has a second node. By then, [`Node::whereis`] on this node finds
+    /// the task.
+    ///
+    /// The name alone identifies the task. A call that joins a run does not change the run, and its
+    /// `args` are ignored even if they differ from the original arguments.
+    ///
+    /// Joining a task of another kind is an error. The check uses this node's knowledge, so the
+    /// error is guaranteed only once this node knows the run. Simultaneous calls on several nodes
+    /// can all return the single run that was started.
     ///
     /// # Errors
-    /// See [`RunError`]. Except for `TimedOut`, `Store`, `Superseded` and `Closed`, nothing was started. If the future is
-    /// dropped the task may start all the same; calling again joins it.
+    /// See [`RunError`]. After any error except `TimedOut`, `Store`, `Superseded` and `Closed`,
+    /// nothing was started. If you drop the future, the task may still start; calling again joins
+    /// it.
     pub async fn run<T: Job>(
         &self,
         name: impl AsRef<str>,
@@ -145,10 +154,11 @@ impl Node {
         self.start::<T>(name.as_ref(), &args, false, Nodes::all()).await
     }
 
-    /// As [`Node::run`], but only some nodes may run it, now and later. A run that is joined stays where it may be.
+    /// Like [`Node::run`], but restricts the task to `nodes` for the whole run. If the call joins
+    /// an existing run, that run keeps its own restriction.
     ///
     /// # Errors
-    /// As for [`Node::run`].
+    /// The same as for [`Node::run`].
     pub async fn run_on<T: Job>(
         &self,
         name: impl AsRef<str>,
@@ -158,12 +168,14 @@ impl Node {
         self.start::<T>(name.as_ref(), &args, false, nodes).await
     }
 
-    /// As [`Node::run`], but starts another run if the name's last one has ended, with these `args` and
-    /// of whatever kind, on whatever node. A run that goes on is joined, also while it is being cancelled: wait for its end
-    /// first.
+    /// Like [`Node::run`], but starts a new run if the last run with this name has ended.
+    ///
+    /// The new run uses these `args`, may be of another kind, and may be placed on any node. A run
+    /// that has not ended is joined, even while it is being cancelled. To replace such a run, wait
+    /// for its end first.
     ///
     /// # Errors
-    /// As for [`Node::run`].
+    /// The same as for [`Node::run`].
     pub async fn rerun<T: Job>(
         &self,
         name: impl AsRef<str>,
@@ -172,10 +184,11 @@ impl Node {
         self.start::<T>(name.as_ref(), &args, true, Nodes::all()).await
     }
 
-    /// As [`Node::rerun`], but only some nodes may run it, whichever were to run the last one.
+    /// Like [`Node::rerun`], but restricts the new run to `nodes`. The restriction of the previous
+    /// run does not carry over.
     ///
     /// # Errors
-    /// As for [`Node::run`].
+    /// The same as for [`Node::run`].
     pub async fn rerun_on<T: Job>(
         &self,
         name: impl AsRef<str>,
@@ -231,82 +244,101 @@ impl Node {
         }
     }
 
-    /// A handle to whatever run the name has, or will have. Asks nobody: of a name that cannot exist,
-    /// and of a task of another kind, the handle's methods tell.
+    /// Returns a handle to the current or future run with this name, without contacting any node.
+    /// If the name is invalid or the task is of another kind, the handle's methods report the
+    /// error.
     pub fn get<T: Job>(&self, name: &str) -> Handle<T> {
         Handle::new(self.clone(), Name::new(name), None)
     }
 
-    /// Where the task of a name is, as far as this node knows. Answered from memory, never waits. Names that nodes have
-    /// registered are looked up with [`Node::names`].
+    /// Returns this node's record of where the named task is. Reads from memory and never waits.
+    /// For registered names, use [`Node::names`] instead.
     ///
-    /// None says that the name is unknown *here*, not that there is no such task: gossip may not have
-    /// brought it yet, in particular to a node that is not ready. What a node finds on its own disk
-    /// is known from the start, as [`TaskState::Stored`](crate::TaskState::Stored), until the others
-    /// have been heard. To be sure that something runs, [`Node::run`] it: the name makes it one task.
+    /// `None` means that *this node* does not know the name. The task may still exist, because
+    /// gossip may not have delivered its record yet, especially to a node that is not ready. A task
+    /// found on this node's disk is reported as [`TaskState::Stored`](crate::TaskState::Stored)
+    /// from startup until the node has received its peers' records. To make sure that a task runs,
+    /// call [`Node::run`], which joins the task if it exists.
     pub fn whereis(&self, name: &str) -> Option<Entry> {
         self.registry().get(&Name::new(name).ok()?)
     }
 
-    /// All tasks known under a prefix, in the order of names. Copies: meant for people and tools.
+    /// Returns all known tasks whose names start with `prefix`, sorted by name. Every entry is
+    /// copied, so this method is intended for operators and tools.
     pub fn list(&self, prefix: &str) -> Vec<Entry> {
         self.registry().list(prefix)
     }
 
-    /// What happens from now on to tasks under a prefix. Bounded: a reader that is too slow gets
-    /// [`TaskEvent::Lagged`](crate::TaskEvent::Lagged) with everything as it stands. Ends when the node closes.
+    /// Streams future events of the tasks whose names start with `prefix`.
+    ///
+    /// The buffer is bounded. A reader that falls behind receives
+    /// [`TaskEvent::Lagged`](crate::TaskEvent::Lagged) with a snapshot of the current entries. The
+    /// stream ends when the node closes.
     pub fn watch(&self, prefix: impl Into<String>) -> Watch {
         Watch::new(self.0.board.registry.clone(), prefix.into())
     }
 
-    /// What happens from now on to this node. The first that this is called for also gets what has
-    /// happened since the start, such as damage found in the data directory. Bounded; ends when the node
-    /// closes.
+    /// Streams this node's future events.
+    ///
+    /// The first caller also receives the events since startup, such as damage found in the data
+    /// directory. The buffer is bounded, and the stream ends when the node closes.
     pub fn events(&self) -> Events {
         self.0.board.events()
     }
 
-    /// As [`Node::events`], but leaves what has happened since the start to the first caller of that.
+    /// Like [`Node::events`], but streams only future events. The events since startup remain
+    /// available to the first caller of [`Node::events`].
     pub fn later_events(&self) -> Events {
         self.0.board.later_events()
     }
 
-    /// This node's session.
+    /// Returns this node's session, which identifies the current lifetime of its process.
     pub fn session(&self) -> &SessionId {
         &self.0.session
     }
 
-    /// The address others reach this node by.
+    /// Returns the address at which other nodes reach this node.
     pub fn address(&self) -> SocketAddr {
         self.0.address
     }
 
-    /// Where this node stands in its life.
+    /// Returns this node's lifecycle state.
     pub fn state(&self) -> NodeState {
         self.0.board.view().state
     }
 
-    /// Whether traffic may come: joined, knowing its peers' records or alone on purpose, and neither
-    /// draining nor fenced. For a readiness probe; liveness must not depend on it.
+    /// Returns whether this node is ready for traffic.
+    ///
+    /// A ready node has joined its cluster and received its peers' records, or is deliberately
+    /// alone. It is neither draining nor self-fenced. Use this method for a readiness probe, never
+    /// for a liveness probe.
     pub fn is_ready(&self) -> bool {
         self.0.board.view().ready
     }
 
-    /// Whether a platform that starts or replaces one node after another may go on to the next: this node is ready, or
-    /// it waits for nodes that do not exist yet. For the readiness probe of a Kubernetes StatefulSet, which creates the
-    /// second pod only once the first is ready, while the first of a `quorum` is not ready without a second. A voter that has
-    /// just started gives no votes for [`Timing::silence_floor`](crate::Timing::silence_floor): until then the next one should not restart. Needs
-    /// [`Seeds::Dns`] with a name that stands for all nodes, this one included, whether they are ready or not.
+    /// Returns whether a platform that starts or replaces nodes one at a time may proceed to the
+    /// next node.
+    ///
+    /// The result is true if this node is ready, or is waiting for nodes that do not exist yet. Use
+    /// it for the readiness probe of a Kubernetes StatefulSet. A StatefulSet creates the second pod
+    /// only after the first is ready, but the first node of a `quorum` cannot become ready alone.
+    ///
+    /// A voter casts no votes during the first
+    /// [`Timing::silence_floor`](crate::Timing::silence_floor) after it starts, and the next node
+    /// should not restart in that time. This method requires [`Seeds::Dns`] with a name that
+    /// resolves to all nodes, ready or not, including this one.
     pub fn may_next_start(&self) -> bool {
         let view = self.0.board.view();
         (view.ready && view.votes) || (view.lacks_nodes && !view.is_over())
     }
 
-    /// Waits until [`Node::is_ready`], which may take a minute. Cancel-safe. A process that is told to stop meanwhile has to
-    /// hear of that: wait beside [`Node::drain_on`] rather than before.
+    /// Waits until [`Node::is_ready`] is true, which can take a minute. Cancel-safe.
+    ///
+    /// Run this concurrently with [`Node::drain_on`], so that the process reacts to a stop signal
+    /// that arrives during the wait.
     ///
     /// # Errors
-    /// The node was closed, or drains: it will not be ready any more.
+    /// The node is closed or draining, and will never become ready.
     pub async fn wait_ready(&self) -> Result<(), NodeClosed> {
         let mut views = self.0.board.views();
         match views.wait_for(|view| view.ready || view.is_over()).await {
@@ -315,11 +347,14 @@ impl Node {
         }
     }
 
-    /// Waits until this node is ready and knows of so many nodes, itself included, that have joined
-    /// and neither leave nor are fenced. Tasks can then be placed on them, unless they are cordoned. Cancel-safe.
+    /// Waits until this node is ready and knows at least `nodes` active nodes, including itself.
+    /// Cancel-safe.
+    ///
+    /// An active node has joined, and is neither leaving nor self-fenced. Tasks can be placed on an
+    /// active node unless it is cordoned.
     ///
     /// # Errors
-    /// As for [`Node::wait_ready`].
+    /// The same as for [`Node::wait_ready`].
     pub async fn wait_for(&self, nodes: usize) -> Result<(), NodeClosed> {
         let there = |view: &control::board::View| {
             view.ready && view.peers.iter().filter(|peer| peer.takes_part()).count() + 1 >= nodes
@@ -331,53 +366,59 @@ impl Node {
         }
     }
 
-    /// The other nodes, as last heard: those that are there, and those that were, which say so
-    /// ([`PeerStatus::gone`]).
+    /// Returns the last known status of the other nodes. The list includes peers that are gone;
+    /// [`PeerStatus::gone`] marks them.
     pub fn peers(&self) -> Vec<PeerStatus> {
         self.0.board.view().peers.to_vec()
     }
 
-    /// Everything this node knows of itself, ready to be served as JSON.
+    /// Returns this node's full status, which can be serialized as JSON.
     ///
     /// # Errors
-    /// The node was closed.
+    /// The node is closed.
     pub async fn status(&self) -> Result<Status, NodeClosed> {
         self.request(|reply| Command::Status { reply }).await
     }
 
-    /// Takes no new tasks and keeps what runs, and the checkpoints of others where no node that is up
-    /// could: useful at the start of a deploy. `run` goes on
-    /// working and places tasks elsewhere. Returns when this node has been told; the others hear of it
-    /// within a round of gossip.
+    /// Stops this node from accepting new tasks, which is useful at the start of a deploy.
+    ///
+    /// Running tasks continue, and `run` still works but places tasks on other nodes. This node
+    /// still keeps other nodes' checkpoints if no node that is up can keep them. The call returns
+    /// once this node has the command. Its peers learn of the change within one round of gossip.
     ///
     /// # Errors
-    /// The node was closed.
+    /// The node is closed.
     pub async fn cordon(&self) -> Result<(), NodeClosed> {
         self.send(Command::Cordon(true)).await
     }
 
-    /// Takes tasks again. Changes nothing once the node drains.
+    /// Lets this node accept tasks again after [`Node::cordon`]. Has no effect once a drain has
+    /// begun.
     ///
     /// # Errors
-    /// The node was closed.
+    /// The node is closed.
     pub async fn uncordon(&self) -> Result<(), NodeClosed> {
         self.send(Command::Cordon(false)).await
     }
 
-    /// Gives tasks of this node away until others have about as much to do; each moves with its state, at the end of a
-    /// step and once it has run here for as long as `how` says. Returns at once. Who wants that whenever a node has joined: [`NodeBuilder::rebalance`].
+    /// Moves tasks away from this node until other nodes have a similar load. Returns at once.
+    ///
+    /// Each task moves with its state at the end of a step, after it has run here for the time that
+    /// `how` requires. To rebalance whenever a node joins, use [`NodeBuilder::rebalance`].
     ///
     /// # Errors
-    /// The node was closed.
+    /// The node is closed.
     pub async fn rebalance(&self, how: Rebalancing) -> Result<(), NodeClosed> {
         self.send(Command::Rebalance(how)).await
     }
 
-    /// Completes some seconds (`accept_delay`, default 5 s) after a drain has begun, or when the node
-    /// closes: when a server should stop accepting. Load balancers go on sending for that long.
+    /// Returns a future that completes when your server should stop accepting connections.
     ///
-    /// Made for `axum::serve(..).with_graceful_shutdown(node.stop_accepting())`. Holds nothing of the
-    /// node.
+    /// The future completes [`NodeBuilder::accept_delay`] (5 s by default) after a drain begins, or
+    /// when the node closes. The delay gives load balancers time to stop sending traffic. The
+    /// future does not keep the node alive.
+    ///
+    /// Use it as in `axum::serve(..).with_graceful_shutdown(node.stop_accepting())`.
     pub fn stop_accepting(&self) -> impl Future<Output = ()> + Send + 'static {
         let mut views = self.0.board.views();
         let delay = self.0.accept_delay;
@@ -394,13 +435,15 @@ impl Node {
         }
     }
 
-    /// Waits for the trigger, then hands every task over, within the drain budget. The node goes on
-    /// serving lookups and gossip until [`Node::leave`].
+    /// Waits for the trigger, then hands over all tasks within the drain budget. The node continues
+    /// to serve lookups and gossip until you call [`Node::leave`].
     ///
-    /// The trigger is any future, or [`signal::term_or_int()`](crate::signal::term_or_int), whose
-    /// second and third signals cut the drain short (see [`Trigger`]). Dropping the future before
-    /// the trigger has fired changes nothing; after that the drain goes on without a report.
-    /// [`NodeOrder::Drain`] from any node counts as the trigger.
+    /// The trigger is any future, or [`signal::term_or_int()`](crate::signal::term_or_int). A
+    /// second and a third signal shorten the drain; see [`Trigger`]. The command
+    /// [`NodeOrder::Drain`] from any node also triggers the drain.
+    ///
+    /// Dropping the future before the trigger fires has no effect. If you drop it later, the drain
+    /// continues and you receive no report.
     pub async fn drain_on(&self, trigger: impl Trigger) -> DrainReport {
         let mut signals = trigger.signals().fuse();
         let mut views = self.0.board.views();
@@ -437,29 +480,32 @@ impl Node {
         }
     }
 
-    /// Hands every task over now, within the drain budget. Called again it waits for the same drain,
-    /// or returns its report.
+    /// Hands over all tasks now, within the drain budget. A second call waits for the same drain,
+    /// or returns the report of the completed drain.
     pub async fn drain(&self) -> DrainReport {
         self.drain_on(std::future::ready(())).await
     }
 
-    /// Ends the waiting for step boundaries of a drain that is under way: steps are dropped, their
-    /// tasks' last commits are handed over.
+    /// Makes the current drain stop waiting for steps to finish. Running steps are interrupted, and
+    /// their tasks are handed over with their last committed state.
     ///
     /// # Errors
-    /// The node was closed.
+    /// The node is closed.
     pub async fn hurry(&self) -> Result<(), NodeClosed> {
         self.send(Command::Hurry { signal: None }).await
     }
 
-    /// Says goodbye to the peers and ends the node: whatever still runs here is handed over first,
-    /// as by [`Node::drain`]. The address is free when it returns. Beyond the drain it takes a second
-    /// at most for the goodbye, and up to ten for a busy disk. It does not end the process. Do not return its error from
-    /// `main` with `?`: the process would not exit with [`DrainReport::code`].
+    /// Drains this node as [`Node::drain`] does, notifies its peers, and closes the node.
+    ///
+    /// After the drain, the notification takes at most 1 s, and a busy disk can add up to 10 s. The
+    /// node's address is free when the call returns. The process keeps running. Do not return this
+    /// method's error from `main` with `?`, because the process would then not exit with
+    /// [`DrainReport::code`].
     ///
     /// # Errors
-    /// [`LeaveError::Unstoppable`]: the node goes on, since a goodbye would have others run what still
-    /// runs here. Otherwise the node is closed: not every peer acknowledged, or it was closed before.
+    /// After [`LeaveError::Unstoppable`], the node remains a member, because its peers would
+    /// otherwise start tasks that still run here. After any other error the node is closed: either
+    /// a peer did not acknowledge the notification, or the node was already closed.
     pub async fn leave(&self) -> Result<(), LeaveError> {
         // One that is under way, or over, gives its report.
         self.drain().await;
@@ -477,28 +523,29 @@ impl Node {
         Ok(())
     }
 
-    /// Ends the node at once, without a goodbye, as a crash would: for tests. Its peers take its tasks
-    /// over when they find out.
+    /// Closes the node at once without notifying its peers, to imitate a crash in tests. The peers
+    /// take over its tasks when they detect the failure.
     pub async fn close(&self) {
         // Closed already: nothing to ask for.
         let _ = self.send(Command::Close).await;
         self.0.running.join().await;
     }
 
-    /// Makes one round trip through the node's own thread, and asks no other node: for a liveness probe.
+    /// Checks that the node's own thread responds, without contacting other nodes. Use this method
+    /// for a liveness probe.
     ///
     /// # Errors
-    /// The node was closed.
+    /// The node is closed.
     pub async fn ping(&self) -> Result<(), NodeClosed> {
         self.request(|reply| Command::Ping { reply }).await
     }
 
-    /// A handle that does not keep the node alive.
+    /// Returns a reference that does not keep the node alive.
     pub fn downgrade(&self) -> WeakNode {
         WeakNode(Arc::downgrade(&self.0))
     }
 
-    /// The names that this and other nodes hold.
+    /// Returns the cluster-wide registry of names, groups, processes and locks.
     pub fn names(&self) -> Names {
         Names::common(self)
     }

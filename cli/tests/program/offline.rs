@@ -116,10 +116,10 @@ async fn explain_follows_each_setting() {
 
 #[tokio::test]
 async fn explain_says_why_a_node_would_refuse() {
-    handover(&["explain", "--mode", "quorum"]).exits(78).await.warns("nobody votes");
+    handover(&["explain", "--mode", "quorum"]).exits(78).await.warns("no voters are configured");
     handover(&["explain", "--dead-node-grace", "1s"]).exits(78).await.warns("dead_node_grace");
     let error = handover(&["explain", "--silence-floor", "1s", "--json"]).exits(78).await.json();
-    assert!(error["message"].as_str().unwrap().contains("would look like a death"), "{error}");
+    assert!(error["message"].as_str().unwrap().contains("would make a node look dead"), "{error}");
 }
 
 struct Pay;

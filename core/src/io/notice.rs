@@ -153,42 +153,44 @@ pub enum Notice {
     Warning(String),
 }
 
-/// A step that took longer than a drain had time for. It is done again by whoever has the task next.
+/// A step that was interrupted because a drain ran out of time. The task's next owner repeats the
+/// step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct CutStep {
     /// The task.
     pub name: Name,
-    /// The number of the step, from 1.
+    /// The number of the step, counted from 1.
     pub step: u64,
-    /// The work that is lost: how long the step had run, and steps before it whose state had not been kept.
+    /// The duration of the lost work: this step's running time, plus that of earlier steps whose
+    /// state was not saved.
     pub lost: Duration,
-    /// How many drains in a row have cut off this step, this one included. From the third on a warning names the task:
-    /// such a step may never end.
+    /// The number of consecutive drains that have interrupted this step, including this drain. From
+    /// the third on, the node logs a warning, because the step may never finish.
     pub times: u32,
 }
 
-/// Why a name changed hands. [`StartReason`] tells more.
+/// The reason why a task came to a node. [`StartReason`] gives more detail.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Cause {
-    /// Started afresh.
+    /// The task is new.
     Start,
-    /// Handed over by a node that drains, or taken into custody by such a node.
+    /// A draining node handed the task over, or took the task into its keeping.
     #[default]
     Drain,
-    /// Handed over by a node that goes on: somebody wanted it, or it had more to do than others.
+    /// A node that stays up handed the task over, on request or to rebalance its load.
     Moved,
-    /// Handed over by a node that drains, to a revision that was there before its own.
+    /// A draining node handed the task over to a revision that was deployed before its own.
     Rollback,
-    /// Taken over from a dead or silent session.
+    /// The task was taken over from a dead or silent session.
     Crash,
-    /// Taken after its owner released it.
+    /// The task was taken over after its owner released it.
     Released,
-    /// Resumed from disk after a restart.
+    /// The task resumed from disk after a restart.
     Boot,
-    /// Taken out of parking.
+    /// The task was parked, and can run again.
     Unparked,
 }
 
@@ -213,18 +215,18 @@ impl later::Public for Cause {
     const UNKNOWN: &'static str = "moved";
 }
 
-/// Why a session is gone.
+/// The reason why a session is gone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Gone {
-    /// It said goodbye.
+    /// The session announced that it was leaving.
     Left,
-    /// A newer process of its node proved that it replaces it (Rule 6).
+    /// A newer process of the same node proved that it replaces the session.
     Superseded,
-    /// Its links broke and its address refuses (Rule 5).
+    /// The session's connections broke, and its address refuses new connections.
     Dead,
-    /// Silent for T.
+    /// The session was silent for the failure timeout (`silence_floor`).
     Silent,
 }
 
@@ -237,27 +239,27 @@ impl later::Public for Gone {
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum CallError {
     /// No node that can run it took it. Nothing was started.
-    #[error("no node took the task: {0}; start a node that registers its kind, or try again")]
+    #[error("no node accepted the task: {0}; start a node that registers its kind, or try again")]
     NoNode(Refusal),
     /// The name is unknown here.
-    #[error("no task of this name is known here: check the name, or wait for gossip")]
+    #[error("this node knows no task with this name: check the name, or wait for gossip")]
     Unknown,
     /// It has ended already.
     #[error("the task has ended already")]
     Ended,
     /// It has been cancelled, and nothing takes that back (Rule 23).
-    #[error("the task has been cancelled, which nothing takes back")]
+    #[error("the task has been cancelled, which cannot be undone")]
     Cancelled,
     /// The name has a run of a task of this other kind. Nothing was started.
-    #[error("the name has a run of a task of kind {0}: choose another name")]
+    #[error("the name belongs to a task of kind {0}: choose another name")]
     OtherKind(Kind),
     /// Another run of the name won (Rule 8).
-    #[error("another run of this name exists")]
+    #[error("another run with this name exists")]
     Superseded,
     /// This node is joining or fenced and cannot answer for the cluster. Nothing was started.
     #[error("this node has not joined its cluster yet: wait until it is ready")]
     NotReady,
     /// Nothing runs that could move.
-    #[error("the task does not run now: it is waiting, paused or on its way")]
+    #[error("the task is not running: it is waiting, paused or moving")]
     NotRunning,
 }

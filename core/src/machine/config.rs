@@ -9,16 +9,17 @@ use crate::record::NodeRecord;
 use crate::stored::StoredRun;
 use crate::timing::Timing;
 
-/// What a taker does when no state at or above the floor can be found (Rule 20).
+/// What a node does when it takes over a task and cannot find the newest acknowledged checkpoint,
+/// or a later one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum OnLostState {
-    /// Keep the name until a node that has such a state is back, or somebody says `resume`.
+    /// Parks the task until a node with such a checkpoint returns, or until `resume` is called.
     #[default]
     Park,
-    /// Begin at the initial state.
+    /// Restarts the task from its initial state.
     Restart,
-    /// Begin at the best state there is.
+    /// Resumes the task from the best checkpoint that is available.
     UseOlder,
 }
 

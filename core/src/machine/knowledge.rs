@@ -59,9 +59,9 @@ impl Task {
         }
         if !std::mem::replace(&mut env.known.crowded, true) {
             env.tell(Notice::Warning(format!(
-                "{limit} names are known, which is `max_names`: new ones are refused; raise it on \
-                 every node, or let ended tasks be forgotten sooner (`retention`, \
-                 `tombstone_retention`)"
+                "this node knows {limit} task names, which is `max_names`, and refuses new \
+                 names: raise the limit on every node, or shorten `retention` and \
+                 `tombstone_retention`"
             )));
         }
         false

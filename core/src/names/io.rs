@@ -17,12 +17,13 @@ pub struct Rounds {
     pub patience: Duration,
 }
 
-/// Whether others are asked before a name is held.
+/// Whether other nodes are consulted before a name is registered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Consent {
-    /// All that are there: in a connected cluster nobody else holds it.
+    /// All live nodes are consulted. In a connected cluster, no other node then holds the name.
     Arbitrated,
-    /// Nobody: should another one hold it as well, one of the two will lose it.
+    /// No node is consulted. If another node also holds the name, one of the two nodes will lose
+    /// it.
     Local,
 }
 

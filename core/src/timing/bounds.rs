@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use super::Timing;
 
-/// What of a task and its network enters the formulas besides [`Timing`].
+/// The properties of a task and its network that determine, together with [`Timing`], how long the
+/// task can run twice or not at all.
 ///
 /// ```
 /// # extern crate handover_core as handover;
@@ -14,25 +15,28 @@ use super::Timing;
 /// let timing = Timing::default();
 /// let pace = Pace { step: Duration::from_secs(2), ..Pace::default() };
 /// let minute = Duration::from_secs(60);
-/// // Where the network is cut for a minute, both sides run the task for a little less than a minute.
+/// // During a partition of one minute, both sides run the task for a little less than a minute.
 /// assert!(timing.overlap_of_cut(minute, &pace) < minute);
-/// // Once it is whole again, the copy that loses stops at the end of its step.
+/// // After the partition heals, the losing copy stops at the end of its step.
 /// assert!(timing.overlap_after_heal(&pace) < Duration::from_secs(4));
-/// // A cut that ends well before the silence floor costs nothing.
+/// // A partition that heals well before the failure timeout causes no overlap.
 /// assert!(timing.overlap_of_cut(Duration::from_secs(5), &pace).is_zero());
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Pace {
-    /// The longest step. One that takes longer than [`Timing::stop_grace`] is dropped then. Default 1 s.
+    /// The duration of the longest step. When the task must stop, a step is interrupted after
+    /// [`Timing::stop_grace`]. Default: 1 s.
     pub step: Duration,
-    /// κ: the longest stretch of a step between two awaits, or the longest tracked blocking closure: nothing ends
-    /// that early. Default 0.
+    /// The longest time for which the task cannot be interrupted (κ). This is the longest stretch
+    /// between two `await`s, or the longest tracked blocking closure. Default: 0.
     pub unbroken: Duration,
-    /// σ: from the claim to the first step, with the reading of the state. Default 0.2 s.
+    /// The time from claiming a task to its first step, including reading its state (σ). Default:
+    /// 0.2 s.
     pub start: Duration,
-    /// δ: one way through the network, at worst. Default 10 ms.
+    /// The worst one-way network delay (δ). Default: 10 ms.
     pub delay: Duration,
-    /// The two copies reach each other only through other nodes. Default false.
+    /// Whether the nodes of the two copies can reach each other only through other nodes. Default:
+    /// false.
     pub relayed: bool,
 }
 
@@ -49,16 +53,22 @@ impl Default for Pace {
 }
 
 impl Timing {
-    /// S: from the order to stop until a task's code has stopped.
+    /// Returns the longest time from a stop command until the task's code has stopped (S).
     #[must_use]
     pub fn stop_within(&self, pace: &Pace) -> Duration {
         pace.step.min(self.stop_grace).saturating_add(pace.unbroken)
     }
 
-    /// H + S: how long after the end of a cut two copies end, where at most every fifth datagram is lost. H is one
-    /// round of gossip until somebody of each side meets, and one until each loser has heard; an exchange is three
-    /// messages, the proof that the winner lives is two. Without a direct path that proof is a heartbeat that still
-    /// advances once gossip has reached everyone (Rule 21). With three copies, from when all know the highest claim.
+    /// Returns how long two copies of a task can keep running after a partition heals (H + S), if
+    /// at most 20 % of datagrams are lost.
+    ///
+    /// S is [`Timing::stop_within`], and H is the time to detect the conflict. H includes one round
+    /// of gossip until the two sides meet, and another until each losing node is informed. Each
+    /// exchange takes three messages, and proving that the winner is alive takes two. Without a
+    /// direct connection, the proof is a heartbeat that still advances after gossip has reached
+    /// every node (Rule 21 in `docs/internals/protocol.md`).
+    ///
+    /// With three copies, the time counts from when all nodes know the highest claim.
     #[must_use]
     pub fn overlap_after_heal(&self, pace: &Pace) -> Duration {
         let proof = if pace.relayed { self.convergence() } else { Duration::ZERO };
@@ -66,9 +76,12 @@ impl Timing {
         heard.saturating_add(pace.delay.saturating_mul(8)).saturating_add(self.stop_within(pace))
     }
 
-    /// W: for how long together two copies of a task run because of a cut of that length, if it ran before the cut.
-    /// The other side misses its owner's last sign of life by up to three rounds of gossip, and waits for the
-    /// silence floor: a cut that has ended a round before then costs nothing.
+    /// Returns how long two copies of a task can run at once (W) because of a partition of length
+    /// `cut`. The task is assumed to have been running before the partition.
+    ///
+    /// The other side waits for the failure timeout, counted from a heartbeat that can be up to
+    /// three rounds of gossip old. A partition that heals one round before that wait ends causes no
+    /// overlap.
     #[must_use]
     pub fn overlap_of_cut(&self, cut: Duration, pace: &Pace) -> Duration {
         if cut.saturating_add(self.gossip_interval) <= self.first_takeover() {
@@ -77,23 +90,30 @@ impl Timing {
         self.overlap_of_starts(cut, pace).saturating_sub(self.first_takeover())
     }
 
-    /// The same of a task that was started on both sides of the cut.
+    /// Like [`Timing::overlap_of_cut`], but for a task that was started on both sides of the
+    /// partition.
     #[must_use]
     pub fn overlap_of_starts(&self, cut: Duration, pace: &Pace) -> Duration {
         cut.saturating_add(self.overlap_after_heal(pace))
     }
 
-    /// F + S + ε: for how long after it was last heard a node that fences ([`Mode::Lonely`](crate::Mode::Lonely),
-    /// [`Mode::Quorum`](crate::Mode::Quorum)) can run a task.
+    /// Returns how long a self-fencing node can still run a task after its last acknowledged
+    /// heartbeat. Applies to [`Mode::Lonely`](crate::Mode::Lonely) and
+    /// [`Mode::Quorum`](crate::Mode::Quorum).
+    ///
+    /// The result is the sum of [`Timing::fence_after`], [`Timing::stop_within`] and
+    /// [`Timing::LAG`] (F + S + ε).
     #[must_use]
     pub fn fenced_within(&self, pace: &Pace) -> Duration {
         let stopped = self.fence_after.saturating_add(self.stop_within(pace));
         stopped.saturating_add(Self::LAG)
     }
 
-    /// W in [`Mode::Lonely`](crate::Mode::Lonely): for how long together two copies of a task run because its node is
-    /// cut off by itself, in one direction or in both, however long that lasts. Nothing with steps that end soon, and in
-    /// [`Mode::Quorum`](crate::Mode::Quorum) nothing at all.
+    /// Returns how long two copies of a task can run at once (W) in
+    /// [`Mode::Lonely`](crate::Mode::Lonely) when the task's node alone is isolated.
+    ///
+    /// The bound holds for an isolation of any length, in one direction or both. It is zero if
+    /// steps are short, and always zero in [`Mode::Quorum`](crate::Mode::Quorum).
     #[must_use]
     pub fn overlap_unheard(&self, pace: &Pace) -> Duration {
         self.fenced_within(pace).saturating_sub(self.first_takeover())
@@ -104,9 +124,12 @@ impl Timing {
         self.silence_floor.saturating_sub(self.unheard_after())
     }
 
-    /// U: for how long a task runs nowhere after its owner was silently lost, as with its machine, if the first in
-    /// rank can take it and has its state; each rank that cannot adds [`Timing::takeover_delay`]. Not where most
-    /// nodes fall silent at once: see [`Timing::gap_of_many`].
+    /// Returns how long a task runs nowhere (U) after its owner fails silently, for example when
+    /// the machine is lost.
+    ///
+    /// The bound assumes that the first candidate can run the task and has its state. Each
+    /// candidate that cannot adds [`Timing::takeover_delay`]. If most nodes fail at once, use
+    /// [`Timing::gap_of_many`].
     #[must_use]
     pub fn gap_of_silence(&self, pace: &Pace) -> Duration {
         let noticed = self.silence_floor.saturating_add(self.convergence());
@@ -115,8 +138,11 @@ impl Timing {
         claimed.saturating_add(pace.start)
     }
 
-    /// The same where more than half of all nodes, and at least three, fall silent at once, as with a rack or a zone:
-    /// that looks like a fault of one's own network, so takeover pauses for 3 T before it goes on (Rule 7).
+    /// Like [`Timing::gap_of_silence`], but for a silent failure of more than half of the nodes,
+    /// and at least three, as when a rack or zone is lost.
+    ///
+    /// A surviving node cannot tell this from a fault in its own network, so it delays takeovers by
+    /// three times `silence_floor` (Rule 7 in `docs/internals/protocol.md`).
     #[must_use]
     pub fn gap_of_many(&self, pace: &Pace) -> Duration {
         self.gap_of_silence(pace).saturating_add(self.brake())

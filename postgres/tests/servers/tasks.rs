@@ -154,7 +154,7 @@ async fn tasks_wait_for_room_their_time_and_their_limit_and_say_so() {
     enqueue("tomorrow", Enqueue::default().priority(3).after(Duration::from_secs(86_400))).await;
     assert_eq!(
         until_reason(&a, "low", "waits_for_room").await,
-        "waits for a node with room for count"
+        "waits for a node with capacity for count"
     );
     assert!(until_reason(&a, "tomorrow", "waits_for_time").await.contains("23 h"));
     assert!(matches!(low.pause().await, Err(HandleError::Refused(_))));
@@ -180,7 +180,7 @@ async fn tasks_wait_for_room_their_time_and_their_limit_and_say_so() {
     count.goes_on("c/2", 3).await;
     assert_eq!(
         until_reason(&a, "c/3", "waits_for_limit").await,
-        "waits for one of the 2 places of customer"
+        "waits for one of the 2 slots of customer"
     );
     assert!(count.steps("c/3").is_empty());
     b.task("c/1").cancel().await.unwrap();

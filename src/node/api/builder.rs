@@ -73,7 +73,7 @@ pub(crate) struct Settings {
     pub(crate) executor: Executor,
 }
 
-/// Describes a node; [`NodeBuilder::start`] starts it.
+/// The settings of a node. Call [`NodeBuilder::start`] to start the node.
 #[must_use = "a node starts with `start().await`"]
 pub struct NodeBuilder(pub(crate) Settings);
 
@@ -131,101 +131,113 @@ impl NodeBuilder {
         })
     }
 
-    /// The node's stable name, the same after a restart: at most 64 bytes, no control characters. Default:
-    /// the host's name. Two processes should not share one at a time: they are two sessions, told
-    /// apart wherever it matters, but no person can tell which is which.
+    /// Sets the node's id, which should stay the same across restarts. Default: the host name.
+    ///
+    /// The id has at most 64 bytes and no control characters. Do not give two running processes the
+    /// same id. The cluster distinguishes them by their sessions, but an operator cannot.
     pub fn node_id(mut self, id: impl Into<String>) -> Self {
         self.0.node_id = Some(id.into());
         self
     }
 
-    /// What tells this node from others, such as its zone or its hardware: [`Node::run_on`] chooses by that. At most 64
-    /// labels, each of at most 64 bytes without control characters.
+    /// Sets labels that describe this node, such as its zone or hardware. [`Node::run_on`] selects
+    /// nodes by label.
+    ///
+    /// A node has at most 64 labels. Each label has at most 64 bytes and no control characters.
     pub fn labels<L: Into<String>>(mut self, labels: impl IntoIterator<Item = L>) -> Self {
         self.0.labels = labels.into_iter().map(Into::into).collect();
         self
     }
 
-    /// Where tasks go that are started through this node, or that it hands over. Default: to whoever runs the least.
+    /// Sets how this node chooses an owner for the tasks that it starts or hands over. Default: the
+    /// least loaded node.
     pub fn strategy(mut self, strategy: Strategy) -> Self {
         self.0.strategy = strategy;
         self
     }
 
-    /// Has this node give tasks away whenever it has clearly more to do than others, as after one has joined. Each move
-    /// costs a task the time from one step to the next, and what it has in memory besides its state. Default: tasks stay
-    /// where they are.
+    /// Makes this node move tasks away whenever its load is clearly higher than that of other
+    /// nodes, for example after a node joins. Default: no rebalancing.
+    ///
+    /// A task that moves is delayed between two steps, and loses anything in memory that is not
+    /// part of its state.
     pub fn rebalance(mut self, how: Rebalancing) -> Self {
         self.0.rebalancing = Some(how);
         self
     }
 
-    /// Where to listen, as `IP:PORT`, for datagrams and streams alike. Default: a free port of
-    /// loopback. Anything but loopback needs a [`NodeBuilder::key`].
+    /// Sets the `IP:PORT` to listen on, for both UDP and TCP. Default: a free port on loopback. Any
+    /// address other than loopback requires a [`NodeBuilder::key`].
     pub fn listen(mut self, address: impl ToString) -> Self {
         self.0.listen = address.to_string();
         self
     }
 
-    /// The `IP:PORT` that others reach this node by. Default: the address listened on; when that is
-    /// `0.0.0.0` or `[::]`, the address this host uses to reach the first seed.
+    /// Sets the `IP:PORT` at which other nodes reach this node.
     ///
-    /// Port 0 stands for the port listened on. An address of no single host, like `0.0.0.0` or a
-    /// multicast group's, is refused at the start.
+    /// The default is the listen address. If the listen address is `0.0.0.0` or `[::]`, the default
+    /// is the address that this host uses to reach the first seed. Port 0 means the listen port.
+    /// `start` rejects an address that does not identify a single host, such as `0.0.0.0` or a
+    /// multicast address.
     ///
-    /// Peers use it once a datagram of this node has come from there, in answer to one sent there; until
-    /// then they answer to where its datagrams come from. Forwarded ports of containers and NAT satisfy
-    /// that. On a host with several addresses, listen on the one that is advertised.
+    /// A peer uses the advertised address only after it has sent a datagram there and received this
+    /// node's reply from that address. Until then, the peer replies to the source address of this
+    /// node's datagrams. Forwarded container ports and NAT pass this check. On a host with several
+    /// addresses, listen on the advertised address.
     pub fn advertise(mut self, address: impl ToString) -> Self {
         self.0.advertise = Some(address.to_string());
         self
     }
 
-    /// Networks (`10.0.0.0/8`) that peers may advertise addresses of. Default: any.
+    /// Restricts the addresses that peers may advertise to these networks, such as `10.0.0.0/8`.
+    /// Default: no restriction.
     ///
-    /// Whatever a peer advertises is used only once an echo has come from there, so that nobody can
-    /// direct this node's traffic at a third party. With networks given, an address outside of them is
-    /// not even probed, unless the peer's own datagrams come from there. Give the networks of published
-    /// addresses too where containers or NAT stand in between.
+    /// This node always probes an advertised address before using it, so that a peer cannot direct
+    /// traffic at a third party. With this setting, an address outside the networks is not even
+    /// probed, unless the peer's own datagrams come from that address. If nodes are behind NAT or
+    /// in containers, include the networks of their published addresses.
     pub fn advertised_within<N: ToString>(mut self, networks: impl IntoIterator<Item = N>) -> Self {
         self.0.advertised_within = networks.into_iter().map(|n| n.to_string()).collect();
         self
     }
 
-    /// What the node takes from strangers and spends on silent peers. Default:
-    /// [`NetworkLimits::default`].
+    /// Limits the traffic that this node accepts from unauthenticated senders and sends to silent
+    /// peers. Default: [`NetworkLimits::default`].
     pub fn network_limits(mut self, limits: NetworkLimits) -> Self {
         self.0.network_limits = limits;
         self
     }
 
-    /// Where the first peers are found. Default: none.
+    /// Sets where this node finds its first peers. Default: no seeds.
     pub fn seeds(mut self, seeds: impl Into<Seeds>) -> Self {
         self.0.seeds = seeds.into();
         self
     }
 
-    /// The cluster's key. Without one, the node refuses to listen on anything but loopback, where
-    /// any local process can take part.
+    /// Sets the cluster's secret key. Without a key, the node listens only on loopback, where any
+    /// local process can join the cluster.
     pub fn key(self, key: Key) -> Self {
         self.keyring(key.into())
     }
 
-    /// The cluster's keys, while one replaces another.
+    /// Sets several keys, for use during a key rotation.
     pub fn keyring(mut self, keyring: Keyring) -> Self {
         self.0.keyring = Some(keyring);
         self
     }
 
-    /// A directory of this node's own, kept across restarts: checkpoints survive the loss of the
-    /// whole cluster, and a restarted node replaces its former self at once. Default: none, all in memory.
+    /// Sets a directory that belongs to this node alone and is kept across restarts. Default: none,
+    /// so everything is kept in memory.
+    ///
+    /// With data directories, checkpoints survive a stop of the whole cluster, and a restarted node
+    /// replaces its previous session at once.
     #[cfg(feature = "redb")]
     pub fn data_dir(mut self, path: impl Into<PathBuf>) -> Self {
         self.0.data_dir = Some(path.into());
         self
     }
 
-    /// Registers a task: this node can run its kind.
+    /// Registers a kind of task, so that this node can run tasks of that kind.
     pub fn task<J: Job>(mut self, task: J) -> Self {
         if let Err(error) = self.0.kinds.register(task) {
             self.0.bad_task.get_or_insert(error);
@@ -233,22 +245,26 @@ impl NodeBuilder {
         self
     }
 
-    /// The label of this build, cut to 1 KiB; only equality matters. Default: `HANDOVER_REVISION` from the
-    /// environment, or else a hash of the executable.
+    /// Sets the label that identifies this build. Labels are truncated to 1 KiB and compared only
+    /// for equality. Default: the environment variable `HANDOVER_REVISION`, or else a hash of the
+    /// executable.
     pub fn revision(mut self, label: impl Into<String>) -> Self {
         self.0.revision = Some(label.into());
         self
     }
 
-    /// The number of the deploy that this process is part of: tasks go to the nodes with the highest.
-    /// Default: `HANDOVER_ROLLOUT` from the environment. Without numbers they go to the revision that
-    /// came last, as far as the nodes' clocks tell, which also gets a rollback right.
+    /// Sets the number of the deploy that this process belongs to. Tasks are placed on the nodes
+    /// with the highest number. Default: the environment variable `HANDOVER_ROLLOUT`.
+    ///
+    /// Without numbers, tasks are placed on the revision that was deployed last according to the
+    /// nodes' clocks. That rule also handles a rollback correctly.
     pub fn rollout(mut self, number: u64) -> Self {
         self.0.rollout = Some(number);
         self
     }
 
-    /// The durations the node lives by; all nodes should have the same. Default: [`Timing::of_mode`].
+    /// Sets the node's timeouts and intervals. Use the same values on all nodes. Default:
+    /// [`Timing::of_mode`].
     ///
     /// ```
     /// use handover::{Node, Timing};
@@ -268,181 +284,237 @@ impl NodeBuilder {
         self
     }
 
-    /// What the node does when it cannot tell a dead peer from a cut; all nodes should do the same. A kind of tasks
-    /// can have a mode of its own ([`Task::mode`](crate::Task::mode)). Default: [`Mode::Available`], and with a
-    /// [store](NodeBuilder::store) [`Mode::External`].
+    /// Sets what the node does when it cannot tell a dead peer from a network partition. Use the
+    /// same mode on all nodes.
+    ///
+    /// A kind of task can override the mode with [`Task::mode`](crate::Task::mode). Default:
+    /// [`Mode::Available`], or [`Mode::External`] if the node has a [store](NodeBuilder::store).
     pub fn mode(mut self, mode: Mode) -> Self {
         self.0.chosen_mode = Some(mode);
         self
     }
 
-    /// The store that decides about tasks in [`Mode::External`] and keeps them, the same on all nodes: a database, as with
-    /// the crate `handover-postgres`. That mode becomes the node's, unless [`NodeBuilder::mode`] names another.
+    /// Sets the database that assigns and keeps the tasks in [`Mode::External`]. The crate
+    /// `handover-postgres` provides a store.
+    ///
+    /// All nodes must use the same store. The node's mode becomes `External`, unless you choose
+    /// another with [`NodeBuilder::mode`].
     pub fn store(mut self, store: impl Store) -> Self {
         self.0.store = Some(Arc::new(store));
         self
     }
 
-    /// Lets tasks [wait](Node::enqueue) in a cluster without a store; all nodes should do the same. The queue is the state of a
-    /// task, `handover.queue`, which takes no place of `max_running`: it moves in a deploy, has replicas, and outlives a stop of
-    /// all nodes only with data directories. It holds 50,000 tasks or 16 MiB of args. Each change copies all of it, so enqueue
-    /// many tasks at once rather than one after the other. During a cut each side has a copy and keeps limits for itself; the
-    /// copies are merged afterwards.
+    /// Enables [`Node::enqueue`] in a cluster without a store. Enable it on all nodes.
+    ///
+    /// The queue is the state of a built-in task, `handover.queue`, which does not count against
+    /// `max_running`. Like any task, the queue is replicated and moves during a deploy. It survives
+    /// a stop of all nodes only if they have data directories.
+    ///
+    /// The queue holds at most 50,000 tasks or 16 MiB of arguments. Every change copies the whole
+    /// queue, so enqueue many tasks concurrently rather than one after another. During a network
+    /// partition, each side has its own copy of the queue and enforces limits separately. The
+    /// copies are merged when the partition heals.
     pub fn queue(self) -> Self {
         self.task(crate::node::waiting::queue::Keeper)
     }
 
-    /// How long tasks in [`Mode::External`] begin further steps while their store does not answer. Then they pause until it
-    /// does. If only this node is cut off, from the store and from its peers, its tasks can run twice for that long; the
-    /// store accepts the writes of one copy. Default: 60 s; less than 3 s counts as 3 s.
+    /// Sets how long tasks in [`Mode::External`] keep starting steps while the store is
+    /// unavailable. Default: 60 s. Values under 3 s count as 3 s.
+    ///
+    /// After this time, the tasks pause until the store responds. If this node alone is isolated
+    /// from both the store and its peers, its tasks can run twice for this long. The store accepts
+    /// the writes of only one copy.
     pub fn store_grace(mut self, grace: Duration) -> Self {
         self.0.store_grace = grace.max(Duration::from_secs(3));
         self
     }
 
-    /// The ids of the nodes that decide in [`Mode::Quorum`], the same list on every node, whatever its own mode: three
-    /// or five, of which one or two may be away. Nodes with another list are no voters for this one. To change it, add
-    /// or remove one node at a time, on all nodes, before the next. Keep as many [`replicas`](Self::replicas) as voters may
-    /// be away at once: those that are could otherwise have all copies of a task's state. Default: none.
+    /// Sets the ids of the nodes that vote in [`Mode::Quorum`]. Default: no voters.
+    ///
+    /// Give every node the same list, whatever its own mode. This node ignores the votes of nodes
+    /// that have a different list. Three voters tolerate one unavailable voter, and five tolerate
+    /// two. To change the list, add or remove one voter at a time, and update all nodes before the
+    /// next change.
+    ///
+    /// Set [`replicas`](Self::replicas) to at least the number of voters that may be unavailable at
+    /// once. Otherwise, the unavailable voters could hold every copy of a task's state.
     pub fn voters<V: Into<String>>(mut self, nodes: impl IntoIterator<Item = V>) -> Self {
         self.0.voters = nodes.into_iter().map(Into::into).collect();
         self
     }
 
-    /// How this process is ended where a task in [`Mode::Quorum`] goes on after its time to stop, since another node is
-    /// about to run it: a closure that does not return, or a step without an `await`. The same
-    /// where the last handle of the node is dropped, or its own thread panics, and such code still runs after half of
-    /// [`Timing::silence_floor`](crate::Timing::silence_floor). Called on the node's own thread.
-    /// Where it does not end the process, the mode does not keep its promise. [`NodeBuilder::end_if_blocked`] uses it, too.
-    /// Default: [`std::process::abort`], the one place where the library ends a process.
+    /// Sets the function that ends the process when a task in [`Mode::Quorum`] cannot be stopped.
+    /// Default: [`std::process::abort`]. The library ends a process in no other way.
+    ///
+    /// The node calls the function on its own thread in these cases:
+    ///
+    /// - The task still runs after its deadline to stop, and another node is about to start it. A
+    ///   blocking closure that does not return, or a step without an `await`, can cause this.
+    /// - The node's last clone was dropped or its own thread panicked, and such code still runs
+    ///   after half of [`Timing::silence_floor`](crate::Timing::silence_floor).
+    /// - [`NodeBuilder::end_if_blocked`] is on, and the runtime is blocked.
+    ///
+    /// If the function does not end the process, `Quorum` cannot guarantee that a task runs only
+    /// once at a time.
     pub fn last_resort(mut self, end: impl Fn() + Send + Sync + 'static) -> Self {
         self.0.last_resort = Arc::new(end);
         self
     }
 
-    /// Whether the process ends, as [`NodeBuilder::last_resort`] says, when nothing has run for
-    /// [`Timing::silence_floor`](crate::Timing::silence_floor) on the runtime that this node was started on. That is so when
-    /// steps without an `await`, or anything else, block all of its threads: the tasks of this node stand still, and as long as the
-    /// process lives no other node takes them. Such a node is not ready, and says why, whatever is chosen here. The process goes on where its tasks would be lost with
-    /// it: no other node is there, nor a data directory. Default: off.
+    /// Sets whether to end the process, through [`NodeBuilder::last_resort`], when the tasks'
+    /// runtime is blocked. Default: off.
+    ///
+    /// The runtime counts as blocked when nothing has run on it for
+    /// [`Timing::silence_floor`](crate::Timing::silence_floor). This happens when all of its
+    /// threads are blocked, for example by steps without an `await`. The node's tasks then stall,
+    /// and no other node takes them over while the process lives.
+    ///
+    /// With either setting, a blocked node is not ready and reports why. The process is never ended
+    /// if its tasks would be lost, that is, if there is neither another node nor a data directory.
     pub fn end_if_blocked(mut self, on: bool) -> Self {
         self.0.end_if_blocked = on;
         self
     }
 
-    /// How many other nodes keep each checkpoint, as far as there are so many. With 0 this node alone
-    /// has them, in memory or in its data directory. Default: 2, so that two nodes of three can die at once; at most 64.
+    /// Sets how many other nodes keep a copy of each checkpoint, up to 64. Default: 2, so that two
+    /// of three nodes can die at once.
+    ///
+    /// A smaller cluster keeps as many copies as it can. With 0, only this node has the
+    /// checkpoints, in memory or in its data directory.
     pub fn replicas(mut self, replicas: usize) -> Self {
         self.0.replicas = replicas;
         self
     }
 
-    /// How long a drain may take before what is left is released, which takes up to three seconds
-    /// more. Keep it at least that much under the time until the process is killed. Zero is allowed:
-    /// tasks are then released from their last commits. Default: 25 s.
+    /// Sets how long a drain may take before the remaining tasks are released. Default: 25 s.
+    ///
+    /// Releasing takes up to 3 s more, so keep the budget at least 3 s below the time after which
+    /// the process is killed. With a budget of zero, tasks are released with their last committed
+    /// state.
     pub fn drain_budget(mut self, budget: Duration) -> Self {
         self.0.drain_budget = budget;
         self
     }
 
-    /// How long after the start of a drain [`Node::stop_accepting`] completes. Default: 5 s.
+    /// Sets the delay between the start of a drain and the completion of [`Node::stop_accepting`].
+    /// Default: 5 s.
     pub fn accept_delay(mut self, delay: Duration) -> Self {
         self.0.accept_delay = delay;
         self
     }
 
-    /// How long `run`, `pause`, `resume` and `cancel` wait for other nodes; at least 1 ms. Default: 30 s.
+    /// Sets how long `run`, `pause`, `resume` and `cancel` wait for other nodes. The minimum is
+    /// 1 ms. Default: 30 s.
     pub fn call_timeout(mut self, limit: Duration) -> Self {
         self.0.call_timeout = limit.max(Duration::from_millis(1));
         self
     }
 
-    /// How many tasks run here at most; what is paused or parked here takes no room. Default: 10,000.
+    /// Sets the maximum number of tasks that run on this node. Paused and parked tasks do not
+    /// count. Default: 10,000.
     pub fn max_running(mut self, limit: u32) -> Self {
         self.0.max_running = limit;
         self
     }
 
-    /// How many tasks with small states are handed over at once; at least 1. Default: 16.
+    /// Sets how many tasks with small states are handed over concurrently. The minimum is 1.
+    /// Default: 16.
     ///
-    /// Transfers are bounded by bytes: one begins while less than 16 MiB are in transfer, and each
-    /// counts as its state plus 16 MiB divided by `slots`. A task works on until its turn comes.
-    /// More slots shorten a drain over a slow network or to slow disks, and lengthen each gap.
+    /// Transfers are limited by size: a new transfer starts while less than 16 MiB is in flight.
+    /// Each transfer counts as the size of its state plus 16 MiB divided by `slots`. A task keeps
+    /// running until its transfer starts. More slots shorten a drain over a slow network or to slow
+    /// disks, but lengthen each task's interruption.
     pub fn transfer_slots(mut self, slots: usize) -> Self {
         self.0.transfer_slots = slots;
         self
     }
 
-    /// How much work may go unsaved: a task is checkpointed after a step when `interval` has passed
-    /// since its last checkpoint. At most `bytes` of a task's state are written per interval: a state
-    /// that is n times as long waits n intervals. Default: 1 s and 1 MiB.
+    /// Sets how often a task's state is saved. Default: 1 s and 1 MiB.
+    ///
+    /// A checkpoint is taken after a step if `interval` has passed since the task's last
+    /// checkpoint. `bytes` limits how much of a task's state is written per interval. For example,
+    /// a state of three times `bytes` is saved every three intervals.
     pub fn checkpoint_every(mut self, interval: Duration, bytes: usize) -> Self {
         self.0.checkpoint_interval = interval;
         self.0.checkpoint_bytes = bytes;
         self
     }
 
-    /// How many names the node remembers at most, about 2 KB each; beyond that it starts none and
-    /// refuses to keep those of others. Default: 100,000.
+    /// Sets the maximum number of task names that this node remembers. Each name takes about 2 KB.
+    /// Default: 100,000.
+    ///
+    /// At the limit, the node starts no task with a new name, and refuses to keep new names for
+    /// other nodes.
     pub fn max_names(mut self, limit: usize) -> Self {
         self.0.max_names = limit;
         self
     }
 
-    /// How many names a node may hold in a scope ([`Names::register`](crate::Names::register)), some 250 bytes each on
-    /// every node. Of a node that holds more the others leave the rest out, so set it alike on all. Default: 2,000,000.
+    /// Sets how many names one node may hold in a scope through
+    /// [`Names::register`](crate::Names::register). Each name takes about 250 bytes on every node.
+    /// Default: 2,000,000.
+    ///
+    /// Use the same limit on all nodes, because a node ignores a peer's names beyond its own limit.
     pub fn max_registrations(mut self, limit: usize) -> Self {
         self.0.max_registrations = limit;
         self
     }
 
-    /// Whether a peer whose links break and whose address refuses connections counts as dead at once,
-    /// rather than after the silence floor. Switch it off where a firewall, or a proxy that dies
-    /// before the process, can refuse in a living node's name. Default: on.
+    /// Sets whether a peer is declared dead at once when its connections break and its address
+    /// refuses new ones. Default: on.
+    ///
+    /// With this setting off, the node always waits for the failure timeout (`silence_floor`). Turn
+    /// it off if a firewall, or a proxy that dies before the process, can refuse connections to a
+    /// live node.
     pub fn known_dead(mut self, on: bool) -> Self {
         self.0.known_dead = on;
         self
     }
 
-    /// How many events a reader of [`Node::events`], [`Node::watch`] or [`Names::watch`](crate::Names::watch) may be behind,
-    /// from 1 to 1,048,576; for the first two room is made at the start. Default: 4,096.
+    /// Sets how many events a reader of [`Node::events`], [`Node::watch`] or
+    /// [`Names::watch`](crate::Names::watch) may fall behind, from 1 to 1,048,576. Default: 4,096.
+    ///
+    /// The buffers of the first two streams are allocated at startup.
     pub fn event_backlog(mut self, events: usize) -> Self {
         self.0.event_backlog = events.clamp(1, 1 << 20);
         self
     }
 
-    /// What to do with a task whose newest acknowledged state is lost. Default: park it.
+    /// Sets what happens to a task whose newest acknowledged checkpoint is lost. Default: the task
+    /// is parked.
     pub fn on_lost_state(mut self, choice: OnLostState) -> Self {
         self.0.on_lost_state = choice;
         self
     }
 
-    /// Another network than the system's: for simulations.
+    /// Replaces the system's network, for simulations.
     pub fn network(mut self, network: Arc<dyn Network>) -> Self {
         self.0.network = network;
         self
     }
 
-    /// Another clock than the system's: for simulations.
+    /// Replaces the system's clock, for simulations.
     pub fn clock(mut self, clock: SharedClock) -> Self {
         self.0.clock = clock;
         self
     }
 
-    /// Where the node's own work runs. Default: [`Executor::OwnThread`].
+    /// Sets where the node's internal work runs. Default: [`Executor::OwnThread`].
     pub fn executor(mut self, executor: Executor) -> Self {
         self.0.executor = executor;
         self
     }
 
-    /// Opens sockets and data directory and starts to look for peers. Returns as soon as the node
-    /// listens; [`Node::wait_ready`] waits until it takes part. Tasks run on the runtime this is called on.
+    /// Opens the sockets and the data directory, and starts looking for peers.
     ///
-    /// Seeds that do not answer are no error: the node goes on trying, with an event.
+    /// The call returns as soon as the node listens. Use [`Node::wait_ready`] to wait until it has
+    /// joined the cluster. Tasks run on the runtime on which you call this method.
+    ///
+    /// Unreachable seeds are not an error. The node reports them in an event and keeps trying.
     ///
     /// # Errors
-    /// See [`StartError`]; nothing is left behind. If the future is dropped, what had been started ends
-    /// by itself.
+    /// See [`StartError`]. A failed start leaves nothing running. If you drop the future, anything
+    /// that it started shuts down by itself.
     pub async fn start(self) -> Result<Node, StartError> {
         let checked = self.0.check()?;
         boot::start(checked).await
@@ -534,13 +606,16 @@ fn check_mode(mode: Mode, voters: &Voters, has_store: bool) -> Result<(), StartE
         Mode::Quorum if !voters.is_empty() => Ok(()),
         Mode::Quorum => Err(StartError::Mode {
             mode,
-            why: "nobody votes: name the nodes that do, the same on every node (`voters`)",
+            why: "no voters are configured: set the same `voters` on every node",
         }),
         Mode::External if has_store => Ok(()),
         Mode::External => {
-            Err(StartError::Mode { mode, why: "nobody decides: give the node its `store`" })
+            Err(StartError::Mode { mode, why: "no store is configured: set the node's `store`" })
         }
-        _ => Err(StartError::Mode { mode, why: "this build does not keep what it promises" }),
+        _ => Err(StartError::Mode {
+            mode,
+            why: "this build does not implement the mode: choose another mode",
+        }),
     }
 }
 
@@ -571,8 +646,8 @@ fn check_seed(seed: SocketAddr) -> Result<(), StartError> {
 /// What an address is that no single host can be reached by.
 fn no_host(ip: IpAddr) -> Option<&'static str> {
     match ip {
-        _ if ip.is_unspecified() => Some("good to listen on and nothing that others can send to"),
-        _ if ip.is_multicast() => Some("a multicast group's address"),
+        _ if ip.is_unspecified() => Some("a wildcard address that other nodes cannot send to"),
+        _ if ip.is_multicast() => Some("a multicast address"),
         IpAddr::V4(ip) if ip.is_broadcast() => Some("the broadcast address"),
         _ => None,
     }

@@ -18,26 +18,30 @@ use crate::task::{ChildWait, Cx, Job, Wait, Waiting};
 /// Between two tries to start a child in a full cluster: at first, and at most.
 const ROOM: [Duration; 2] = [Duration::from_millis(20), Duration::from_secs(1)];
 
-/// A child did not bring an output. [`Error::downcast_ref`] finds it in the error of [`Cx::wait`].
+/// A child task produced no output. Use [`Error::downcast_ref`] to get this value from the error of
+/// [`Cx::wait`].
 #[derive(Debug, thiserror::Error)]
 #[error("the child {name} has no output: {why}")]
 #[non_exhaustive]
 pub struct ChildError {
-    /// The child.
+    /// The child's name.
     pub name: Name,
-    /// The reason: it has failed, for instance, or was cancelled.
+    /// The reason, for example that the child failed or was cancelled.
     pub why: OutputError,
 }
 
 impl Cx {
-    /// The node that this step runs on. Do not keep it beyond the step: a node lives as long as any clone of it.
+    /// Returns the node that runs this step. Do not keep the node beyond the step, because every
+    /// clone keeps the node alive.
     ///
-    /// Tasks started through it are ordinary ones. [`Cx::child`] starts tasks that belong to this run.
+    /// Tasks started through the node are independent of this task. Use [`Cx::child`] to start
+    /// tasks that belong to this run.
     ///
-    /// When this task is [leaving](Cx::leaving), a call that has waited for a second drops the step:
-    /// `run`, `enqueue`, [`Handle::output`], a lock, or a message that no task has taken yet. The
-    /// step is repeated where the task continues, and costs no attempt. To end the step in your own
-    /// way, `select!` the call with [`Cx::leaving`].
+    /// While this task is [leaving](Cx::leaving), some calls interrupt the step once they have
+    /// waited for 1 s. These calls are `run`, `enqueue`, [`Handle::output`], acquiring a lock, and
+    /// sending a message that no task has accepted yet. The next owner repeats the step, which does
+    /// not count as a failed attempt. To end the step yourself, `select!` between the call and
+    /// [`Cx::leaving`].
     ///
     /// # Errors
     /// The node is closing.
@@ -46,19 +50,25 @@ impl Cx {
         Ok(Node(inner.ok_or(NodeClosed)?))
     }
 
-    /// Starts a child of this run, or joins the one that an earlier attempt started under the same `key`.
+    /// Starts a child of this run, or joins the child that an earlier attempt started with the same
+    /// `key`.
     ///
-    /// The child's name is `PARENT~RUN/KEY`, so another run of this task has other children. Its result is kept for as long as
-    /// this run lives or can be retried, however short the retention: a step that is repeated starts no child twice.
-    /// Cancelling this task cancels the child, and the child's children. Any other end leaves it running. While every node is
-    /// full, the call waits for room as [`Cx::wait`] waits. Cancel-safe; the child may start all the same.
+    /// The child's name is `PARENT~RUN/KEY`, so each run of the parent has its own children. The
+    /// child's result is kept while this run is active or can be retried, regardless of the
+    /// retention. A repeated step therefore never starts a child twice.
     ///
-    /// Nodes of the first release run children like other tasks: they neither cancel them, nor keep their results longer.
+    /// Cancelling this task cancels the child and its descendants. If this task ends in any other
+    /// way, the child keeps running. While every node is full, the call waits for capacity in the
+    /// same way as [`Cx::wait`] waits for an output. Cancel-safe, but the child may still start.
+    ///
+    /// Nodes of the first release treat children as ordinary tasks. They neither cancel a child
+    /// with its parent nor keep its result longer.
     ///
     /// # Errors
-    /// A fatal error if the name would exceed 255 bytes, or if `key` has a control character or itself looks like the name of
-    /// a child. A retryable [`RunError`] if the child was not started. Once this task is leaving its node, no child
-    /// starts, and the error is that of [`Cx::wait`].
+    /// Returns a fatal error if the child's name would exceed 255 bytes, or if `key` contains a
+    /// control character or looks like a child's name. Returns a retryable [`RunError`] if the
+    /// child was not started. Once this task is leaving its node, no child starts, and the error is
+    /// the same as that of [`Cx::wait`].
     ///
     /// ```
     /// # use handover::{Cx, Result, Step, Task};
@@ -93,10 +103,11 @@ impl Cx {
         self.start_child(Bond::Attached, key.as_ref(), &args).await
     }
 
-    /// As [`Cx::child`], but the child goes on when this task is cancelled. Its name is `PARENT+RUN/KEY`.
+    /// Like [`Cx::child`], but the child keeps running when this task is cancelled. The child's
+    /// name is `PARENT+RUN/KEY`.
     ///
     /// # Errors
-    /// As there.
+    /// The same as for [`Cx::child`].
     pub async fn detached_child<T: Job>(
         &self,
         key: impl AsRef<str>,
@@ -107,13 +118,18 @@ impl Cx {
 
     /// Waits for the output of a child, or of any other task. Cancel-safe.
     ///
-    /// Meanwhile this task does not count against `max_running`, of the node or of its kind, nor does the time count against
-    /// [`Task::timeout`](crate::Task::timeout). Afterwards it goes on at once, even if that puts its node over the limit.
+    /// While it waits, this task does not count against the `max_running` of the node or of its
+    /// kind. The waiting time does not count against [`Task::timeout`](crate::Task::timeout). When
+    /// the output arrives, this task continues at once, even if its node then exceeds the limit.
     ///
     /// # Errors
-    /// An error for which [`Error::is_moved`] holds when this task is to move or stop: pass it on with `?`. The step is then
-    /// repeated where the task goes on, and costs no attempt; so do long work in a step before the one that waits.
-    /// A retryable [`ChildError`] if the child ended without an output: retry the child, and the next attempt finds its result.
+    /// If this task must move or stop, returns an error for which [`Error::is_moved`] is true.
+    /// Propagate that error with `?`. The step is then repeated where the task continues, which
+    /// does not count as a failed attempt. Because the whole step repeats, do long work in an
+    /// earlier step.
+    ///
+    /// If the child ended without an output, returns a retryable [`ChildError`]. If you retry the
+    /// child, this task's next attempt finds the child's result.
     pub async fn wait<T: Job>(&self, child: &Handle<T>) -> Result<T::Output> {
         let name = child.name().map_err(|error| Error::fatal(error.to_string()))?;
         let has_ended = child.state().is_some_and(TaskState::is_ended);
@@ -136,12 +152,12 @@ impl Cx {
             Ok(Some(name)) => name,
             Ok(None) => {
                 return Err(Error::fatal(format!(
-                    "the key {key:?} looks like the name of a child: choose another"
+                    "the key {key:?} looks like the name of a child: choose another key"
                 )));
             }
             Err(error) => {
                 return Err(Error::fatal(format!(
-                    "the key {key:?} makes no name for a child: {error}"
+                    "the key {key:?} does not form a valid name for a child: {error}"
                 )));
             }
         };

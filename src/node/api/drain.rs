@@ -11,14 +11,16 @@ use crate::rules::ids::Name;
 use crate::rules::io::CutStep;
 use crate::signal::{Signal, Signals};
 
-/// What tells a node to drain: any future, or the process's signals.
+/// The event that starts a drain: any future, or the process's signals.
 ///
-/// A future starts the drain when it completes. [`crate::signal::term_or_int`] goes on after that: a
-/// further signal within one second is taken for the same one (process groups deliver twice), a
-/// later one ends the waiting for step boundaries, and one more ends the drain at once, unless it is the same
-/// signal within a second again.
+/// A future starts the drain when it completes. With [`crate::signal::term_or_int`], the first
+/// signal starts the drain, the second interrupts running steps, and the third ends the drain at
+/// once.
+///
+/// Process groups deliver signals twice, so duplicates are ignored. A duplicate is any signal
+/// within 1 s of the first, or a repeat of the second signal within 1 s.
 pub trait Trigger {
-    /// The signals, the first of which starts the drain.
+    /// Returns the stream of signals. The first item starts the drain.
     fn signals(self) -> BoxStream<'static, Option<Signal>>;
 }
 
@@ -34,59 +36,70 @@ impl Trigger for Signals {
     }
 }
 
-/// How a drain went.
+/// The result of a drain.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct DrainReport {
-    /// Tasks that run on another node now, with their state.
+    /// The number of tasks that moved to another node with their state.
     pub moved: usize,
-    /// Tasks that are kept until some node can run them: by another node, by the store, or on this node's disk.
+    /// The number of tasks that are kept until a node can run them. Such a task is kept by another
+    /// node, in the store, or on this node's disk.
     pub parked: usize,
-    /// Of those parked, the ones whose last commit is on this node's disk alone, as when no peer is
-    /// left: they go on from there once a node is started on its data directory, and not before.
+    /// The number of parked tasks whose last committed state exists only on this node's disk, for
+    /// example because no peer was left. These tasks resume only when a node starts with this data
+    /// directory.
     pub only_on_disk: usize,
-    /// Tasks that were stopped and released, with their last commit on at least one replica.
+    /// The number of tasks that were stopped and released, with their last committed state on at
+    /// least one replica.
     pub released: usize,
-    /// Tasks that ended while the node drained.
+    /// The number of tasks that ended during the drain.
     pub ended: usize,
-    /// Tasks whose code had not returned when the drain ended. Other nodes take them over once this
-    /// process is gone and has been silent for [`Timing::silence_floor`](crate::Timing::silence_floor), with two nodes for
-    /// [`Timing::alone_after`](crate::Timing::alone_after): of a node that drains, refused connections say nothing (Rule 5).
+    /// The tasks whose code had not returned when the drain ended.
+    ///
+    /// Other nodes take these tasks over after this process has ended and has been silent for
+    /// [`Timing::silence_floor`](crate::Timing::silence_floor). In a cluster of two nodes, the wait
+    /// is [`Timing::alone_after`](crate::Timing::alone_after). Refused connections do not shorten
+    /// the wait for a node that was draining (Rule 5 in `docs/internals/protocol.md`).
     pub unstoppable: Vec<Name>,
-    /// Tasks that nobody was given: this node held them to the end, or neither another node nor this
-    /// node's disk holds their last commit. What a replica or a data directory has of them is taken up
-    /// once this process is gone.
+    /// The tasks that were not handed over. Either this node held the task until the end, or the
+    /// task's last committed state is neither on another node nor on this node's disk. After this
+    /// process ends, the task resumes from any checkpoint that a replica or a data directory has.
     pub abandoned: Vec<Name>,
-    /// Steps that took longer than the drain had time for, in the order of their tasks. Each is done again by whoever has
-    /// the task next: nothing else is lost, and the drain [is clean](DrainReport::is_clean) all the same. A step that is
-    /// here after each deploy never ends: raise [`drain_budget`](crate::NodeBuilder::drain_budget), or make the steps shorter.
+    /// The steps that were interrupted because the drain ran out of time, sorted by task.
+    ///
+    /// The task's next owner repeats the step. Nothing else is lost, so the drain still counts as
+    /// [clean](DrainReport::is_clean). A step that is interrupted by every deploy never finishes:
+    /// raise [`drain_budget`](crate::NodeBuilder::drain_budget), or make the step shorter.
     pub cut: Vec<CutStep>,
-    /// How long it took.
+    /// The duration of the drain.
     pub elapsed: Duration,
-    /// The signal that cut it short, if one did.
+    /// The signal that shortened the drain, if any.
     pub forced: Option<Signal>,
-    /// The node had ended before it could be drained: nothing is known of its tasks.
+    /// True if the node had closed before it could drain. The fate of its tasks is then unknown.
     pub unknown: bool,
 }
 
 impl DrainReport {
-    /// Whether every task is in other hands, or at least on this node's disk
+    /// Returns whether every task was handed over, or at least saved on this node's disk
     /// ([`DrainReport::only_on_disk`]).
     pub const fn is_clean(&self) -> bool {
         self.unstoppable.is_empty() && self.abandoned.is_empty() && !self.unknown
     }
 
-    /// The code to exit with: 0 when the drain [is clean](DrainReport::is_clean), 75 (EX_TEMPFAIL of sysexits.h)
-    /// when not, 130 or 143 when a second SIGINT or SIGTERM cut the drain short.
+    /// Returns the exit code for the process.
     ///
-    /// Returned from `main`, it is reached only when the runtime has shut down, which waits for
-    /// closures that block: where a task may be unstoppable, pass [`DrainReport::code`] to
-    /// [`std::process::exit`].
+    /// The code is 0 after a [clean](DrainReport::is_clean) drain, and 75 (`EX_TEMPFAIL`)
+    /// otherwise. If a second signal shortened the drain, the code is 130 for SIGINT and 143 for
+    /// SIGTERM.
+    ///
+    /// A code returned from `main` takes effect only after the runtime has shut down, and the
+    /// runtime waits for blocking closures. If a task might be unstoppable, pass
+    /// [`DrainReport::code`] to [`std::process::exit`] instead.
     pub fn exit_code(&self) -> ExitCode {
         ExitCode::from(self.code())
     }
 
-    /// [`DrainReport::exit_code`] as a number.
+    /// Returns [`DrainReport::exit_code`] as a number.
     pub const fn code(&self) -> u8 {
         match self.forced {
             Some(Signal::Interrupt) => 130,

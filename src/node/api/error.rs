@@ -12,98 +12,102 @@ use crate::rules::mode::Mode;
 use crate::rules::timing::InvalidTiming;
 use crate::task::{EncodeError, RegisterError};
 
-/// Why a node did not start. Nothing is left running or listening.
+/// The reason why a node did not start. Nothing is left running or listening.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
-    /// The cluster's or the node's name cannot be used.
+    /// The cluster name, a node id or a label is invalid.
     #[error(transparent)]
     InvalidName(#[from] InvalidName),
-    /// A node has more labels than its peers would read.
-    #[error("a node has at most {limit} labels: leave out those that no task asks for")]
+    /// The node has more labels than its peers accept.
+    #[error("a node can have at most {limit} labels: remove the labels that no task requires")]
     TooManyLabels {
-        /// How many it can have.
+        /// The maximum number of labels.
         limit: usize,
     },
-    /// A node has so many kinds of tasks that its peers could not be told of them.
+    /// The node registers too many kinds of tasks to announce them to its peers.
     #[error(transparent)]
     TooManyKinds(#[from] OwnRecordTooLarge),
-    /// No node id was given and the host has no usable name.
-    #[error("the host's name cannot serve as node id ({0}): give one with `node_id`")]
+    /// No node id was set, and the host name is not a valid node id.
+    #[error("the host name is not a valid node id ({0}): set an id with `node_id`")]
     NoHostName(String),
-    /// A task cannot be registered: two of one kind, or a kind that cannot be.
+    /// A task cannot be registered, because its kind is invalid or already registered.
     #[error(transparent)]
     Task(#[from] RegisterError),
-    /// The durations contradict each other.
-    #[error("the timing cannot hold: {0}")]
+    /// The [`Timing`](crate::Timing) is invalid.
+    #[error("the timing is invalid: {0}")]
     Timing(#[from] InvalidTiming),
-    /// The mode of the node, or of a kind of its tasks, cannot be had as it is configured.
+    /// The mode of the node, or of one kind of task, does not work with these settings.
     #[error("the mode `{mode}` cannot be used: {why}")]
     Mode {
-        /// Which.
+        /// The mode that cannot be used.
         mode: Mode,
-        /// What is missing.
+        /// The missing setting or other reason.
         why: &'static str,
     },
     /// A network limit is too low.
     #[error(transparent)]
     Limit(#[from] InvalidLimit),
-    /// A network is no network.
-    #[error("`advertised_within` cannot use {text:?} ({why}): give it like 10.0.0.0/8")]
+    /// An entry of `advertised_within` is not a valid network.
+    #[error("`advertised_within` cannot use {text:?} ({why}): write a network like 10.0.0.0/8")]
     InvalidNetwork {
-        /// What was given.
+        /// The rejected text.
         text: String,
-        /// What is wrong with it.
+        /// The reason why the text was rejected.
         why: String,
     },
-    /// An address is no address.
-    #[error("`{what}` cannot use {text:?} ({why}): give it as IP:PORT, like 10.0.0.7:7946")]
-    InvalidAddress {
-        /// The setting.
-        what: &'static str,
-        /// What was given.
-        text: String,
-        /// What is wrong with it.
-        why: String,
-    },
-    /// The address to advertise is none that anybody could send to.
+    /// An address cannot be parsed.
     #[error(
-        "`advertise` cannot use {address}, which is {why}: give the IP:PORT that other nodes reach this \
-         one by, like 10.0.0.7:7946"
+        "`{what}` cannot use {text:?} ({why}): write the address as IP:PORT, like 10.0.0.7:7946"
+    )]
+    InvalidAddress {
+        /// The name of the setting.
+        what: &'static str,
+        /// The rejected text.
+        text: String,
+        /// The reason why the text was rejected.
+        why: String,
+    },
+    /// The advertised address does not identify a single host.
+    #[error(
+        "`advertise` cannot use {address}, which is {why}: set the IP:PORT at which other nodes \
+         reach this node, like 10.0.0.7:7946"
     )]
     UnreachableAdvertised {
-        /// What was given.
+        /// The rejected address.
         address: SocketAddr,
-        /// What it is instead.
+        /// The kind of address that was given.
         why: &'static str,
     },
-    /// The node would be reachable from other machines and has no key.
+    /// The node has no key, but would be reachable from other machines.
     #[error(
-        "refusing to listen on {0} without a key, since anybody who reaches it could take part: \
-         give every node the same `key`, or listen on loopback"
+        "refusing to listen on {0} without a key, because anyone who can reach the address could \
+         join the cluster: give every node the same `key`, or listen on loopback"
     )]
     ListenWithoutKey(SocketAddr),
-    /// It listens on every interface, and which of its addresses others reach is not known: there is
-    /// neither a seed nor a route to any.
+    /// The node listens on all interfaces and cannot determine which address to advertise. It has
+    /// no seed, or no route to a seed.
     #[error(
-        "listening on {0} does not say which address others reach this node by: set `advertise`"
+        "the node listens on {0} and cannot determine the address at which other nodes reach it: \
+         set `advertise`"
     )]
     NoAdvertisedAddress(SocketAddr),
-    /// Another process uses the address.
-    #[error(
-        "the address {0} is in use: is a node running already? stop it, or choose another port"
-    )]
+    /// The listen address is already in use.
+    #[error("the address {0} is in use: stop the process that uses it, or choose another port")]
     AddressInUse(SocketAddr),
-    /// The address cannot be listened on.
+    /// The node cannot listen on the address.
     #[error("cannot listen on {address} ({source}): {}", instead(.source))]
     CannotListen {
-        /// The address.
+        /// The listen address.
         address: SocketAddr,
-        /// What the system says.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// The environment's number of the deploy is no number.
-    #[error("HANDOVER_ROLLOUT is {0:?}, which is no whole number: set it to one, or unset it")]
+    /// The environment variable `HANDOVER_ROLLOUT` is not a whole number.
+    #[error(
+        "HANDOVER_ROLLOUT is {0:?}, which is not a whole number: set it to a whole number, or \
+         unset it"
+    )]
     InvalidRollout(String),
     /// The data directory cannot be used.
     #[error(transparent)]
@@ -111,180 +115,196 @@ pub enum StartError {
     /// The checkpoints in the data directory cannot be read.
     #[error("the checkpoints in {path} cannot be used: {why}")]
     Checkpoints {
-        /// Their file.
+        /// The file that holds the checkpoints.
         path: PathBuf,
-        /// Why, and what to do.
+        /// The reason, and what to do.
         why: String,
     },
-    /// A seed is an address that nobody can be reached by, or a name that could never be resolved.
+    /// A seed is an unusable address or a malformed DNS name.
     #[error(
-        "`seeds` cannot use {name:?} ({why}): give an IP:PORT that another node is reached by, like \
-         10.0.0.7:7946, or a name as HOST:PORT, like shop-headless:7946"
+        "`seeds` cannot use {name:?} ({why}): give another node's IP:PORT, like 10.0.0.7:7946, \
+         or a DNS name as HOST:PORT, like shop-headless:7946"
     )]
     InvalidSeed {
-        /// What was given.
+        /// The rejected seed.
         name: String,
-        /// What is wrong with it.
+        /// The reason why the seed was rejected.
         why: String,
     },
-    /// It was started outside of a tokio runtime.
+    /// `start` was called outside a tokio runtime.
     #[error(
-        "a node starts inside a tokio runtime, where its tasks will run: call `start` from async code"
+        "a node must start inside a tokio runtime, where its tasks will run: call `start` from \
+         async code"
     )]
     NoRuntime,
-    /// The control thread could not be made, or ended while starting.
+    /// The node's own thread could not be created, or ended during startup.
     #[error("the node's own thread did not start: {0}")]
     Thread(io::Error),
 }
 
-/// Why `run` or `rerun` brought no handle.
+/// The reason why `run`, `rerun`, `enqueue` or one of their variants returned no handle.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RunError {
-    /// The task's name cannot be used. Nothing was started.
+    /// The task's name is invalid. Nothing was started.
     #[error(transparent)]
     InvalidName(#[from] InvalidName),
-    /// The arguments cannot be encoded, or are too large to be gossiped. Nothing was started.
+    /// The arguments cannot be encoded, or are too large for gossip. Nothing was started.
     #[error(transparent)]
     Args(#[from] EncodeError),
-    /// No known node registers the kind. Nothing was started.
-    #[error("no known node can run tasks of kind {0}: start one that registers it with `task`")]
-    UnknownKind(Kind),
-    /// Those nodes that can are not among those that may ([`Node::run_on`](crate::Node::run_on)). Nothing was started.
+    /// No known node has registered this kind of task. Nothing was started.
     #[error(
-        "the nodes that run {0} lack the labels or ids that the task asks for: start a node that has them, or ask for others"
+        "no known node can run tasks of kind {0}: start a node that registers the kind with \
+         `task`"
+    )]
+    UnknownKind(Kind),
+    /// The restriction given to [`Node::run_on`](crate::Node::run_on) excludes every node that can
+    /// run this kind. Nothing was started.
+    #[error(
+        "the nodes that run {0} lack the labels or ids that the task requires: start a matching \
+         node, or change the restriction"
     )]
     Excluded(Kind),
-    /// Those nodes that can, or of which it is not known yet, take no tasks now: they are joining,
-    /// cordoned or draining. Nothing was started.
+    /// Every node that might run this kind is joining, cordoned or draining. Nothing was started.
     #[error(
-        "no node that can run tasks of kind {0} takes any now: wait until one is ready, or uncordon one"
+        "no node that can run tasks of kind {0} accepts tasks now: wait until a node is ready, \
+         or uncordon a node"
     )]
     NotUp(Kind),
-    /// Every node that could run it is full. Nothing was started.
+    /// Every node that could run the task is full. Nothing was started.
     #[error(
         "every node that can run the task is full: raise `max_running`, add a node, or try again later"
     )]
     Full,
-    /// The last node asked knows as many names as it may. Nothing was started.
+    /// The last node that was asked has reached `max_names`. Nothing was started.
     #[error(
-        "the nodes know as many names as they may: raise `max_names` on each of them, or let ended tasks be forgotten sooner (`retention`, `tombstone_retention`)"
+        "the nodes have reached their limit of task names: raise `max_names` on every node, or \
+         shorten `retention` and `tombstone_retention`"
     )]
     TooManyNames,
-    /// No node took it. Nothing was started.
-    #[error("no node took the task ({0}): try again")]
+    /// No node accepted the task. Nothing was started.
+    #[error("no node accepted the task ({0}): try again")]
     Refused(String),
-    /// The name has a run of a task of another kind, which goes on or is retained. Nothing was started.
+    /// The name belongs to an active or retained run of another kind. Nothing was started.
     #[error(
-        "the name {name} has a run of a task of kind {running} and cannot be joined as {asked}: choose another \
-         name, or `rerun` it once that run has ended"
+        "the name {name} belongs to a task of kind {running} and cannot be joined as {asked}: \
+         choose another name, or call `rerun` after that run has ended"
     )]
     OtherKind {
-        /// The name.
+        /// The task's name.
         name: Name,
-        /// The kind of the run that the name has.
+        /// The kind of the existing run.
         running: Kind,
-        /// The kind that was asked for.
+        /// The requested kind.
         asked: Kind,
     },
-    /// This node cannot answer for its cluster yet. Nothing was started.
-    #[error(
-        "this node has not joined its cluster yet, or is cut off from it: wait with `wait_ready`"
-    )]
+    /// This node has not joined its cluster yet, or cannot reach it. Nothing was started.
+    #[error("this node has not joined its cluster yet, or cannot reach it: wait with `wait_ready`")]
     NotReady,
-    /// Another run of the name won while this one was starting.
-    #[error("another run of the name was started at the same time and won: get it by name")]
-    Superseded,
-    /// No answer came in time. Another call with the same name joins whatever was started.
+    /// Another run with the same name was started concurrently, and replaced this run.
     #[error(
-        "no answer came in time: the task may have been started; call again, the same name joins it"
+        "another run with this name started at the same time and replaced this run: get the task \
+         by name"
+    )]
+    Superseded,
+    /// The call timed out. If the task was started, another call with the same name joins it.
+    #[error(
+        "the call timed out, and the task may have been started: call again with the same name \
+         to start or join it"
     )]
     TimedOut,
-    /// The node has been closed. If that was during the call, the task may have been started.
+    /// The node is closed. If it closed during the call, the task may have been started.
     #[error(transparent)]
     Closed(#[from] NodeClosed),
-    /// The store does not answer. Another call with the same name joins whatever was started.
-    #[error("{0}; call again, the same name joins what may have been started")]
+    /// The request to the store failed. If the task was started, another call with the same name
+    /// joins it.
+    #[error(
+        "{0}; the task may have been started: call again with the same name to start or join it"
+    )]
     Store(#[from] crate::store::StoreError),
-    /// [`Node::enqueue`](crate::Node::enqueue) was called on a node where the kind has no queue. Nothing was started.
+    /// [`Node::enqueue`](crate::Node::enqueue) was called on a node that has no queue for this
+    /// kind. Nothing was started.
     #[error(
         "tasks of kind {0} have no queue to wait in: build the nodes with `queue()`, or with a `store` and the kind in `Mode::External`"
     )]
     NoQueue(Kind),
-    /// The [queue](crate::NodeBuilder::queue) that the nodes keep is full. Nothing was started.
+    /// The nodes' [queue](crate::NodeBuilder::queue) is full. Nothing was started.
     #[error(
-        "the queue has 50,000 tasks, or 16 MiB of args: try again later, or give the nodes a `store`, where millions can wait"
+        "the queue is full (50,000 tasks or 16 MiB of args): try again later, or give the nodes \
+         a `store`, which can queue millions of tasks"
     )]
     QueueFull,
 }
 
-/// Why `pause`, `resume` or `cancel` had no effect.
+/// The reason why `pause`, `resume`, `cancel`, `retry` or `move_to` failed.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum HandleError {
-    /// The handle was made with a name that cannot exist.
+    /// The handle was created with an invalid name.
     #[error(transparent)]
     InvalidName(#[from] InvalidName),
-    /// The name is unknown here.
-    #[error("no task of this name is known here: check the name, or wait for gossip")]
+    /// This node knows no task with this name.
+    #[error("this node knows no task with this name: check the name, or wait for gossip")]
     Unknown,
-    /// The name has a run of a task of another kind. Nothing was changed.
+    /// The name belongs to a run of another kind. Nothing was changed.
     #[error(
-        "{name} is a task of kind {running}, and the handle is for {asked}: get it as what it is"
+        "{name} is a task of kind {running}, but the handle is for {asked}: get a handle of the \
+         task's kind"
     )]
     OtherKind {
-        /// The name.
+        /// The task's name.
         name: Name,
-        /// The kind of the run that the name has.
+        /// The kind of the existing run.
         running: Kind,
-        /// The kind that the handle is for.
+        /// The handle's kind.
         asked: Kind,
     },
     /// The run has ended.
-    #[error("the task has ended already: a run that has failed goes on with `Handle::retry`")]
+    #[error("the task has ended already: if it failed, continue it with `Handle::retry`")]
     Ended,
-    /// The name has a newer run than the one that the handle speaks of. Nothing was changed.
-    #[error("the name has a newer run than this handle's: get it by name")]
+    /// A newer run has replaced the handle's run. Nothing was changed.
+    #[error("a newer run has replaced this handle's run: get the task by name")]
     Superseded,
-    /// The run has been cancelled, perhaps without having stopped yet.
+    /// The run has been cancelled, although it may not have stopped yet.
     #[error(
-        "the task has been cancelled, which nothing takes back: once it has ended, `rerun` starts it anew"
+        "the task has been cancelled, which cannot be undone: after it has ended, start a new \
+         run with `rerun`"
     )]
     Cancelled,
-    /// The run has failed, and its last state is kept no longer, or nowhere that can be reached; or a node of an earlier
-    /// release ended it, which keeps none.
+    /// The run has failed, and its last state is unavailable. The state has expired, or is only on
+    /// unreachable nodes, or the run failed on a node of an earlier release that keeps no such
+    /// state.
     #[error(
-        "the task has failed, and its last state is gone or out of reach: raise `retention`, or retry it earlier; `rerun` starts it anew"
+        "the task has failed, and its last state has expired or is unreachable: start a new run \
+         with `rerun`; to keep states longer, raise `retention`"
     )]
     Gone,
-    /// This node cannot answer for its cluster yet.
-    #[error(
-        "this node has not joined its cluster yet, or is cut off from it: wait with `wait_ready`"
-    )]
+    /// This node has not joined its cluster yet, or cannot reach it.
+    #[error("this node has not joined its cluster yet, or cannot reach it: wait with `wait_ready`")]
     NotReady,
-    /// Anything else, for people.
+    /// The request was refused for another reason, which the text explains.
     #[error("{0}")]
     Refused(String),
-    /// No answer came in time. The request may still take effect; it is safe to repeat.
-    #[error("no answer came in time: the request may still take effect; it is safe to repeat")]
+    /// The request timed out, but may still take effect. Repeating it is safe.
+    #[error("the request timed out and may still take effect: it is safe to repeat")]
     TimedOut,
-    /// The node has been closed.
+    /// The node is closed.
     #[error(transparent)]
     Closed(#[from] NodeClosed),
-    /// [`AnyTask::move_to`](crate::AnyTask::move_to) was given a node that is not there.
+    /// [`AnyTask::move_to`](crate::AnyTask::move_to) was given a node that is not in the cluster.
     #[error(transparent)]
     Node(crate::NodeError),
 }
 
-/// Why there is no output.
+/// The reason why a task's output is unavailable.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum OutputError {
-    /// The handle was made with a name that cannot exist.
+    /// The handle was created with an invalid name.
     #[error(transparent)]
     InvalidName(#[from] InvalidName),
-    /// The name is unknown here.
-    #[error("no task of this name is known here: check the name, or wait for gossip")]
+    /// This node knows no task with this name.
+    #[error("this node knows no task with this name: check the name, or wait for gossip")]
     Unknown,
     /// The task failed.
     #[error("the task failed: {0}")]
@@ -292,78 +312,82 @@ pub enum OutputError {
     /// The task was cancelled.
     #[error("the task was cancelled")]
     Cancelled,
-    /// Another run of the name has replaced the one asked about.
-    #[error("another run of this name has replaced this one")]
+    /// Another run with the same name has replaced the handle's run.
+    #[error("another run with this name has replaced this run: get the task by name")]
     Superseded,
-    /// It finished, and its output is kept no longer, or nowhere that can be reached; or nothing is known of the run any
-    /// more, however it ended.
+    /// The task finished, but its output has expired or is only on unreachable nodes. This error is
+    /// also returned once the run has been forgotten, however it ended.
     #[error(
-        "the task has ended, but its output is gone or out of reach: raise `retention`, or read it earlier"
+        "the task has ended, but its output has expired or is unreachable: raise `retention`, or \
+         read outputs earlier"
     )]
     Gone,
-    /// The name has a run of a task of another kind.
+    /// The name belongs to a run of another kind.
     #[error(
-        "{name} is a task of kind {running}, and the handle is for {asked}: get it as what it is"
+        "{name} is a task of kind {running}, but the handle is for {asked}: get a handle of the \
+         task's kind"
     )]
     OtherKind {
-        /// The name.
+        /// The task's name.
         name: Name,
-        /// The kind of the run that the name has.
+        /// The kind of the existing run.
         running: Kind,
-        /// The kind that the handle is for.
+        /// The handle's kind.
         asked: Kind,
     },
-    /// The output is not of this type.
-    #[error("the output cannot be read as this task's output: {0}")]
+    /// The output cannot be decoded as the task's `Output` type.
+    #[error("the output cannot be decoded as this task's output type: {0}")]
     Unreadable(String),
-    /// The node has been closed.
+    /// The node is closed.
     #[error(transparent)]
     Closed(#[from] NodeClosed),
 }
 
-/// Why `leave` did not end as it should. Except for `Unstoppable`, the node is closed all the same.
+/// The reason why `leave` did not complete normally. After any error except `Unstoppable`, the node
+/// is closed.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum LeaveError {
-    /// Code of these tasks still runs and cannot be stopped: a closure that does not return. The node
-    /// stays a member, so that nobody runs them a second time. Once the process is gone, others take
-    /// them over from their last checkpoints.
+    /// The code of these tasks is still running and cannot be stopped, for example in a blocking
+    /// closure that does not return. The node remains a member, so that no peer starts a second
+    /// copy. After the process ends, other nodes resume the tasks from their last checkpoints.
     #[error(
-        "{} still running and cannot be stopped: end the process with `std::process::exit`, or let \
-         their closures return and leave again",
+        "{} still running and cannot be stopped: end the process with `std::process::exit`, or \
+         wait for the tasks' closures to return and call `leave` again",
         listed(.0)
     )]
     Unstoppable(Vec<Name>),
-    /// Some peers did not acknowledge the goodbye.
+    /// Some peers did not acknowledge that this node is leaving.
     #[error(
-        "only {heard} of {told} peers acknowledged the goodbye: the others will notice the node's \
-         absence after the silence floor"
+        "only {heard} of {told} peers acknowledged that this node is leaving: the others will \
+         notice its absence after the failure timeout (`silence_floor`)"
     )]
     Unheard {
-        /// Peers that acknowledged.
+        /// The number of peers that acknowledged.
         heard: usize,
-        /// Peers that were told.
+        /// The number of peers that were notified.
         told: usize,
     },
-    /// The node had been closed before.
+    /// The node was already closed.
     #[error(transparent)]
     Closed(#[from] NodeClosed),
 }
 
-/// The node has been closed, or is about to be: start another one.
+/// The node is closed or is shutting down. A closed node cannot be reopened; start a new one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the node has been closed, or drains: start another one")]
+#[error("the node is closed or draining: start a new node")]
 pub struct NodeClosed;
 
 /// What to do where an address cannot be listened on.
 fn instead(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::AddrNotAvailable => {
-            "this host has no such address now: listen on one that it has, or on 0.0.0.0 or [::], and \
-             give the address that others reach it by with `advertise`"
+            "this host has no such address: listen on one of its addresses, or on 0.0.0.0 or \
+             [::], and set `advertise` to the address at which other nodes reach it"
         }
         io::ErrorKind::PermissionDenied => {
-            "this process may not use it: choose a port from 1024 up, or let it bind lower ones"
+            "this process may not use the address: choose a port from 1024 up, or allow the \
+             process to bind lower ports"
         }
         _ => "listen on another address or port of this host",
     }

@@ -20,75 +20,79 @@ use crate::rules::mode::Mode;
 use crate::rules::reason::StartReason;
 use crate::rules::record::NodeState;
 
-/// Something that happened on or to this node.
+/// An event that concerns this node.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case", tag = "event")]
 #[non_exhaustive]
 pub enum NodeEvent {
-    /// The node's own state changed.
+    /// This node's lifecycle state changed.
     State {
-        /// To this.
+        /// The new state.
         state: NodeState,
     },
-    /// Nobody has echoed this node for [`Timing::fence_after`](crate::Timing::fence_after), or in
-    /// [`Mode::Quorum`] too few voters have. It stops its tasks of this mode, is not ready, and takes none before it is
-    /// heard again; others go on with them.
+    /// This node has fenced itself. No peer has acknowledged its heartbeats for
+    /// [`Timing::fence_after`](crate::Timing::fence_after), or in [`Mode::Quorum`] too few voters
+    /// have.
+    ///
+    /// The node stops its tasks of this mode, and other nodes take them over. Until its heartbeats
+    /// are acknowledged again, the node is not ready and accepts no such tasks.
     Fenced {
-        /// The mode.
+        /// The mode whose tasks are stopped.
         mode: Mode,
     },
-    /// This node is heard again, and takes tasks of this mode as before.
+    /// This node's heartbeats are acknowledged again, so it accepts tasks of this mode again.
     Unfenced {
-        /// The mode.
+        /// The mode whose tasks may run again.
         mode: Mode,
     },
     /// A peer was seen for the first time.
     PeerUp {
-        /// Which.
+        /// The peer's session.
         peer: SessionId,
     },
-    /// A peer is gone.
+    /// A peer has left, was replaced, or was declared dead.
     PeerGone {
-        /// Which.
+        /// The peer's session.
         peer: SessionId,
-        /// Why.
+        /// The reason why the peer is gone.
         why: Gone,
     },
-    /// A task runs here now.
+    /// A task has started or resumed on this node.
     Started {
         /// The task.
         name: Name,
-        /// Under which epoch.
+        /// The epoch of the new lease.
         epoch: Epoch,
-        /// Why.
+        /// The reason why the task came to this node.
         cause: Cause,
-        /// Who had it before.
+        /// The previous owner, if any.
         from: Option<SessionId>,
     },
-    /// A task of this node runs elsewhere now.
+    /// A task has moved from this node to another node.
     Moved {
         /// The task.
         name: Name,
-        /// Where.
+        /// The new owner.
         to: SessionId,
-        /// Under which epoch.
+        /// The epoch of the new owner's lease.
         epoch: Epoch,
     },
-    /// A task of this node was released, to be taken by anybody.
+    /// This node has released a task, which any node may now take over.
     Released {
         /// The task.
         name: Name,
-        /// How many replicas hold its last commit.
+        /// The number of replicas that hold the task's last committed state.
         replicas: usize,
     },
-    /// A task cannot run anywhere now.
+    /// A task is parked, because no node can run it at present.
     Parked {
         /// The task.
         name: Name,
-        /// Why.
+        /// The reason why the task is parked.
         why: String,
     },
-    /// Three takeovers in a row brought a task no further: it waits for `resume`.
+    /// A task is quarantined as a poison task, because it made no progress in three takeovers in a
+    /// row. It waits for `resume` or a new revision.
     Quarantined {
         /// The task.
         name: Name,
@@ -98,157 +102,173 @@ pub enum NodeEvent {
         /// The task.
         name: Name,
     },
-    /// A task ended here.
+    /// A task ended on this node.
     Ended {
         /// The task.
         name: Name,
-        /// How.
+        /// The task's final state.
         state: TaskState,
     },
-    /// Two nodes held a task at once, and this was one of them. Told once the loser has stopped.
+    /// This node and another node held the same task at the same time (split brain). The event is
+    /// emitted once the losing copy has stopped.
     Conflict {
         /// The task.
         name: Name,
-        /// Who goes on.
+        /// The session whose copy continues.
         kept: SessionId,
-        /// Who has stopped.
+        /// The session whose copy has stopped.
         stopped: SessionId,
-        /// For how long both ran it, as measured by the loser: from the later start to its stop. Zero if one of
-        /// them only held it.
+        /// How long both copies ran, measured by the loser from the later start until its own stop.
+        /// Zero if one of the nodes held the task without running it.
         overlap: Duration,
     },
-    /// What copies of a task had done apart has become one state again, as its
-    /// [`reconcile`](crate::Task::reconcile) says; it goes on here.
+    /// The task's [`reconcile`](crate::Task::reconcile) has combined its diverged branches into one
+    /// state. The task continues on this node.
     Reconciled {
         /// The task.
         name: Name,
-        /// How many there were.
+        /// The number of branches that were combined.
         branches: usize,
     },
-    /// A task's newest state could not be had.
+    /// A task's newest checkpoint could not be retrieved.
     StateLost {
         /// The task.
         name: Name,
-        /// What was done instead.
+        /// The action that the node took instead.
         what: String,
     },
-    /// A finished run ended a copy of itself that had been born again.
+    /// A copy of an already finished run had started again, and was stopped.
     Reborn {
         /// The task.
         name: Name,
     },
-    /// Too many nodes fell silent at once: takeover pauses (the brake).
+    /// Too many nodes became silent at once, so this node delays takeovers.
     Brake {
-        /// For how long.
+        /// The length of the delay.
         pause: Duration,
     },
-    /// A file of the data directory was damaged; what was intact before it is used.
+    /// A file in the data directory was damaged. The node uses the intact data before the damage.
     Damaged {
-        /// What was damaged, and what is used instead.
+        /// A description of the damage, and of the data that is used instead.
         what: String,
     },
-    /// Datagrams come that this node cannot open: somebody has another key or cluster name, or knocks.
-    /// Told once in ten seconds at most for each reason. Nothing was answered.
+    /// This node received datagrams that it cannot authenticate, and did not reply. The sender may
+    /// have a different key or cluster name, or may not be a node at all. The event is emitted at
+    /// most once in 10 s for each reason.
     Stranger {
-        /// Where they seem to come from: nothing proves it.
+        /// The source address of the datagrams, which can be forged.
         from: SocketAddr,
-        /// What is wrong, and what to do.
+        /// The problem, and what to do.
         why: String,
     },
-    /// No seed has answered so far; the node goes on trying. Check their addresses, the key and the
-    /// cluster's name: who has others is not answered.
+    /// No seed has responded yet, and the node keeps trying. Check the seeds' addresses, the key
+    /// and the cluster name. A seed does not respond to a node with a different key or cluster
+    /// name.
     SeedsUnreachable {
-        /// Which were tried.
+        /// The seeds that were tried.
         tried: String,
     },
-    /// A peer is heard by datagrams, and for longer than the silence floor no link to it has stood:
-    /// checkpoints, tasks and calls go between the two by way of a third node at best.
-    /// Open the port for TCP too, or mend `advertise` there or here. Told once, and again only if a
-    /// link has stood in between.
+    /// A peer is reachable by UDP, but has had no TCP connection to this node for longer than the
+    /// failure timeout (`silence_floor`).
+    ///
+    /// Checkpoints, tasks and calls can pass between the two nodes only through a third node. Open
+    /// the port for TCP, or fix `advertise` on either node. The event is repeated only if a
+    /// connection was established in between.
     Unlinked {
-        /// Which.
+        /// The peer's session.
         peer: SessionId,
-        /// Where it should be reached.
+        /// The address at which the peer should be reachable.
         address: SocketAddr,
     },
-    /// Gossip ended unexpectedly and was started anew.
+    /// Gossip stopped unexpectedly and was restarted.
     GossipRestarted {
-        /// Why it ended.
+        /// The reason why gossip stopped.
         why: String,
     },
-    /// The runtime that this node was started on, where its tasks ran, has been shut down. What it ran
-    /// is handed over from the last commits, and it takes nothing more: let it leave.
+    /// The runtime on which this node's tasks ran has shut down. The node hands its tasks over with
+    /// their last committed state, and accepts no more tasks. Call `leave`.
     RuntimeLost,
-    /// Something a person should look at.
+    /// A problem that needs an operator's attention.
     Warning {
-        /// What.
+        /// A description of the problem.
         text: String,
     },
     /// The reader was too slow and missed events.
     Lagged {
-        /// How many.
+        /// The number of missed events.
         missed: u64,
     },
     // New ones come last: the numbers of the others stay.
-    /// Nobody has echoed this node for [`Timing::fence_after`](crate::Timing::fence_after), in any mode: it is cut off, or
-    /// the other nodes are down or stand still. In [`Mode::Available`] nothing stops here and the node stays ready; if
-    /// others live, they run its tasks too from [`Timing::silence_floor`](crate::Timing::silence_floor) after the cut, and
-    /// can have its locks, until they meet again. What a mode stops is told by [`NodeEvent::Fenced`].
+    /// No peer has acknowledged this node's heartbeats for
+    /// [`Timing::fence_after`](crate::Timing::fence_after). Either this node is isolated, or the
+    /// other nodes are down or suspended.
+    ///
+    /// This event is emitted in every mode; [`NodeEvent::Fenced`] reports when a mode stops tasks.
+    /// In [`Mode::Available`], this node keeps running its tasks and stays ready. If the other
+    /// nodes are alive, they start the same tasks
+    /// [`Timing::silence_floor`](crate::Timing::silence_floor) after the partition began, and can
+    /// acquire this node's locks. The duplicates last until the partition heals.
     CutOff {
-        /// The nodes that do not answer. Those that have left, or are known to be dead, are not among them.
+        /// The nodes that do not respond, excluding nodes that have left or are known to be dead.
         missed: Vec<NodeId>,
     },
-    /// Somebody hears this node again; or all that it missed have turned out to have left or died.
+    /// A peer acknowledges this node's heartbeats again, or all unresponsive peers are now known to
+    /// have left or died.
     CutOffEnded,
-    /// This process did not run at all for longer than half of [`Timing::silence_floor`](crate::Timing::silence_floor):
-    /// it was stopped, its machine was paused, or it got no processor time. Told once it is known what others did meanwhile.
+    /// This process stalled for more than half of
+    /// [`Timing::silence_floor`](crate::Timing::silence_floor). Possible causes are a suspended
+    /// process, a paused machine, or a lack of processor time. The event is emitted once the node
+    /// knows what its peers did during the stall.
     StoodStill {
-        /// For how long.
+        /// The length of the stall.
         lasted: Duration,
-        /// The tasks that ran here before and went on elsewhere.
+        /// The tasks that other nodes took over from this node.
         elsewhere: Vec<Name>,
     },
-    /// Tells more of the [`Started`](Self::Started) before it: what had happened to the node that had the task, where its
-    /// cause is [`Cause::Crash`], or that somebody has resumed the task.
+    /// Adds detail to the preceding [`Started`](Self::Started) event. If the cause was
+    /// [`Cause::Crash`], this event says what happened to the previous owner. It is also emitted
+    /// when the task was started by `resume`.
     StartReason {
         /// The task.
         name: Name,
-        /// Why it started.
+        /// The reason why the task started.
         reason: StartReason,
     },
-    /// A drain of this node has cut off a step, which is done again by whoever has the task next.
+    /// This node's drain interrupted a step. The task's next owner repeats the step.
     StepCut {
         /// The task.
         name: Name,
-        /// The number of the step, from 1.
+        /// The number of the step, counted from 1.
         step: u64,
-        /// The work that is lost.
+        /// The duration of the lost work.
         lost: Duration,
-        /// How many drains in a row have cut it off.
+        /// The number of consecutive drains that have interrupted this step.
         times: u32,
     },
-    /// Code of a task has run for seconds without an `await`. Nothing can stop it, and it keeps a thread from all other
-    /// tasks: do such work in [`Cx::blocking`](crate::Cx::blocking). Told once for each task.
+    /// A task's code has run for seconds without an `await`. Such code cannot be stopped, and it
+    /// occupies a thread that other tasks need. Move the work into
+    /// [`Cx::blocking`](crate::Cx::blocking). The event is emitted once per task.
     Blocking {
         /// The task.
         name: Name,
-        /// For how long so far.
+        /// How long the code has been blocking so far.
         lasts: Duration,
     },
-    /// Nothing runs any more on the runtime that this node's tasks share, since something blocks all of its threads. The node
-    /// is not ready, takes no tasks, and keeps those it has, which stand still: see
+    /// All threads of the tasks' runtime are blocked. The node is not ready and accepts no tasks.
+    /// Its own tasks stall and are not taken over; see
     /// [`NodeBuilder::end_if_blocked`](crate::NodeBuilder::end_if_blocked).
     RuntimeBlocked {
         /// The tasks whose code does not return.
         by: Vec<Name>,
-        /// For how long so far.
+        /// How long the runtime has been blocked so far.
         lasts: Duration,
     },
-    /// That runtime works again.
+    /// The tasks' runtime is running again after being blocked.
     RuntimeUnblocked,
 }
 
-/// The stream behind `Node::events`: bounded; it ends when the node closes. Cancel-safe.
+/// The stream that `Node::events` returns. Its buffer is bounded, and it ends when the node closes.
+/// Cancel-safe.
 #[derive(Debug)]
 pub struct Events {
     early: VecDeque<NodeEvent>,

@@ -8,19 +8,20 @@ use std::time::Duration;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio_util::sync::CancellationToken;
 
-/// Where a node's own work runs: gossip, links and the control loop. Tasks always run on the
-/// runtime that `start` was called on.
+/// Where a node's internal work runs: gossip, connections and the control loop. Tasks always run on
+/// the runtime on which `start` was called.
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
 pub enum Executor {
-    /// On a thread of its own, so that a task that blocks its runtime cannot stop the heartbeat.
+    /// On a dedicated thread, so that a task that blocks its runtime cannot stop the heartbeat.
     #[default]
     OwnThread,
-    /// On the runtime that `start` was called on: for simulations, and for services that never block.
+    /// On the runtime on which `start` was called. Suitable for simulations, and for services that
+    /// never block.
     Current,
-    /// As [`Executor::Current`], and what waits for a disk is done there as well, between two polls: for
-    /// simulations, in which the same has to happen in the same order again. The function says after each such piece of
-    /// work how long the disk took for it: nobody learns of its end before.
+    /// Like [`Executor::Current`], but disk I/O also runs on that runtime, between two polls. This
+    /// makes simulations deterministic. The function is called after each disk operation and
+    /// returns its simulated duration. The operation's result is delayed by that duration.
     Simulated(fn() -> Duration),
 }
 

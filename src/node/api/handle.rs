@@ -42,11 +42,14 @@ const RETRY: Duration = Duration::from_millis(100);
 /// How often a progress stream asks.
 const POLL: Duration = Duration::from_millis(250);
 
-/// A task by name: its progress, its state, its output, and the means to pause or end it.
+/// A reference to a named task, usable from any node. It reads the task's progress, state and
+/// output, and can pause or cancel the task.
 ///
-/// A handle from `run` speaks of that run; one from `get` of whatever run the name has at the time.
-/// It holds nothing of the task: dropping it changes nothing. Every method can be cancelled by
-/// dropping its future; a request that was sent may still take effect.
+/// A handle from `run` refers to that particular run. A handle from `get` refers to whichever run
+/// has the name at the time of each call.
+///
+/// Dropping a handle does not affect the task. You can cancel any method by dropping its future,
+/// but a request that was already sent may still take effect.
 pub struct Handle<T> {
     node: Node,
     name: Result<Name, InvalidName>,
@@ -94,20 +97,21 @@ impl<T> Handle<T> {
         Self { stored: Some(run), ..Self::new(node, Ok(name), None) }
     }
 
-    /// The task's name.
+    /// Returns the task's name.
     ///
     /// # Errors
-    /// The handle was made with a name that cannot exist.
+    /// The handle was created with an invalid name.
     pub fn name(&self) -> Result<Name, InvalidName> {
         self.name.clone()
     }
 
-    /// Which run this handle speaks of; none for whatever run the name has.
+    /// Returns the id of the handle's run, or `None` if the handle was created without one, as by
+    /// `get`.
     pub const fn run(&self) -> Option<RunId> {
         self.run
     }
 
-    /// Who holds the task, as far as this node knows. Answered from memory.
+    /// Returns this node's record of the task, including its owner. Reads from memory.
     pub fn entry(&self) -> Option<Entry> {
         let name = self.name.as_ref().ok()?;
         let entry = self.node.registry().get(name)?;
@@ -119,7 +123,7 @@ impl<T> Handle<T> {
         }
     }
 
-    /// What is being done with the task, as far as this node knows; none if the name is unknown.
+    /// Returns the task's lifecycle state as this node knows it, or `None` if the name is unknown.
     pub fn state(&self) -> Option<TaskState> {
         let entry = self.entry()?;
         Some(match self.run {
@@ -128,10 +132,14 @@ impl<T> Handle<T> {
         })
     }
 
-    /// How far the task is, asked of the node that runs it; as of the last commit while it moves. After
-    /// it has ended, what its last step said, asked of the node where it did, or as of the last commit
-    /// where that node is no more. All zero for a task that reports no progress. None if the name is unknown,
-    /// the run was replaced, the node was closed, or the task's node did not answer within a few seconds.
+    /// Asks the task's owner for the task's progress.
+    ///
+    /// While the task is moving, the result is the progress at its last commit. After the task has
+    /// ended, the result is the progress that its last step reported, or the progress at its last
+    /// commit if its node is gone. A task that reports no progress yields zeros.
+    ///
+    /// Returns `None` if the name is unknown, the run was replaced, this node is closed, or the
+    /// owner did not respond within a few seconds.
     pub async fn progress(&self) -> Option<Progress> {
         self.ask_progress().await.ok().flatten()
     }
@@ -158,8 +166,8 @@ impl<T> Handle<T> {
         Ok(None)
     }
 
-    /// Progress each time it has changed, looked at four times a second; ends with the run, after its
-    /// last progress, or when the node is closed.
+    /// Streams each change of the task's progress, polling four times a second. The stream ends
+    /// after the run's final progress, or when the node closes.
     pub fn progress_stream(&self) -> impl Stream<Item = Progress> + Send + Unpin + use<T> {
         let state = (self.clone(), None::<Progress>, false);
         Box::pin(stream::unfold(state, |(handle, last, ended)| async move {
@@ -180,9 +188,11 @@ impl<T> Handle<T> {
         }))
     }
 
-    /// The task's state now and each time it changes; ends with the run, when its record is gone, or
-    /// if the name is still unknown after the time that [`Handle::output`] gives it.
-    /// A slow reader skips states in between.
+    /// Streams the task's current lifecycle state, and then each change. A slow reader skips
+    /// intermediate states.
+    ///
+    /// The stream ends when the run ends or its record is removed. It also ends if the name stays
+    /// unknown for as long as [`Handle::output`] would wait.
     pub fn state_changes(&self) -> impl Stream<Item = TaskState> + Send + Unpin + use<T> {
         let changes = self.node.registry().subscribe();
         let state = (self.clone(), changes, None::<TaskState>);
@@ -214,13 +224,14 @@ impl<T> Handle<T> {
         }))
     }
 
-    /// Waits for the end of the run and returns what it brought.
+    /// Waits for the run to end, and returns its output.
     ///
-    /// A name that is unknown is given the time in which gossip brings it, or in which a node that has
-    /// just started reads it from its disk.
+    /// If the name is unknown, the call first waits long enough for gossip to deliver the name, or
+    /// for a newly started node to read it from disk.
     ///
     /// # Errors
-    /// It failed, was cancelled or replaced; it is unknown, or of another kind; or its output is kept no longer.
+    /// The run failed, was cancelled or was replaced; the task is unknown or of another kind; or
+    /// the output has expired. See [`OutputError`].
     pub async fn output(&self) -> Result<T::Output, OutputError>
     where
         T: Job,
@@ -333,47 +344,60 @@ impl<T> Handle<T> {
         }
     }
 
-    /// Stops the task at its next step boundary and keeps its state, until [`Handle::resume`]. Returns when another
-    /// node has the order, so that this one may end; or after some gossip intervals (2 s by default) where none that should can be reached.
+    /// Stops the task after its current step, and keeps its state until [`Handle::resume`].
+    ///
+    /// The call returns once another node has the command, so that this node can safely exit. If no
+    /// suitable node is reachable, it returns after a few gossip intervals (2 s by default).
+    ///
+    /// An unreachable owner obeys when it becomes reachable again. In that case, the task's kind is
+    /// checked only if another node knows it. A cancellation that this node has not yet received
+    /// overrides a pause or resume, even one that returned `Ok`.
     ///
     /// # Errors
-    /// The name is unknown or of another kind, the run has ended, was replaced or cancelled, or the node was
-    /// closed. An owner that cannot be reached obeys when it can be again; where nobody else knows the task's
-    /// kind, it is not compared then. A cancel that is not known here yet wins all the same, over a pause or a
-    /// resume that was answered with `Ok`.
+    /// The name is unknown or belongs to another kind; the run has ended, was replaced or was
+    /// cancelled; or the node is closed.
     pub async fn pause(&self) -> Result<(), HandleError> {
         self.want(Want::Pause).await
     }
 
-    /// Runs it again, after a pause, a quarantine, or parking. A task that builds could not read is tried once more, and
-    /// goes on without the fields that the build does not know. Lost state is looked for once more; what is not
-    /// to be found then is done without: the task goes on from an older checkpoint, or begins anew.
+    /// Resumes a task that is paused, quarantined or parked.
+    ///
+    /// If no build could read the task, it is tried again, and continues without the fields that
+    /// the build does not know. If its state was lost, the nodes search for the state again. If
+    /// that search fails, the task continues from an older checkpoint or restarts from the
+    /// beginning.
     ///
     /// # Errors
-    /// As for [`Handle::pause`].
+    /// The same as for [`Handle::pause`].
     pub async fn resume(&self) -> Result<(), HandleError> {
         self.want(Want::Run).await
     }
 
-    /// Ends the run for good at its next step boundary. Nothing revives it: `pause` and `resume` are
-    /// refused from then on with [`HandleError::Cancelled`], and to cancel again changes nothing.
+    /// Ends the run permanently after its current step. From then on, `pause` and `resume` fail
+    /// with [`HandleError::Cancelled`].
     ///
     /// # Errors
-    /// As for [`Handle::pause`], but that the run was cancelled before is none.
+    /// The same as for [`Handle::pause`], except that cancelling a cancelled run succeeds and
+    /// changes nothing.
     pub async fn cancel(&self) -> Result<(), HandleError> {
         self.want(Want::Cancel).await
     }
 
-    /// Goes on with a run that has failed, from its last kept state: after a fatal error, or when its retries had run
-    /// out. It is the same run, so that [`Cx::effect_key`](crate::Cx::effect_key) gives each effect
-    /// the key that it had, and its retries begin afresh. Returns when the run is about to go on, on this node if it can;
-    /// a run that another caller has retried is left alone. A retry lifts a pause from before the failure.
+    /// Continues a failed run from its last saved state. A run fails on a fatal error, or when it
+    /// has used all its retries.
     ///
-    /// The last state is kept for [`Timing::retention`](crate::Timing::retention), also while nodes are replaced: mend the
-    /// code, deploy it, and retry. A run that failed on a node of the first release has no last state.
+    /// The run keeps its id, so [`Cx::effect_key`](crate::Cx::effect_key) returns the same keys as
+    /// before. Its retry count is reset, and any pause from before the failure is lifted. The call
+    /// returns when the run is about to continue, on this node if possible. If another caller has
+    /// already retried the run, the call changes nothing.
+    ///
+    /// The last state is kept for [`Timing::retention`](crate::Timing::retention), even while nodes
+    /// are replaced. You can therefore fix the code, deploy it, and then retry. A run that failed
+    /// on a node of the first release has no last state.
     ///
     /// # Errors
-    /// As for [`Handle::pause`]: a run that has finished is not retried; or its last state is [gone](HandleError::Gone).
+    /// The same as for [`Handle::pause`]. A run that finished successfully cannot be retried, nor
+    /// can a run whose last state is [gone](HandleError::Gone).
     pub async fn retry(&self) -> Result<(), HandleError> {
         let name = self.name.clone()?;
         self.check_kind(&name).await?;
@@ -393,7 +417,8 @@ impl<T> Handle<T> {
                     let (colon, note) =
                         (if entry.note.is_empty() { "" } else { ": " }, &entry.note);
                     let text = format!(
-                        "the task has not failed, it is {state}{colon}{note}; `resume` has it go on"
+                        "the task has not failed, it is {state}{colon}{note}; continue it with \
+                         `resume`"
                     );
                     return Err(HandleError::Refused(text));
                 }
@@ -432,12 +457,16 @@ impl<T> Handle<T> {
         }
     }
 
-    /// Has the task run on that node, whatever strategy there is, and returns once it does. It moves with its state, at
-    /// the end of a step. Nothing keeps it there: it goes elsewhere when that node drains or dies.
+    /// Moves the task to `node`, regardless of the placement strategy, and returns once it runs
+    /// there.
+    ///
+    /// The task moves with its state at the end of a step. It is not pinned: it moves again when
+    /// that node drains or dies.
     ///
     /// # Errors
-    /// As for [`Handle::pause`]; or the node is not there, may not or cannot run it, or takes no more. `TimedOut` after
-    /// `call_timeout`: it may still move.
+    /// The same as for [`Handle::pause`]. The call also fails if the target is not a live node, may
+    /// not or cannot run the task, or accepts no more tasks. `TimedOut` is returned after
+    /// `call_timeout`, and the task may still move afterwards.
     pub async fn move_to(&self, node: impl AsRef<str>) -> Result<(), HandleError> {
         let (name, node) = (self.name.clone()?, NodeId::new(node)?);
         let there = || {
@@ -473,11 +502,12 @@ impl<T> Handle<T> {
             .chain([(self.node.session().node.clone(), self.node.state())]);
         let state = states.find(|(id, _)| id == node).map(|(_, state)| state);
         let why = match (why, state) {
-            (_, None) => "is no live node: check the id",
+            (_, None) => "is not a live node: check the id",
             (Refusal::NotUp, Some(NodeState::Cordoned)) => "is cordoned: uncordon it first",
             (Refusal::NotUp, _) => "is starting or stopping: choose another node",
             (Refusal::Excluded, _) => {
-                "lacks a label that the task asks for, or is not among its nodes: choose another node"
+                "lacks a label that the task requires, or is not among the task's allowed nodes: \
+                 choose another node"
             }
             (Refusal::Full, _) => "is full: choose another node, or raise its `max_running`",
             (Refusal::Incompatible, _) => {
@@ -485,7 +515,7 @@ impl<T> Handle<T> {
             }
             (other, _) => return HandleError::Refused(format!("{node} refuses the task: {other}")),
         };
-        HandleError::Refused(format!("the task stays, since {node} {why}"))
+        HandleError::Refused(format!("the task was not moved, because {node} {why}"))
     }
 
     async fn check_kind(&self, name: &Name) -> Result<(), HandleError> {
@@ -526,7 +556,8 @@ impl<T> Handle<T> {
             (_, Stage::Ended(End::Cancelled)) => Err(HandleError::Cancelled),
             (_, Stage::Ended(_)) => Err(HandleError::Ended),
             _ => Err(HandleError::Refused(
-                "the task waits, and can only be cancelled until a node has it".to_owned(),
+                "the task is still queued: until it starts on a node, it can only be cancelled"
+                    .to_owned(),
             )),
         }
     }

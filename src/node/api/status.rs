@@ -12,38 +12,38 @@ use crate::rules::io::Gone;
 use crate::rules::mode::Mode;
 use crate::rules::record::NodeState;
 
-/// How a node sees itself and its cluster.
+/// A node's view of itself and its cluster.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Status {
-    /// The cluster.
+    /// The cluster's name.
     pub cluster: String,
     /// This node's session.
     pub session: SessionId,
-    /// Where others reach it.
+    /// The address at which other nodes reach this node.
     pub address: SocketAddr,
-    /// Its revision.
+    /// The label of this node's build.
     pub revision: String,
-    /// Its state.
+    /// This node's lifecycle state.
     pub state: NodeState,
-    /// Whether it is ready for traffic.
+    /// Whether this node is ready for traffic.
     pub ready: bool,
-    /// The modes whose tasks have been stopped here, since this node is not heard
-    /// ([`Mode::Lonely`], [`Mode::Quorum`]). It is not ready then.
+    /// The modes ([`Mode::Lonely`], [`Mode::Quorum`]) whose tasks this node has stopped because its
+    /// heartbeats are not acknowledged. The node is not ready while the set has an entry.
     pub fenced: BTreeSet<Mode>,
-    /// Nothing runs on the runtime that its tasks share: something blocks all threads. It is not ready then.
+    /// Whether all threads of the tasks' runtime are blocked. A blocked node is not ready.
     pub blocked: bool,
-    /// The other nodes, in the order of their sessions.
+    /// The other nodes, sorted by session.
     pub peers: Vec<PeerStatus>,
-    /// What runs here, in the order of names.
+    /// The tasks that run on this node, sorted by name.
     pub running: Vec<RunningTask>,
-    /// How many names are known, by state.
+    /// The number of known tasks in each state.
     pub tasks: BTreeMap<&'static str, usize>,
-    /// The kinds this node runs.
+    /// The kinds of tasks that this node can run.
     pub kinds: BTreeMap<Kind, KindStatus>,
 }
 
-/// A kind of tasks that a node runs, and the versions of their state.
+/// The state versions that a node supports for one kind of task.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct KindStatus {
@@ -51,11 +51,13 @@ pub struct KindStatus {
     pub oldest: u32,
     /// The newest version that this build reads.
     pub newest: u32,
-    /// The version it writes now, where the task can: the newest that all nodes read that are there,
-    /// or were within the last [`Timing::finalize_after`](crate::Timing::finalize_after).
+    /// The version that this node currently writes, if the task supports writing it. This is the
+    /// newest version that all nodes can read, counting those that were present within the last
+    /// [`Timing::finalize_after`](crate::Timing::finalize_after).
     pub writes: u32,
-    /// Tasks held here whose newest state one of those nodes cannot read. A rollback to it would go
-    /// back to their last checkpoint of an older version.
+    /// The number of tasks on this node whose newest state an older build in the cluster cannot
+    /// read. After a rollback to that build, these tasks would resume from their last checkpoint of
+    /// an older version.
     pub one_way: usize,
 }
 
@@ -63,24 +65,25 @@ pub struct KindStatus {
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct PeerStatus {
-    /// Its session.
+    /// The peer's session.
     pub session: SessionId,
-    /// Where it is reached; none while unknown.
+    /// The peer's address, or `None` while it is unknown.
     pub address: Option<SocketAddr>,
-    /// Its state, as last heard.
+    /// The peer's last known lifecycle state.
     pub state: NodeState,
-    /// Why others may take over what it ran; none while it is there. One that left is listed no more;
-    /// one that died or fell silent is until its node is back or it is forgotten.
+    /// The reason why the peer's tasks may be taken over, or `None` while the peer is alive. A peer
+    /// that left in an orderly way is not listed. A dead or silent peer stays listed until its node
+    /// returns or is forgotten.
     pub gone: Option<Gone>,
-    /// Its revision; none while its record has not arrived.
+    /// The label of the peer's build, or `None` until the peer's record arrives.
     pub revision: Option<String>,
-    /// How many tasks it runs.
+    /// The number of tasks that the peer runs.
     pub running: u32,
-    /// Whether it takes no more.
+    /// Whether the peer has no capacity for more tasks.
     pub full: bool,
-    /// Whether a link to it stands.
+    /// Whether this node has a connection to the peer.
     pub linked: bool,
-    /// The kinds it runs.
+    /// The kinds of tasks that the peer can run.
     pub kinds: Vec<Kind>,
 }
 
@@ -92,13 +95,13 @@ impl PeerStatus {
     }
 }
 
-/// A task that runs here.
+/// A task that runs on this node.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct RunningTask {
-    /// What is known of it.
+    /// The task's record in the registry.
     #[serde(flatten)]
     pub entry: Entry,
-    /// How far it is.
+    /// The task's progress.
     pub progress: Option<Progress>,
 }

@@ -174,7 +174,7 @@ impl Feeder {
         let of = |session: &str| heard.get(session).copied().unwrap_or(Heard::Missed);
         let roll = state.absences.look(beats, patience, of);
         for session in &roll.evict {
-            tracing::info!(target: "handover::store", session = crate::error::one_line(session), "a session is gone: its tasks are free");
+            tracing::info!(target: "handover::store", session = crate::error::one_line(session), "a session is gone, so other nodes may take over its tasks");
         }
         let last = state.last.replace((sent, generation));
         let has_failed_over = last.is_some_and(|(_, before)| before != generation);
@@ -201,7 +201,7 @@ impl Feeder {
                 placing.tasks.spawn(async move { (name, feeder.place(spec).await) });
             }
             Err(why) => {
-                tracing::error!(target: "handover::store", %name, "a task of the store cannot start, and has failed: {why}");
+                tracing::error!(target: "handover::store", %name, "a task from the store cannot start, and is marked as failed: {why}");
                 self.client.send(
                     Write { name, run, change: ended(End::Failed(why), client::retention(None)) },
                     drop,

@@ -158,12 +158,15 @@ impl Control {
     /// The node's trouble, if its store is away.
     pub(super) fn of_store(&self) -> Option<Why> {
         let client = &self.external.as_ref()?.client;
-        let tasks =
-            if client.is_overdue() { "its tasks pause" } else { "its tasks run on for now" };
+        let tasks = if client.is_overdue() {
+            "its tasks pause"
+        } else {
+            "its running tasks continue for now"
+        };
         Some(Why::urgent(
             "store_away",
-            format!("starts no task of its store, and {tasks}: {}", client.trouble()?),
-            "bring the database back: everything then goes on by itself",
+            format!("starts no tasks from its store, and {tasks}: {}", client.trouble()?),
+            "restore access to the database; the tasks then continue automatically",
         ))
     }
 }

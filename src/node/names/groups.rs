@@ -19,12 +19,16 @@ use crate::rules::ids::Name;
 use crate::rules::names::{Consent, MEMBER};
 
 impl Names {
-    /// Joins a group until the guard is dropped, and says `meta` of it (1 KiB at most when encoded). Nobody is asked;
-    /// who joins twice is there twice. What is sent to the group reaches those that join with [`Names::join_process`]. Each member is a name under `GROUP/~`: lookups, counts and watches of all names
-    /// show it too.
+    /// Joins a group until the returned guard is dropped, and attaches `meta` (at most 1 KiB when
+    /// encoded) to the membership.
+    ///
+    /// No other node is consulted, and joining twice creates two members. Only members that joined
+    /// with [`Names::join_process`] receive the group's messages. Each member is a name under
+    /// `GROUP/~`, so it also appears in lookups, counts and watches of all names.
     ///
     /// # Errors
-    /// See [`RegisterNameError`]: a group's name may be 40 bytes shorter than others.
+    /// See [`RegisterNameError`]. The length limit of a group's name is 40 bytes lower than that of
+    /// other names.
     pub async fn join(
         &self,
         group: impl AsRef<str>,
@@ -33,15 +37,17 @@ impl Names {
         self.hold(self.member(group.as_ref())?, meta, Consent::Local).await
     }
 
-    /// Joins a group with a process that serves what is sent to the group, as [`Names::process`] does for a name.
-    /// Each call makes a process of its own: one that is to serve several groups in one order has its handlers send what they get
-    /// to one channel.
+    /// Joins a group with a process that handles the group's messages, as [`Names::process`] does
+    /// for a name.
+    ///
+    /// Each call creates a separate process. To handle the messages of several groups in a single
+    /// order, let the handlers forward them to one channel.
     ///
     /// # Errors
-    /// As for [`Names::join`].
+    /// The same as for [`Names::join`].
     ///
     /// # Panics
-    /// Outside of a tokio runtime.
+    /// If called outside a tokio runtime.
     pub async fn join_process<M, R, F, A>(
         &self,
         group: impl AsRef<str>,
@@ -57,43 +63,46 @@ impl Names {
         self.serve(self.member(group.as_ref())?, meta, Consent::Local, handler).await
     }
 
-    /// Who is in a group, as far as this node knows; in the order of their names, which [`Names::cast`] and
-    /// [`Names::call`] take.
+    /// Returns the group's members that this node knows, sorted by name. You can pass a member's
+    /// name to [`Names::cast`] and [`Names::call`].
     pub fn members(&self, group: &str) -> Vec<Registered> {
         let mut members = self.directory().book.members(group);
         members.sort_unstable_by(|a, b| a.name.as_str().cmp(b.name.as_str()));
         members.into_iter().map(Registered).collect()
     }
 
-    /// Those of them that are on this node.
+    /// Returns the group's members on this node.
     pub fn local_members(&self, group: &str) -> Vec<Registered> {
         let mut members = self.members(group);
         members.retain(|member| member.session() == self.me());
         members
     }
 
-    /// Who joins and leaves from now on, and why, as [`Names::watch`] tells it.
+    /// Streams future joins and departures of the group's members, with their reasons, as
+    /// [`Names::watch`] does.
     pub fn watch_group(&self, group: &str) -> NameWatch {
         self.watch(format!("{group}{MEMBER}"))
     }
 
-    /// The groups that somebody is in, in order.
+    /// Returns the sorted names of all groups that have a member.
     pub fn groups(&self) -> Vec<String> {
         let mut groups = self.directory().book.groups();
         groups.sort_unstable();
         groups
     }
 
-    /// Sends a message to all members of a group, each as [`Names::cast`] does. Returns to how many: a member elsewhere
-    /// that serves nothing counts as well. Waits for members that are slow, as [`Names::cast`] does.
+    /// Sends a message to every member of a group, and returns the number of recipients.
+    ///
+    /// Each message is sent as by [`Names::cast`], so the call waits for slow members. The count
+    /// includes members on other nodes that handle no messages.
     pub async fn publish<M: Message + Clone>(&self, group: &str, message: M) -> usize {
         let members = self.members(group);
         let casts = members.iter().map(|member| self.cast_to(member, Body::new(message.clone())));
         join_all(casts).await.into_iter().filter(Result::is_ok).count()
     }
 
-    /// Asks all processes of a group at once, and waits for so long at most: each with its answer, or why there is
-    /// none.
+    /// Sends a message to all processes of a group concurrently, and waits for their replies up to
+    /// the given time limit. Returns each member with its reply or error.
     pub async fn multi_call<M: Message + Clone, R: Message>(
         &self,
         patience: Duration,

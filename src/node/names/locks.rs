@@ -14,19 +14,28 @@ use crate::task::yielding::yielding;
 const AGAIN: Duration = Duration::from_millis(5);
 
 impl Names {
-    /// Registers a name as soon as nobody else holds it, and waits for as long as that takes: use a timeout. Who waits
-    /// longest has no better chance than others. Cancel-safe.
+    /// Waits until the name is free, and then registers it. Cancel-safe.
     ///
-    /// A lock is a lease that this node's heartbeat renews, among nodes that hear each other. If its process dies, others
-    /// have it within milliseconds; if it falls silent, after the silence floor (10 s; where only one is left that could
-    /// take it, `alone_after`, 60 s). In the modes `Lonely` and `Quorum`
-    /// ([`NodeBuilder::mode`](crate::NodeBuilder::mode)) a node that is cut off loses its locks ([`Held::lost`]) after
-    /// [`Timing::fence_after`](crate::Timing::fence_after), and waits here until it is heard again. In `Available` nothing
-    /// stops a holder that was merely cut off: each side can have the lock, and where they meet again the later one is
-    /// lost. What must not happen twice needs the token that the guard gives ([`Held::token`]), and a sink that checks it.
+    /// The wait has no limit, so add a timeout. The lock is not fair: the longest waiter has no
+    /// priority.
+    ///
+    /// A lock is a lease that this node's heartbeat renews, and it is exclusive among nodes that
+    /// can reach each other. If the holder's process dies, another node can acquire the lock within
+    /// milliseconds. If the holder becomes silent, other nodes wait for the failure timeout
+    /// (`silence_floor`, 10 s). A sole remaining node waits for `alone_after` (60 s).
+    ///
+    /// In the [modes](crate::NodeBuilder::mode) `Lonely` and `Quorum`, an isolated node loses its
+    /// locks ([`Held::lost`]) after [`Timing::fence_after`](crate::Timing::fence_after). On that
+    /// node, this call waits until the node is reachable again. In `Available`, an isolated node
+    /// keeps its locks, so both sides of a partition can hold the same lock. When the partition
+    /// heals, the later holder loses the lock.
+    ///
+    /// To protect an effect that must not happen twice, send the fencing token ([`Held::token`]) to
+    /// a receiver that checks it.
     ///
     /// # Errors
-    /// The name cannot be one, or is in a group, this node holds as many as it may, or it is not ready, or closed.
+    /// The name is invalid or belongs to a group; this node has reached `max_registrations`; or
+    /// this node is not ready or is closed.
     pub async fn lock(&self, name: impl AsRef<str>) -> Result<Registration, RegisterNameError> {
         let name = Name::new(name)?;
         yielding(pin!(self.wait_for_lock(name))).await
@@ -55,9 +64,11 @@ impl Names {
         }
     }
 
-    /// Locks a name as [`Names::lock`] does, does `work`, and releases the name. Should the lock be lost meanwhile, the work
-    /// is dropped where it awaits something. Give the sink [`Held::token`] with each write, and not a copy of it: it rises
-    /// where this node keeps the lock against another one.
+    /// Acquires a lock as [`Names::lock`] does, runs `work`, and releases the lock.
+    ///
+    /// If the lock is lost, `work` is dropped at its next `await`. Call [`Held::token`] again for
+    /// each write instead of keeping a copy, because the token rises when this node wins a conflict
+    /// over the lock.
     ///
     /// # Errors
     /// See [`LockError`].
@@ -75,15 +86,15 @@ impl Names {
     }
 }
 
-/// Why work was not done under a lock.
+/// The reason why work under a lock did not complete.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum LockError {
-    /// Another node turned out to have had the lock before, or this one was fenced, or has closed. How far the work had come is not
-    /// known.
-    #[error("the lock was lost: see how far the work has come before doing it again")]
+    /// The lock was lost, and the work may be partly done. Another node had acquired the lock
+    /// earlier, or this node fenced itself or closed.
+    #[error("the lock was lost: check how much of the work was done before repeating it")]
     Lost,
-    /// It was not locked, and nothing done.
+    /// The lock was not acquired, and the work did not start.
     #[error(transparent)]
     NotLocked(#[from] RegisterNameError),
 }

@@ -64,61 +64,64 @@ impl Way<'_> {
     }
 }
 
-/// Why a message was not answered, or not sent.
+/// The reason why a message was not sent or received no reply.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum MailError {
-    /// Nobody holds the name, or whoever does serves no messages, or the task does not run. It was not served.
+    /// The name is not registered, its holder handles no messages, or the task is not running. The
+    /// message was not handled.
     #[error(
-        "nobody serves {name}: it is not there yet, has ended, or is paused or held back; a process is reached by `Names::call`, a task by `Handle::call`"
+        "no process or task serves {name}: it has not started, has ended, or is paused or \
+         quarantined; use `Names::call` for a process and `Handle::call` for a task"
     )]
     NotFound {
-        /// The name.
+        /// The recipient's name.
         name: String,
     },
-    /// The node that holds the name cannot be reached, or the link to it broke: whether the message was served is not
-    /// known.
+    /// The node that holds the name is unreachable, or the connection to it broke. The message may
+    /// or may not have been handled.
     #[error(
-        "{name} is held by {by}, which cannot be reached: try again once it is back or given up"
+        "{name} is held by {by}, which cannot be reached: try again after that node returns or \
+         is declared dead"
     )]
     Unreachable {
-        /// The name.
+        /// The recipient's name.
         name: Name,
-        /// That node.
+        /// The unreachable node.
         by: NodeId,
     },
-    /// Another node holds it meanwhile. It was not served.
-    #[error("{name} has moved to {to}: send it again")]
+    /// The name has moved to another node. The message was not handled.
+    #[error("{name} has moved to {to}: send the message again")]
     Moved {
-        /// The name.
+        /// The recipient's name.
         name: Name,
-        /// That node.
+        /// The node that now holds the name.
         to: NodeId,
     },
-    /// No answer came in time: whether the message was served is not known.
-    #[error("{name} has not answered in time: it may do so still")]
+    /// No reply arrived in time. The message may or may not have been handled.
+    #[error("{name} has not answered in time, and may still handle the message")]
     TimedOut {
-        /// The name.
+        /// The recipient's name.
         name: Name,
     },
-    /// As many messages wait for the process, or to be sent to its node, as there is room for. It was not served.
-    #[error("too many messages wait for {name}: send less, or later")]
+    /// The process's mailbox, or the send queue to its node, is full. The message was not handled.
+    #[error("too many messages are waiting for {name}: send fewer, or try again later")]
     Full {
-        /// The name.
+        /// The recipient's name.
         name: Name,
     },
-    /// The process has ended, or dropped the message; whether it had served it is not known.
+    /// The process ended or dropped the message. The message may or may not have been handled.
     #[error("{name} has ended without an answer")]
     Ended {
-        /// The name.
+        /// The recipient's name.
         name: Name,
     },
-    /// Message or answer is of another type than the other side takes, or too long (62 KiB).
-    #[error("{name} and its caller do not understand each other: {why}")]
+    /// The message or the reply has a type that its receiver does not expect, or exceeds 62 KiB.
+    #[error("a message to or from {name} was rejected: {why}")]
     Refused {
-        /// The name.
+        /// The recipient's name.
         name: Name,
-        /// What is wrong with it.
+        /// The reason why the message or reply was rejected.
         why: String,
     },
 }

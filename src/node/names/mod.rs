@@ -33,12 +33,12 @@ use crate::task::yielding::yielding;
 /// Names that are asked for in one go: the control loop has other things to do in between.
 const AT_ONCE: usize = 4096;
 
-/// The names that nodes hold: who can be found under which. For work that has to go on when its node stops,
-/// start a task instead.
+/// A registry that maps names to the nodes that hold them. A registered name ends with its node.
+/// For work that must continue when its node stops, start a task instead.
 ///
-/// Reads are answered from memory, never wait, and see at once what this node has registered; what others
-/// register is seen when it has arrived: within a millisecond on a quiet network, or some where one change follows
-/// another. Cheap to clone.
+/// Reads come from memory and never wait. They see this node's registrations at once. On a quiet
+/// network, another node's registration arrives within a millisecond, or within a few milliseconds
+/// during a burst of changes. Cloning is cheap.
 ///
 /// ```no_run
 /// # async fn example(node: handover::Node) -> handover::Result<()> {
@@ -72,12 +72,14 @@ impl Names {
         Self { node, scope: Scope::All, directory, office }
     }
 
-    /// A registry of its own for those nodes that join it: they alone know its names, keep them and are asked about
-    /// them, and the same name can be held in others. This node is in it from then on. Scopes are not nested: it is the same
-    /// one from whichever it is asked for.
+    /// Joins a scope, which is a separate registry shared only by the nodes that join it.
+    ///
+    /// Only those nodes store the scope's names and are consulted about them. The same name can be
+    /// held independently in different scopes. Scopes are not nested: a scope's name identifies the
+    /// same scope from any `Names`.
     ///
     /// # Errors
-    /// It cannot be a name, or the node was closed.
+    /// The scope's name is invalid, or the node is closed.
     pub async fn scope(&self, name: impl AsRef<str>) -> Result<Self, RegisterNameError> {
         let scope = Scope::Joined(Name::new(name)?);
         let join = |reply| Command::Names(scope.clone(), Wish::Join { reply });
@@ -85,21 +87,23 @@ impl Names {
         Ok(Self { node: self.node.clone(), scope, directory, office })
     }
 
-    /// Leaves a scope: this node releases what it holds there, knows its names no longer and is not asked about them. All
-    /// handles of it end. The registry of all nodes is left with [`Node::leave`].
+    /// Leaves this scope, which ends all of this node's handles to it.
+    ///
+    /// This node releases its names in the scope, forgets the scope's other names, and is no longer
+    /// consulted about them. To leave the cluster-wide registry, use [`Node::leave`].
     ///
     /// # Errors
-    /// The node was closed.
+    /// The node is closed.
     pub async fn quit(self) -> Result<(), NodeClosed> {
         let of = self.directory.clone();
         self.node.request(|reply| self.wish(Wish::Quit { of, reply })).await
     }
 
-    /// The nodes that take part, this one among them, in order. Who has just joined a scope takes all others for
-    /// members until they have said that they are none.
+    /// Returns the sorted ids of the nodes in this registry, including this node. A node that has
+    /// just joined a scope lists each peer until the peer reports that it is not a member.
     ///
     /// # Errors
-    /// The node was closed.
+    /// The node is closed.
     pub async fn nodes(&self) -> Result<Vec<NodeId>, NodeClosed> {
         self.node.request(|reply| self.wish(Wish::Nodes { reply })).await
     }
@@ -125,11 +129,14 @@ impl Names {
         self.node.session()
     }
 
-    /// Holds a name as long as the guard lives, and says `meta` of it (1 KiB at most when encoded). All nodes that
-    /// are there are asked first, which takes a round trip, or some gossip intervals if one does not answer.
+    /// Registers a name until the returned guard is dropped, and attaches `meta` (at most 1 KiB
+    /// when encoded) to the name.
+    ///
+    /// All live nodes are consulted first. That takes one round trip, or a few gossip intervals if
+    /// a node does not respond.
     ///
     /// # Errors
-    /// See [`RegisterNameError`]; nothing is held then. The same if the future is dropped.
+    /// See [`RegisterNameError`]. After an error, or if you drop the future, the name is not held.
     pub async fn register<M: Serialize>(
         &self,
         name: impl AsRef<str>,
@@ -138,11 +145,13 @@ impl Names {
         self.register_as(name, meta, Consent::Arbitrated).await
     }
 
-    /// As [`Names::register`]; with [`Consent::Local`] nobody is asked. If another node holds the name as well, both
-    /// know of it once they hear each other, and the one that was later, by their wall clocks, loses it.
+    /// Like [`Names::register`], but with [`Consent::Local`] no other node is consulted.
+    ///
+    /// If two nodes register the same name, they detect the conflict once they can reach each
+    /// other. The node that registered later, according to their wall clocks, loses the name.
     ///
     /// # Errors
-    /// As for [`Names::register`].
+    /// The same as for [`Names::register`].
     pub async fn register_as<M: Serialize>(
         &self,
         name: impl AsRef<str>,
@@ -167,12 +176,15 @@ impl Names {
         }
     }
 
-    /// Registers many names at once, which is much faster than one after another: the guards of those that are held,
-    /// and why the others are not. Of a name that is given twice the first counts, and the second is refused.
+    /// Registers many names at once, which is much faster than registering them one by one.
+    ///
+    /// Returns the guards of the registered names, and the errors of the other names. If a name
+    /// appears twice, its second occurrence is refused.
     ///
     /// # Errors
-    /// A name or its metadata is refused before anything is asked for; this node is not ready, or closed. What was
-    /// held by then is released.
+    /// A name or its metadata is invalid, which is checked before any node is consulted. The call
+    /// also fails if this node is not ready or is closed. Any names that the call had already
+    /// registered are released.
     pub async fn register_all<N: AsRef<str>, M: Serialize>(
         &self,
         names: impl IntoIterator<Item = (N, M)>,
@@ -228,88 +240,106 @@ impl Names {
         Ok((held, refusals))
     }
 
-    /// Returns when this node takes part and knows all names that the others hold: from then on a name that is not found
-    /// is free, as far as links lead. Who cannot be spoken to is waited for some gossip intervals. Cancel-safe.
+    /// Waits until this node has joined and has received the names that its peers hold.
+    /// Cancel-safe.
+    ///
+    /// Afterwards, a name that a lookup does not find is free among the connected nodes. The call
+    /// waits a few gossip intervals for a peer that it cannot connect to.
     ///
     /// # Errors
-    /// As for [`Node::wait_ready`](crate::Node::wait_ready).
+    /// The same as for [`Node::wait_ready`](crate::Node::wait_ready).
     pub async fn ready(&self) -> Result<(), NodeClosed> {
         self.node.wait_ready().await?;
         self.node.request(|reply| self.wish(Wish::Know { reply })).await
     }
 
-    /// Who holds a name, and what it says of it; none if that is nobody, or not known here: see [`Names::ready`].
-    /// Allocates nothing.
+    /// Returns a name's holder and metadata, without allocating. Returns `None` if the name is free
+    /// or this node does not know it yet; see [`Names::ready`].
     pub fn lookup(&self, name: &str) -> Option<Registered> {
         self.directory().book.get(name).map(Registered)
     }
 
-    /// The node that holds a name.
+    /// Returns the node that holds a name.
     pub fn whereis(&self, name: &str) -> Option<NodeId> {
         self.lookup(name).map(|registered| registered.node().clone())
     }
 
-    /// Everything under a prefix, in the order of names. Looks at every name there is: a million take some tenths of a
-    /// second.
+    /// Returns all registrations whose names start with `prefix`, sorted by name. The call scans
+    /// every name, which takes a few tenths of a second for a million names.
     pub fn list(&self, prefix: &str) -> Vec<Registered> {
         self.directory().list(prefix)
     }
 
-    /// The names under a prefix, in order. Takes as long as [`Names::list`].
+    /// Returns the sorted names that start with `prefix`. Takes as long as [`Names::list`].
     pub fn keys(&self, prefix: &str) -> Vec<Name> {
         self.list(prefix).iter().map(|held| held.name().clone()).collect()
     }
 
-    /// What `choose` wants of all that is held, in no order.
+    /// Returns the registrations for which `choose` returns true, in no particular order.
     pub fn select(&self, choose: impl FnMut(&Registered) -> bool) -> Vec<Registered> {
         // User code runs only once nothing is locked.
         let all = self.directory().book.collect(|_| true);
         all.into_iter().map(Registered).filter(choose).collect()
     }
 
-    /// How many names are held, members of groups included ([`Names::join`]).
+    /// Returns the number of registered names, including members of groups ([`Names::join`]).
     pub fn count(&self) -> usize {
         self.directory().book.len()
     }
 
-    /// What happens from now on to names under a prefix: every change of a name once, in order. Of changes on another
-    /// node that follow each other at once, or while no link to it stands, only the last may be told, and nothing of a name
-    /// that was held no longer than that. Bounded: a reader
-    /// that leaves more unread than [`NodeBuilder::event_backlog`](crate::NodeBuilder::event_backlog) gets
-    /// [`NameEvent::Lagged`](crate::NameEvent::Lagged) with everything as it stands. Ends when the node closes. Each change
-    /// is compared with the prefix of every watch: share one where there would be thousands.
+    /// Streams future changes of the names that start with `prefix`. The stream ends when the node
+    /// closes.
     ///
-    /// To know everything at any time, begin to watch and then [`list`](Self::list): some changes are told that the list
-    /// has already.
+    /// Each change of a name is reported once, in order. Changes on another node can be coalesced
+    /// if they happen in quick succession or while that node is disconnected. The stream then
+    /// reports only the last change, and may omit a name that was held only briefly.
+    ///
+    /// A reader that falls behind by more than
+    /// [`NodeBuilder::event_backlog`](crate::NodeBuilder::event_backlog) events receives
+    /// [`NameEvent::Lagged`](crate::NameEvent::Lagged) with a snapshot of the current names. Every
+    /// change is compared with the prefix of every watch, so share one watch rather than creating
+    /// thousands.
+    ///
+    /// To maintain a complete view, start the watch and then call [`list`](Self::list). The stream
+    /// may then report changes that the list already includes.
     pub fn watch(&self, prefix: impl Into<String>) -> NameWatch {
         NameWatch::new(self.directory().clone(), prefix.into())
     }
 
-    /// Returns when so many other nodes know everything that this node holds by now. Waits for as long as there are
-    /// fewer: use a timeout. Cancel-safe.
+    /// Waits until `peers` other nodes know all the names that this node currently holds. The wait
+    /// has no limit if the cluster has too few nodes, so add a timeout. Cancel-safe.
     ///
     /// # Errors
-    /// The node was closed.
+    /// The node is closed.
     pub async fn visible_to(&self, peers: usize) -> Result<(), NodeClosed> {
         yielding(pin!(self.node.request(|reply| self.wish(Wish::Reach { peers, reply })))).await
     }
 
-    /// How old at most is what is known of a name, but for the time that messages take: zero while there is a link to
-    /// whoever holds it, over which all has arrived that it holds. A link that falls silent is taken for cut after half of
-    /// [`Timing::silence_floor`](crate::Timing::silence_floor) (5 s by default); from then on that time counts too.
+    /// Returns an upper bound on how stale this node's record of a name is, excluding network
+    /// delay.
+    ///
+    /// The age is zero while this node is connected to the holder and has received all of the
+    /// holder's names. A silent connection counts as broken after half of
+    /// [`Timing::silence_floor`](crate::Timing::silence_floor) (5 s by default). From then on, the
+    /// age includes that silent period.
     pub fn age(&self, of: &Registered) -> Duration {
         let behind = of.0.holder.behind_since();
         let age = |since| self.node.0.clock.boot().since(since) + self.node.0.dead_after;
         behind.map_or(Duration::ZERO, age)
     }
 
-    /// Has `keeps` say whose a name is that this node and another one turn out to hold, in place of the order in which
-    /// they registered it. It is given both, this node's first, and says whether this node keeps it. It is asked on one
-    /// of the two nodes, so all should have the same. It runs on the node's own thread: it must not wait. If it panics, or
-    /// no link comes to stand between the two, the order decides. One of the two always remains.
+    /// Sets a function that decides which node keeps a name that two nodes have registered. By
+    /// default, the earlier registration wins.
+    ///
+    /// `keeps` receives this node's registration and then the other node's, and returns whether
+    /// this node keeps the name. Only one of the two nodes calls its function, so set the same
+    /// function on all nodes. The function runs on the node's own thread and must not block.
+    ///
+    /// If the function panics, or the two nodes cannot connect, the earlier registration wins. In
+    /// every case, one of the two registrations remains.
     ///
     /// # Errors
-    /// The node was closed.
+    /// The node is closed.
     pub async fn resolve_conflicts(
         &self,
         keeps: impl Fn(&Registered, &Registered) -> bool + Send + Sync + 'static,
@@ -318,7 +348,11 @@ impl Names {
             let (mine, its) = (Registered(mine.clone()), Registered(its.clone()));
             let said = catch_unwind(AssertUnwindSafe(|| keeps(&mine, &its)));
             said.unwrap_or_else(|_| {
-                tracing::error!(target: "handover::node", name = %mine.name(), "the resolver of names has panicked: whoever was first keeps it");
+                tracing::error!(
+                    target: "handover::node", name = %mine.name(),
+                    "the function given to `resolve_conflicts` panicked, so the earlier \
+                     registration keeps the name"
+                );
                 true
             })
         };
@@ -338,8 +372,9 @@ fn encode<M: Serialize>(meta: &M) -> Result<Meta, RegisterNameError> {
     encoded.map(|bytes| Meta::copied(&bytes)).map_err(refused)
 }
 
-/// A name that this node holds for as long as somebody keeps its [`Registration`], or its
-/// [`Process`](crate::Process) goes on. Cheap to clone; it keeps nothing itself.
+/// A reference to a name that this node holds. The name stays registered while its [`Registration`]
+/// exists or its [`Process`](crate::Process) runs. A `Held` is cheap to clone, and does not keep
+/// the name registered.
 #[derive(Clone)]
 pub struct Held {
     names: Arc<Names>,
@@ -348,26 +383,33 @@ pub struct Held {
 }
 
 impl Held {
-    /// The name.
+    /// Returns the name.
     pub const fn name(&self) -> &Name {
         &self.name
     }
 
-    /// The registration; none once it is lost or released, or the node has closed. While others hold the name as well
-    /// and it is not settled whose it is, lookups may answer with another one.
+    /// Returns this node's registration, or `None` once the name is lost or released or the node is
+    /// closed. During an unresolved conflict over the name, lookups may return another node's
+    /// registration.
     pub fn get(&self) -> Option<Registered> {
         let own = self.names.directory().book.own(self.name.as_str(), self.names.me());
         own.filter(|own| own.born == self.born).map(Registered)
     }
 
-    /// The fencing token of now, for a sink that takes what [`Fence::accepted_over`] accepts: two sides of a cut can have
-    /// the same epoch. It can rise, where two held the name and this one goes on. None as for [`Held::get`].
+    /// Returns the current fencing token, or `None` in the same cases as [`Held::get`].
+    ///
+    /// The receiver must check tokens as [`Fence::accepted_over`] does, because the two sides of a
+    /// partition can have the same epoch. The token can rise when this node wins a conflict over
+    /// the name.
     pub fn token(&self) -> Option<Fence> {
         self.get().map(|held| Fence::of(held.epoch(), held.session()))
     }
 
-    /// Completes when the name is held here no longer, and says who holds it by then: another node, which had it before;
-    /// none if it was released, as a lock is when this node is fenced, or this node has closed. Cancel-safe.
+    /// Waits until this node no longer holds the name. Cancel-safe.
+    ///
+    /// Returns the other node's registration if this node lost a conflict over the name. Returns
+    /// `None` if the name was released or the node closed. A node that fences itself releases its
+    /// locks.
     pub async fn lost(&self) -> Option<Registered> {
         let lost = || self.get().is_none().then_some(());
         // Closed, it holds nothing either.
@@ -375,10 +417,11 @@ impl Held {
         self.names.lookup(self.name.as_str()).filter(|now| now.session() != self.names.me())
     }
 
-    /// Says something else of it; whoever looks it up here afterwards sees that. Nothing happens if it is lost.
+    /// Replaces the name's metadata. Later lookups on this node see the new value. Has no effect if
+    /// the name is lost.
     ///
     /// # Errors
-    /// The metadata is refused, or the node was closed.
+    /// The metadata cannot be encoded or is too large, or the node is closed.
     pub async fn update<M: Serialize>(&self, meta: &M) -> Result<(), RegisterNameError> {
         let meta = encode(meta)?;
         let (name, born) = (self.name.clone(), self.born);
@@ -399,7 +442,8 @@ impl fmt::Debug for Held {
     }
 }
 
-/// Holds a name until this is dropped, or another node turns out to have held it before ([`Held::lost`]).
+/// A guard that holds a name until the guard is dropped, or until this node loses a conflict over
+/// the name ([`Held::lost`]).
 #[derive(Debug)]
 #[must_use = "the name is released when this is dropped"]
 pub struct Registration {
@@ -415,14 +459,16 @@ impl Registration {
         self.is_lock
     }
 
-    /// Releases it, and returns when it is free on this node. Dropping the guard does the same without waiting.
+    /// Releases the name, and waits until it is free on this node. Dropping the guard releases the
+    /// name without waiting.
     pub async fn release(self) {
         let held = self.held.clone();
         drop(self);
         held.lost().await;
     }
 
-    /// Holds it for as long as the node lives, or until the name is lost to another node ([`Held::lost`]).
+    /// Gives up the guard but keeps the name, until the node ends or loses the name to another node
+    /// ([`Held::lost`]).
     pub fn forget(mut self) {
         self.keep = true;
     }
@@ -449,52 +495,59 @@ impl Drop for Registration {
     }
 }
 
-/// Why a name is not held.
+/// The reason why a name was not registered.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RegisterNameError {
-    /// It cannot be a name.
+    /// The name is invalid.
     #[error(transparent)]
     InvalidName(#[from] InvalidName),
-    /// It has `/~` in it, which stands between a group and its members.
-    #[error("{name} would be in a group: leave out `/~`, or use `join`")]
+    /// The name contains `/~`, which is reserved to separate a group from its members.
+    #[error(
+        "{name} contains `/~`, which is reserved for members of groups: remove `/~`, or use \
+         `join`"
+    )]
     Member {
-        /// The name.
+        /// The requested name.
         name: Name,
     },
-    /// What is to be said of it cannot be encoded, or is too long.
+    /// The metadata cannot be encoded, or is too large.
     #[error("the metadata is refused: {0}")]
     Meta(String),
-    /// Somebody holds it.
-    #[error("{name} is held by {by}: `lock` waits until it is released, `lookup` finds who has it")]
+    /// The name is already registered.
+    #[error(
+        "{name} is held by {by}: wait for the name with `lock`, or find its holder with `lookup`"
+    )]
     Taken {
-        /// The name.
+        /// The requested name.
         name: Name,
-        /// The node that holds it, or asked for it first.
+        /// The node that holds the name, or requested it first.
         by: NodeId,
     },
-    /// Whoever held it when it was last heard cannot be reached: it may hold it still.
+    /// The name's last known holder is unreachable, and may still hold the name.
     #[error(
-        "{name} was held by {by}, which cannot be reached now: try again once it is back or given up"
+        "{name} was held by {by}, which cannot be reached now: try again after that node returns \
+         or is declared dead"
     )]
     Unreachable {
-        /// The name.
+        /// The requested name.
         name: Name,
-        /// That node.
+        /// The unreachable node.
         by: NodeId,
     },
-    /// This node holds as many names as it may.
+    /// This node has reached `max_registrations`.
     #[error(
-        "{name} is one name too many: release some, or raise `max_registrations` on every node"
+        "{name} would exceed this node's limit of names: release some names, or raise \
+         `max_registrations` on every node"
     )]
     TooMany {
-        /// The name.
+        /// The requested name.
         name: Name,
     },
-    /// This node does not know yet what the others hold.
+    /// This node does not yet know which names its peers hold.
     #[error("this node is still joining: await `wait_ready` first")]
     NotReady,
-    /// The node was closed.
+    /// The node is closed.
     #[error(transparent)]
     Closed(#[from] NodeClosed),
 }

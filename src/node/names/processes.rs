@@ -17,8 +17,11 @@ use crate::registry::Registered;
 use crate::rules::ids::{Name, SessionId};
 use crate::rules::names::Consent;
 
-/// A process that serves a name until this is dropped, its handler panics, or the name is lost to another node
-/// ([`Held::lost`]). Either abandons the message that is being served; the name is free a moment later.
+/// A guard for a process, which handles the messages sent to a name.
+///
+/// The process ends when this guard is dropped, its handler panics, or the name is lost to another
+/// node ([`Held::lost`]). A message that is being handled is then abandoned, and the name becomes
+/// free shortly afterwards.
 #[derive(Debug)]
 #[must_use = "the process ends when this is dropped"]
 pub struct Process {
@@ -27,21 +30,23 @@ pub struct Process {
 }
 
 impl Process {
-    /// Whether it has ended: its handler has panicked, or its name is lost.
+    /// Returns whether the process has ended because its handler panicked or its name was lost.
     pub fn has_ended(&self) -> bool {
         self.task.is_finished()
     }
 
-    /// Ends it, and returns when its name is free on this node.
+    /// Ends the process, and waits until its name is free on this node.
     pub async fn stop(self) {
         let held = self.held.clone();
         drop(self);
         held.lost().await;
     }
 
-    /// Lets it serve for as long as the runtime goes on, which keeps the node alive as a [`Node`](crate::Node) does, or until
-    /// the name is lost to another node. Whoever has to know of that keeps the process, or clones what it holds, and awaits
-    /// [`Held::lost`].
+    /// Detaches the process, so that it runs until the runtime shuts down or the name is lost to
+    /// another node.
+    ///
+    /// A detached process keeps the node alive, as a [`Node`](crate::Node) does. To detect the loss
+    /// of the name, clone the process's [`Held`] first and await [`Held::lost`].
     pub fn forget(self) {
         drop(self.task.detach());
     }
@@ -76,15 +81,18 @@ impl Drop for Installed {
 }
 
 impl Names {
-    /// Registers a name as [`Names::register`] does and serves it on the present runtime: `handler` gets the messages
-    /// that are sent to the name from any node, one after the other, and what it returns answers a [`Names::call`].
-    /// 1,024 messages wait at most, and 256 of each other node that sent them with [`Names::cast`].
+    /// Registers a name as [`Names::register`] does, and handles its messages on the current
+    /// runtime.
+    ///
+    /// `handler` receives the messages from all nodes, one at a time. Its return value is the reply
+    /// to a [`Names::call`]. The mailbox holds at most 1,024 messages, plus 256 from each other
+    /// node that sends with [`Names::cast`].
     ///
     /// # Errors
-    /// As for [`Names::register`].
+    /// The same as for [`Names::register`].
     ///
     /// # Panics
-    /// Outside of a tokio runtime.
+    /// If called outside a tokio runtime.
     pub async fn process<M, R, F, A>(
         &self,
         name: impl AsRef<str>,
@@ -100,14 +108,15 @@ impl Names {
         self.process_as(name, meta, Consent::Arbitrated, handler).await
     }
 
-    /// As [`Names::process`]; with [`Consent::Local`] nobody is asked, as in [`Names::register_as`]. If another node serves
-    /// the name as well, one of the two processes ends once they hear each other.
+    /// Like [`Names::process`], but with [`Consent::Local`] no other node is consulted, as in
+    /// [`Names::register_as`]. If two nodes serve the same name, one of the two processes ends once
+    /// the nodes can reach each other.
     ///
     /// # Errors
-    /// As for [`Names::register`].
+    /// The same as for [`Names::register`].
     ///
     /// # Panics
-    /// Outside of a tokio runtime.
+    /// If called outside a tokio runtime.
     pub async fn process_as<M, R, F, A>(
         &self,
         name: impl AsRef<str>,
@@ -149,24 +158,32 @@ impl Names {
         Ok(Process { held, task: AbortOnDropHandle::new(task) })
     }
 
-    /// Sends a message to whatever serves a name. It arrives once or not at all, and after those that the same sender sent
-    /// before, as long as the name does not move and a link leads to its node: who needs to know that it has
-    /// arrived uses [`Names::call`]. Waits, for 5 s at most, while as many messages wait for that process as it has room for: a
-    /// slow one loses none, unless those from other nodes that wait for all processes of its node take more than 256 MiB, or
-    /// they go by way of a third node that has more for it than the network takes. Encoded it may take 62 KiB, which is looked
-    /// at only where the process is on another node. Cancel-safe.
+    /// Sends a message to the process with this name, without waiting for a reply. Cancel-safe.
+    ///
+    /// The message is delivered at most once; use [`Names::call`] if you need confirmation.
+    /// Messages from one sender arrive in order, as long as the name does not move and its node
+    /// stays connected. A message to another node may take at most 62 KiB when encoded. The size of
+    /// a local message is not checked.
+    ///
+    /// If the process's mailbox is full, the call waits for up to 5 s. A slow process therefore
+    /// loses messages in only two cases:
+    ///
+    /// - The messages from other nodes that wait for all processes on its node exceed 256 MiB.
+    /// - The messages are relayed by a third node that cannot forward them fast enough.
     ///
     /// # Errors
-    /// See [`MailError`]; it was not sent.
+    /// See [`MailError`]. After an error, the message was not sent.
     pub async fn cast<M: Message>(&self, name: &str, message: M) -> Result<(), MailError> {
         self.cast_to(&self.find(name)?, Body::new(message)).await
     }
 
-    /// Sends a message and waits for the answer, for 5 s at most. Where both are on this node nothing is encoded;
-    /// elsewhere a message, or an answer, of more than 62 KiB is refused.
+    /// Sends a message to the process with this name, and waits up to 5 s for the reply.
+    ///
+    /// If the process is on this node, nothing is encoded. Between nodes, a message or reply larger
+    /// than 62 KiB is refused.
     ///
     /// # Errors
-    /// See [`MailError`]: what each says of whether the message was served.
+    /// Each variant of [`MailError`] says whether the message was handled.
     pub async fn call<M: Message, R: Message>(
         &self,
         name: &str,
@@ -175,10 +192,10 @@ impl Names {
         self.call_within(PATIENCE, name, message).await
     }
 
-    /// As [`Names::call`], with a limit of one's own.
+    /// Like [`Names::call`], but with a time limit that you choose.
     ///
     /// # Errors
-    /// As for [`Names::call`].
+    /// The same as for [`Names::call`].
     pub async fn call_within<M: Message, R: Message>(
         &self,
         patience: Duration,

@@ -386,7 +386,11 @@ impl Control {
                     Action::LeftOut { of, names } => {
                         metrics::registrations_left_out(names);
                         if let Some(unsaid) = self.names.left_out.speak(now) {
-                            tracing::warn!(target: "handover::node", peer = %of, names, unsaid, "it holds more names than this node keeps of any: set `max_registrations` alike on all nodes");
+                            tracing::warn!(
+                                target: "handover::node", peer = %of, names, unsaid,
+                                "a peer holds more names than this node's limit, and the excess \
+                                 is ignored: set the same `max_registrations` on all nodes"
+                            );
                         }
                     }
                 }
@@ -394,7 +398,11 @@ impl Control {
             if let Some(first) = lost.first() {
                 metrics::registrations_lost(lost.len());
                 if let Some(unsaid) = self.names.lost.speak(now) {
-                    tracing::warn!(target: "handover::node", name = %first.name, names = lost.len(), unsaid, "another node holds it too and keeps it: what this node served under the name has ended");
+                    tracing::warn!(
+                        target: "handover::node", name = %first.name, names = lost.len(), unsaid,
+                        "this node lost a name to another node that also registered it; any \
+                         process that served the name here has ended"
+                    );
                 }
             }
             scope.directory.tell(changes);

@@ -42,11 +42,12 @@ impl Control {
             let tried = unanswered.tried;
             let remedy = match self.discovery.named.are_of_another_family(self.address) {
                 true => {
-                    "this node listens on an IPv4 address, and the seeds have IPv6 addresses alone: listen on `[::]:PORT`"
+                    "this node listens on an IPv4 address, but the seeds have only IPv6 \
+                     addresses: listen on `[::]:PORT`"
                 }
                 false => "check their addresses, the key and the cluster's name",
             };
-            tracing::warn!(target: "handover::gossip", tried, "no seed answers: {remedy}; trying on");
+            tracing::warn!(target: "handover::gossip", tried, "no seed answers: {remedy}; the node keeps trying");
             self.announce(NodeEvent::SeedsUnreachable { tried });
         }
     }

@@ -68,7 +68,11 @@ impl Keep {
         if let Some(directory) = self.directory.as_ref().filter(|_| in_order)
             && let Err(error) = directory.has_ended()
         {
-            tracing::warn!(target: "handover::node", %error, "the next process will take this one for one that was killed");
+            tracing::warn!(
+                target: "handover::node", %error,
+                "the orderly shutdown could not be recorded, so the next process will assume \
+                 that this process was killed"
+            );
         }
     }
 
@@ -86,7 +90,7 @@ impl Keep {
         };
         let showing = self.executor.blocking(move || {
             if let Err(error) = directory.is_alive(wall_ms) {
-                tracing::debug!(target: "handover::node", %error, "no sign of life was left");
+                tracing::debug!(target: "handover::node", %error, "the time of the last activity could not be written to the data directory");
             }
         });
         self.sign = (Some(showing), now + SIGN_OF_LIFE);
@@ -121,7 +125,7 @@ impl Keep {
         let saving = self.executor.blocking(move || {
             let saved = directory.save_members(members);
             if let Err(error) = &saved {
-                tracing::warn!(target: "handover::node", %error, "the list of members was not saved, and will be tried again");
+                tracing::warn!(target: "handover::node", %error, "the list of members could not be saved; the node will try again");
             }
             saved.is_ok()
         });
@@ -160,7 +164,7 @@ impl Disk {
             Box::pin(async move {
                 let saved = executor.blocking(move || directory.save_generation(generation)).await;
                 if let Ok(Err(error)) = saved {
-                    tracing::error!(target: "handover::gossip", %error, "the generation of gossip was not saved");
+                    tracing::error!(target: "handover::gossip", %error, "the gossip generation number could not be saved");
                 }
             })
         })
@@ -204,9 +208,11 @@ fn open_directory(
     if inheritance.killed {
         tracing::warn!(
             target: "handover::node",
-            "the last process of this node ended without being told to stop, or before its drain was over: if it did not \
-             crash, see that SIGTERM reaches it (a shell as the entry point swallows the signal), and that it has the grace \
-             period that it needs, 60 s by default (`terminationGracePeriodSeconds`, `TimeoutStopSec`, `stop_grace_period`)"
+            "the previous process of this node ended without a stop signal, or before its drain \
+             finished. If it did not crash, check that SIGTERM reaches the process (a shell as \
+             the entry point swallows the signal), and that its grace period is long enough, \
+             60 s for the default settings (`terminationGracePeriodSeconds`, `TimeoutStopSec`, \
+             `stop_grace_period`)"
         );
     }
     let file = directory.checkpoints();
@@ -218,8 +224,9 @@ fn open_directory(
         _ => DurableStore::set_aside(
             &file,
             format!(
-                "the last {died} processes died while they opened it (if something killed them, a probe or a memory \
-                 limit, the file may be sound: stop the node and rename the file back)"
+                "the last {died} processes died while opening the file (if a probe or a memory \
+                 limit killed them, the file may be intact: stop the node and rename the file \
+                 back)"
             ),
         ),
     })?;

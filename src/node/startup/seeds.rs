@@ -13,27 +13,34 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::net::Network;
 use crate::node::api::error::StartError;
 
-/// Where a node finds its first peers. One that answers is enough; later ones are learned by gossip.
+/// The addresses at which a node finds its first peers. One responding seed is enough, because the
+/// node learns of the other peers by gossip.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Seeds {
-    /// None: this node is found by others, or is alone. It is up after `solo_after`.
+    /// No seeds. Other nodes find this node, or it runs alone. The node is up after `solo_after`.
     #[default]
     None,
-    /// Fixed addresses (`IP:PORT`). The node's own may be among them and is ignored.
+    /// Fixed addresses (`IP:PORT`). The list may include the node's own address, which is ignored.
     Addresses(Vec<SocketAddr>),
-    /// A name and port (`shop-headless:7946`) that DNS resolves to all nodes, or several, with commas or blanks between
-    /// them (`shop-0.shop:7946, shop-1.shop:7946`); addresses may be among them. It is resolved at the
-    /// start, a second later, and at pauses that double up to [`Seeds::RESOLVE_EVERY`]; the node's own
-    /// address is ignored. A name that stands for nothing so far, or for this node alone, is what the
-    /// first node of a cluster finds: it starts, and is up after `alone_after` (default 60 s) unless
-    /// another node answers before that. A Kubernetes service names pods that are not ready only if
-    /// it sets `publishNotReadyAddresses`: set it, or pods that start together are alone first.
+    /// A DNS name with a port, such as `shop-headless:7946`, that resolves to all nodes.
+    ///
+    /// You can also list several names or addresses, separated by commas or spaces:
+    /// `shop-0.shop:7946, shop-1.shop:7946`. Names are resolved at startup, again after 1 s, and
+    /// then at intervals that double up to [`Seeds::RESOLVE_EVERY`]. The node's own address is
+    /// ignored.
+    ///
+    /// For the first node of a cluster, the name resolves to nothing or only to that node. The node
+    /// still starts, and is up after `alone_after` (60 s by default) unless another node responds
+    /// sooner.
+    ///
+    /// In Kubernetes, set `publishNotReadyAddresses` on the service. Otherwise the name omits pods
+    /// that are not ready, and pods that start together each begin alone.
     Dns(String),
 }
 
 impl Seeds {
-    /// The longest pause before a name is resolved again.
+    /// The longest interval between two DNS lookups of a seed.
     pub const RESOLVE_EVERY: Duration = Duration::from_secs(30);
     /// The first pause.
     const RESOLVE_FIRST: Duration = Duration::from_secs(1);
@@ -79,7 +86,7 @@ impl Seeds {
             why: why.to_owned(),
         };
         if names(text).next().is_none() {
-            return Err(refused(text, "it names nothing"));
+            return Err(refused(text, "it contains no name or address"));
         }
         for name in names(text) {
             check_name(name).map_err(|why| refused(name, why))?;
@@ -175,11 +182,11 @@ async fn resolve(name: &str, network: &dyn Network) -> Vec<SocketAddr> {
     let found = network.resolve(name).await;
     match &found {
         Ok(found) if found.is_empty() => {
-            tracing::warn!(target: "handover::gossip", name, "a seed's name stands for no address so far; trying on");
+            tracing::warn!(target: "handover::gossip", name, "a seed's name resolves to no address yet; the node keeps trying");
         }
         Ok(_) => {}
         Err(error) => {
-            tracing::warn!(target: "handover::gossip", name, %error, "a seed's name cannot be resolved so far; trying on");
+            tracing::warn!(target: "handover::gossip", name, %error, "a seed's name cannot be resolved yet; the node keeps trying");
         }
     }
     found.unwrap_or_default()
@@ -192,21 +199,22 @@ fn check_name(name: &str) -> Result<(), &'static str> {
         return Err("its host is empty or longer than 255 bytes");
     }
     if host.contains(char::is_control) {
-        return Err("its host has control characters in it");
+        return Err("its host contains control characters");
     }
     let address = host.trim_matches(['[', ']']);
     // An IPv6 address may name its interface.
     let address = address.split_once('%').map_or(address, |(address, _)| address).parse::<IpAddr>();
     if address.as_ref().is_ok_and(IpAddr::is_unspecified) {
-        return Err("its host stands for every address, not for a node");
+        return Err("its host is a wildcard address");
     }
     if address.is_err() && host.contains(|c: char| !c.is_alphanumeric() && !"-._".contains(c)) {
         return Err(
-            "its host is neither a name nor an address: write HOST:PORT, and commas between several",
+            "its host is neither a name nor an address: write HOST:PORT, and separate seeds with \
+             commas",
         );
     }
     match port.parse::<u16>() {
-        Ok(0) | Err(_) => Err("its port is no number from 1 to 65535"),
+        Ok(0) | Err(_) => Err("its port is not a number from 1 to 65535"),
         Ok(_) => Ok(()),
     }
 }

@@ -116,7 +116,10 @@ async fn a_child_whose_name_would_be_too_long_fails_its_parent_with_the_reason()
     let a = family("a", None, &Gate::default(), 10).await;
     let tree = a.run::<Tree>("t".repeat(250), vec![1]).await.unwrap();
     let error = timeout(SOON, tree.output()).await.unwrap().unwrap_err().to_string();
-    assert!(error.contains("makes no name for a child") && error.contains("255"), "{error}");
+    assert!(
+        error.contains("does not form a valid name for a child") && error.contains("255"),
+        "{error}"
+    );
     a.close().await;
 }
 

@@ -60,7 +60,7 @@ async fn a_node_says_at_its_start_that_the_last_process_was_not_told_to_stop() {
         let node = node.executor(Executor::Simulated(|| Duration::ZERO)).start().await.unwrap();
         node.leave().await.unwrap();
         let text = fs::read_to_string(file.path()).unwrap();
-        for words in ["ended without being told to stop", "terminationGracePeriodSeconds"] {
+        for words in ["ended without a stop signal", "terminationGracePeriodSeconds"] {
             assert_eq!(text.contains(words), killed, "{text}");
         }
     }

@@ -27,7 +27,7 @@ async fn a_task_runs_where_its_labels_are_and_moves_to_where_it_is_wanted() {
     timeout(SOON, task.move_to(other.session().node.as_str())).await.unwrap().unwrap();
     assert_eq!(runs_on().unwrap(), other.session().node.as_str());
     let refused = task.move_to("a").await;
-    let why = "a lacks a label that the task asks for";
+    let why = "a lacks a label that the task requires";
     assert!(refused.as_ref().unwrap_err().to_string().contains(why), "{refused:?}");
     assert!(task.move_to("nobody").await.is_err());
     assert_eq!(runs_on().unwrap(), other.session().node.as_str());

@@ -69,7 +69,7 @@ async fn a_limit_holds_in_the_whole_cluster() {
             .unwrap();
     }
     let waits = until_reason(&b, "t/3", "waits_for_limit").await;
-    assert_eq!(waits.why.text, "waits for one of the 2 places of kind:count");
+    assert_eq!(waits.why.text, "waits for one of the 2 slots of kind:count");
     until("b knows it", || b.whereis("t/1").is_some()).await;
     b.task("t/1").cancel().await.unwrap();
     until("its place is taken", || a.whereis("t/3").is_some()).await;

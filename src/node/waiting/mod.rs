@@ -30,18 +30,24 @@ use crate::task::yielding::yielding;
 const LOOK: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(10)];
 
 impl Node {
-    /// Puts a task into a queue, where it waits until a node has room and its conditions are met. Returns once the task is
-    /// safe: in the [store](crate::NodeBuilder::store), or without one in the [queue](crate::NodeBuilder::queue) that the
-    /// nodes keep, with a copy on another node if there is one. Joins the run that the name has already, as [`Node::run`]
-    /// does; nothing of that run changes.
+    /// Adds a task to a queue, where it waits until its conditions are met and a node has capacity.
     ///
-    /// This node need not run the kind. With a store, the nodes that do must have it in [`Mode::External`]. While the task
-    /// waits, [`Handle::output`] waits too, [`Handle::cancel`] takes it back, [`Handle::state`] is none, and
-    /// [`AnyTask::why`](crate::AnyTask::why) says what it waits for.
+    /// The call returns once the task is saved in the [store](crate::NodeBuilder::store). Without a
+    /// store, it returns once the task is in the nodes' [queue](crate::NodeBuilder::queue), with a
+    /// copy on a second node if there is one. If the name already has a run, the call joins that
+    /// run without changing it, as [`Node::run`] does.
+    ///
+    /// This node does not need to register the task's kind. With a store, the nodes that run the
+    /// kind must use [`Mode::External`] for it.
+    ///
+    /// While the task is queued, [`Handle::output`] waits and [`Handle::state`] returns `None`.
+    /// [`Handle::cancel`] removes the task from the queue, and
+    /// [`AnyTask::why`](crate::AnyTask::why) explains what the task is waiting for.
     ///
     /// # Errors
-    /// [`RunError::NoQueue`], [`RunError::QueueFull`]; a bad name or args; a run of another kind. After `TimedOut` or `Store`,
-    /// or if the future is dropped, the task may be enqueued all the same: calling again joins it.
+    /// Returns [`RunError::NoQueue`] or [`RunError::QueueFull`], or an error for an invalid name,
+    /// invalid arguments, or an existing run of another kind. After `TimedOut` or `Store`, or if
+    /// you drop the future, the task may still have been enqueued; calling again joins it.
     pub async fn enqueue<T: Job>(
         &self,
         name: impl AsRef<str>,
@@ -285,7 +291,8 @@ impl Node {
                 (TaskState::Waiting, Why::calm("starting", "is about to start"))
             }
             Stage::Started => {
-                let text = "has started, and is in the store: it goes on once its last node is missed and another has room";
+                let text = "has started, and is in the store: it resumes once its last owner is \
+                     declared dead and another node has capacity";
                 (TaskState::Waiting, Why::calm("in_store", text))
             }
             Stage::Ended(End::Finished(_)) => {
@@ -296,7 +303,7 @@ impl Node {
             }
             Stage::Ended(End::Failed(error)) => {
                 let advice =
-                    "mend the cause; then `run` it, which joins the failed run, and retry it";
+                    "fix the cause; then call `run`, which joins the failed run, and `retry`";
                 (TaskState::Failed, Why::urgent("failed", format!("has failed: {error}"), advice))
             }
         };
@@ -321,7 +328,7 @@ impl Node {
         match waits {
             Waits::Time(at) => {
                 let left = span(at.saturating_sub(self.0.clock.wall_ms()));
-                Why::calm("waits_for_time", format!("waits for its time, which comes in {left}"))
+                Why::calm("waits_for_time", format!("waits for its start time, which is in {left}"))
             }
             _ if !is_run => Why::urgent(
                 "no_kind",
@@ -330,10 +337,10 @@ impl Node {
             ),
             Waits::Limit(limit) => Why::calm(
                 "waits_for_limit",
-                format!("waits for one of the {} places of {}", limit.max, limit.key),
+                format!("waits for one of the {} slots of {}", limit.max, limit.key),
             ),
             Waits::Room => {
-                Why::calm("waits_for_room", format!("waits for a node with room for {kind}"))
+                Why::calm("waits_for_room", format!("waits for a node with capacity for {kind}"))
                     .advise("raise `max_running`, or start another node, if tasks do not end soon")
             }
         }

@@ -133,7 +133,8 @@ impl Task {
                     return self.ask_silent(env);
                 }
                 let text = format!(
-                    "{} goes on from an older checkpoint: who is said to hold a newer one does not answer",
+                    "{} resumes from an older checkpoint, because the node that reportedly holds \
+                     a newer checkpoint does not answer",
                     self.name
                 );
                 env.tell(Notice::Warning(text));
@@ -229,15 +230,20 @@ impl Task {
                 return self.fetch(env, older);
             }
             (OnLostState::UseOlder, None) if resumed => {
-                tell("begun anew, since somebody has resumed it");
+                tell("restarted from the initial state, because `resume` was called");
             }
             _ => {
-                tell("parked until it is found, or somebody resumes the task");
+                tell("parked until the state is found or `resume` is called");
                 self.edit(|local| {
                     (local.draft.lost, local.parking.get_or_insert_default().lost) = (true, true);
                 });
-                return self.park(env, true, "no checkpoint at or above the floor could be found: bring back a node that holds \
-                    one; resumed without one it goes on from an older one, or begins anew");
+                return self.park(
+                    env,
+                    true,
+                    "the newest acknowledged checkpoint could not be found: bring back a node \
+                     that holds it, or `resume` the task to continue from an older checkpoint or \
+                     from the beginning",
+                );
             }
         }
         self.start(env, io::Origin::Initial);
@@ -371,8 +377,8 @@ impl Task {
         if let Some(Doing::Fetching { from: Some(from), failed, .. }) = doing {
             failed.insert(from.clone());
             let text = format!(
-                "{from} holds a checkpoint of {} and did not deliver it: it is looked for elsewhere, \
-                 and asked for there again",
+                "{from} holds a checkpoint of {} and did not deliver it: this node asks other \
+                 nodes for the checkpoint, and repeats its request",
                 self.name
             );
             env.tell(Notice::Warning(text));

@@ -325,7 +325,8 @@ impl Task {
             self.learn_desired(env, desired);
         }
         env.tell(Notice::Warning(format!(
-            "{} was begun on both sides of a cut, and the other node is gone: this copy goes on",
+            "{} was started on both sides of a network partition, and the other node is gone: \
+             this copy continues",
             self.name
         )));
     }

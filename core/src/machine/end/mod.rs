@@ -343,7 +343,7 @@ impl Task {
         error: Option<String>,
     ) {
         if let Some(why) = &error {
-            let text = format!("the end of {} could not be stored: {why}", self.name);
+            let text = format!("the result of {} could not be stored: {why}", self.name);
             env.tell(Notice::Unstored { text, elsewhere: false });
         } else if let Some(end) = self.end.as_deref_mut().filter(|end| end.claim.run == run) {
             end.stored = true;

@@ -326,8 +326,8 @@ impl Env {
         self.fencing.warned = true;
         if self.members.iter().filter(|(_, peer)| peer.may_echo()).count() == 1 {
             self.tell(Notice::Warning(
-                "in the mode `lonely`, each of two nodes stops all its tasks when the other is lost: start a \
-                 third one, or choose `available`"
+                "in the mode `lonely`, each of two nodes stops all its tasks when the other is \
+                 lost: start a third node, or choose `available`"
                     .to_owned(),
             ));
         }

@@ -297,8 +297,9 @@ impl Machine {
         let told = late || relied_on.is_none() && !self.env.watches_release();
         if told && let Some(name) = &relied_on {
             self.env.tell(Notice::Warning(format!(
-                "too few other nodes hold a copy of {name}, and perhaps of others, that is kept here: \
-                 start this node again on its data directory, if it has one, should their owner die"
+                "too few other nodes hold a copy of this node's checkpoint of {name}, and \
+                 possibly of other tasks: if their owner dies, restart this node on its data \
+                 directory, if it has one"
             )));
         }
         if let Some(drain) = &mut self.env.drain {

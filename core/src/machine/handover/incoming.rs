@@ -264,7 +264,8 @@ impl Task {
         // The decision is known and the sealed state may be here: the best there is at or above
         // the floor (the one exception to H4).
         if self.checkpoints(run).next().is_none() {
-            let what = "its source is gone: continued from the best checkpoint".to_owned();
+            let what = "the previous owner is gone: continued from the best available checkpoint"
+                .to_owned();
             env.tell(Notice::StateLost { name: self.name.clone(), what });
         }
         self.recover(env);

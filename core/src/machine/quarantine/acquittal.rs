@@ -67,8 +67,8 @@ impl Task {
             deaths.are_doubted_by(killer) && (is_settled || deaths.are_explained_by(killer))
         });
         if is_doubted && local.lies_here() && *local.phase() == Phase::Quarantined {
-            let note = "it is tried again: another task, which is held back now, may have ended the process that it was \
-                        held back for";
+            let note = "it is tried again: another task, which is now quarantined, may have caused the \
+                 crash for which this task was quarantined";
             env.tell(Notice::Warning(format!("{}: {note}", self.name)));
             self.edit(Local::reopen);
             self.set_kept(env, Still::parked(false), note.to_owned());

@@ -150,7 +150,8 @@ impl Task {
             }
         };
         let note = format!(
-            "{why}: it waits to be retried in isolation, one suspect after the other, while another node is there"
+            "{why}: it waits to be retried in isolation; suspects are retried one at a time, and \
+             only while a second node is up"
         );
         self.heed();
         self.set_kept(env, Still::parked(false), note);
@@ -179,7 +180,8 @@ impl Task {
         }
         let version = self.state_version(local);
         if self.standing(env) != Standing::HeldBack && self.may_take(env, &local.spec, version) {
-            let note = "it is tried again: this revision is another than those that it ended";
+            let note = "it is tried again: this revision differs from the revisions whose processes \
+                 died with it";
             self.set_kept(env, Still::parked(false), note.to_owned());
             return env.await_trial(&self.name);
         }
@@ -240,9 +242,10 @@ impl Task {
     pub(crate) fn why_held_back(&self, local: &Local) -> String {
         let step = self.newest_here(local).map_or(0, |newest| newest.position.seq) + 1;
         format!(
-            "{} died while it was in step {step} ({}): either that step (the first after its checkpoint) or one soon after ends its process, or it takes longer \
-             than processes live here; it keeps its state and waits for `resume` or another revision: make the step \
-             safe, or shorter",
+            "{} died while it was in step {step} ({}): that step (the first after its \
+             checkpoint) or a following step may crash the process, or may take longer than the \
+             processes stay up. The task keeps its state and waits for `resume` or another \
+             revision: fix the step, or make it shorter",
             processes(&local.draft),
             local.draft.deaths.told(),
         )
@@ -262,8 +265,9 @@ impl Machine {
         }
         let names = near.join(", ");
         self.env.tell(Notice::Warning(format!(
-            "{most} processes have died while in a step of {names}, more than with others: such a task may end them, with \
-             a leak for instance; `pause` it and see whether they live on"
+            "{most} processes have died during a step of {names}, more than with other tasks: \
+             such a task may be crashing them, for example through a leak; `pause` it and see \
+             whether the crashes stop"
         )));
     }
 
@@ -292,8 +296,9 @@ impl Machine {
                 more => format!(" and {more} more"),
             };
             self.env.tell(Notice::Warning(format!(
-                "{names}{more}: in a step when processes died, and kept back, since one of them may end this process \
-                 too, which is the last one; start another node, or `resume` a task to run it all the same"
+                "{names}{more}: not started, because processes died during a step of each, and a \
+                 retry could crash this process, which is the last one; start another node, or \
+                 `resume` a task to run it anyway"
             )));
         }
         if !may || !self.tasks.locals().all(|task| self.env.has_copy(task)) {

@@ -36,7 +36,8 @@ impl Task {
         let spec = local.spec.clone();
         let Some(to) = self.choose(env, &spec, version, &tried) else { return };
         let text = format!(
-            "{} has failed {times} times in a row: {} is asked to try it, since it may be {} that is broken",
+            "{} has failed {times} times in a row: {} is asked to try it, in case the fault lies \
+             with {}",
             self.name, to.node, env.config.me.node
         );
         self.edit(|local| local.draft.failed = Some(Box::new(failed)));

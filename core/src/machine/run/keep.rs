@@ -40,7 +40,7 @@ impl Task {
         self.revoke_failure(env);
         let reply = |result| Message::CheckpointReply { name: name.clone(), run, position, result };
         if !self.admits(env) {
-            let why = "as many names as allowed are known here".to_owned();
+            let why = "the node has reached its limit of task names".to_owned();
             return env.send(from, reply(Err(Rejection::Unavailable(why))));
         }
         if let Some(over) = self.over_run(env, &claim) {
@@ -73,7 +73,7 @@ impl Task {
             Admission::Known if self.writing.contains_key(&written) => {}
             Admission::Known => env.send(from, reply(Ok(()))),
             Admission::Full => {
-                let why = "too many unreconciled branches of this run are kept here".to_owned();
+                let why = "the node keeps too many unreconciled branches of this run".to_owned();
                 env.send(from, reply(Err(Rejection::Unavailable(why))));
             }
             _ => {}

@@ -59,18 +59,22 @@ impl Task {
             what.push_str(&format!(" and reads version {version} of its state"));
         }
         if !self.candidates(env, spec, version, &BTreeSet::new()).is_empty() {
-            return format!("another node runs {what}: the task goes there if it has room");
+            return format!(
+                "another node runs {what}: the task moves there if that node has capacity"
+            );
         }
         match env.why_nobody(spec, version) {
             Refusal::Incompatible => format!("no live node runs {what}: start one that does"),
             Refusal::Excluded => format!(
-                "no live node that runs {what} is among those that may run the task: start one that is"
+                "no live node that runs {what} is allowed to run the task: start a node with the \
+                 required labels or id"
             ),
             Refusal::Full => format!(
-                "every node that runs {what} is full: raise `max_running`, or start another one"
+                "every node that runs {what} is full: raise `max_running`, or start another node"
             ),
             _ => format!(
-                "every node that runs {what} is starting, cordoned, cut off or stopping: wait, or start another one"
+                "every node that runs {what} is starting, cordoned, unreachable or stopping: \
+                 wait, or start another node"
             ),
         }
     }

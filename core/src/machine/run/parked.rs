@@ -32,7 +32,7 @@ impl Task {
         let Some(local) = &self.local else { return true };
         let (phase, note) = match (self.wanted(), &local.arrival.keep) {
             (_, Some(keep)) if keep.waits_for_resume() => {
-                (keep.clone(), "it was parked until somebody resumes it".to_owned())
+                (keep.clone(), "it is parked until `resume` is called".to_owned())
             }
             (Want::Pause, _) => (Still::PAUSED, String::new()),
             (_, Some(keep)) => (keep.clone(), self.why_kept(env, local)),

@@ -241,8 +241,8 @@ impl Env {
         if self.evidence.namesake.as_ref() != Some(session) && !self.members.is_gone(session) {
             self.evidence.namesake = Some(session.clone());
             self.tell(Notice::Warning(format!(
-                "another process that lives, {session}, is also node {}: give every node an id of its \
-                 own, or end one of the two",
+                "another live process, {session}, is also node {}: give every node a unique id, \
+                 or stop one of the two processes",
                 session.node
             )));
         }

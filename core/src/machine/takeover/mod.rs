@@ -65,8 +65,8 @@ impl Task {
             if !std::mem::replace(&mut self.left_alone, true) {
                 let session = &top.session;
                 env.tell(Notice::Warning(format!(
-                    "{} was held by {session} in a mode whose promise this build cannot keep: a \
-                     node of a newer build has to take it over",
+                    "{} was held by {session} in a mode that this build does not support: a node \
+                     with a newer build must take it over",
                     self.name
                 )));
             }
@@ -118,8 +118,8 @@ impl Task {
         }
         env.known.unclaimed = true;
         env.tell(Notice::Warning(format!(
-            "{}, and perhaps other tasks, runs nowhere: every node that is there is cordoned; lift that of one, or start \
-             another node",
+            "{} is not running, and other tasks may be affected, because every live node is \
+             cordoned: uncordon a node, or start another node",
             self.name
         )));
     }

@@ -593,7 +593,7 @@ fn a_slow_leak_is_named_in_the_log() {
     let told = cluster.world.nodes.values().flat_map(|node| &node.notices);
     let told: Vec<_> = told
         .filter_map(|(_, notice)| match notice {
-            Notice::Warning(text) if text.contains("more than with others") => Some(text),
+            Notice::Warning(text) if text.contains("more than with other tasks") => Some(text),
             _ => None,
         })
         .collect();

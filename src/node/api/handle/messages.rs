@@ -37,13 +37,16 @@ enum Errand {
 }
 
 impl<T: Job> Handle<T> {
-    /// Asks the running task, and waits for its answer for so long at most. The task must look for messages:
-    /// [`Cx::receive`](crate::Cx::receive). The message waits while the task starts, moves, is taken over or has not looked
-    /// for messages yet, and is served once at most.
+    /// Sends a message to the running task, and waits up to `patience` for the reply.
+    ///
+    /// The task must read its messages with [`Cx::receive`](crate::Cx::receive). The message waits
+    /// while the task is starting, moving or being taken over, and until the task first checks for
+    /// messages. It is handled at most once.
     ///
     /// # Errors
-    /// See [`MailError`]: what each says of whether the message was served. `NotFound` comes at once where the task has ended,
-    /// is paused or in quarantine; where its name is unknown, after the time that [`Handle::output`] gives it.
+    /// Each variant of [`MailError`] says whether the message was handled. `NotFound` is returned
+    /// at once if the task has ended, is paused or is quarantined. For an unknown name, it is
+    /// returned after the same wait as in [`Handle::output`].
     pub async fn call<M: Message, R: Message>(
         &self,
         patience: Duration,
@@ -52,11 +55,14 @@ impl<T: Job> Handle<T> {
         self.send(Errand::Call, patience, Body::new(message)).await
     }
 
-    /// Sends a message to the running task, which takes it or not: see [`Handle::call`]. Waits, for 5 s at most, until the
-    /// task runs, and as [`Names::cast`](crate::Names::cast) does where it takes none for long.
+    /// Like [`Handle::call`], but expects no reply and does not confirm that the task handled the
+    /// message.
+    ///
+    /// The call waits up to 5 s for the task to run. If the task is slow to read its messages, the
+    /// call waits as [`Names::cast`](crate::Names::cast) does.
     ///
     /// # Errors
-    /// See [`MailError`]; it was not sent.
+    /// See [`MailError`]. After an error, the message was not sent.
     pub async fn cast<M: Message>(&self, message: M) -> Result<(), MailError> {
         self.send(Errand::Cast, PATIENCE, Body::new(message)).await
     }
