@@ -230,6 +230,7 @@ short_id! {
 
 /// The id of a session, which is one lifetime of a node's process. A task's lease is held by a
 /// session.
+/// See Rule 1 in `docs/internals/protocol.md`.
 #[derive(Clone, Eq, Deserialize)]
 pub struct SessionId {
     /// The node's id.
@@ -310,6 +311,7 @@ impl fmt::Debug for SessionId {
 
 /// The id of one run of a named task. The `uuid` identifies the run, while the `number` can rise
 /// during the run.
+/// See Rule 8 in `docs/internals/protocol.md`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Deserialize)]
 pub struct RunId {
     /// A number that increases with each run of the same name.

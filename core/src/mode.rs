@@ -47,6 +47,7 @@ pub enum Mode {
     External,
     /// A mode that this build does not know. Tasks in such a mode are visible, but this build does
     /// not take them over.
+    /// See Rule 11 in `docs/internals/protocol.md`.
     Unknown,
 }
 

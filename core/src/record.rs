@@ -21,6 +21,7 @@ use super::limits;
 #[non_exhaustive]
 pub enum NodeState {
     /// The node is receiving its peers' records, and owns no tasks yet.
+    /// See Rule 14 in `docs/internals/protocol.md`.
     #[default]
     Joining,
     /// The node is a full member, and accepts tasks.

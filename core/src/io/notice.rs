@@ -223,8 +223,10 @@ pub enum Gone {
     /// The session announced that it was leaving.
     Left,
     /// A newer process of the same node proved that it replaces the session.
+    /// See Rule 6 in `docs/internals/protocol.md`.
     Superseded,
     /// The session's connections broke, and its address refuses new connections.
+    /// See Rule 5 in `docs/internals/protocol.md`.
     Dead,
     /// The session was silent for the failure timeout (`silence_floor`).
     Silent,

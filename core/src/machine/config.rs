@@ -11,6 +11,7 @@ use crate::timing::Timing;
 
 /// What a node does when it takes over a task and cannot find the newest acknowledged checkpoint,
 /// or a later one.
+/// See Rule 20 in `docs/internals/protocol.md`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum OnLostState {

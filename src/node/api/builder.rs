@@ -272,10 +272,10 @@ impl NodeBuilder {
     ///
     /// let mut timing = Timing::default();
     /// timing.gossip_interval = Duration::from_millis(250);
-    /// timing.silence_floor = Duration::from_secs(4); // taken over after 4 s of silence instead of 10
-    /// timing.alone_after = Duration::from_secs(30); // one of two nodes, cut off, goes on after 30 s
-    /// timing.stop_grace = Duration::from_secs(2); // to end a step when its task is paused or cancelled
-    /// timing.check()?; // `start` does the same, and refuses what cannot hold
+    /// timing.silence_floor = Duration::from_secs(4); // take over after 4 s of silence, not 10 s
+    /// timing.alone_after = Duration::from_secs(30); // a node without peers takes over after 30 s
+    /// timing.stop_grace = Duration::from_secs(2); // time to finish a step on pause or cancel
+    /// timing.check()?; // `start` runs the same check
     /// let node = Node::builder("shop").timing(timing);
     /// # Ok::<(), handover::InvalidTiming>(())
     /// ```

@@ -43,15 +43,15 @@ const AT_ONCE: usize = 4096;
 /// ```no_run
 /// # async fn example(node: handover::Node) -> handover::Result<()> {
 /// let names = node.names();
-/// names.ready().await?; // it knows what the others hold
-/// let held = names.lock("leader/eu").await?; // once whoever had it has let go; until `held` is dropped
+/// names.ready().await?; // waits until this node knows its peers' names
+/// let held = names.lock("leader/eu").await?; // waits for the lock; dropping `held` releases it
 /// held.update(&"10.0.0.7:80").await?;
-/// let leader = names.lookup("leader/eu"); // on every node, answered from memory
+/// let leader = names.lookup("leader/eu"); // works on every node, and reads from memory
 /// let echo = |line: String| async move { format!("{line}!") };
 /// let _process = names.process("user/ann", &(), echo).await?;
 /// let answer: String = names.call("user/ann", "hello".to_owned()).await?; // from any node
 /// let _in_room = names.join_process("room/1", &(), async |line: String| println!("{line}")).await?;
-/// names.publish("room/1", answer).await; // to all that have joined it so, on any node
+/// names.publish("room/1", answer).await; // reaches the group's processes on all nodes
 /// # drop((held, leader));
 /// # Ok(())
 /// # }
