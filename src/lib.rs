@@ -122,12 +122,12 @@ pub(crate) mod checkpoint;
 pub mod clock;
 mod codec;
 mod error;
-mod external;
 #[cfg(test)]
 mod fuzz;
 pub(crate) mod gossip;
 pub mod inspect;
 pub(crate) mod key;
+mod lease_store;
 pub(crate) mod link;
 mod msgpack;
 pub mod net;
@@ -164,7 +164,7 @@ pub use self::{
     clock::{Clock, SharedClock, SystemClock, Time},
     errors::*,
     events::*,
-    external::{LeaseError, LeaseStore, MemoryLeases},
+    lease_store::{LeaseError, LeaseStore, MemoryLeases},
     names::*,
     net::{Datagrams, InvalidLimit, Listener, Network, NetworkLimits, Stream, SystemNetwork},
     nodes::*,
