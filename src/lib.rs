@@ -143,6 +143,8 @@ pub mod store;
 mod task;
 #[cfg(test)]
 mod test_log;
+#[cfg(test)]
+mod testing;
 
 pub(crate) use handover_core as rules;
 #[doc(hidden)]

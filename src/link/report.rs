@@ -75,7 +75,7 @@ mod tests {
     use super::*;
     use crate::rules::ids::{NodeId, SessionId};
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_flapping_link_does_not_pile_up_while_nobody_listens() {
         let (events, mut heard) = mpsc::channel(16);
         let mut reports = Reports::new(events);

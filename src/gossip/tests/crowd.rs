@@ -2,7 +2,7 @@
 
 use super::*;
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn nodes_that_come_and_go_leave_room_for_those_that_follow() {
     let node = async |number, seeds| {
         let mut config = config(session(number), seeds, Faulty::default());

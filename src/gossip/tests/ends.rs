@@ -44,7 +44,7 @@ async fn goes_on(a: &Node, b: &Node) {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_panic_of_the_pump_is_reported_and_it_goes_on_under_the_same_counters() {
     let (a, b) = pair().await;
     a.gossip.shared.doomed.lock().unwrap().replace(Part::Pump);
@@ -53,7 +53,7 @@ async fn a_panic_of_the_pump_is_reported_and_it_goes_on_under_the_same_counters(
     assert_eq!(a.generations.lock().unwrap().len(), 1, "the engine did not notice");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_panic_of_the_runner_is_reported_and_all_that_was_published_is_published_again() {
     let (a, b) = pair().await;
     for generations in 2..=4 {
@@ -65,7 +65,7 @@ async fn a_panic_of_the_runner_is_reported_and_all_that_was_published_is_publish
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_engine_that_ends_is_reported_and_started_again() {
     let (a, b) = pair().await;
     a.gossip.shared.renew.notify_one();
@@ -73,7 +73,7 @@ async fn an_engine_that_ends_is_reported_and_started_again() {
     goes_on(&a, &b).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_broken_socket_is_reported_and_bound_again_as_soon_as_that_is_possible() {
     let (a, b) = pair().await;
     let address = a.gossip.local_addr();
@@ -87,7 +87,7 @@ async fn a_broken_socket_is_reported_and_bound_again_as_soon_as_that_is_possible
     assert_eq!(a.gossip.local_addr(), address);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn gossip_that_is_told_to_end_while_it_waits_to_go_on_ends() {
     let (a, _b) = pair().await;
     a.faults.unbindable.store(u64::MAX, Ordering::Relaxed);

@@ -6,7 +6,7 @@ use metrics::{
 
 use super::*;
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn state_and_watermark_reach_a_peer() {
     let a = Node::start(1, &[]).await;
     let b = Node::start(2, &[&a]).await;
@@ -25,7 +25,7 @@ async fn state_and_watermark_reach_a_peer() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_fenced_node_is_heard_but_its_heartbeat_stops() {
     let a = Node::start(1, &[]).await;
     let b = Node::start(2, &[&a]).await;
@@ -48,14 +48,10 @@ async fn a_fenced_node_is_heard_but_its_heartbeat_stops() {
     assert!(b.count(beats_of(&c.session)) > 5);
 }
 
-/// On a busy machine everything takes its time now and then, but not each time.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_comes_back_is_heard_and_gossiped_with_at_once() {
-    let mut took = Vec::new();
-    while took.len() < 3 && took.iter().all(|took| *took >= Duration::from_millis(700)) {
-        took.push(come_back().await);
-    }
-    assert!(took.last().is_some_and(|took| *took < Duration::from_millis(700)), "{took:?}");
+    let took = come_back().await;
+    assert!(took < Duration::from_millis(700), "{took:?}");
 }
 
 /// How long it took from the end of a cut until the node was heard and had what it had missed.
@@ -76,14 +72,14 @@ async fn come_back() -> Duration {
     tokio::time::sleep(Duration::from_millis(500)).await;
     a.drain();
     b.drain();
-    let start = SystemClock.boot();
+    let start = TokioClock.boot();
     b.faults.cut.store(false, Ordering::Relaxed);
     a.until_event("b is heard", heard_of(&b.session)).await;
     b.until_record(&a, &name(1), Some("meanwhile")).await;
-    SystemClock.boot().since(start)
+    TokioClock.boot().since(start)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn silence_is_suspected_and_life_clears_it() {
     let a = Node::start(1, &[]).await;
     let b = Node::start(2, &[&a]).await;
@@ -98,8 +94,8 @@ async fn silence_is_suspected_and_life_clears_it() {
 
 #[tokio::test]
 async fn an_address_in_use_is_a_typed_error() {
-    let a = Node::start(1, &[]).await;
-    let mut config = config(session(2), Vec::new(), Faulty::default());
+    let a = Node::start_with(1, &[], Faulty::real()).await;
+    let mut config = config(session(2), Vec::new(), Faulty::real());
     config.listen = a.gossip.local_addr();
     let (sender, _receiver) = mpsc::channel(16);
     match Gossip::start(config, sender).await {
@@ -108,7 +104,7 @@ async fn an_address_in_use_is_a_typed_error() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_senseless_limit_is_a_typed_error() {
     let mut config = config(session(2), Vec::new(), Faulty::default());
     config.limits.page_bytes = 1 << 20;
@@ -120,16 +116,16 @@ async fn a_senseless_limit_is_a_typed_error() {
 #[tokio::test]
 async fn shutdown_frees_the_address_and_ends_the_events() {
     let (sender, mut receiver) = mpsc::channel(16);
-    let first = config(session(1), Vec::new(), Faulty::default());
+    let first = config(session(1), Vec::new(), Faulty::real());
     let gossip = Gossip::start(first, sender).await.unwrap();
     let address = gossip.local_addr();
     gossip.shutdown().await;
     let drained = async { while receiver.recv().await.is_some() {} };
     tokio::time::timeout(PATIENCE, drained).await.unwrap();
-    assert!(SystemNetwork.bind(address).await.is_ok());
+    assert!(crate::net::SystemNetwork.bind(address).await.is_ok());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_persisted_address_book_finds_the_others_without_a_seed() {
     let a = Node::start(1, &[]).await;
     let faults = Faulty::default();
@@ -142,21 +138,21 @@ async fn the_persisted_address_book_finds_the_others_without_a_seed() {
     assert_eq!(b.gossip.address_book(), []);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_echo_never_claims_to_be_sent_later_than_it_was() {
     let a = Node::start(1, &[]).await;
     let b = Node::start(2, &[&a]).await;
     b.until_caught_up(&a).await;
     tokio::time::sleep(Duration::from_millis(500)).await;
-    let (mut now, mut echoes) = (SystemClock.boot(), Vec::<Time>::new());
-    // One that is fresh comes at once, unless the machine is busy.
+    let (mut now, mut echoes) = (TokioClock.boot(), Vec::<Time>::new());
+    // Waits for a fresh echo.
     for _ in 0..20 {
         for event in b.drain() {
             if let GossipEvent::Heard { echoed, .. } = event {
                 echoes.extend(echoed);
             }
         }
-        now = SystemClock.boot();
+        now = TokioClock.boot();
         if echoes.last().is_some_and(|sent| now.since(*sent) < Duration::from_millis(300)) {
             break;
         }
@@ -168,17 +164,17 @@ async fn an_echo_never_claims_to_be_sent_later_than_it_was() {
     assert!(now.since(*echoes.last().unwrap()) < Duration::from_millis(300));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_idle_pair_sends_little() {
     let a = Node::start(1, &[]).await;
     let b = Node::start(2, &[&a]).await;
     b.until_caught_up(&a).await;
     tokio::time::sleep(Duration::from_millis(500)).await;
-    let (before, begun) = (a.faults.sent.load(Ordering::Relaxed), SystemClock.boot());
+    let (before, begun) = (a.faults.sent.load(Ordering::Relaxed), TokioClock.boot());
     tokio::time::sleep(Duration::from_secs(1)).await;
     let sent = a.faults.sent.load(Ordering::Relaxed) - before;
     let sent = f64::from(u32::try_from(sent).unwrap());
-    let rate = sent / SystemClock.boot().since(begun).as_secs_f64();
+    let rate = sent / TokioClock.boot().since(begun).as_secs_f64();
     // 20 rounds a second each; of a handshake's three datagrams a sends one or two.
     assert!((10.0..=100.0).contains(&rate), "{rate} datagrams a second");
 }
@@ -224,7 +220,7 @@ impl Recorder for Gauges {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_path_open_in_one_direction_alone_shows_in_a_gauge() {
     let gauges = Gauges::default();
     let a = Node::start(1, &[]).await;
@@ -254,15 +250,11 @@ async fn a_path_open_in_one_direction_alone_shows_in_a_gauge() {
 }
 
 /// Rule 3. After a cut of twelve seconds each silent peer would be probed every 1.2 seconds if it were
-/// for its own silence alone; some pairs would meet long after others. On a busy machine everything
-/// takes its time now and then, but not each time.
-#[tokio::test]
+/// for its own silence alone; some pairs would meet long after others.
+#[tokio::test(start_paused = true)]
 async fn when_a_cut_heals_all_of_both_sides_hear_each_other_at_once() {
-    let mut took = Vec::new();
-    while took.len() < 3 && took.iter().all(|took| *took >= Duration::from_millis(500)) {
-        took.push(cut_and_heal().await);
-    }
-    assert!(took.last().is_some_and(|took| *took < Duration::from_millis(500)), "{took:?}");
+    let took = cut_and_heal().await;
+    assert!(took < Duration::from_millis(500), "{took:?}");
 }
 
 /// How long it took from the end of a cut until every pair heard each other.
@@ -289,7 +281,7 @@ async fn cut_and_heal() -> Duration {
     for node in &nodes {
         node.drain();
     }
-    let start = SystemClock.boot();
+    let start = TokioClock.boot();
     for node in &nodes {
         node.faults.deaf_to.lock().unwrap().clear();
     }
@@ -303,5 +295,5 @@ async fn cut_and_heal() -> Duration {
             }
         }
     }
-    SystemClock.boot().since(start)
+    TokioClock.boot().since(start)
 }

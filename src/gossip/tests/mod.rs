@@ -1,4 +1,4 @@
-//! Whole nodes over loopback datagrams.
+//! The gossip of whole nodes. Most tests run on a paused clock and a network in memory.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -17,13 +17,14 @@ use rand::{Rng, SeedableRng};
 use tokio::sync::{Notify, mpsc};
 use uuid::Uuid;
 
-use crate::clock::{Clock, SystemClock};
+use crate::clock::Clock;
 use crate::key::Key;
-use crate::net::{Datagrams, Listener, Network, NetworkLimits, Stream, SystemNetwork};
+use crate::net::{Datagrams, Listener, Network, NetworkLimits, Stream};
 use crate::rules::ids::{Kind, Name, NodeId, SessionId};
 use crate::rules::record::{Load, NodeRecord, NodeState, Versions};
 use crate::rules::time::Time;
 use crate::rules::timing::Timing;
+use crate::testing::{MemoryNetwork, Sockets, TokioClock};
 
 use super::*;
 
@@ -34,10 +35,10 @@ mod liveness;
 mod records;
 mod strangers;
 
-/// Unoptimised ciphers on a busy machine take a millisecond per datagram.
+/// How long a test waits for a condition.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// The system's network, with faults.
+/// A network with faults.
 #[derive(Clone, Debug, Default)]
 struct Faulty {
     /// In parts per hundred, of what is sent.
@@ -52,6 +53,14 @@ struct Faulty {
     broken: Arc<AtomicU64>,
     /// Binding fails so often.
     unbindable: Arc<AtomicU64>,
+    sockets: Sockets,
+}
+
+impl Faulty {
+    /// The system's sockets, for a test in real time.
+    fn real() -> Self {
+        Self { sockets: Sockets::System, ..Self::default() }
+    }
 }
 
 #[derive(Debug)]
@@ -71,18 +80,18 @@ impl Network for Faulty {
         }
         Ok(Arc::new(FaultyDatagrams {
             number: self.bound.fetch_add(1, Ordering::Relaxed) + 1,
-            inner: SystemNetwork.bind(address).await?,
+            inner: self.sockets.network().bind(address).await?,
             faults: self.clone(),
             random: Mutex::new(StdRng::seed_from_u64(1)),
         }))
     }
 
     async fn listen(&self, address: SocketAddr) -> io::Result<Box<dyn Listener>> {
-        SystemNetwork.listen(address).await
+        self.sockets.network().listen(address).await
     }
 
     async fn connect(&self, address: SocketAddr) -> io::Result<Box<dyn Stream>> {
-        SystemNetwork.connect(address).await
+        self.sockets.network().connect(address).await
     }
 
     async fn refuses_datagrams(&self, _: SocketAddr) -> Option<bool> {
@@ -153,7 +162,7 @@ fn config(session: SessionId, seeds: Vec<SocketAddr>, network: Faulty) -> Gossip
         cluster: cluster_name(),
         keyring: Key::new([7; 32]).into(),
         session,
-        generation: SystemClock.wall_ms(),
+        generation: TokioClock.wall_ms(),
         not_before: 0,
         on_generation: Box::new(|_| Box::pin(async {})),
         listen: any,
@@ -163,7 +172,7 @@ fn config(session: SessionId, seeds: Vec<SocketAddr>, network: Faulty) -> Gossip
         limits: GossipLimits::default(),
         network_limits: NetworkLimits::default(),
         advertised_within: Vec::new(),
-        clock: Arc::new(SystemClock),
+        clock: Arc::new(TokioClock),
         network: Arc::new(network),
         known: Vec::new(),
     }

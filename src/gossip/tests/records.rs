@@ -9,8 +9,8 @@ use super::*;
 
 #[tokio::test]
 async fn two_nodes_exchange_records_updates_and_removals() {
-    let a = Node::start(1, &[]).await;
-    let b = Node::start(2, &[&a]).await;
+    let a = Node::start_with(1, &[], Faulty::real()).await;
+    let b = Node::start_with(2, &[&a], Faulty::real()).await;
     a.put(&name(1), Some("one"));
     b.until_record(&a, &name(1), Some("one")).await;
     b.put(&name(1), Some("other"));
@@ -22,7 +22,7 @@ async fn two_nodes_exchange_records_updates_and_removals() {
     a.until_record(&b, &name(1), Some("other")).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_change_is_pushed_long_before_the_next_round() {
     let slow = |seeds| {
         let faults = Faulty::default();
@@ -34,16 +34,16 @@ async fn a_change_is_pushed_long_before_the_next_round() {
     let b = slow(vec![a.gossip.local_addr()]).await;
     b.until_caught_up(&a).await;
     a.until_caught_up(&b).await;
-    let start = SystemClock.boot();
+    let start = TokioClock.boot();
     for round in 0..10 {
         a.put(&name(1), Some(&format!("{round}")));
         b.until_record(&a, &name(1), Some(&format!("{round}"))).await;
     }
-    let took = SystemClock.boot().since(start);
+    let took = TokioClock.boot().since(start);
     assert!(took < Duration::from_secs(4), "ten updates took {took:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn three_nodes_learn_of_each_other_through_one_seed() {
     let a = Node::start(1, &[]).await;
     let b = Node::start(2, &[&a]).await;
@@ -106,12 +106,12 @@ async fn converges(count: usize, loss: u64) {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn two_thousand_records_of_300_bytes_converge() {
     converges(2000, 0).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn records_converge_at_20_percent_loss() {
     converges(600, 20).await;
 }
@@ -123,7 +123,7 @@ async fn four_megabytes_of_claims_reach_three_peers() {
     const COUNT: usize = 10_000;
     for loss in [0, 1, 5, 20, 50] {
         let start = async |number, seeds: &[&Node]| {
-            let faults = Faulty { loss, ..Faulty::default() };
+            let faults = Faulty { loss, ..Faulty::real() };
             let seeds = seeds.iter().map(|node| node.gossip.local_addr()).collect();
             let config = GossipConfig {
                 timing: Timing::default(),
@@ -136,18 +136,18 @@ async fn four_megabytes_of_claims_reach_three_peers() {
         for peer in &peers {
             peer.until_caught_up(&a).await;
         }
-        let begun = SystemClock.boot();
+        let begun = TokioClock.boot();
         for number in 0..COUNT {
             a.put(&name(number), Some(&noise(400)));
         }
         for peer in &peers {
             peer.until("all claims are there", |told| told.records.len() == COUNT).await;
         }
-        println!("{loss} % lost: {:.2} s", SystemClock.boot().since(begun).as_secs_f64());
+        println!("{loss} % lost: {:.2} s", TokioClock.boot().since(begun).as_secs_f64());
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn pages_that_split_lose_nothing_on_the_way() {
     let small = |seeds| {
         let faults = Faulty::default();
@@ -172,7 +172,7 @@ async fn pages_that_split_lose_nothing_on_the_way() {
     assert_eq!(gone, 0, "a record was missing while its page was split");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_record_longer_than_a_page_is_refused() {
     let a = Node::start(1, &[]).await;
     let long = Bytes::from(vec![0; 9000]);
@@ -180,7 +180,7 @@ async fn a_record_longer_than_a_page_is_refused() {
     assert_eq!(error.limit, GossipLimits::default().page_bytes);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn gossip_restarted_inside_a_process_continues_the_session() {
     let a = Node::start(1, &[]).await;
     let b = Node::start(2, &[&a]).await;
@@ -225,7 +225,7 @@ async fn gossip_restarted_inside_a_process_continues_the_session() {
     assert!(!told.events.iter().any(|event| matches!(event, GossipEvent::Forgotten { .. })));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_late_joiner_catches_up_with_everybody_and_holds_all_by_then() {
     let a = Node::start(1, &[]).await;
     let b = Node::start(2, &[&a]).await;
@@ -272,7 +272,7 @@ async fn forge(liar: &Node, owner: &Node, version: u64, values: &[(&str, &str)])
     engine.reset_node_state_if_update(&id, values, version, 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_a_peer_writes_into_ones_own_state_is_overwritten() {
     let a = Node::start(1, &[]).await;
     let b = Node::start(2, &[&a]).await;
@@ -298,7 +298,7 @@ async fn what_a_peer_writes_into_ones_own_state_is_overwritten() {
     b.until_record(&a, &name(1), Some("still true")).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_forged_version_near_the_end_of_numbers_only_costs_a_generation() {
     let a = Node::start(1, &[]).await;
     let b = Node::start(2, &[&a]).await;
@@ -315,7 +315,7 @@ async fn a_forged_version_near_the_end_of_numbers_only_costs_a_generation() {
 
 /// A heal does not wait for rounds: what either side has published meanwhile, many messages long, is
 /// exchanged until both are equal.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_both_sides_of_a_cut_published_is_exchanged_at_once_when_it_heals() {
     let slow = |number, seeds, faults: Faulty| {
         let mut config = config(session(number), seeds, faults.clone());
@@ -327,11 +327,11 @@ async fn what_both_sides_of_a_cut_published_is_exchanged_at_once_when_it_heals()
     for number in 0..RECORDS {
         a.put(&name(number), Some(&noise(300)));
     }
-    // How long this machine takes, now, for half as much.
-    let start = SystemClock.boot();
+    // How long half as many records take without a partition.
+    let start = TokioClock.boot();
     let b = slow(2, vec![a.gossip.local_addr()], Faulty { loss: 5, ..Faulty::default() }).await;
     b.until("all is there", |told| told.records.len() == RECORDS).await;
-    let usual = SystemClock.boot().since(start);
+    let usual = TokioClock.boot().since(start);
     b.until_caught_up(&a).await;
     a.until_caught_up(&b).await;
     b.faults.cut.store(true, Ordering::Relaxed);
@@ -341,7 +341,7 @@ async fn what_both_sides_of_a_cut_published_is_exchanged_at_once_when_it_heals()
     }
     // Silent is who was not heard for two rounds.
     tokio::time::sleep(Duration::from_millis(12_500)).await;
-    let start = SystemClock.boot();
+    let start = TokioClock.boot();
     b.faults.cut.store(false, Ordering::Relaxed);
     for (node, other) in [(&a, &b), (&b, &a)] {
         node.until("all is there", |told| {
@@ -352,13 +352,13 @@ async fn what_both_sides_of_a_cut_published_is_exchanged_at_once_when_it_heals()
         })
         .await;
     }
-    let took = SystemClock.boot().since(start);
+    let took = TokioClock.boot().since(start);
     let bound = usual * 4 + Duration::from_secs(1);
     assert!(took < bound.min(Duration::from_secs(12)), "{took:?}, usually {usual:?}");
 }
 
 /// The engine would send nothing that comes after it, and say nothing of that.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_says_too_much_of_itself_is_told_so() {
     let a = Node::start(1, &[]).await;
     let kinds = |count: usize| {

@@ -19,7 +19,7 @@ struct Stranger {
 impl Stranger {
     async fn with_key(key: u8, cluster: &str) -> Self {
         Self {
-            socket: SystemNetwork.bind(([127, 0, 0, 1], 0).into()).await.unwrap(),
+            socket: MemoryNetwork.bind(([127, 0, 0, 1], 0).into()).await.unwrap(),
             sealer: Sealer::new(&Key::new([key; 32]).into(), cluster),
             session: session(66),
             counter: 0,
@@ -97,7 +97,7 @@ impl Stranger {
 
 const SHORTLY: Duration = Duration::from_millis(300);
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn strangers_are_not_answered_and_change_nothing() {
     let a = Node::start(1, &[]).await;
     let b = Node::start(2, &[&a]).await;
@@ -127,7 +127,7 @@ async fn strangers_are_not_answered_and_change_nothing() {
 }
 
 /// X7. A spoofed source could be anybody: it must not be worth while.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn who_has_not_proved_to_be_there_draws_no_more_bytes_than_it_sends() {
     let a = Node::start(1, &[]).await;
     let b = Node::start(2, &[&a]).await;
@@ -162,12 +162,12 @@ async fn who_has_not_proved_to_be_there_draws_no_more_bytes_than_it_sends() {
 
 /// Rule 2: who has not shown that it hears this node may be a recording. Nothing that it brings is taken
 /// in.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_somebody_brings_who_has_echoed_nothing_changes_nothing() {
     let a = Node::start(1, &[]).await;
     let mut mute = Stranger::inside().await;
     let other = session(77);
-    let id = engine_id(&other, SystemClock.wall_ms(), ([127, 0, 0, 1], 9).into());
+    let id = engine_id(&other, TokioClock.wall_ms(), ([127, 0, 0, 1], 9).into());
     for heartbeat in 1..20 {
         mute.syn(&a, None, &syn_in(&cluster_name(), &[(id.clone(), heartbeat, 0)])).await;
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -184,7 +184,7 @@ async fn what_somebody_brings_who_has_echoed_nothing_changes_nothing() {
     a.until_event("it is taken in", beats_of(&other)).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_flood_is_dropped_unopened_and_peers_do_not_notice() {
     let faults = Faulty::default();
     let mut config = config(session(1), Vec::new(), faults.clone());
@@ -214,12 +214,12 @@ async fn direct_at(a: &Node, other: &SessionId, victim: &dyn Datagrams) -> Vec<u
     liar.probe(a).await;
     let (_, answer, _) = liar.hear(PATIENCE).await.unwrap();
     let mut echo = Echo { nonce: a.session.nonce, counter: answer.counter };
-    let id = engine_id(other, SystemClock.wall_ms(), victim.local_addr().unwrap());
+    let id = engine_id(other, TokioClock.wall_ms(), victim.local_addr().unwrap());
     let mut drawn = Vec::new();
     let mut buffer = [0; 2000];
-    let start = SystemClock.boot();
+    let start = TokioClock.boot();
     let mut heartbeat = 0;
-    while SystemClock.boot().since(start) < Duration::from_millis(1500) {
+    while TokioClock.boot().since(start) < Duration::from_millis(1500) {
         heartbeat += 1;
         liar.syn(a, Some(echo), &syn_in(&cluster_name(), &[(id.clone(), heartbeat, 0)])).await;
         while let Some((_, header, _)) = liar.hear(Duration::from_millis(20)).await {
@@ -233,13 +233,13 @@ async fn direct_at(a: &Node, other: &SessionId, victim: &dyn Datagrams) -> Vec<u
     drawn
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn nobody_can_direct_more_than_probes_at_a_third_party() {
     let a = Node::start(1, &[]).await;
     for number in 0..200 {
         a.put(&name(number), Some(&noise(300)));
     }
-    let victim = SystemNetwork.bind(([127, 0, 0, 1], 0).into()).await.unwrap();
+    let victim = MemoryNetwork.bind(([127, 0, 0, 1], 0).into()).await.unwrap();
     let other = session(77);
     let drawn = direct_at(&a, &other, &*victim).await;
     // It was taken in, and looked for: in those 1.5 s, all of which it shows the same versions, one SYN in
@@ -255,13 +255,13 @@ async fn nobody_can_direct_more_than_probes_at_a_third_party() {
     assert!(a.gossip.address_book().iter().all(|(session, _)| *session != other));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_address_outside_of_the_networks_allowed_gets_nothing_at_all() {
     let faults = Faulty::default();
     let mut config = config(session(1), Vec::new(), faults.clone());
     config.advertised_within = vec!["10.0.0.0/8".parse().unwrap()];
     let a = Node::with(config, faults).await;
-    let victim = SystemNetwork.bind(([127, 0, 0, 1], 0).into()).await.unwrap();
+    let victim = MemoryNetwork.bind(([127, 0, 0, 1], 0).into()).await.unwrap();
     let other = session(77);
     let drawn = direct_at(&a, &other, &*victim).await;
     assert!(a.count(beats_of(&other)) > 5, "{} beats", a.count(beats_of(&other)));
@@ -275,7 +275,7 @@ async fn an_address_outside_of_the_networks_allowed_gets_nothing_at_all() {
 }
 
 /// X6. Every later heartbeat would be below it: the healthy would look dead to everybody.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_forged_heartbeat_or_incarnation_makes_nobody_look_dead() {
     let a = Node::start(1, &[]).await;
     let b = Node::start(2, &[&a]).await;
@@ -296,7 +296,6 @@ async fn a_forged_heartbeat_or_incarnation_makes_nobody_look_dead() {
     a.drain();
     tokio::time::sleep(Duration::from_millis(1000)).await;
     assert!(a.count(beats_of(&b.session)) > 5);
-    // A busy machine may well be suspected for a moment.
     let suspicions = a.drain().into_iter().filter_map(|event| match event {
         GossipEvent::Suspicion { of, suspected } if of == b.session => Some(suspected),
         _ => None,

@@ -1,15 +1,14 @@
 //! Breaks: how fast they are known, and what they are taken for.
 
 use tokio::io::AsyncReadExt;
-use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::net::UdpSocket;
 use tokio::time::Instant;
 
 use super::proxy::Proxy;
 use super::*;
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_process_that_is_gone_is_known_to_refuse_at_once() {
-    let mut fastest = LONG;
     for round in 0..6 {
         let (mut a, mut b) = (patient("a").await, Node::start("b").await);
         // Whoever wanted the link.
@@ -22,19 +21,18 @@ async fn a_process_that_is_gone_is_known_to_refuse_at_once() {
         let since = Instant::now();
         drop(b);
         a.expect_down(&gone, true).await;
-        fastest = fastest.min(since.elapsed());
+        assert!(since.elapsed() < Duration::from_millis(100), "{:?}", since.elapsed());
         assert!(!a.links.is_up(&gone));
         assert_eq!(a.links.send(&gone, Class::Control, Bytes::new()), Err(SendError::NotLinked));
     }
-    // A busy machine may slow some down, not all.
-    assert!(fastest < Duration::from_millis(100), "{fastest:?}");
 }
 
 /// Rule 5: a firewall that begins to reject streams, and lets datagrams pass, kills nobody.
 #[tokio::test]
 async fn a_process_that_takes_datagrams_is_not_held_for_dead_because_streams_are_refused() {
-    let mut a = patient("a").await;
-    let scripted = Scripted::listen("b").await;
+    let mut a = Node::real("a").await;
+    let listener = SystemNetwork.listen(loopback()).await.unwrap();
+    let mut scripted = Scripted { session: session("b"), listener };
     let datagrams = UdpSocket::bind(scripted.address()).await.unwrap();
     a.links.want(&scripted.session, scripted.address());
     let connection = scripted.accept(0).await;
@@ -47,15 +45,15 @@ async fn a_process_that_takes_datagrams_is_not_held_for_dead_because_streams_are
     assert_eq!(a.next().await, LinkEvent::Refused { session: lives });
 }
 
-/// Waits for what dialling again comes to, however busy the machine is.
+/// A node that waits for the result of dialling again, however long that takes.
 async fn patient(node: &str) -> Node {
     Node::with(node, |config| config.limits.verdict = LONG).await
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_dying_listener_that_still_accepts_does_not_hide_the_death() {
     let mut a = patient("a").await;
-    let scripted = Scripted::listen("b").await;
+    let mut scripted = Scripted::listen("b").await;
     a.links.want(&scripted.session, scripted.address());
     let connection = scripted.accept(0).await;
     a.expect_up(&scripted.session).await;
@@ -69,11 +67,11 @@ async fn a_dying_listener_that_still_accepts_does_not_hide_the_death() {
     a.expect_down(&dead, true).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_wanted_peer_that_is_gone_is_dialled_on_and_found_when_it_listens() {
     let mut a = Node::start("a").await;
     let b = session("b");
-    let place = TcpListener::bind(loopback()).await.unwrap();
+    let place = listen().await;
     let address = place.local_addr().unwrap();
     drop(place);
     a.links.want(&b, address);
@@ -95,7 +93,7 @@ async fn a_wanted_peer_that_is_gone_is_dialled_on_and_found_when_it_listens() {
     assert_eq!(a.links.queued_bytes(&b), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_cut_link_to_a_living_process_comes_back() {
     let (mut a, mut b) = (Node::start("a").await, Node::start("b").await);
     let proxy = Proxy::to(b.address()).await;
@@ -110,7 +108,7 @@ async fn a_cut_link_to_a_living_process_comes_back() {
     expect_exchange(&mut a, &mut b).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_message_that_was_cut_short_arrives_once_over_the_next_connection() {
     let (mut a, mut b) = (Node::start("a").await, Node::start("b").await);
     let proxy = Proxy::to(b.address()).await;
@@ -136,7 +134,7 @@ async fn expect_nothing_but_the_reconnect(a: &mut Node, b: &SessionId) {
     a.expect_nothing_for(Duration::from_millis(50)).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_peer_that_falls_silent_is_down_within_the_limit() {
     let dead_after = Duration::from_secs(1);
     let verdict = Duration::from_millis(50);
@@ -161,7 +159,7 @@ async fn a_peer_that_falls_silent_is_down_within_the_limit() {
     assert!(took < dead_after * 2, "{took:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn another_process_on_the_same_address_is_not_taken_for_the_old_one() {
     let (mut a, mut b) = (Node::start("a").await, Node::start("b").await);
     linked(&mut a, &mut b).await;
@@ -189,7 +187,7 @@ async fn another_process_on_the_same_address_is_not_taken_for_the_old_one() {
     assert_eq!(wrong, LinkEvent::WrongPeer { expected: old, found: b.session.clone(), address });
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_newer_session_of_a_node_leaves_the_link_to_the_older_one_alone() {
     let mut a = Node::start("a").await;
     let (mut old, mut new) = (Node::start("b").await, Node::start("b").await);
@@ -199,7 +197,7 @@ async fn a_newer_session_of_a_node_leaves_the_link_to_the_older_one_alone() {
     expect_exchange(&mut a, &mut new).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_is_no_longer_wanted_is_reported_no_more() {
     let (mut a, mut b) = (Node::start("a").await, Node::start("b").await);
     linked(&mut a, &mut b).await;
@@ -212,24 +210,24 @@ async fn what_is_no_longer_wanted_is_reported_no_more() {
     a.expect_up(&b.session).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_no_longer_listens_refuses_and_keeps_its_links() {
     let (mut a, mut b) = (Node::start("a").await, Node::start("b").await);
     linked(&mut a, &mut b).await;
     b.links.stop_listening();
     tokio::time::sleep(Duration::from_millis(5)).await;
-    let refused = TcpStream::connect(b.address()).await.unwrap_err();
+    let refused = MemoryNetwork.connect(b.address()).await.err().unwrap();
     assert_eq!(refused.kind(), io::ErrorKind::ConnectionRefused);
     expect_exchange(&mut a, &mut b).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_connection_accepted_without_a_handshake_is_no_life() {
     let mut a = Node::with("a", |config| {
         config.limits.handshake = Duration::from_millis(200);
     })
     .await;
-    let mute = TcpListener::bind(loopback()).await.unwrap();
+    let mut mute = listen().await;
     let b = session("b");
     a.links.want(&b, mute.local_addr().unwrap());
     let (mut first, _) = mute.accept().await.unwrap();

@@ -9,7 +9,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use super::proxy::Proxy;
 use super::*;
 use crate::link::handshake::DialError;
-use crate::net::{Datagrams, Listener, Stream};
+use crate::net::Datagrams;
 
 /// Counts open streams, and takes its time to connect.
 #[derive(Clone, Debug)]
@@ -67,12 +67,12 @@ impl AsyncWrite for Counted {
 #[async_trait]
 impl Network for Counting {
     async fn bind(&self, address: SocketAddr) -> io::Result<Arc<dyn Datagrams>> {
-        SystemNetwork.bind(address).await
+        MemoryNetwork.bind(address).await
     }
 
     async fn listen(&self, address: SocketAddr) -> io::Result<Box<dyn Listener>> {
         Ok(Box::new(CountingListener {
-            listener: SystemNetwork.listen(address).await?,
+            listener: MemoryNetwork.listen(address).await?,
             network: self.clone(),
         }))
     }
@@ -81,11 +81,11 @@ impl Network for Counting {
         if !self.delay.is_zero() {
             tokio::time::sleep(self.delay).await;
         }
-        SystemNetwork.connect(address).await.map(|stream| self.count(stream))
+        MemoryNetwork.connect(address).await.map(|stream| self.count(stream))
     }
 
     async fn refuses_datagrams(&self, address: SocketAddr) -> Option<bool> {
-        SystemNetwork.refuses_datagrams(address).await
+        MemoryNetwork.refuses_datagrams(address).await
     }
 }
 
@@ -114,7 +114,7 @@ async fn counted(node: &str, delay_ms: u64) -> (Node, Arc<AtomicUsize>) {
     (node, open)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn two_nodes_that_dial_each_other_end_with_one_connection_and_lose_nothing() {
     for round in 0..50_u64 {
         let (mut a, open_a) = counted("a", [0, 0, 1, 2, 3][round as usize % 5]).await;
@@ -147,7 +147,7 @@ async fn two_nodes_that_dial_each_other_end_with_one_connection_and_lose_nothing
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn two_nodes_that_both_dial_again_after_a_cut_end_with_one_connection() {
     let (mut a, open_a) = counted("a", 0).await;
     let (mut b, open_b) = counted("b", 1).await;
@@ -170,13 +170,13 @@ async fn two_nodes_that_both_dial_again_after_a_cut_end_with_one_connection() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_connection_that_was_given_up_does_not_displace_a_later_one() {
     let mut a = Node::start("a").await;
     let b = session("b");
     let dial = async |number: u64| {
-        let stream = tokio::net::TcpStream::connect(a.links.local_addr()).await.unwrap();
-        let dialled = handshake::dial(Box::new(stream), &local(&b), &a.session).await.ok().unwrap();
+        let stream = connect(a.links.local_addr()).await;
+        let dialled = handshake::dial(stream, &local(&b), &a.session).await.ok().unwrap();
         dialled.confirm(number, ([127, 0, 0, 1], 1).into()).await
     };
     let second = dial(2).await.ok().unwrap();
@@ -192,25 +192,23 @@ async fn a_connection_that_was_given_up_does_not_displace_a_later_one() {
     drop((second, third));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_dial_that_began_before_the_peer_accepted_ours_is_void() {
     let mut a = Node::start("a").await;
-    let scripted = Scripted::listen("b").await;
+    let mut scripted = Scripted::listen("b").await;
     a.links.want(&scripted.session, scripted.address());
     let connection = scripted.accept(5).await;
     a.expect_up(&scripted.session).await;
-    let stream = tokio::net::TcpStream::connect(a.address()).await.unwrap();
-    let dialled = handshake::dial(Box::new(stream), &local(&scripted.session), &a.session)
-        .await
-        .ok()
-        .unwrap();
+    let stream = connect(a.address()).await;
+    let dialled =
+        handshake::dial(stream, &local(&scripted.session), &a.session).await.ok().unwrap();
     let late = dialled.confirm(5, ([127, 0, 0, 1], 1).into()).await.err().unwrap();
     assert!(matches!(late, DialError::Rejected), "{late}");
     a.expect_nothing_for(Duration::from_millis(20)).await;
     drop(connection);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn many_nodes_that_all_want_each_other_are_all_linked_once() {
     let mut nodes = Vec::new();
     for name in ["a", "b", "c", "d", "e", "f"] {
@@ -231,12 +229,12 @@ async fn many_nodes_that_all_want_each_other_are_all_linked_once() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_changed_address_is_dialled_at_once() {
     // Longer than the test waits: the dial that gets no answer has to be given up.
     let mut a = Node::with("a", |config| config.limits.handshake = LONG * 2).await;
     let b = Node::start("b").await;
-    let place = TcpListener::bind(loopback()).await.unwrap();
+    let mut place = listen().await;
     // Accepts, and says nothing.
     a.links.want(&b.session, place.local_addr().unwrap());
     place.accept().await.unwrap();
@@ -245,7 +243,7 @@ async fn a_changed_address_is_dialled_at_once() {
     a.expect_up(&b.session).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn keys_are_rotated_without_losing_touch() {
     let (old, new) = (Key::new([1; 32]), Key::new([2; 32]));
     let mut a = Node::with("a", |config| {
@@ -266,7 +264,7 @@ async fn keys_are_rotated_without_losing_touch() {
     expect_exchange(&mut a, &mut c).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_bound_on_peers_holds_for_strangers() {
     let mut a = Node::with("a", |config| config.limits.peers = 2).await;
     let (mut b, mut c) = (Node::start("b").await, Node::start("c").await);
@@ -280,7 +278,7 @@ async fn the_bound_on_peers_holds_for_strangers() {
 }
 
 /// A cut has healed: nobody waits for a pause that was meant for it.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_peer_that_is_heard_again_is_dialled_at_once() {
     let mut a = Node::with("a", |config| {
         config.limits.backoff_min = Duration::from_secs(60);
@@ -288,7 +286,7 @@ async fn a_peer_that_is_heard_again_is_dialled_at_once() {
     })
     .await;
     let mut config = config(&session("b"));
-    let free = TcpListener::bind(loopback()).await.unwrap();
+    let free = listen().await;
     config.listen = free.local_addr().unwrap();
     drop(free);
     let session = config.session.clone();
@@ -307,8 +305,9 @@ async fn a_peer_that_is_heard_again_is_dialled_at_once() {
 
 #[tokio::test]
 async fn an_address_in_use_is_a_typed_error() {
-    let a = Node::start("a").await;
+    let a = Node::real("a").await;
     let mut config = config(&session("b"));
+    config.network = Arc::new(SystemNetwork);
     config.listen = a.address();
     let (events, _heard) = mpsc::channel(1);
     let error = Links::start(config, events).await.unwrap_err();

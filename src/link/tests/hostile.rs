@@ -1,7 +1,6 @@
 //! Strangers, and peers that hold the key but lie.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::Instant;
 
 use super::*;
@@ -9,7 +8,7 @@ use crate::link::connection::Connection;
 
 /// What `node` says to these bytes until it closes the connection.
 async fn answer_to(node: &Node, bytes: &[u8]) -> Vec<u8> {
-    let mut stream = TcpStream::connect(node.address()).await.unwrap();
+    let mut stream = connect(node.address()).await;
     stream.write_all(bytes).await.unwrap();
     let mut answer = Vec::new();
     // Closing with something unread resets: that is an answer of nothing, too.
@@ -24,7 +23,7 @@ async fn quick(node: &str) -> Node {
     .await
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn strangers_get_no_answer_and_no_link() {
     let (mut a, mut b) = (quick("a").await, Node::start("b").await);
     linked(&mut a, &mut b).await;
@@ -49,7 +48,7 @@ async fn strangers_get_no_answer_and_no_link() {
     expect_exchange(&mut a, &mut b).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn another_key_or_another_cluster_gives_no_link() {
     let (mut a, mut b) = (Node::start("a").await, Node::start("b").await);
     linked(&mut a, &mut b).await;
@@ -70,22 +69,21 @@ async fn another_key_or_another_cluster_gives_no_link() {
 }
 
 /// A whole first message, as a recording of one would be.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_dial_that_is_never_confirmed_is_no_life() {
     let (mut a, mut b) = (quick("a").await, Node::start("b").await);
     linked(&mut a, &mut b).await;
     // In the name of the peer that is linked, too: it displaces nothing.
     for name in [session("c"), b.session.clone()] {
-        let stream = TcpStream::connect(a.address()).await.unwrap();
-        let dialled =
-            handshake::dial(Box::new(stream), &local(&name), &a.session).await.ok().unwrap();
+        let stream = connect(a.address()).await;
+        let dialled = handshake::dial(stream, &local(&name), &a.session).await.ok().unwrap();
         a.expect_nothing_for(Duration::from_millis(400)).await;
         drop(dialled);
     }
     expect_exchange(&mut a, &mut b).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_flood_of_half_open_connections_is_turned_away_and_hurts_no_link() {
     let mut a = Node::with("a", |config| {
         config.limits.handshake = Duration::from_secs(3);
@@ -99,11 +97,11 @@ async fn a_flood_of_half_open_connections_is_turned_away_and_hurts_no_link() {
     let since = Instant::now();
     let mut flood = Vec::new();
     for _ in 0..100 {
-        flood.push(TcpStream::connect(a.address()).await.unwrap());
+        flood.push(connect(a.address()).await);
     }
     let mut held = Vec::new();
     for mut stream in flood {
-        let closed = timeout(Duration::from_millis(1), stream.read(&mut [0; 8])).await;
+        let closed = timeout(Duration::from_millis(5), stream.read(&mut [0; 8])).await;
         if closed.is_err() {
             held.push(stream);
         }
@@ -121,7 +119,7 @@ async fn a_flood_of_half_open_connections_is_turned_away_and_hurts_no_link() {
 }
 
 /// What one source leaves half open does not keep another one out.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn one_source_takes_no_more_than_its_share_of_the_handshakes() {
     let mut a = Node::with("a", |config| {
         config.limits.handshake = Duration::from_secs(3);
@@ -131,7 +129,7 @@ async fn one_source_takes_no_more_than_its_share_of_the_handshakes() {
     .await;
     let mut flood = Vec::new();
     for _ in 0..20 {
-        flood.push(TcpStream::connect(a.address()).await.unwrap());
+        flood.push(connect(a.address()).await);
     }
     let mut held = 0;
     for stream in &mut flood {
@@ -146,19 +144,17 @@ async fn one_source_takes_no_more_than_its_share_of_the_handshakes() {
 }
 
 /// Connects from an address of this host's own choice.
-async fn connect_from(host: [u8; 4], to: SocketAddr) -> TcpStream {
-    let socket = TcpSocket::new_v4().unwrap();
-    socket.bind((host, 0).into()).unwrap();
-    socket.connect(to).await.unwrap()
+fn connect_from(host: [u8; 4], to: SocketAddr) -> Box<dyn Stream> {
+    MemoryNetwork::connect_from(host.into(), to).unwrap()
 }
 
 /// Whether it is still open: whoever is turned away is so at once.
-async fn is_held(stream: &mut TcpStream) -> bool {
+async fn is_held(stream: &mut Box<dyn Stream>) -> bool {
     timeout(Duration::from_millis(50), stream.read(&mut [0; 8])).await.is_err()
 }
 
 /// Everybody can open connections and say nothing; a peer gets in all the same.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn strangers_who_hold_every_place_do_not_keep_a_peer_out() {
     let a = Node::with("a", |config| {
         config.limits.handshake = LONG;
@@ -169,39 +165,39 @@ async fn strangers_who_hold_every_place_do_not_keep_a_peer_out() {
     let peer = [127, 0, 0, 9];
     let mut held = Vec::new();
     for i in 0..8 {
-        held.push(connect_from([127, 0, 0, 2 + i / 4], a.address()).await);
+        held.push(connect_from([127, 0, 0, 2 + i / 4], a.address()));
     }
-    assert!(!is_held(&mut connect_from(peer, a.address()).await).await, "a stranger as well");
+    assert!(!is_held(&mut connect_from(peer, a.address())).await, "a stranger as well");
     a.links.want(&session("b"), (peer, 1).into());
-    assert!(!is_held(&mut connect_from([127, 0, 0, 10], a.address()).await).await);
+    assert!(!is_held(&mut connect_from([127, 0, 0, 10], a.address())).await);
     for _ in 0..4 {
-        let mut stream = connect_from(peer, a.address()).await;
+        let mut stream = connect_from(peer, a.address());
         assert!(is_held(&mut stream).await);
         held.push(stream);
     }
-    assert!(!is_held(&mut connect_from(peer, a.address()).await).await, "it has its bounds, too");
+    assert!(!is_held(&mut connect_from(peer, a.address())).await, "it has its bounds, too");
 }
 
 /// Whoever shares its address, or its network, can use up what may come from there.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn who_connects_without_end_from_a_peers_host_does_not_keep_it_out() {
     let a = Node::with("a", |config| config.limits.connections_of_source = 1).await;
     let peer = [127, 0, 0, 9];
     a.links.want(&session("b"), (peer, 1).into());
     for _ in 0..6 {
-        drop(connect_from(peer, a.address()).await);
+        drop(connect_from(peer, a.address()));
     }
-    assert!(is_held(&mut connect_from(peer, a.address()).await).await);
+    assert!(is_held(&mut connect_from(peer, a.address())).await);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn one_source_connects_no_more_often_than_it_may() {
     let a = Node::with("a", |config| config.limits.connections_of_source = 5).await;
     let since = Instant::now();
     let mut turned_away = 0;
     for _ in 0..40 {
         // Each gives its place up again at once.
-        let mut stream = TcpStream::connect(a.address()).await.unwrap();
+        let mut stream = connect(a.address()).await;
         let closed = timeout(Duration::from_millis(2), stream.read(&mut [0; 8])).await;
         turned_away += usize::from(closed.is_ok());
     }
@@ -211,7 +207,7 @@ async fn one_source_connects_no_more_often_than_it_may() {
 }
 
 /// Rule 5: a peer could otherwise have somebody else's closed port taken for its own.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_address_that_a_peer_merely_claims_is_not_tried_in_its_name() {
     // Loopback too, but not the source.
     let elsewhere: SocketAddr = "[::1]:1".parse().unwrap();
@@ -219,8 +215,8 @@ async fn an_address_that_a_peer_merely_claims_is_not_tried_in_its_name() {
         let mut a = Node::with("a", |config| config.advertised_within = within).await;
         let name = session("liar");
         let local = Local { address: elsewhere, ..local(&name) };
-        let stream = TcpStream::connect(a.address()).await.unwrap();
-        let dialled = handshake::dial(Box::new(stream), &local, &a.session).await.ok().unwrap();
+        let stream = connect(a.address()).await;
+        let dialled = handshake::dial(stream, &local, &a.session).await.ok().unwrap();
         let connection = dialled.confirm(1, a.address()).await.ok().unwrap();
         match a.next().await {
             LinkEvent::Up { address, .. } => assert_eq!(address, tried.then_some(elsewhere)),
@@ -234,15 +230,14 @@ async fn an_address_that_a_peer_merely_claims_is_not_tried_in_its_name() {
 }
 
 async fn authenticated(node: &mut Node, name: &SessionId) -> Connection {
-    let stream = TcpStream::connect(node.address()).await.unwrap();
-    let dialled =
-        handshake::dial(Box::new(stream), &local(name), &node.session).await.ok().unwrap();
+    let stream = connect(node.address()).await;
+    let dialled = handshake::dial(stream, &local(name), &node.session).await.ok().unwrap();
     let (connection, _) = dialled.confirm(1, node.address()).await.ok().unwrap();
     node.expect_up(name).await;
     connection
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_peer_that_announces_a_tebibyte_is_cut_off() {
     let mut a = Node::start("a").await;
     let liar = session("liar");
@@ -258,7 +253,7 @@ async fn a_peer_that_announces_a_tebibyte_is_cut_off() {
     timeout(LONG, connection.stream.read_to_end(&mut rest)).await.expect("it is closed").unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn frames_repeated_forged_or_cut_close_the_link() {
     let mut a = Node::start("a").await;
     for case in 0..4 {
@@ -286,7 +281,7 @@ async fn frames_repeated_forged_or_cut_close_the_link() {
 }
 
 /// It shows that it lives, and that is all it does.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_peer_that_never_reads_is_cut_off_and_nothing_is_kept_for_it() {
     let mut a = Node::with("a", |config| {
         config.limits.stalled_after = Duration::from_millis(500);

@@ -10,7 +10,7 @@ fn numbered(number: u32, len: usize) -> Bytes {
 
 #[tokio::test]
 async fn messages_go_both_ways() {
-    let (mut a, mut b) = (Node::start("a").await, Node::start("b").await);
+    let (mut a, mut b) = (Node::real("a").await, Node::real("b").await);
     linked(&mut a, &mut b).await;
     assert!(a.links.is_up(&b.session) && b.links.is_up(&a.session));
     expect_exchange(&mut a, &mut b).await;
@@ -18,7 +18,7 @@ async fn messages_go_both_ways() {
     assert!(b.expect_frame(&a.session).await.is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_is_sent_while_dialling_arrives_in_order_within_its_class() {
     let (a, mut b) = (Node::start("a").await, Node::start("b").await);
     a.want(&b);
@@ -47,7 +47,7 @@ async fn what_is_sent_while_dialling_arrives_in_order_within_its_class() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn control_overtakes_a_large_message_which_arrives_intact() {
     let (mut a, mut b) = (Node::start("a").await, Node::start("b").await);
     linked(&mut a, &mut b).await;
@@ -71,7 +71,7 @@ async fn control_overtakes_a_large_message_which_arrives_intact() {
     assert_eq!(a.links.queued_bytes(&b.session), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_message_over_the_limit_is_neither_sent_nor_accepted() {
     let mut a = Node::start("a").await;
     let mut b = Node::with("b", |config| config.limits.max_message = 1 << 20).await;
@@ -85,7 +85,7 @@ async fn a_message_over_the_limit_is_neither_sent_nor_accepted() {
     a.expect_down(&b.session, false).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn nothing_is_taken_for_a_session_that_is_not_linked() {
     let a = Node::start("a").await;
     let stranger = session("b");
@@ -94,7 +94,7 @@ async fn nothing_is_taken_for_a_session_that_is_not_linked() {
     assert!(!a.links.is_up(&stranger));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_full_queue_says_so_and_has_room_again_when_the_peer_reads() {
     let mut a = Node::with("a", |config| {
         config.limits.bulk = QueueLimits { messages: 100, bytes: 1 << 20 };
@@ -138,7 +138,7 @@ async fn a_full_queue_says_so_and_has_room_again_when_the_peer_reads() {
     assert!(b.expect_frame(&a.session).await == message);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_slow_consumer_does_not_cost_the_link() {
     let impatient = |config: &mut LinkConfig| {
         config.limits.ping_every = Duration::from_millis(20);
@@ -159,7 +159,7 @@ async fn a_slow_consumer_does_not_cost_the_link() {
 
 #[tokio::test]
 async fn shutting_down_sends_what_is_queued() {
-    let (mut a, mut b) = (Node::start("a").await, Node::start("b").await);
+    let (mut a, mut b) = (Node::real("a").await, Node::real("b").await);
     linked(&mut a, &mut b).await;
     for number in 0..20 {
         a.links.send(&b.session, Class::Bulk, numbered(number, 30_000)).unwrap();
@@ -174,7 +174,7 @@ async fn shutting_down_sends_what_is_queued() {
 }
 
 /// Rooms for 2 MiB of each peer and 3 of all: the fourth message waits in its sender's queue.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_waits_for_the_node_is_bounded_in_bytes_of_each_peer_and_of_all() {
     const MIB: usize = 1 << 20;
     let mut a = Node::with("a", |config| {
@@ -207,7 +207,7 @@ async fn what_waits_for_the_node_is_bounded_in_bytes_of_each_peer_and_of_all() {
     assert_eq!(from.into_values().collect::<Vec<_>>(), [8, 8]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_link_that_is_cut_is_made_again() {
     let (mut a, mut b) = (Node::start("a").await, Node::start("b").await);
     linked(&mut a, &mut b).await;

@@ -1,4 +1,4 @@
-//! Links over loopback, through the system's sockets.
+//! Links between nodes. Most tests run on a paused clock and a network in memory.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -14,22 +14,29 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tokio::io::AsyncWriteExt;
-use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use uuid::Uuid;
 
 use super::connection::Connection;
 use super::*;
-use crate::clock::SystemClock;
 use crate::key::Key;
-use crate::net::SystemNetwork;
+use crate::net::{Listener, Stream, SystemNetwork};
 use crate::rules::ids::NodeId;
+use crate::testing::{MemoryNetwork, TokioClock};
 
 const LONG: Duration = Duration::from_secs(20);
 
 fn loopback() -> SocketAddr {
     ([127, 0, 0, 1], 0).into()
+}
+
+async fn listen() -> Box<dyn Listener> {
+    MemoryNetwork.listen(loopback()).await.unwrap()
+}
+
+async fn connect(to: SocketAddr) -> Box<dyn Stream> {
+    MemoryNetwork.connect(to).await.unwrap()
 }
 
 fn session(node: &str) -> SessionId {
@@ -57,8 +64,8 @@ fn config(session: &SessionId) -> LinkConfig {
         advertise: loopback(),
         limits: LinkLimits::default(),
         advertised_within: Vec::new(),
-        clock: Arc::new(SystemClock),
-        network: Arc::new(SystemNetwork),
+        clock: Arc::new(TokioClock),
+        network: Arc::new(MemoryNetwork),
         mail: Arc::new(Unread),
     }
 }
@@ -77,12 +84,12 @@ fn local(session: &SessionId) -> Local {
 /// A peer that holds the key and does what a test tells it.
 struct Scripted {
     session: SessionId,
-    listener: TcpListener,
+    listener: Box<dyn Listener>,
 }
 
 impl Scripted {
     async fn listen(node: &str) -> Self {
-        Self { session: session(node), listener: TcpListener::bind(loopback()).await.unwrap() }
+        Self { session: session(node), listener: listen().await }
     }
 
     fn address(&self) -> SocketAddr {
@@ -90,10 +97,10 @@ impl Scripted {
     }
 
     /// Accepts the next dial, and declares its own up to `void` void.
-    async fn accept(&self, void: u64) -> Connection {
+    async fn accept(&mut self, void: u64) -> Connection {
         let (stream, _) = self.listener.accept().await.unwrap();
         let local = Local { address: self.address(), ..local(&self.session) };
-        let candidate = handshake::answer(Box::new(stream), &local).await.unwrap();
+        let candidate = handshake::answer(stream, &local).await.unwrap();
         let mut connection = candidate.accept(void).unwrap();
         connection.stream.write_all(&connection.opening).await.unwrap();
         connection
@@ -110,6 +117,16 @@ struct Node {
 impl Node {
     async fn start(node: &str) -> Self {
         Self::with(node, |_| {}).await
+    }
+
+    /// A node on the system's sockets, for a test in real time. Its limits allow for a busy machine.
+    async fn real(node: &str) -> Self {
+        Self::with(node, |config| {
+            config.network = Arc::new(SystemNetwork);
+            config.limits.verdict = LONG;
+            config.limits.dead_after = LONG;
+        })
+        .await
     }
 
     async fn with(node: &str, change: impl FnOnce(&mut LinkConfig)) -> Self {

@@ -3,12 +3,13 @@
 use std::net::SocketAddr;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::loopback;
+use super::listen;
+use crate::net::{Network, Stream};
+use crate::testing::MemoryNetwork;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Mode {
@@ -25,7 +26,7 @@ pub(super) struct Proxy {
 
 impl Proxy {
     pub(super) async fn to(target: SocketAddr) -> Self {
-        let listener = TcpListener::bind(loopback()).await.unwrap();
+        let mut listener = listen().await;
         let address = listener.local_addr().unwrap();
         let (mode, modes) = watch::channel(Mode::Forward);
         let (cut, cuts) = watch::channel(0);
@@ -66,17 +67,17 @@ impl Drop for Ends {
 }
 
 async fn relay(
-    near: TcpStream,
+    near: Box<dyn Stream>,
     target: SocketAddr,
     modes: watch::Receiver<Mode>,
     mut cuts: watch::Receiver<u64>,
 ) {
     cuts.mark_unchanged();
-    let Ok(far) = TcpStream::connect(target).await else {
+    let Ok(far) = MemoryNetwork.connect(target).await else {
         return;
     };
-    let (near_read, near_write) = near.into_split();
-    let (far_read, far_write) = far.into_split();
+    let (near_read, near_write) = tokio::io::split(near);
+    let (far_read, far_write) = tokio::io::split(far);
     let there = tokio::spawn(pump(near_read, far_write, modes.clone()));
     let back = tokio::spawn(pump(far_read, near_write, modes));
     let _ends = (Ends(there.abort_handle()), Ends(back.abort_handle()));

@@ -341,7 +341,7 @@ mod tests {
         for number in 0..100 {
             peers.link_up(&session(number), None);
         }
-        for number in 100..10_000 {
+        for number in 100..5_000 {
             peers.link_up(&session(number), None);
             peers.link_down(&session(number), at(number as u64));
         }

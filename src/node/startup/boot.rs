@@ -485,9 +485,12 @@ mod tests {
     use crate::checkpoint::testing::header;
     use crate::node::NodeEvent;
     use crate::node::control::pending::Written;
+    use crate::testing::{MemoryNetwork, TokioClock};
 
     async fn assembled() -> (Control, Inputs, mpsc::Sender<Command>) {
-        let checked = Node::builder("test").node_id("a").seeds(Seeds::None).0.check().unwrap();
+        let node = Node::builder("test").node_id("a").seeds(Seeds::None).revision("r1");
+        let node = node.network(Arc::new(MemoryNetwork)).clock(Arc::new(TokioClock));
+        let checked = node.0.check().unwrap();
         let (commands, queue) = mpsc::channel(COMMANDS);
         let parts = Parts {
             config: checked,
@@ -502,7 +505,7 @@ mod tests {
     }
 
     /// Each task fails at each of its checkpoints, and there may be thousands.
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_full_disk_is_told_of_seldom_whatever_it_is_that_cannot_be_stored() {
         let (mut control, _inputs, _commands) = assembled().await;
         let mut events = control.board.events();
@@ -532,7 +535,7 @@ mod tests {
 
     /// Gossip restarts what ends of itself; where even that is gone, the node says so once, and goes on
     /// with what it can: its owner may still drain it.
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn gossip_that_has_ended_for_good_is_told_of_once_and_the_node_still_answers() {
         let (control, mut inputs, commands) = assembled().await;
         let mut events = control.board.events();

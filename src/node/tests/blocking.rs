@@ -5,7 +5,7 @@ use tokio::runtime::{Builder, Runtime};
 
 use super::*;
 
-/// Computes until it is released.
+/// Keeps its thread, as a long computation would, until it is released.
 struct Computes(Arc<AtomicBool>);
 
 impl Task for Computes {
@@ -16,7 +16,7 @@ impl Task for Computes {
 
     async fn step(&self, _: &mut Cx, (): &(), (): &mut ()) -> crate::error::Result<Step<()>> {
         while !self.0.load(Ordering::Relaxed) {
-            std::hint::spin_loop();
+            std::thread::sleep(Duration::from_millis(5));
         }
         Ok(Step::Done(()))
     }
@@ -39,7 +39,7 @@ async fn start_on(
     log();
     let release = Release(Arc::default());
     let runtime = Builder::new_multi_thread().worker_threads(threads).enable_all().build().unwrap();
-    let node = builder("a", Seeds::None, Arc::default()).task(Computes(release.0.clone()));
+    let node = real_builder("a", Seeds::None, Arc::default()).task(Computes(release.0.clone()));
     let node = runtime.spawn(change(node).start()).await.unwrap().unwrap();
     timeout(SOON, node.wait_ready()).await.unwrap().unwrap();
     (runtime, node, release)
@@ -72,7 +72,7 @@ async fn a_step_that_never_awaits_is_warned_about_and_said_to_be_unstoppable_whe
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_whose_runtime_is_blocked_is_not_ready_and_ends_its_process_where_that_was_chosen() {
-    for (chosen, others) in [(false, 1), (true, 0), (true, 1)] {
+    let case = async |chosen: bool, others: usize| {
         let ended = Arc::<AtomicBool>::default();
         let end = Arc::clone(&ended);
         let (runtime, node, release) = start_on(1, |node| {
@@ -83,7 +83,9 @@ async fn a_node_whose_runtime_is_blocked_is_not_ready_and_ends_its_process_where
         let mut events = node.events();
         let other = match others {
             0 => None,
-            _ => Some(builder("b", node.address().into(), Arc::default()).start().await.unwrap()),
+            _ => Some(
+                real_builder("b", node.address().into(), Arc::default()).start().await.unwrap(),
+            ),
         };
         timeout(SOON, node.wait_for(1 + others)).await.unwrap().unwrap();
         node.run::<Computes>("computes", ()).await.unwrap();
@@ -108,5 +110,6 @@ async fn a_node_whose_runtime_is_blocked_is_not_ready_and_ends_its_process_where
         }
         node.close().await;
         runtime.shutdown_background();
-    }
+    };
+    tokio::join!(case(false, 1), case(true, 0), case(true, 1));
 }

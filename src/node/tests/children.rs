@@ -75,7 +75,7 @@ async fn family(id: &str, seed: Option<&Node>, gate: &Gate, places: u32) -> Node
     node
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_parent_on_a_node_with_one_place_makes_room_for_its_children() {
     let gate = Gate::default();
     gate.open.store(true, Ordering::Relaxed);
@@ -85,7 +85,7 @@ async fn a_parent_on_a_node_with_one_place_makes_room_for_its_children() {
     a.close().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_waiting_parent_moves_at_once_and_its_repeated_step_starts_no_child_twice() {
     let gate = Gate::default();
     let a = family("a", None, &gate, 10).await;
@@ -111,7 +111,7 @@ async fn a_waiting_parent_moves_at_once_and_its_repeated_step_starts_no_child_tw
     b.close().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_child_whose_name_would_be_too_long_fails_its_parent_with_the_reason() {
     let a = family("a", None, &Gate::default(), 10).await;
     let tree = a.run::<Tree>("t".repeat(250), vec![1]).await.unwrap();
@@ -168,7 +168,7 @@ async fn running(slow: Slow) -> (Node, Handle<Slow>) {
     (node, task)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_step_that_times_out_is_an_attempt_that_failed_and_says_so() {
     let (gate, step) = (Gate::default(), Some(Duration::from_millis(200)));
     let (a, task) = running(Slow { gate: gate.clone(), step, run: None, sleeps: false }).await;
@@ -180,7 +180,7 @@ async fn a_step_that_times_out_is_an_attempt_that_failed_and_says_so() {
     a.close().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_run_that_times_out_in_a_step_or_between_two_keeps_its_state_for_a_retry() {
     for sleeps in [false, true] {
         let (gate, run) = (Gate::default(), Some(Duration::from_millis(1500)));

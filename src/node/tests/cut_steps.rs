@@ -2,7 +2,7 @@
 
 use super::*;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn the_report_of_a_drain_lists_the_steps_that_it_cut_off_and_how_often_in_a_row() {
     log();
     let hasty = async |id: &str, seeds: Seeds| {

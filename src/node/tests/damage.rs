@@ -59,7 +59,7 @@ async fn told_of(node: &Node, of: &str) -> String {
     timeout(SOON, told).await.expect("it is told of")
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_checkpoint_file_that_is_gone_is_told_of() {
     let dir = tempfile::tempdir().unwrap();
     let on_disk = || builder("a", Seeds::None, Arc::default()).data_dir(dir.path());
@@ -72,7 +72,7 @@ async fn a_checkpoint_file_that_is_gone_is_told_of() {
 }
 
 /// C1, C2: the checkpoint before it is gone on from, and a person is told.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_damaged_checkpoint_is_told_of_and_the_one_before_it_is_gone_on_from() {
     log();
     let bit_flipped = |stored: &mut [u8]| stored[7] ^= 1;

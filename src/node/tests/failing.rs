@@ -60,7 +60,7 @@ async fn runs(nodes: &[&Node], name: &str) {
 }
 
 #[cfg(feature = "redb")]
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_data_directory_that_cannot_be_written_is_a_typed_error() {
     use crate::checkpoint::directory::DirectoryError;
 
@@ -95,23 +95,14 @@ impl Trigger for Noted {
     }
 }
 
-/// The second one alone ends it half a second after the third. On a busy machine everything takes its time now and then,
-/// but not each time.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+/// The second signal alone would end the drain half a second after the third.
+#[tokio::test(start_paused = true)]
 async fn a_third_signal_ends_a_drain_at_once_and_says_what_is_left() {
-    let (mut took, soon) = (Vec::new(), Duration::from_millis(350));
-    while took.len() < 3 && took.iter().all(|took| *took >= soon) {
-        took.push(third_signal().await);
-    }
-    assert!(took.last().is_some_and(|took| *took < soon), "{took:?}");
-}
-
-/// How long after it the drain ends.
-async fn third_signal() -> Duration {
     let ended = Arc::new(AtomicBool::new(false));
     let a = builder("a", Seeds::None, Arc::default()).task(Deaf { ended: ended.clone() });
     let a = a.start().await.unwrap();
     timeout(SOON, a.wait_ready()).await.unwrap().unwrap();
+    let (may_end, time) = (MayEnd(ended), crate::testing::keep_time_running());
     a.run::<Deaf>("deaf", ()).await.unwrap();
     runs(&[&a], "deaf").await;
     // Its first step has begun.
@@ -130,9 +121,9 @@ async fn third_signal() -> Duration {
     let left: Vec<&str> =
         report.unstoppable.iter().chain(&report.abandoned).map(Name::as_str).collect();
     assert_eq!(left, ["deaf"]);
-    ended.store(true, Ordering::Relaxed);
+    assert!(after < Duration::from_millis(350), "{after:?}");
+    drop((may_end, time));
     a.close().await;
-    after
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -140,7 +131,7 @@ async fn nodes_that_share_their_users_runtime_work_as_those_with_a_thread_of_the
     log();
     let may_end = Arc::new(AtomicBool::new(false));
     let shared = |id: &str, seeds: Seeds| {
-        builder(id, seeds, may_end.clone()).executor(Executor::Current).start()
+        real_builder(id, seeds, may_end.clone()).executor(Executor::Current).start()
     };
     let a = shared("a", Seeds::None).await.unwrap();
     let b = shared("b", a.address().into()).await.unwrap();
@@ -199,11 +190,12 @@ async fn tasks_stop_at_the_next_boundary_when_the_control_thread_has_died() {
     log();
     let clock = Arc::new(Deadly::default());
     let (here, there) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
-    let a = builder("a", Seeds::None, Arc::default()).clock(clock.clone());
+    let a = real_builder("a", Seeds::None, Arc::default()).clock(clock.clone());
     let a = a.task(Tick { steps: here.clone() }).start().await.unwrap();
     timeout(SOON, a.wait_ready()).await.unwrap().unwrap();
     a.run::<Tick>("tick", ()).await.unwrap();
-    let b = builder("b", a.address().into(), Arc::default()).task(Tick { steps: there.clone() });
+    let b =
+        real_builder("b", a.address().into(), Arc::default()).task(Tick { steps: there.clone() });
     let b = b.start().await.unwrap();
     timeout(SOON, b.wait_ready()).await.unwrap().unwrap();
     until("it runs, with a replica", || {
@@ -215,12 +207,11 @@ async fn tasks_stop_at_the_next_boundary_when_the_control_thread_has_died() {
     clock.kills.store(true, Ordering::Relaxed);
     let died = Instant::now();
     timeout(SOON, a.0.running.join()).await.expect("the thread has ended");
-    // The step that was under way may end; a boundary later nothing runs.
-    sleep(Duration::from_millis(50)).await;
     let stopped_at = here.load(Ordering::Relaxed);
     assert!(died.elapsed() < timing().silence_floor, "long before the permit would have lapsed");
     until("the other node has taken it over", || there.load(Ordering::Relaxed) > 20).await;
-    assert_eq!(here.load(Ordering::Relaxed), stopped_at, "it ran on without control");
+    // The step that was under way may end, and no other step begins.
+    assert!(here.load(Ordering::Relaxed) <= stopped_at + 1, "it ran on without control");
     assert!(a.run::<Tick>("another", ()).await.is_err());
     b.close().await;
 }
@@ -258,13 +249,14 @@ async fn a_node_whose_tasks_block_every_thread_of_their_runtime_is_heard_and_kee
     let (here, there, blocked) = <(Arc<AtomicU64>, Arc<AtomicU64>, Arc<AtomicU64>)>::default();
     let ended = Arc::new(AtomicBool::new(false));
     let may_end = MayEnd(ended.clone());
-    let a = builder("a", Seeds::None, Arc::default())
+    let a = real_builder("a", Seeds::None, Arc::default())
         .task(Tick { steps: here.clone() })
         .task(Hog { ended, blocked: blocked.clone() });
     let a = runtime.spawn(a.start()).await.unwrap().unwrap();
     timeout(SOON, a.wait_ready()).await.unwrap().unwrap();
     a.run::<Tick>("tick", ()).await.unwrap();
-    let b = builder("b", a.address().into(), Arc::default()).task(Tick { steps: there.clone() });
+    let b =
+        real_builder("b", a.address().into(), Arc::default()).task(Tick { steps: there.clone() });
     let b = b.start().await.unwrap();
     timeout(SOON, b.wait_ready()).await.unwrap().unwrap();
     runs(&[&a, &b], "tick").await;
@@ -317,12 +309,12 @@ async fn outlives_the_control_thread<T: Task<Args = ()>>(task: T, ended: Arc<Ato
     log();
     let clock = Arc::new(Deadly::default());
     let may_end = MayEnd(ended);
-    let a = builder("a", Seeds::None, Arc::default()).clock(clock.clone());
+    let a = real_builder("a", Seeds::None, Arc::default()).clock(clock.clone());
     let a = a.task(task).start().await.unwrap();
     timeout(SOON, a.wait_ready()).await.unwrap().unwrap();
     a.run::<T>("deaf", ()).await.unwrap();
     until("it runs", || a.whereis("deaf").is_some_and(|e| e.state == TaskState::Running)).await;
-    let b = builder("b", a.address().into(), Arc::default()).start().await.unwrap();
+    let b = real_builder("b", a.address().into(), Arc::default()).start().await.unwrap();
     timeout(SOON, b.wait_ready()).await.unwrap().unwrap();
     until("they are linked", || b.peers().iter().any(|peer| peer.linked)).await;
     let mut events = b.events();
@@ -345,7 +337,7 @@ async fn outlives_the_control_thread<T: Task<Args = ()>>(task: T, ended: Arc<Ato
 
 /// Without a data directory neither can prove that it replaces the other: they are two nodes, each
 /// with its own session, until one falls silent (Rule 6).
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn two_nodes_of_one_name_are_two_sessions_and_neither_takes_from_the_other() {
     let may_end = Arc::new(AtomicBool::new(false));
     let a = start_with("a", None, may_end.clone()).await;
@@ -391,7 +383,7 @@ async fn two_nodes_of_one_name_are_two_sessions_and_neither_takes_from_the_other
 
 /// Rule 1: gossip that panics is started anew within the same session, and what runs here is given away to
 /// nobody.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn tasks_run_on_through_a_panic_of_gossip() {
     log();
     let (here, there) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));

@@ -5,8 +5,9 @@ use std::net::SocketAddr;
 use std::sync::atomic::AtomicU64;
 
 use super::*;
-use crate::net::{Datagrams, Listener, Network, Stream, SystemNetwork};
+use crate::net::{Datagrams, Listener, Network, Stream};
 use crate::rules::mode::Mode;
+use crate::testing::Sockets;
 
 /// Loses all datagrams while it is cut.
 #[derive(Clone, Debug, Default)]
@@ -16,6 +17,14 @@ pub(super) struct Cable {
     pub(super) sent: Arc<AtomicU64>,
     /// Longer datagrams are always lost.
     pub(super) longest: Option<usize>,
+    pub(super) sockets: Sockets,
+}
+
+impl Cable {
+    /// A cable over the system's sockets.
+    pub(super) fn real() -> Self {
+        Self { sockets: Sockets::System, ..Self::default() }
+    }
 }
 
 #[derive(Debug)]
@@ -49,19 +58,19 @@ impl Datagrams for Socket {
 #[async_trait::async_trait]
 impl Network for Cable {
     async fn bind(&self, address: SocketAddr) -> io::Result<Arc<dyn Datagrams>> {
-        Ok(Arc::new(Socket(SystemNetwork.bind(address).await?, self.clone())))
+        Ok(Arc::new(Socket(self.sockets.network().bind(address).await?, self.clone())))
     }
 
     async fn listen(&self, address: SocketAddr) -> io::Result<Box<dyn Listener>> {
-        SystemNetwork.listen(address).await
+        self.sockets.network().listen(address).await
     }
 
     async fn connect(&self, address: SocketAddr) -> io::Result<Box<dyn Stream>> {
-        SystemNetwork.connect(address).await
+        self.sockets.network().connect(address).await
     }
 
     async fn refuses_datagrams(&self, address: SocketAddr) -> Option<bool> {
-        SystemNetwork.refuses_datagrams(address).await
+        self.sockets.network().refuses_datagrams(address).await
     }
 }
 
@@ -91,7 +100,7 @@ async fn three(mode: Mode) -> ([Cable; 3], Vec<Node>) {
 }
 
 /// While it is fenced others may have its locks, and it gets none.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_is_fenced_has_lost_its_locks() {
     let (cables, nodes) = three(Mode::Lonely).await;
     let (a, b) = (&nodes[0], &nodes[1]);
@@ -115,7 +124,7 @@ async fn a_node_that_is_fenced_has_lost_its_locks() {
     timeout(SOON, told).await.expect("the node says so itself");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_is_not_heard_says_so_and_its_tasks_go_on_elsewhere() {
     let (cables, nodes) = three(Mode::Lonely).await;
     nodes[0].run::<Count>("count/1", CountTo { end: 10, pause_ms: 10 }).await.unwrap();

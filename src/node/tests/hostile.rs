@@ -3,10 +3,8 @@
 use tokio::sync::mpsc;
 
 use super::*;
-use crate::clock::SystemClock;
 use crate::key::Key;
 use crate::link::{Class, LinkConfig, LinkEvent, LinkLimits, Links};
-use crate::net::SystemNetwork;
 use crate::node::wire::{self, Wire};
 use crate::post::Offices;
 use crate::rules::ids::{NodeId, SessionId};
@@ -22,7 +20,7 @@ async fn event(events: &mut mpsc::Receiver<LinkEvent>) -> LinkEvent {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn who_sends_what_no_build_sends_loses_its_link_and_who_sends_what_a_later_one_may_does_not()
 {
     let node = start("a", None).await;
@@ -37,8 +35,8 @@ async fn who_sends_what_no_build_sends_loses_its_link_and_who_sends_what_a_later
         advertise: loopback,
         limits: LinkLimits::default(),
         advertised_within: Vec::new(),
-        clock: Arc::new(SystemClock),
-        network: Arc::new(SystemNetwork),
+        clock: Arc::new(TokioClock),
+        network: Arc::new(MemoryNetwork),
         mail: Arc::new(Offices::default()),
     };
     let links = Links::start(config, sender).await.unwrap();

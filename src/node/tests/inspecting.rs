@@ -32,11 +32,12 @@ pub(super) fn only(node: &str) -> Nodes {
     Nodes::all().only([node]).unwrap()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_node_without_any_kind_steers_the_tasks_of_others() {
     let a = start("a", None).await;
     let b = start("b", Some(&a)).await;
-    let bare = Node::builder(cluster_name()).node_id("bare").revision("r1").timing(timing());
+    let bare =
+        simulated(Node::builder(cluster_name())).node_id("bare").revision("r1").timing(timing());
     let bare = bare.seeds(a.address()).start().await.unwrap();
     bare.wait_for(3).await.unwrap();
     let task = bare.task("t");
@@ -77,7 +78,7 @@ async fn a_node_without_any_kind_steers_the_tasks_of_others() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_listing_is_filtered_sorted_and_paged_and_marks_what_it_could_not_ask() {
     let a = start("a", None).await;
     let b = start("b", Some(&a)).await;
@@ -117,7 +118,7 @@ async fn a_listing_is_filtered_sorted_and_paged_and_marks_what_it_could_not_ask(
     a.close().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn the_history_outlives_every_process_that_saw_it() {
     let a = start("a", None).await;
     let task = a.run::<Count>("t", ENDLESS).await.unwrap();
@@ -150,7 +151,7 @@ async fn the_history_outlives_every_process_that_saw_it() {
     last.close().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_pause_is_not_counted_as_the_gap_of_a_move() {
     let a = start("a", None).await;
     counted(&a.run::<Count>("t", ENDLESS).await.unwrap(), 2).await;

@@ -33,7 +33,7 @@ fn knows(node: &Node, others: usize) -> bool {
 async fn forty_nodes_are_all_replaced_ten_times() {
     const NODES: usize = 40;
     const AT_ONCE: usize = 8;
-    let network = Cable::default();
+    let network = Cable::real();
     let mut nodes = VecDeque::from([ready(0, Vec::new(), &network).await.0]);
     let (mut begun, mut longest, mut replaced) = (Instant::now(), Duration::ZERO, 0);
     let mut next = 1;
@@ -62,7 +62,7 @@ async fn forty_nodes_are_all_replaced_ten_times() {
 #[ignore = "takes two minutes"]
 async fn an_idle_node_sends_no_more_than_grows_with_the_cluster() {
     for nodes in [10, 30, 60] {
-        let network = Cable::default();
+        let network = Cable::real();
         let mut all = vec![ready(0, Vec::new(), &network).await.0];
         let seeds = vec![all[0].address()];
         let others = (1..nodes).map(|number| ready(number, seeds.clone(), &network));

@@ -16,11 +16,10 @@ fn log_of_this_thread() -> (tempfile::NamedTempFile, impl Sized) {
     (file, (crate::test_log::every_place_is_heard(), tracing::subscriber::set_default(log)))
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_drain_leaves_one_summary_in_the_log_of_what_became_of_its_tasks() {
     let (file, _listening) = log_of_this_thread();
-    let node = builder("a", Seeds::None, Arc::default()).executor(Executor::Current);
-    let node = node.start().await.unwrap();
+    let node = builder("a", Seeds::None, Arc::default()).start().await.unwrap();
     timeout(SOON, node.wait_ready()).await.unwrap().unwrap();
     for name in ["job/1", "job/2"] {
         node.run::<Count>(name, CountTo { end: 5, pause_ms: 5 }).await.unwrap();
@@ -42,7 +41,7 @@ async fn a_drain_leaves_one_summary_in_the_log_of_what_became_of_its_tasks() {
 }
 
 #[cfg(feature = "redb")]
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_says_at_its_start_that_the_last_process_was_not_told_to_stop() {
     use crate::checkpoint::directory::DataDirectory;
 
@@ -57,7 +56,7 @@ async fn a_node_says_at_its_start_that_the_last_process_was_not_told_to_stop() {
         }
         drop(last);
         let node = builder("a", Seeds::None, Arc::default()).data_dir(data.path());
-        let node = node.executor(Executor::Simulated(|| Duration::ZERO)).start().await.unwrap();
+        let node = node.start().await.unwrap();
         node.leave().await.unwrap();
         let text = fs::read_to_string(file.path()).unwrap();
         for words in ["ended without a stop signal", "terminationGracePeriodSeconds"] {

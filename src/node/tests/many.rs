@@ -79,7 +79,7 @@ async fn all_finish(node: &Node, may_end: &AtomicBool) -> usize {
     moved
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_drain_moves_many_tasks_and_loses_none() {
     let ([a, b, c], may_end) = three().await;
     let spread_before = run_all(&a).await;
@@ -95,7 +95,7 @@ async fn a_drain_moves_many_tasks_and_loses_none() {
     timeout(SOON, c.leave()).await.unwrap().unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_crash_moves_many_tasks_and_loses_none() {
     let ([a, b, c], may_end) = three().await;
     let spread_before = run_all(&c).await;
@@ -123,7 +123,7 @@ async fn a_crash_moves_many_tasks_and_loses_none() {
     timeout(SOON, c.leave()).await.unwrap().unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn two_nodes_that_drain_at_once_lose_none() {
     let ([a, b, c], may_end) = three().await;
     run_all(&a).await;
@@ -138,7 +138,7 @@ async fn two_nodes_that_drain_at_once_lose_none() {
 }
 
 /// The moment at which nodes become ready is the one at which they know least of each other.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_name_started_on_nodes_that_have_just_become_ready_runs_once() {
     log();
     for _ in 0..4 {
@@ -167,8 +167,8 @@ async fn a_name_started_on_nodes_that_have_just_become_ready_runs_once() {
 }
 
 /// More than the queues between the parts of a node are made for.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(debug_assertions, ignore = "no node keeps up unless optimised: cargo test --release")]
+#[tokio::test(start_paused = true)]
+#[cfg_attr(debug_assertions, ignore = "slow unless optimised: cargo test --release")]
 async fn thousands_of_names_at_once_are_all_started_told_of_and_handed_over() {
     const NAMES: usize = 4_500;
     const LONG: Duration = Duration::from_secs(120);

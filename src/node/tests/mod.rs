@@ -1,6 +1,9 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-//! Whole nodes over loopback, several in one process.
+//! Whole nodes, several in one process.
+//!
+//! Most tests run on a paused clock and a network in memory: see [`builder`]. Tests of real
+//! sockets, blocking code or the control thread use [`real_builder`] and run in real time.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -15,6 +18,7 @@ use crate::registry::TaskState;
 use crate::rules::timing::Timing;
 use crate::signal::Signal;
 use crate::task::{Cx, Step, Task};
+use crate::testing::{MemoryNetwork, TokioClock};
 
 mod blocking;
 mod children;
@@ -144,13 +148,26 @@ fn timing() -> Timing {
     timing
 }
 
+/// Moves a node onto the test's own runtime and clock, and onto the network in memory.
+fn simulated(node: NodeBuilder) -> NodeBuilder {
+    node.network(Arc::new(MemoryNetwork))
+        .clock(Arc::new(TokioClock))
+        .executor(Executor::Simulated(|| Duration::ZERO))
+}
+
+/// A node for a test with a paused clock.
 fn builder(id: &str, seeds: Seeds, may_end: Arc<AtomicBool>) -> NodeBuilder {
+    simulated(real_builder(id, seeds, may_end))
+}
+
+/// A node with the system's sockets and clock, and with its own control thread.
+fn real_builder(id: &str, seeds: Seeds, may_end: Arc<AtomicBool>) -> NodeBuilder {
     Node::builder(cluster_name())
         .node_id(id)
         .seeds(seeds)
         .revision("r1")
         .timing(timing())
-        // No oftener: unoptimised nodes on a busy machine would do nothing else.
+        // More frequent checkpoints would only cost processor time.
         .checkpoint_every(Duration::from_millis(250), 1 << 20)
         .task(Count { may_end })
         .task(Asked)
@@ -165,9 +182,20 @@ async fn start(id: &str, seed: Option<&Node>) -> Node {
 }
 
 async fn start_with(id: &str, seed: Option<&Node>, may_end: Arc<AtomicBool>) -> Node {
+    ready(builder(id, seeds_of(seed), may_end)).await
+}
+
+async fn start_real(id: &str, seed: Option<&Node>) -> Node {
+    ready(real_builder(id, seeds_of(seed), Arc::new(AtomicBool::new(true)))).await
+}
+
+fn seeds_of(seed: Option<&Node>) -> Seeds {
+    seed.map_or(Seeds::None, |seed| seed.address().into())
+}
+
+async fn ready(builder: NodeBuilder) -> Node {
     log();
-    let seeds = seed.map_or(Seeds::None, |seed| seed.address().into());
-    let node = builder(id, seeds, may_end).start().await.unwrap();
+    let node = builder.start().await.unwrap();
     timeout(SOON, node.wait_ready()).await.expect("it becomes ready").unwrap();
     node
 }
@@ -208,8 +236,8 @@ async fn until(what: &str, mut holds: impl FnMut() -> bool) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_task_runs_and_its_output_is_read_from_another_node() {
-    let a = start("a", None).await;
-    let b = start("b", Some(&a)).await;
+    let a = start_real("a", None).await;
+    let b = start_real("b", Some(&a)).await;
     let args = CountTo { end: 20, pause_ms: 5 };
     let handle = timeout(SOON, a.run::<Count>("count/1", args)).await.unwrap().unwrap();
     let output = timeout(SOON, handle.output()).await.unwrap().unwrap();
@@ -231,7 +259,7 @@ async fn a_task_runs_and_its_output_is_read_from_another_node() {
     b.leave().await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_drained_node_hands_its_task_over_with_its_state() {
     let a = start("a", None).await;
     let b = start("b", Some(&a)).await;
@@ -256,7 +284,7 @@ async fn a_drained_node_hands_its_task_over_with_its_state() {
     other.leave().await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_dead_nodes_task_is_taken_over_from_its_checkpoint() {
     let a = start("a", None).await;
     let b = start("b", Some(&a)).await;

@@ -1,4 +1,4 @@
-//! Names that nodes hold, over real sockets.
+//! Names that nodes hold.
 
 use std::sync::Mutex;
 use std::sync::atomic::AtomicUsize;
@@ -17,7 +17,7 @@ async fn cluster() -> [Node; 3] {
     [a, b, c]
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_name_is_held_by_one_node_seen_by_all_and_free_when_its_guard_is_dropped() {
     let [a, b, c] = cluster().await;
     let held = a.names().register("user/7", &("ws", 1)).await.unwrap();
@@ -53,7 +53,7 @@ async fn a_name_is_held_by_one_node_seen_by_all_and_free_when_its_guard_is_dropp
     assert!(again.get().unwrap().epoch() > epoch, "a fencing token");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn many_names_go_at_once_and_go_with_their_node() {
     let [a, b, c] = cluster().await;
     let names = (0..10_000).map(|i| (format!("user/{i}"), ()));
@@ -79,7 +79,7 @@ async fn many_names_go_at_once_and_go_with_their_node() {
     assert!(held[0].get().is_none());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_joins_late_knows_all_names_and_a_dead_ones_are_free() {
     let a = start("a", None).await;
     let b = start("b", Some(&a)).await;
@@ -115,7 +115,7 @@ async fn a_node_that_joins_late_knows_all_names_and_a_dead_ones_are_free() {
     drop(held);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_process_answers_from_every_node_and_who_calls_nobody_is_told_why() {
     let [a, b, c] = cluster().await;
     let mut sum = 0u64;
@@ -149,7 +149,7 @@ async fn a_process_answers_from_every_node_and_who_calls_nobody_is_told_why() {
     assert_eq!(names.call::<_, u64>("adder", 7u64).await.unwrap(), 7, "it serves without a guard");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn what_is_sent_to_a_node_that_is_gone_leaves_nothing_behind() {
     let [a, b, c] = cluster().await;
     let (gone, office, to) = (b.session().clone(), &a.0.board.office, Name::new("x").unwrap());
@@ -165,7 +165,7 @@ async fn what_is_sent_to_a_node_that_is_gone_leaves_nothing_behind() {
     drop(c);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_handler_that_panics_ends_its_process_and_a_slow_one_is_not_waited_for() {
     let [a, b, _c] = cluster().await;
     let handler = |how: String| async move {
@@ -198,7 +198,7 @@ async fn a_handler_that_panics_ends_its_process_and_a_slow_one_is_not_waited_for
     drop(slow);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn who_sends_faster_than_a_process_elsewhere_takes_waits_and_nothing_is_lost() {
     let [a, b, c] = cluster().await;
     let open = Arc::new(tokio::sync::Semaphore::new(0));
@@ -240,7 +240,7 @@ async fn who_sends_faster_than_a_process_elsewhere_takes_waits_and_nothing_is_lo
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_group_is_told_and_asked_as_one_and_loses_those_that_go() {
     let [a, b, c] = cluster().await;
     let heard = Arc::new(AtomicUsize::new(0));
@@ -284,7 +284,7 @@ async fn a_group_is_told_and_asked_as_one_and_loses_those_that_go() {
     assert_eq!(b.names().members("room/1").len(), 3);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_group_is_watched_and_who_asks_it_waits_for_the_slow_no_longer_than_it_wants_to() {
     let [a, b, c] = cluster().await;
     let mut watch = a.names().watch_group("room");
@@ -308,7 +308,7 @@ async fn a_group_is_watched_and_who_asks_it_waits_for_the_slow_no_longer_than_it
     assert!(matches!(of("c"), Some((_, Err(MailError::TimedOut { .. })))), "{answers:?}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_lock_is_had_by_one_after_the_other_with_rising_tokens() {
     let nodes = cluster().await;
     let (inside, tokens) = (Arc::new(AtomicUsize::new(0)), Arc::new(Mutex::new(Vec::new())));
@@ -332,7 +332,7 @@ async fn a_lock_is_had_by_one_after_the_other_with_rising_tokens() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_message_to_the_former_holder_is_forwarded_once_and_answered() {
     let [a, b, c] = cluster().await;
     let serve = async |node: &Node| {
@@ -357,7 +357,7 @@ async fn a_message_to_the_former_holder_is_forwarded_once_and_answered() {
 }
 
 /// Nodes that disagree about who has a name could send it round for ever.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_message_that_was_forwarded_once_goes_no_further() {
     let [a, b, c] = cluster().await;
     let heard = Arc::new(Mutex::new(Vec::new()));
@@ -387,7 +387,8 @@ async fn a_message_that_was_forwarded_once_goes_no_further() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_calls_a_name_that_moved_away_or_whose_node_dies_is_told_so() {
-    let [a, b, c] = cluster().await;
+    let a = start_real("a", None).await;
+    let (b, c) = tokio::join!(start_real("b", Some(&a)), start_real("c", Some(&a)));
     let never = |(): ()| std::future::pending::<()>();
     let first = a.names().process("mover", &(), never).await.unwrap();
     until("c knows it", || c.names().lookup("mover").is_some()).await;
@@ -439,7 +440,7 @@ impl<'de> Deserialize<'de> for Unwritten {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn what_a_node_says_to_itself_is_not_encoded() {
     let [a, b, _c] = cluster().await;
     let _echo = a.names().process("echo", &(), std::future::ready::<Unwritten>).await.unwrap();
@@ -449,7 +450,7 @@ async fn what_a_node_says_to_itself_is_not_encoded() {
     assert!(matches!(error, MailError::Refused { .. }), "{error}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn names_are_registered_without_delay_while_nodes_come_and_go() {
     let a = start("a", None).await;
     let b = start("b", Some(&a)).await;
@@ -481,7 +482,7 @@ async fn names_are_registered_without_delay_while_nodes_come_and_go() {
     until("b knows all", || b.names().count() == held.len()).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn who_stops_waiting_for_a_name_holds_nothing() {
     let [a, b, _c] = cluster().await;
     let names = a.names();
@@ -497,7 +498,7 @@ async fn who_stops_waiting_for_a_name_holds_nothing() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_process_ends_when_its_name_turns_out_to_be_anothers() {
     let [a, b, _c] = cluster().await;
     for i in 0..1000 {
@@ -524,7 +525,7 @@ async fn a_process_ends_when_its_name_turns_out_to_be_anothers() {
     panic!("one of them always knew of the other");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn who_waits_for_a_lock_has_it_when_its_holder_dies() {
     let [a, b, _c] = cluster().await;
     let held = a.names().lock("billing").await.unwrap();
@@ -551,7 +552,7 @@ async fn who_waits_for_a_lock_has_it_when_its_holder_dies() {
     assert_eq!(lock.get().unwrap().node().as_str(), "b");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn who_leaves_has_no_lock_any_more_when_the_next_one_gets_it() {
     let [a, b, _c] = cluster().await;
     let held = a.names().lock("billing").await.unwrap();
@@ -568,7 +569,7 @@ async fn who_leaves_has_no_lock_any_more_when_the_next_one_gets_it() {
     assert!(was_free && lock.get().is_some());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn who_left_a_scope_takes_no_names_in_its_next_life_there() {
     let [a, ..] = cluster().await;
     let before = a.names().scope("rooms").await.unwrap();
@@ -583,7 +584,7 @@ async fn who_left_a_scope_takes_no_names_in_its_next_life_there() {
     assert!(held.get().is_some());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn who_calls_a_process_whose_node_leaves_the_scope_is_told_at_once() {
     let [a, b, _c] = cluster().await;
     let (there, here) =
@@ -610,7 +611,7 @@ async fn who_calls_a_process_whose_node_leaves_the_scope_is_told_at_once() {
     drop(echo);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_message_to_a_run_that_has_ended_does_not_reach_the_next_one() {
     let a = start("a", None).await;
     let ask = |task: Handle<Asked>, what: &'static str| async move {
@@ -634,7 +635,7 @@ async fn a_message_to_a_run_that_has_ended_does_not_reach_the_next_one() {
     assert!(matches!(error, MailError::NotFound { .. }), "{error}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_scope_is_known_to_those_that_have_joined_it_and_to_nobody_else() {
     let [a, b, c] = cluster().await;
     let _common = a.names().register("lobby", &"all").await.unwrap();
@@ -677,7 +678,7 @@ async fn a_scope_is_known_to_those_that_have_joined_it_and_to_nobody_else() {
     assert_eq!(seen(&b.names()).as_deref(), Some("all"));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn what_a_dead_node_held_in_a_scope_is_free_there_and_the_other_scopes_stay() {
     let [a, b, c] = cluster().await;
     let scopes = async |node: &Node| {
@@ -699,7 +700,7 @@ async fn what_a_dead_node_held_in_a_scope_is_free_there_and_the_other_scopes_sta
         .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_running_task_is_asked_from_every_node_and_goes_on_counting_where_it_moves() {
     let [a, b, c] = cluster().await;
     let task = a.run::<Asked>("asked/1", ()).await.unwrap();
@@ -733,7 +734,7 @@ async fn a_running_task_is_asked_from_every_node_and_goes_on_counting_where_it_m
     assert_eq!(timeout(SOON, left[1].get::<Asked>("asked/1").output()).await.unwrap().unwrap(), 5);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn who_waits_for_so_many_nodes_goes_on_when_they_are_there() {
     let a = start("a", None).await;
     let waiting = tokio::spawn({
@@ -753,7 +754,7 @@ async fn who_waits_for_so_many_nodes_goes_on_when_they_are_there() {
     assert!(three.is_err(), "one has left");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn every_node_tells_each_change_of_a_name_once_and_why() {
     let [a, b, c] = cluster().await;
     let mut watches = [a.names().watch("t"), c.names().watch("t")];
@@ -796,7 +797,7 @@ async fn both_hold(a: &Node, b: &Node, prefix: &str) -> [Registration; 2] {
     panic!("one of them always knew of the other");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn who_loses_a_name_to_an_earlier_holder_is_told_and_so_is_every_watcher() {
     let [a, b, c] = cluster().await;
     let mut watch = c.names().watch("");
@@ -830,7 +831,7 @@ async fn who_loses_a_name_to_an_earlier_holder_is_told_and_so_is_every_watcher()
     panic!("a third node was never told");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_resolver_that_panics_leaves_the_name_to_whoever_was_first() {
     let [a, b, _c] = cluster().await;
     for node in [&a, &b] {

@@ -8,7 +8,7 @@ async fn labelled(id: &str, seed: Option<&Node>, label: &str) -> Node {
     builder(id, seeds, Arc::default()).labels([label]).start().await.unwrap()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_task_runs_where_its_labels_are_and_moves_to_where_it_is_wanted() {
     let a = labelled("a", None, "cpu").await;
     let b = labelled("b", Some(&a), "gpu").await;

@@ -9,7 +9,7 @@ use crate::store::Enqueue;
 
 const ONCE: CountTo = CountTo { end: 1, pause_ms: 0 };
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn tasks_wait_on_full_nodes_through_a_drain_and_a_crash() {
     let [a, b, c] = cluster(|node| node.queue().max_running(1)).await;
     for node in [&a, &b, &c] {
@@ -60,7 +60,7 @@ async fn tasks_wait_on_full_nodes_through_a_drain_and_a_crash() {
     last.close().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_limit_holds_in_the_whole_cluster() {
     let [a, b] = cluster(NodeBuilder::queue).await;
     for (name, node) in [("t/1", &a), ("t/2", &b), ("t/3", &a)] {
@@ -76,7 +76,7 @@ async fn a_limit_holds_in_the_whole_cluster() {
     tokio::join!(a.close(), b.close());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn cancelled_task_that_the_other_side_of_a_partition_started_is_cancelled_again() {
     use crate::rules::{
         claim::Spec,
@@ -103,7 +103,8 @@ async fn cancelled_task_that_the_other_side_of_a_partition_started_is_cancelled_
 async fn each_of_many_runs_once_and_an_empty_queue_is_no_loss() {
     let many: u32 = std::env::var("WAITING").map_or(300, |many| many.parse().unwrap());
     let may_end = Arc::new(AtomicBool::new(true));
-    let node = builder("a", Seeds::None, may_end).queue().max_running(50).start().await.unwrap();
+    let node =
+        real_builder("a", Seeds::None, may_end).queue().max_running(50).start().await.unwrap();
     let begun = Instant::now();
     node.wait_ready().await.unwrap();
     let enqueue = |number: u32| node.enqueue::<Count>(number.to_string(), ONCE, Enqueue::default());

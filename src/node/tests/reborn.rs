@@ -3,7 +3,7 @@
 use super::*;
 
 /// Its peers look for it at its address for ever (Rule 3), and find who is there now.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_first_node_that_comes_back_from_a_crash_is_found_by_its_peers() {
     let a = start("a", None).await;
     let address = a.address();
@@ -20,7 +20,7 @@ async fn a_first_node_that_comes_back_from_a_crash_is_found_by_its_peers() {
 
 /// Rule 14: a service calls for its task whenever it starts, here before the worker has settled what is on its disk.
 #[cfg(feature = "redb")]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_call_of_a_restarted_front_end_joins_what_the_restarted_worker_finds() {
     log();
     let directory = tempfile::tempdir().unwrap();
@@ -36,7 +36,8 @@ async fn a_call_of_a_restarted_front_end_joins_what_the_restarted_worker_finds()
     for restarted in [false, true] {
         let worker = builder("worker", Seeds::None, may_end.clone()).timing(timing());
         let worker = worker.data_dir(directory.path()).start().await.unwrap();
-        let front = Node::builder(cluster_name()).node_id("front").seeds(worker.address());
+        let front =
+            simulated(Node::builder(cluster_name())).node_id("front").seeds(worker.address());
         let front = front.revision("r1").timing(timing()).start().await.unwrap();
         timeout(SOON, front.wait_ready()).await.unwrap().unwrap();
         let handle = loop {

@@ -123,7 +123,7 @@ async fn replace(old: Node) {
     timeout(SOON, old.leave()).await.unwrap().unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_field_without_a_default_on_one_canary_leaves_tasks_with_the_builds_that_read_them() {
     let lines = Lines::default();
     let a = node::<Line>("a", "r1", None, &lines).await;
@@ -151,7 +151,7 @@ async fn a_field_without_a_default_on_one_canary_leaves_tasks_with_the_builds_th
     b.close().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_renamed_field_under_an_unchanged_revision_begins_no_task_anew() {
     let lines = Lines::default();
     let a = node::<Line>("a", "latest", None, &lines).await;
@@ -166,7 +166,7 @@ async fn a_renamed_field_under_an_unchanged_revision_begins_no_task_anew() {
     b.close().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_renamed_field_strands_no_task_after_the_rollback_and_begins_none_anew() {
     let lines = Lines::default();
     let a = node::<Line>("a", "r1", None, &lines).await;
@@ -240,7 +240,7 @@ impl Task for Pay {
 }
 
 /// Also a state that is longer than an output may be, and from a node that had nothing to do with it.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_failed_run_goes_on_from_its_last_state_with_the_keys_that_it_had() {
     for len in [10, 300_000] {
         log();
@@ -312,7 +312,7 @@ impl Task for Visit {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_state_that_cannot_be_read_again_is_told_of_while_its_task_runs() {
     log();
     let a = builder("a", Seeds::None, Arc::default()).task(Visit).start().await.unwrap();

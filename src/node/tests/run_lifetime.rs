@@ -7,7 +7,7 @@ use std::time::SystemTime;
 
 use super::inspecting::until_reason;
 use super::*;
-use crate::clock::{Clock, SystemClock};
+use crate::clock::Clock;
 use crate::error::{Error, Result};
 use crate::rules::time::Time;
 use crate::store::{Enqueue, MemoryStore};
@@ -21,11 +21,11 @@ struct Shifted(AtomicU64);
 
 impl Clock for Shifted {
     fn boot(&self) -> Time {
-        SystemClock.boot()
+        TokioClock.boot()
     }
 
     fn wall_ms(&self) -> u64 {
-        SystemClock.wall_ms() + self.0.load(Ordering::Relaxed) * 3_600_000
+        TokioClock.wall_ms() + self.0.load(Ordering::Relaxed) * 3_600_000
     }
 }
 
@@ -116,7 +116,7 @@ impl Site {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn run_that_times_out_while_stopped_or_paused_fails_once_and_frees_its_slot() {
     for (does, is_paused) in [
         (Does::Steps, false),
@@ -150,7 +150,7 @@ async fn run_that_times_out_while_stopped_or_paused_fails_once_and_frees_its_slo
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn run_timeout_of_a_delayed_task_counts_from_its_start_through_a_handover() {
     for has_store in [true, false] {
         let site = Site::new(has_store);
@@ -168,7 +168,7 @@ async fn run_timeout_of_a_delayed_task_counts_from_its_start_through_a_handover(
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn retried_run_keeps_its_key_and_no_limit_through_a_restart_and_rerun_has_a_new_key() {
     let site = Site::new(true);
     let a = site.node("a", None).await;
@@ -192,7 +192,7 @@ async fn retried_run_keeps_its_key_and_no_limit_through_a_restart_and_rerun_has_
     c.close().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn retry_right_after_run_resumes_a_failed_run_that_only_the_store_knows() {
     let site = Site::new(true);
     let a = site.node("a", None).await;
@@ -209,7 +209,7 @@ async fn retry_right_after_run_resumes_a_failed_run_that_only_the_store_knows() 
     c.close().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn parent_and_child_keep_their_keys_through_a_handover_a_crash_and_a_restart() {
     for has_store in [true, false] {
         let site = Site::new(has_store);
@@ -244,7 +244,7 @@ async fn parent_and_child_keep_their_keys_through_a_handover_a_crash_and_a_resta
 }
 
 /// The invariant of `store::pace` would end the node's writes, and the second task would not start.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn retry_without_delay_does_not_flood_the_store() {
     let site = Site::new(true);
     let a = site.node("a", None).await;

@@ -5,10 +5,10 @@ use std::net::SocketAddr;
 use std::sync::Mutex;
 
 use super::*;
-use crate::net::{Datagrams, Listener, Network, Stream, SystemNetwork};
+use crate::net::{Datagrams, Listener, Network, Stream};
 use crate::rules::mode::Mode;
 
-/// The system's network, with a name service of its own.
+/// The network in memory, with a name service of its own.
 #[derive(Clone, Debug, Default)]
 struct Names {
     addresses: Arc<Mutex<Vec<SocketAddr>>>,
@@ -23,15 +23,15 @@ impl Names {
 #[async_trait::async_trait]
 impl Network for Names {
     async fn bind(&self, address: SocketAddr) -> io::Result<Arc<dyn Datagrams>> {
-        SystemNetwork.bind(address).await
+        MemoryNetwork.bind(address).await
     }
 
     async fn listen(&self, address: SocketAddr) -> io::Result<Box<dyn Listener>> {
-        SystemNetwork.listen(address).await
+        MemoryNetwork.listen(address).await
     }
 
     async fn connect(&self, address: SocketAddr) -> io::Result<Box<dyn Stream>> {
-        SystemNetwork.connect(address).await
+        MemoryNetwork.connect(address).await
     }
 
     async fn resolve(&self, name: &str) -> io::Result<Vec<SocketAddr>> {
@@ -49,7 +49,7 @@ impl Network for Names {
     }
 
     async fn refuses_datagrams(&self, address: SocketAddr) -> Option<bool> {
-        SystemNetwork.refuses_datagrams(address).await
+        MemoryNetwork.refuses_datagrams(address).await
     }
 }
 
@@ -69,7 +69,7 @@ async fn assert_comes_up_alone(node: &Node, begun: Instant) {
     assert_eq!(timeout(SOON, task.output()).await.unwrap().unwrap().at, 3);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn the_first_node_of_a_name_that_stands_for_nothing_comes_up_alone_and_is_joined() {
     log();
     let names = Names::default();
@@ -99,7 +99,7 @@ async fn the_first_node_of_a_name_that_stands_for_nothing_comes_up_alone_and_is_
     second.leave().await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn the_first_node_of_a_name_that_stands_for_it_alone_comes_up_alone() {
     log();
     let names = Names::default();
@@ -116,7 +116,7 @@ async fn the_first_node_of_a_name_that_stands_for_it_alone_comes_up_alone() {
     first.leave().await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_name_that_stands_for_somebody_only_after_the_start_is_resolved_again() {
     log();
     let names = Names::default();
@@ -141,7 +141,7 @@ async fn a_name_server_that_hangs_does_not_hold_the_other_seeds_up() {
 }
 
 /// Where nobody is known yet, the address that others reach is the one the default route has.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_first_node_that_listens_everywhere_needs_a_route_out_or_an_address_to_advertise() {
     let names = Names::default();
     let everywhere = || {
@@ -164,7 +164,7 @@ async fn a_first_node_that_listens_everywhere_needs_a_route_out_or_an_address_to
     told.close().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn who_listens_on_ipv4_advertises_no_address_of_ipv6() {
     let names = Names::default();
     names.stand_for(&["[::1]:9".parse().unwrap(), "127.0.0.1:9".parse().unwrap()]);
@@ -179,7 +179,7 @@ async fn who_listens_on_ipv4_advertises_no_address_of_ipv6() {
 }
 
 /// As a StatefulSet creates its pods: each once the one before it is ready, by the probe that the manifest names.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn voters_that_are_started_one_after_another_all_come_up() {
     log();
     let names = Names::default();

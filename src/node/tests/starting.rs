@@ -6,10 +6,14 @@ use super::*;
 #[cfg(feature = "redb")]
 use crate::checkpoint::directory::DirectoryError;
 use crate::key::Key;
-use crate::net::NetworkLimits;
+use crate::net::{Network, NetworkLimits};
 
 fn plain() -> NodeBuilder {
     builder("a", Seeds::None, Arc::default())
+}
+
+fn real() -> NodeBuilder {
+    real_builder("a", Seeds::None, Arc::default())
 }
 
 async fn refused(builder: NodeBuilder) -> StartError {
@@ -25,18 +29,18 @@ async fn refused(builder: NodeBuilder) -> StartError {
 
 #[tokio::test]
 async fn a_node_that_others_could_reach_wants_a_key() {
-    let error = refused(plain().listen("0.0.0.0:0")).await;
+    let error = refused(real().listen("0.0.0.0:0")).await;
     assert!(matches!(error, StartError::ListenWithoutKey(_)), "{error}");
-    let error = refused(plain().listen("0.0.0.0:0").key(Key::new([1; 32]))).await;
+    let error = refused(real().listen("0.0.0.0:0").key(Key::new([1; 32]))).await;
     assert!(matches!(error, StartError::NoAdvertisedAddress(_)), "{error}");
-    let reachable = plain().listen("0.0.0.0:0").key(Key::new([1; 32]));
+    let reachable = real().listen("0.0.0.0:0").key(Key::new([1; 32]));
     let node = reachable.advertise("127.0.0.1:0").start().await.unwrap();
     assert_ne!(node.address().port(), 0);
     node.close().await;
 }
 
 /// Whoever has the wrong key or the wrong cluster's address is not answered; both sides say so.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_of_another_key_or_cluster_is_told_of_on_both_sides() {
     let key = Key::new([1; 32]);
     let quick = || {
@@ -57,7 +61,7 @@ async fn a_node_of_another_key_or_cluster_is_told_of_on_both_sides() {
         };
         let a = keyed(plain(), mine).timing(quick()).start().await.unwrap();
         let mut told = a.events();
-        let stranger = Node::builder(cluster).node_id("stranger").seeds(a.address());
+        let stranger = simulated(Node::builder(cluster)).node_id("stranger").seeds(a.address());
         let stranger = keyed(stranger, theirs).timing(quick()).start().await.unwrap();
         let mut tried = stranger.events();
         let told = async {
@@ -87,7 +91,7 @@ fn a_drain_has_25_seconds_unless_told_otherwise() {
     assert_eq!(Node::builder("test").0.drain_budget, Duration::from_secs(25));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn settings_that_cannot_hold_are_refused_with_the_reason() {
     assert!(matches!(refused(plain().node_id("")).await, StartError::InvalidName(_)));
     assert!(matches!(
@@ -133,7 +137,7 @@ const NOBODY: [&str; 6] = [
     "255.255.255.255:7946",
 ];
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_seed_that_nobody_is_reached_by_is_refused() {
     for text in NOBODY.into_iter().chain(["10.0.0.7:0"]) {
         let seeds: Vec<SocketAddr> = vec!["127.0.0.1:7946".parse().unwrap(), text.parse().unwrap()];
@@ -143,7 +147,7 @@ async fn a_seed_that_nobody_is_reached_by_is_refused() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_address_that_nobody_could_send_to_cannot_be_advertised() {
     for text in NOBODY {
         let error = refused(plain().advertise(text)).await;
@@ -159,7 +163,7 @@ async fn an_address_that_nobody_could_send_to_cannot_be_advertised() {
     node.close().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_backlog_without_bounds_is_cut_to_what_can_be_kept() {
     for events in [0, usize::MAX] {
         let node = plain().event_backlog(events).start().await.unwrap();
@@ -169,8 +173,8 @@ async fn a_backlog_without_bounds_is_cut_to_what_can_be_kept() {
 
 #[tokio::test]
 async fn an_address_in_use_is_told() {
-    let node = plain().start().await.unwrap();
-    let error = refused(plain().listen(node.address())).await;
+    let node = real().start().await.unwrap();
+    let error = refused(real().listen(node.address())).await;
     assert!(
         matches!(error, StartError::AddressInUse(address) if address == node.address()),
         "{error}"
@@ -178,7 +182,7 @@ async fn an_address_in_use_is_told() {
     let address = node.address();
     node.close().await;
     // Free as soon as `close` has returned.
-    let again = plain().listen(address).start().await.unwrap();
+    let again = real().listen(address).start().await.unwrap();
     again.close().await;
 }
 
@@ -186,7 +190,7 @@ async fn an_address_in_use_is_told() {
 async fn an_address_that_this_host_does_not_have_is_told_with_what_to_do() {
     // Of a network that is there for documentation.
     let absent: SocketAddr = "192.0.2.1:0".parse().unwrap();
-    let error = refused(plain().listen(absent).key(Key::new([1; 32]))).await;
+    let error = refused(real().listen(absent).key(Key::new([1; 32]))).await;
     let told = matches!(error, StartError::CannotListen { address, .. } if address == absent);
     assert!(told, "{error}");
     let text = error.to_string();
@@ -201,9 +205,9 @@ fn a_node_wants_a_runtime() {
     assert!(matches!(polled, std::task::Poll::Ready(Err(StartError::NoRuntime))));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn seeds_that_do_not_answer_are_an_event_and_no_error() {
-    let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    let silent = MemoryNetwork.bind(([127, 0, 0, 1], 0).into()).await.unwrap();
     let seeds = Seeds::from(silent.local_addr().unwrap());
     let node = builder("a", seeds, Arc::default()).start().await.unwrap();
     let mut events = node.events();
@@ -222,7 +226,7 @@ async fn seeds_that_do_not_answer_are_an_event_and_no_error() {
 }
 
 #[cfg(feature = "redb")]
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_data_directory_is_one_nodes_alone() {
     let dir = tempfile::tempdir().unwrap();
     let node = plain().data_dir(dir.path()).start().await.unwrap();
@@ -240,7 +244,7 @@ async fn a_data_directory_is_one_nodes_alone() {
 }
 
 #[cfg(feature = "redb")]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_was_killed_resumes_from_its_data_directory() {
     log();
     let dir = tempfile::tempdir().unwrap();
@@ -285,7 +289,7 @@ async fn a_node_that_was_killed_resumes_from_its_data_directory() {
 }
 
 /// Gossip tells a newcomer of sessions that are no more: it is neither shown nor told of them.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_newcomer_is_not_told_of_those_who_left_before_it_came() {
     let a = start("a", None).await;
     let b = start("b", Some(&a)).await;
@@ -317,13 +321,15 @@ async fn a_newcomer_is_not_told_of_those_who_left_before_it_came() {
 
 /// Else a node of the old build that is restarted in the middle of a deploy is taken for the newest.
 #[cfg(feature = "redb")]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_restarted_node_is_as_old_as_its_data_directory_says() {
     log();
     let dir = tempfile::tempdir().unwrap();
     let may_end = Arc::new(AtomicBool::new(false));
     let old = |seeds: Seeds| builder("a", seeds, may_end.clone()).data_dir(dir.path());
     old(Seeds::None).start().await.unwrap().leave().await.unwrap();
+    // The age of a revision is counted in milliseconds.
+    sleep(Duration::from_millis(1)).await;
     let new = builder("b", Seeds::None, may_end.clone()).revision("r2").start().await.unwrap();
     timeout(SOON, new.wait_ready()).await.unwrap().unwrap();
     let again = old(new.address().into()).start().await.unwrap();

@@ -31,7 +31,7 @@ async fn until_reasons(asked: &Node, of: &str, wanted: &[&str]) -> StopCheck {
     eventually(async || asked.can_stop(of).await.unwrap(), |check| reasons(check) == wanted).await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn nodes_that_are_asked_at_once_get_one_yes_and_the_next_once_that_node_has_left() {
     let mut nodes = Vec::from(cluster::<4>(|node| node).await);
     while nodes.len() > 1 {
@@ -58,7 +58,7 @@ async fn nodes_that_are_asked_at_once_get_one_yes_and_the_next_once_that_node_ha
     nodes[0].close().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_dry_run_counts_the_room_of_the_takers_and_a_no_reserves_nothing() {
     let [a, b] = cluster(|node| node.max_running(2)).await;
     b.cordon().await.unwrap();
@@ -96,7 +96,7 @@ async fn a_dry_run_counts_the_room_of_the_takers_and_a_no_reserves_nothing() {
     a.close().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_step_over_the_budget_is_an_obstacle_and_one_that_waits_for_a_message_is_none() {
     let [a, b] = cluster(|node| node.drain_budget(Duration::from_millis(300)).replicas(0)).await;
     b.cordon().await.unwrap();
@@ -118,7 +118,7 @@ async fn a_step_over_the_budget_is_an_obstacle_and_one_that_waits_for_a_message_
     b.close().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_voter_may_stop_only_while_a_majority_stays_that_votes() {
     let quick = || {
         let mut timing = timing();
@@ -141,7 +141,7 @@ async fn a_voter_may_stop_only_while_a_majority_stays_that_votes() {
     b.close().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_order_to_drain_does_what_the_signal_would() {
     let [a, b] = cluster(|node| node).await;
     a.run::<Count>("t", ENDLESS).await.unwrap();

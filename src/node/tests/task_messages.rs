@@ -13,7 +13,7 @@ async fn ask(node: &Node, message: &str) -> Result<u64, MailError> {
     node.get::<Asked>("asked").call(SOON, message.to_owned()).await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_call_to_a_task_that_has_just_been_started_is_answered() {
     let [a, b, c] = cluster().await;
     let early = tokio::spawn({
@@ -33,7 +33,7 @@ async fn a_call_to_a_task_that_has_just_been_started_is_answered() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn calls_to_a_task_that_moves_are_served_where_it_goes_and_each_once() {
     let [a, b, c] = cluster().await;
     let task = a.run::<Asked>("asked", ()).await.unwrap();
@@ -41,6 +41,8 @@ async fn calls_to_a_task_that_moves_are_served_where_it_goes_and_each_once() {
     let home = task.entry().unwrap().node;
     let (gone, left) = [a, b, c].into_iter().partition::<Vec<_>, _>(|n| n.session().node == home);
     let moved = Arc::<AtomicBool>::default();
+    // A caller on the node that takes the task never waits for the network.
+    let _time = crate::testing::keep_time_running();
     let callers: Vec<_> = (0..8)
         .map(|i| {
             let (node, moved) = (left[i % 2].clone(), moved.clone());
@@ -69,7 +71,7 @@ async fn calls_to_a_task_that_moves_are_served_where_it_goes_and_each_once() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_call_to_a_task_whose_node_has_died_waits_for_the_next_one() {
     let [a, b, c] = cluster().await;
     let task = a.run::<Asked>("asked", ()).await.unwrap();
@@ -88,7 +90,7 @@ async fn a_call_to_a_task_whose_node_has_died_waits_for_the_next_one() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_call_to_a_task_that_nobody_is_about_to_run_is_refused_at_once() {
     let a = start("a", None).await;
     let task = a.run::<Asked>("asked", ()).await.unwrap();

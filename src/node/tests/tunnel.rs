@@ -20,7 +20,7 @@ async fn two(limits: NetworkLimits) -> (Node, Node) {
     (first, second)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_joiner_that_gets_only_short_datagrams_names_the_setting() {
     let (first, second) = two(NetworkLimits::default()).await;
     let names_it = async |event| format!("{event:?}").contains("NetworkLimits::max_datagram");
@@ -28,7 +28,7 @@ async fn a_joiner_that_gets_only_short_datagrams_names_the_setting() {
     tokio::join!(first.close(), second.close());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn shorter_datagrams_get_through() {
     let (first, second) =
         two(NetworkLimits { max_datagram: 700, ..NetworkLimits::default() }).await;

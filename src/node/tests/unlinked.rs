@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use super::*;
 use crate::MailError;
-use crate::net::{Datagrams, Listener, Network, Stream, SystemNetwork};
+use crate::net::{Datagrams, Listener, Network, Stream};
 
 /// No stream is opened before it is told to let them pass.
 #[derive(Clone, Debug, Default)]
@@ -18,22 +18,22 @@ struct Firewall {
 #[async_trait::async_trait]
 impl Network for Firewall {
     async fn bind(&self, address: SocketAddr) -> io::Result<Arc<dyn Datagrams>> {
-        SystemNetwork.bind(address).await
+        MemoryNetwork.bind(address).await
     }
 
     async fn listen(&self, address: SocketAddr) -> io::Result<Box<dyn Listener>> {
-        SystemNetwork.listen(address).await
+        MemoryNetwork.listen(address).await
     }
 
     async fn connect(&self, address: SocketAddr) -> io::Result<Box<dyn Stream>> {
         if !self.open.load(Ordering::Relaxed) && !self.to.contains(&address) {
             return Err(io::ErrorKind::TimedOut.into());
         }
-        SystemNetwork.connect(address).await
+        MemoryNetwork.connect(address).await
     }
 
     async fn refuses_datagrams(&self, address: SocketAddr) -> Option<bool> {
-        SystemNetwork.refuses_datagrams(address).await
+        MemoryNetwork.refuses_datagrams(address).await
     }
 }
 
@@ -49,7 +49,7 @@ async fn told_unlinked(events: &mut Events) -> (SessionId, SocketAddr) {
     timeout(SOON, told).await.expect("it is told")
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_peer_that_datagrams_reach_and_streams_do_not_is_told_of_on_both_sides() {
     log();
     let firewall = Firewall::default();
@@ -73,7 +73,7 @@ async fn a_peer_that_datagrams_reach_and_streams_do_not_is_told_of_on_both_sides
 }
 
 /// What it says of itself leads nowhere, and it finds nobody either.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_wrong_address_is_told_of_by_those_who_cannot_reach_it() {
     log();
     let quick = || {
@@ -82,7 +82,7 @@ async fn a_wrong_address_is_told_of_by_those_who_cannot_reach_it() {
         timing
     };
     // A port that nobody answers at.
-    let nobody = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    let nobody = MemoryNetwork.bind(([127, 0, 0, 1], 0).into()).await.unwrap();
     let wrong = nobody.local_addr().unwrap();
     let firewall = Firewall::default();
     let a = builder("a", Seeds::None, Arc::default()).timing(quick()).start().await.unwrap();
@@ -95,7 +95,7 @@ async fn a_wrong_address_is_told_of_by_those_who_cannot_reach_it() {
 }
 
 /// Nobody acknowledges what no stream brings: it waits a second for that, and says so.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn whoever_leaves_learns_that_a_peer_has_not_acknowledged_the_goodbye() {
     log();
     let firewall = Arc::new(Firewall::default());
@@ -117,7 +117,7 @@ async fn whoever_leaves_learns_that_a_peer_has_not_acknowledged_the_goodbye() {
 }
 
 /// Streams join both to a third node, and one of them to a fourth.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn two_that_no_link_joins_call_each_other_and_wait_for_no_name() {
     log();
     let behind = async |id: &str, seeds: Seeds, to: &[&Node]| {

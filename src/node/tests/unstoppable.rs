@@ -42,7 +42,7 @@ async fn start_with(
 ) -> (Node, mpsc::Sender<()>) {
     let (sender, receiver) = mpsc::channel();
     let seeds = seed.map_or(Seeds::None, |seed| seed.address().into());
-    let node = builder(id, seeds, Arc::default())
+    let node = real_builder(id, seeds, Arc::default())
         .timing({
             let mut timing = timing();
             timing.stop_grace = stop_grace;
@@ -163,13 +163,13 @@ async fn in_quorum_the_process_ends_where_code_outlives_the_last_handle() {
 
 async fn code_goes_on(breaks: impl FnOnce(Node, &Cable) -> Option<Node>) {
     log();
-    let (cable, ended) = (Cable::default(), Arc::<AtomicBool>::default());
+    let (cable, ended) = (Cable::real(), Arc::<AtomicBool>::default());
     let voter = |id: &str, seeds: Seeds| {
         let mut timing = timing();
         timing.silence_floor = Duration::from_secs(3);
         timing.fence_after = Duration::from_secs(1);
         timing.stop_grace = Duration::from_millis(500);
-        let node = builder(id, seeds, Arc::default()).timing(timing);
+        let node = real_builder(id, seeds, Arc::default()).timing(timing);
         node.mode(Mode::Quorum).voters(["a", "b", "c"])
     };
     let (release, released) = mpsc::channel();

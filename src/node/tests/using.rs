@@ -22,7 +22,7 @@ pub(super) async fn next<S: futures_core::Stream + Unpin>(stream: &mut S) -> S::
     timeout(SOON, stream.next()).await.expect("in time").expect("it goes on")
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn whoever_calls_leave_hears_how_it_went() {
     let a = start_with("a", None, Arc::default()).await;
     let b = start_with("b", Some(&a), Arc::default()).await;
@@ -34,7 +34,7 @@ async fn whoever_calls_leave_hears_how_it_went() {
 }
 
 /// What is told before `start` has returned would be heard by nobody.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_first_who_listens_hears_of_the_start() {
     let a = start_with("a", None, Arc::default()).await;
     timeout(SOON, a.wait_ready()).await.unwrap().unwrap();
@@ -52,7 +52,7 @@ async fn the_first_who_listens_hears_of_the_start() {
     a.close().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_task_is_paused_resumed_and_cancelled_from_another_node() {
     let may_end = Arc::new(AtomicBool::new(false));
     let a = start_with("a", None, may_end.clone()).await;
@@ -85,7 +85,7 @@ async fn a_task_is_paused_resumed_and_cancelled_from_another_node() {
     b.leave().await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_progress_stream_tells_each_progress_once_and_the_last_one_when_the_run_has_ended() {
     let may_end = Arc::new(AtomicBool::new(false));
     let a = start_with("a", None, may_end.clone()).await;
@@ -117,7 +117,7 @@ async fn a_progress_stream_tells_each_progress_once_and_the_last_one_when_the_ru
     b.leave().await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_task_runs_where_its_kind_is_registered() {
     let a = start("a", None).await;
     let error = a.run::<Rare>("rare/1", ()).await.unwrap_err();
@@ -144,7 +144,7 @@ async fn a_task_runs_where_its_kind_is_registered() {
     b.leave().await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_name_is_joined_as_the_kind_of_task_that_it_is_and_whatever_the_arguments() {
     let a = start("a", None).await;
     let b = builder("b", a.address().into(), Arc::default()).task(Rare).start().await.unwrap();
@@ -176,7 +176,7 @@ async fn a_name_is_joined_as_the_kind_of_task_that_it_is_and_whatever_the_argume
 }
 
 /// Otherwise a name mistaken for another's, or a handle kept for too long, ends somebody else's work.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_order_to_a_task_of_another_kind_or_to_a_newer_run_is_refused() {
     let a = start("a", None).await;
     let b = start("b", Some(&a)).await;
@@ -222,7 +222,7 @@ async fn an_order_to_a_task_of_another_kind_or_to_a_newer_run_is_refused() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_cannot_be_run_is_refused_with_the_reason() {
     let node = start("a", None).await;
     let args = CountTo { end: 1, pause_ms: 0 };
@@ -240,7 +240,7 @@ async fn what_cannot_be_run_is_refused_with_the_reason() {
     assert!(matches!(error, RunError::Closed(_)), "{error}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_last_node_abandons_what_only_it_has() {
     let may_end = Arc::new(AtomicBool::new(false));
     let node = start_with("a", None, may_end).await;
@@ -254,7 +254,7 @@ async fn the_last_node_abandons_what_only_it_has() {
 }
 
 /// Load balancers go on sending for that long.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_server_stops_accepting_when_the_delay_after_the_start_of_a_drain_is_over_and_no_sooner()
 {
     let delay = Duration::from_secs(1);
@@ -277,7 +277,7 @@ async fn a_server_stops_accepting_when_the_delay_after_the_start_of_a_drain_is_o
     node.close().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_closes_leaves_nothing_to_accept_for_whatever_the_delay() {
     let long = Duration::from_secs(3600);
     let node = builder("a", Seeds::None, Arc::default()).accept_delay(long).start().await.unwrap();
@@ -290,7 +290,7 @@ async fn a_node_that_closes_leaves_nothing_to_accept_for_whatever_the_delay() {
     timeout(SOON, node.stop_accepting()).await.expect("it has closed before");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_second_signal_ends_the_waiting_for_a_long_step() {
     let may_end = Arc::new(AtomicBool::new(false));
     let a = start_with("a", None, may_end.clone()).await;
@@ -327,7 +327,7 @@ async fn a_second_signal_ends_the_waiting_for_a_long_step() {
     b.close().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_status_is_json() {
     let node = start_with("a", None, Arc::default()).await;
     node.run::<Count>("job", CountTo { end: 5, pause_ms: 5 }).await.unwrap();
@@ -349,7 +349,7 @@ async fn the_status_is_json() {
     node.close().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_output_that_is_kept_no_longer_is_gone_on_every_node_and_the_name_is_free() {
     let mut brief = timing();
     brief.retention = Duration::from_secs(2);
@@ -390,13 +390,13 @@ async fn an_output_that_is_kept_no_longer_is_gone_on_every_node_and_the_name_is_
 async fn a_node_whose_tasks_have_lost_their_runtime_hands_them_over_and_reports_it() {
     let may_end = Arc::new(AtomicBool::new(false));
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let first = builder("a", Seeds::None, may_end.clone()).start();
+    let first = real_builder("a", Seeds::None, may_end.clone()).start();
     let a = runtime.spawn(first).await.unwrap().unwrap();
     timeout(SOON, a.wait_ready()).await.unwrap().unwrap();
     for name in ["lost/1", "lost/2", "lost/3"] {
         a.run::<Count>(name, CountTo { end: 30, pause_ms: 10 }).await.unwrap();
     }
-    let b = start_with("b", Some(&a), may_end.clone()).await;
+    let b = ready(real_builder("b", a.address().into(), may_end.clone())).await;
     until("b knows them, and keeps their states", || {
         let entries = b.list("lost/");
         entries.len() == 3 && entries.iter().all(|e| e.replicas.contains(&b.session().node))
@@ -426,7 +426,7 @@ async fn a_node_whose_tasks_have_lost_their_runtime_hands_them_over_and_reports_
 }
 
 /// Who held copies once and is gone keeps nothing: the last node says that it takes its tasks along.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_node_whose_peers_have_died_does_not_report_their_copies() {
     let may_end = Arc::new(AtomicBool::new(false));
     let a = start_with("a", None, may_end.clone()).await;
@@ -450,7 +450,7 @@ async fn a_node_whose_peers_have_died_does_not_report_their_copies() {
 }
 
 /// Whoever kept a copy answers for the node that is no more, at the first call.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn what_a_dead_nodes_runs_have_brought_is_read_from_any_other() {
     let a = start("a", None).await;
     let b = start("b", Some(&a)).await;
@@ -487,7 +487,7 @@ async fn what_a_dead_nodes_runs_have_brought_is_read_from_any_other() {
     b.leave().await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn whoever_waits_for_a_run_of_which_nothing_is_known_any_more_is_told_so() {
     let a = start("a", None).await;
     let run = RunId { number: 1, uuid: Uuid::nil() };

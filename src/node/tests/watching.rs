@@ -17,7 +17,7 @@ async fn next_but_progress(watch: &mut Watch) -> TaskEvent {
     timeout(SOON, other).await.expect("something else in time")
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_watch_tells_of_start_move_and_end() {
     let may_end = Arc::new(AtomicBool::new(false));
     let a = start_with("a", None, may_end.clone()).await;
@@ -47,7 +47,7 @@ async fn a_watch_tells_of_start_move_and_end() {
     assert_eq!(timeout(SOON, watch.next()).await.unwrap(), None, "the node has closed");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_watch_tells_of_a_pause_of_the_start_after_it_and_of_a_cancel() {
     let a = start_with("a", None, Arc::default()).await;
     let b = start_with("b", Some(&a), Arc::default()).await;
@@ -72,7 +72,7 @@ async fn a_watch_tells_of_a_pause_of_the_start_after_it_and_of_a_cancel() {
     b.close().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_watch_tells_how_far_a_task_that_moves_has_come() {
     let a = start_with("a", None, Arc::default()).await;
     let b = start_with("b", Some(&a), Arc::default()).await;
@@ -102,7 +102,7 @@ async fn a_watch_tells_how_far_a_task_that_moves_has_come() {
     b.close().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_watch_tells_what_a_parked_task_waits_for_and_when_it_runs_again() {
     let steps = Arc::default();
     let runs_it = |id: &str, seeds: Seeds| {
@@ -135,7 +135,7 @@ async fn a_watch_tells_what_a_parked_task_waits_for_and_when_it_runs_again() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_watch_tells_when_nothing_is_left_of_a_name() {
     let mut brief = timing();
     brief.silence_floor = Duration::from_millis(800);

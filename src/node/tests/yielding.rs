@@ -65,6 +65,8 @@ impl Task for Waiter {
                 let child = cx.child::<Leaf>("only", true).await?;
                 loop {
                     cx.wait(&child).await?;
+                    // Lets the paused clock advance. A plain sleep does not yield to a drain.
+                    sleep(Duration::from_millis(5)).await;
                 }
             }
             "own way" => {
@@ -120,14 +122,7 @@ impl Task for Parent {
     }
 }
 
-async fn ready(builder: NodeBuilder) -> Node {
-    log();
-    let node = builder.start().await.unwrap();
-    timeout(SOON, node.wait_ready()).await.unwrap().unwrap();
-    node
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn waits_through_the_node_yield_to_a_drain_and_cost_no_attempt() {
     let done = Log::default();
     let node = |id, seeds| {
@@ -156,9 +151,9 @@ async fn waits_through_the_node_yield_to_a_drain_and_cost_no_attempt() {
     tokio::join!(a.close(), b.close());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn parent_in_a_drain_starts_no_more_children_and_loses_or_doubles_none() {
-    for store in [None, Some(crate::store::MemoryStore::default())] {
+    for store in [None, Some(crate::store::MemoryStore::with_clock(Arc::new(TokioClock)))] {
         let (done, started) = (Log::default(), Arc::<AtomicU64>::default());
         let node = |id, seeds| {
             let node = builder(id, seeds, Arc::default());

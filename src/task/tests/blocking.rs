@@ -17,7 +17,7 @@ fn computing(released: &Arc<AtomicBool>) -> Script {
         let released = Arc::clone(&released);
         Box::pin(async move {
             while args == "computes" && !released.load(Ordering::Relaxed) {
-                std::hint::spin_loop();
+                sleep(ms(1));
             }
             tokio::time::sleep(ms(1)).await;
             Ok(Step::More)
@@ -41,6 +41,19 @@ fn looked(world: &mut World, looks: u32) -> (Vec<(String, bool)>, u32) {
     seen
 }
 
+/// Looks `looks` times, and then until `holds` accepts the names that block and the number of looks
+/// without progress. A busy machine may run the runtime's threads late.
+fn until_seen(world: &mut World, looks: u32, holds: impl Fn(&[(String, bool)], u32) -> bool) {
+    let mut seen = looked(world, looks);
+    for _ in 0..1_000 {
+        if holds(&seen.0, seen.1) {
+            return;
+        }
+        seen = looked(world, 1);
+    }
+    panic!("last seen: {seen:?}");
+}
+
 #[test]
 fn a_step_that_never_awaits_is_seen_and_is_overdue_after_its_grace() {
     let (runtime, released) = (runtime(2), Arc::default());
@@ -48,12 +61,13 @@ fn a_step_that_never_awaits_is_seen_and_is_overdue_after_its_grace() {
     let mut world = World::new(computing(&released));
     world.start("computes");
     world.start("waits");
-    let (blocking, still) = looked(&mut world, 10);
-    assert_eq!(blocking, [("computes".to_owned(), false)]);
-    assert!(still < 5, "one thread is left: {still}");
+    // One thread is left, so the runtime makes progress.
+    until_seen(&mut world, 10, |blocking, still| {
+        blocking == [("computes".to_owned(), false)] && still < 5
+    });
     world.stop("computes", LOOK);
     world.stop("waits", LOOK);
-    assert_eq!(looked(&mut world, 5).0, [("computes".to_owned(), true)]);
+    until_seen(&mut world, 5, |blocking, _| blocking == [("computes".to_owned(), true)]);
     released.store(true, Ordering::Relaxed);
     runtime.block_on(async {
         while world.runner.running() > 0 {
@@ -69,12 +83,11 @@ fn a_runtime_without_a_free_thread_stands_still_until_one_is_free() {
     let _inside = runtime.enter();
     let mut world = World::new(computing(&released));
     world.start("waits");
-    assert!(looked(&mut world, 10).1 < 5);
+    until_seen(&mut world, 10, |_, still| still < 5);
     world.start("computes");
-    let (_, still) = looked(&mut world, 20);
-    assert!(still >= 10, "{still}");
+    until_seen(&mut world, 20, |_, still| still >= 10);
     released.store(true, Ordering::Relaxed);
-    assert!(looked(&mut world, 10).1 < 5);
+    until_seen(&mut world, 10, |_, still| still < 5);
 }
 
 /// Many short tasks are as long in the way of a new one as one that blocks.

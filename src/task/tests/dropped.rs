@@ -3,8 +3,9 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, dead_code)]
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
 use super::*;
@@ -300,12 +301,14 @@ fn a_long_state_is_compared_in_a_few_times_what_reading_it_takes() {
         (0..5_000).map(|line| Import { file: format!("{line}.csv"), line }).collect();
     let limits = Limits::default();
     let stored = encode(&many, Value::State, &limits).unwrap();
+    // Processor time, which does not grow on a busy machine.
+    let used = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap();
     let time = |work: &dyn Fn()| {
         (0..3)
             .map(|_| {
-                let begun = Instant::now();
+                let begun = used();
                 work();
-                begun.elapsed()
+                used() - begun
             })
             .min()
     };
