@@ -225,21 +225,22 @@ async fn seeds_that_do_not_answer_are_an_event_and_no_error() {
     assert!(timeout(SOON, node.wait_ready()).await.unwrap().is_err());
 }
 
+/// With real threads, which must have released the directory when `close` returns.
 #[cfg(feature = "redb")]
-#[tokio::test(start_paused = true)]
+#[tokio::test]
 async fn a_data_directory_is_one_nodes_alone() {
     let dir = tempfile::tempdir().unwrap();
-    let node = plain().data_dir(dir.path()).start().await.unwrap();
-    let error = refused(plain().data_dir(dir.path())).await;
+    let node = real().data_dir(dir.path()).start().await.unwrap();
+    let error = refused(real().data_dir(dir.path())).await;
     assert!(matches!(error, StartError::DataDirectory(DirectoryError::Locked { .. })), "{error}");
     node.close().await;
-    let error = refused(plain().node_id("b").data_dir(dir.path())).await;
+    let error = refused(real().node_id("b").data_dir(dir.path())).await;
     assert!(
         matches!(error, StartError::DataDirectory(DirectoryError::OtherNode { .. })),
         "{error}"
     );
     let file = tempfile::NamedTempFile::new().unwrap();
-    let error = refused(plain().data_dir(file.path())).await;
+    let error = refused(real().data_dir(file.path())).await;
     assert!(matches!(error, StartError::DataDirectory(DirectoryError::Unusable { .. })), "{error}");
 }
 
