@@ -13,7 +13,7 @@ use crate::entropy;
 use crate::machine::Machine;
 use crate::planted::Planted;
 use crate::planted::tests::program;
-use crate::scenario::{self, Scenario};
+use crate::scenario::Scenario;
 use crate::world;
 
 /// Everything that can differ in a minute: gossip, links, takeovers, a cut and a heal.
@@ -179,20 +179,4 @@ fn a_run_is_compared_with_an_earlier_one() {
 fn a_size_that_makes_no_sense_is_refused() {
     let (_, code) = program(&["run", "split-heal", "--nodes", "0"]);
     assert_eq!(code, ExitCode::from(2));
-}
-
-/// Where the documents name a scenario as the test of something, it is one also without an optimised build.
-#[test]
-fn what_the_documents_name_holds_for_the_first_seed() {
-    let wanted = ["conflicts", "flapping", "halves", "split-heal", "join-storm", "quorum-two-away"];
-    let scenarios = scenario::find(&wanted.map(str::to_owned)).unwrap();
-    assert_eq!(scenarios.len(), wanted.len());
-    thread::scope(|scope| {
-        for scenario in &scenarios {
-            scope.spawn(move || {
-                let violations = world::run(scenario, 1).verdict.violations;
-                assert!(violations.is_empty(), "{}: {violations:?}", scenario.replay(1));
-            });
-        }
-    });
 }

@@ -102,6 +102,7 @@ fn violated(text: &str, planted: Option<Planted>) -> Vec<Invariant> {
 }
 
 #[test]
+#[ignore = "slow unless optimised: cargo test --profile checked --bin simulations -- --ignored"]
 fn every_invariant_notices_the_fault_that_breaks_it() {
     use Invariant::{
         F6, H3, H4Repeats, H4Skips, L4, L7, N1, R7, S3, S4, V1End, V1Output, V1Start, V2, V5Drain,
@@ -182,6 +183,7 @@ const WORKLOAD_CASES: [(Planted, Invariant, &str); 13] = [
 ];
 
 #[test]
+#[ignore = "slow unless optimised: cargo test --profile checked --bin simulations -- --ignored"]
 fn each_rule_of_the_workload_notices_the_fault_that_breaks_it() {
     let violations = |planted, seed| {
         let mut scenario = Scenario::parse("planted", WORKLOAD).unwrap();
