@@ -106,7 +106,7 @@ impl Book {
     }
 
     /// How many names are held.
-    pub fn len(&self) -> usize {
+    pub fn held(&self) -> usize {
         self.held.load(Ordering::Relaxed)
     }
 

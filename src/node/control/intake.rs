@@ -215,7 +215,7 @@ impl Control {
                 self.on_told_conflict(from, (number, oldest), conflict);
             }
             Some(Wire::ConflictHeard { number }) => {
-                self.telemetry.conflicts.confirmed(&from, number)
+                self.telemetry.conflicts.confirmed(&from, number);
             }
             Some(Wire::Happened(page)) => self.on_happened(from, *page),
             Some(Wire::Missed(seen)) => self.on_missed(&from, &seen),

@@ -334,7 +334,7 @@ impl Control {
     fn set_gauges(&mut self) {
         self.telemetry.tally.gauge(&self.machine);
         metrics::names(self.machine.names());
-        metrics::registrations(self.board.names.book.len());
+        metrics::registrations(self.board.names.book.held());
     }
 
     /// Shows where the node stands.

@@ -284,7 +284,7 @@ impl Names {
 
     /// Returns the number of registered names, including members of groups ([`Names::join`]).
     pub fn count(&self) -> usize {
-        self.directory().book.len()
+        self.directory().book.held()
     }
 
     /// Streams future changes of the names that start with `prefix`. The stream ends when the node

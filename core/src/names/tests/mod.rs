@@ -316,7 +316,7 @@ impl World {
         let first = seen(self.nodes.values().next().unwrap());
         for (session, node) in &self.nodes {
             assert_eq!(seen(node), first, "{context}: {session}");
-            assert_eq!(node.book.len(), first.len(), "{context}: {session}");
+            assert_eq!(node.book.held(), first.len(), "{context}: {session}");
             let Registrar { rivals, contested, .. } = &node.registrar;
             assert!(rivals.is_empty() && contested.is_empty(), "{context}: {session}: {rivals:#?}");
             assert_eq!(node.registrar.known(), first.len(), "{context}: nothing else is kept");
@@ -428,11 +428,11 @@ fn a_node_that_leaves_with_names_leaves_a_count_of_none() {
     world.register(&nodes[0], ["x", "y"], Consent::Arbitrated);
     world.run(50);
     let Node { registrar, book, .. } = world.nodes.remove(&nodes[0]).unwrap();
-    assert_eq!(book.len(), 2);
+    assert_eq!(book.held(), 2);
     book.clear();
-    assert_eq!(book.len(), 0);
+    assert_eq!(book.held(), 0);
     drop(registrar);
-    assert_eq!(book.len(), 0);
+    assert_eq!(book.held(), 0);
 }
 
 #[test]
@@ -465,7 +465,7 @@ fn names_as_long_as_they_may_be_fit_into_the_messages_that_speak_of_them() {
     }
     assert!((200_000..400_000).contains(&longest), "{longest} bytes");
     world.assert_agreed("after all");
-    assert_eq!(world.nodes[&nodes[0]].book.len(), names.len());
+    assert_eq!(world.nodes[&nodes[0]].book.held(), names.len());
 }
 
 #[test]
@@ -557,7 +557,7 @@ fn who_waits_to_know_all_names_is_told_when_it_does() {
         world.run(1);
         waited += 1;
     }
-    assert_eq!(world.nodes[&late].book.len(), all.len());
+    assert_eq!(world.nodes[&late].book.held(), all.len());
     assert_eq!(waited, 2_000, "{away} is waited for as long as for an answer");
     let behind = |of: &SessionId| world.nodes[&late].registrar.peers[of].holder.behind_since();
     assert!(behind(&nodes[0]).is_none() && behind(&away).is_some());
@@ -576,7 +576,7 @@ fn a_name_whose_holder_cannot_be_reached_is_not_free_until_that_is_given_up() {
     assert_eq!(world.nodes[&nodes[0]].book.get("a").unwrap().holder.reach(), Reach::Cut);
     world.give_up();
     assert!(world.nodes[&nodes[0]].book.get("a").is_none(), "at once");
-    assert_eq!(world.nodes[&nodes[0]].book.len(), 0, "and does not count");
+    assert_eq!(world.nodes[&nodes[0]].book.held(), 0, "and does not count");
     let call = world.register(&nodes[0], ["a"], Consent::Arbitrated);
     world.run(50);
     assert_eq!(world.nodes[&nodes[0]].replies[&call].1, []);
@@ -613,8 +613,8 @@ fn who_joins_late_and_who_was_away_for_long_gets_everything_and_nothing_that_is_
     let late = world.join(9);
     world.run(300);
     world.assert_agreed("after all");
-    assert_eq!(world.nodes[&nodes[1]].book.len(), 1_001);
-    assert_eq!(world.nodes[&late].book.len(), 1_001);
+    assert_eq!(world.nodes[&nodes[1]].book.held(), 1_001);
+    assert_eq!(world.nodes[&late].book.held(), 1_001);
     assert!(world.nodes[&nodes[1]].book.get("t5").is_none());
 }
 
@@ -637,7 +637,7 @@ fn who_reads_a_long_table_from_its_beginning_comes_to_its_end() {
             let born = world.nodes[&nodes[0]].book.get("t0").unwrap().born;
             world.give(&nodes[0], Event::Release { names: vec![(name("t0"), born)] });
             world.run(300);
-            assert_eq!(world.nodes[&late].book.len(), 8_999);
+            assert_eq!(world.nodes[&late].book.held(), 8_999);
             let sent = world.sent;
             world.run(5_000);
             assert!(world.sent - sent < 200, "and that is the end of it");
@@ -793,7 +793,7 @@ fn an_older_copy_of_a_table_does_not_replace_what_its_session_says_itself() {
         };
         world.give(reader, Event::Message { from: from.clone(), message });
     }
-    assert_eq!(world.nodes[reader].book.len(), 5);
+    assert_eq!(world.nodes[reader].book.held(), 5);
 }
 
 #[test]
@@ -1120,7 +1120,7 @@ fn nobody_holds_more_names_than_it_may_and_nobody_keeps_more_of_it() {
     world.register(&nodes[0], names(0, LIMIT + 5), Consent::Local);
     world.run(50);
     for node in &nodes[1..] {
-        assert_eq!(world.nodes[node].book.len(), LIMIT);
+        assert_eq!(world.nodes[node].book.held(), LIMIT);
         assert_eq!(world.nodes[node].left_out, 5);
     }
     // What it lets go of makes room.
