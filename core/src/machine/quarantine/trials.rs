@@ -337,10 +337,16 @@ impl Env {
     /// Whether more nodes died just now than one task can end, and hardly any is left: then a task that was in a single one
     /// of these deaths may have caused that one, and end the last node. A data directory outlives that.
     fn many_died(&self) -> bool {
-        let just_now = |at: &&Time| self.now.at.since(**at) < self.config.timing.silence_floor;
+        // A node that joins is told of all earlier crashes at once, and not of their times.
+        let was_met = |node: &NodeId| {
+            self.members.iter().any(|(session, peer)| session.node == *node && peer.was_met())
+        };
+        let just_now = |(node, at): &(&NodeId, &Time)| {
+            self.now.at.since(**at) < self.config.timing.silence_floor && was_met(node)
+        };
         !self.config.durable
             && self.others_there() <= 1
-            && self.missing().values().filter(just_now).count() > usize::from(SUSPECTS)
+            && self.missing().iter().filter(just_now).count() > usize::from(SUSPECTS)
     }
 
     /// Whether all would be lost with this process.

@@ -212,3 +212,21 @@ fn a_slow_poison_task_costs_five_processes_at_most() {
         }
     }
 }
+
+/// A new node learns of earlier crashes from gossip, all at the same moment.
+#[test]
+fn old_crashes_that_a_new_node_learns_of_make_no_waiting_task_a_suspect() {
+    let mut cluster = crowded(2, false, DAY, DAY, 0);
+    let tasks: Vec<String> = (0..NEIGHBOURS).map(neighbour).collect();
+    let (witness, mut worker) = (cluster.nodes[0].clone(), cluster.nodes[1].clone());
+    cluster.world.give(&witness, Event::Cordon(true));
+    for (round, pause) in [S, S * 12, S * 12, S * 12].into_iter().enumerate() {
+        cluster.wait_for(pause, &tasks);
+        let next =
+            cluster.world.boot(&format!("new{round}"), cluster.setup.clone(), Disk::default());
+        cluster.wait_for(S * 3, &tasks);
+        cluster.world.crash(&std::mem::replace(&mut worker, next));
+        cluster.run_for(S);
+        assert_eq!(cluster.stalled(NEIGHBOURS), [""; 0], "crash {round}");
+    }
+}
