@@ -65,8 +65,8 @@ impl Error {
     /// number. [`Step::Wait`](crate::Step::Wait) keeps the changes and begins the next step
     /// instead.
     ///
-    /// A drain, a pause or a cancellation does not wait for the delay. After a move or a `resume`,
-    /// the step is repeated at once. Only [`Task::run_timeout`](crate::Task::run_timeout) limits
+    /// A drain, a pause or a cancellation does not wait for the delay. After a move, or a pause
+    /// and a resume, the step is repeated at once. Only [`Task::run_timeout`](crate::Task::run_timeout) limits
     /// how long a task can repeat a step this way.
     ///
     /// ```

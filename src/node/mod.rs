@@ -48,7 +48,7 @@ use crate::rules::placement::Rebalancing;
 use crate::rules::record::NodeState;
 use crate::signal::Signal;
 use crate::store::client::Client;
-use crate::task::yielding::yielding;
+use crate::task::yielding::{yield_if_draining, yielding};
 use crate::task::{Job, Kinds};
 use api::executor::Running;
 use control::board::Board;
@@ -338,13 +338,10 @@ impl Node {
     /// that arrives during the wait.
     ///
     /// # Errors
-    /// The node is closed or draining, and will never become ready.
+    /// The node is closed or draining, and will never become ready. In a step of a task, a drain
+    /// interrupts the step instead, which costs no attempt.
     pub async fn wait_ready(&self) -> Result<(), NodeClosed> {
-        let mut views = self.0.board.views();
-        match views.wait_for(|view| view.ready || view.is_over()).await {
-            Ok(view) if view.ready => Ok(()),
-            _ => Err(NodeClosed),
-        }
+        self.wait_for(1).await
     }
 
     /// Waits until this node is ready and knows at least `nodes` active nodes, including itself.
@@ -360,10 +357,12 @@ impl Node {
             view.ready && view.peers.iter().filter(|peer| peer.takes_part()).count() + 1 >= nodes
         };
         let mut views = self.0.board.views();
-        match views.wait_for(|view| there(view) || view.is_over()).await {
-            Ok(view) if !view.is_over() => Ok(()),
-            _ => Err(NodeClosed),
+        if views.wait_for(|view| there(view) || view.is_over()).await.is_ok_and(|it| !it.is_over())
+        {
+            return Ok(());
         }
+        yield_if_draining().await;
+        Err(NodeClosed)
     }
 
     /// Returns the last known status of the other nodes. The list includes peers that are gone;

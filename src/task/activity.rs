@@ -33,6 +33,8 @@ pub(crate) struct Account {
     pub(crate) held: Option<Held>,
     /// How many of its futures wait for a message.
     receivers: u32,
+    /// How many of its futures wait in a call such as `Handle::output` or `Names::lock`.
+    calls: u32,
     /// How many would end the step early for a drain.
     listeners: u32,
     /// The children that it waits for.
@@ -85,6 +87,7 @@ pub(crate) struct ChildWait {
 #[derive(Clone, Debug)]
 pub(crate) enum Wait {
     Message,
+    Call,
     Leaving,
     Child(ChildWait),
 }
@@ -100,6 +103,11 @@ impl Account {
     /// Whether its step waits for a message.
     pub(crate) const fn receives(&self) -> bool {
         self.receivers > 0
+    }
+
+    /// Whether its step waits for a message, a child, or another call of the library.
+    pub(super) const fn waits(&self) -> bool {
+        self.receives() || self.calls > 0 || !self.children.is_empty()
     }
 
     /// For how long the present step has been at work; none between steps, and while it waits for a message or a child.
@@ -172,6 +180,7 @@ impl<'a> Waiting<'a> {
         let mut account = shared.account.lock();
         match &wait {
             Wait::Message => account.receivers += 1,
+            Wait::Call => account.calls += 1,
             Wait::Leaving => account.listeners += 1,
             Wait::Child(child) => account.children.push(child.clone()),
         }
@@ -184,6 +193,7 @@ impl Drop for Waiting<'_> {
     fn drop(&mut self) {
         let mut account = self.shared.account.lock();
         match &self.wait {
+            Wait::Call => return account.calls -= 1,
             Wait::Leaving => return account.listeners -= 1,
             Wait::Message => account.receivers -= 1,
             Wait::Child(child) => {

@@ -387,8 +387,10 @@ impl TaskLoop {
         let gate = self.wires.gate.clone();
         self.cx.shared().account.lock().begin(started, self.line.seq() + 1);
         let expiry = self.manners.timeouts.expiry(self.cx.shared());
+        let shared = Arc::clone(self.cx.shared());
         let step = pin!(guarded(instance.as_mut(), &mut self.cx, expiry));
         let mut step = pin!(gated(gate, watched(self.waits.as_deref_mut(), step)));
+        let mut may_warn = !self.warned;
         let result = loop {
             let (halt, ordered) = obey(&mut self.wires, &mut self.line, &mut self.awaited);
             let cut = match halt {
@@ -403,8 +405,7 @@ impl TaskLoop {
             } else {
                 self.wires.until(self.line.due_at())
             };
-            let warn =
-                (!self.warned).then(|| self.wires.until(started + self.manners.drain_budget));
+            let warn = may_warn.then(|| self.wires.until(started + self.manners.drain_budget));
             tokio::select! {
                 biased;
                 result = &mut step => break result,
@@ -424,6 +425,11 @@ impl TaskLoop {
                     }
                 }
                 () = sleep(warn.unwrap_or_default()), if warn.is_some() => {
+                    may_warn = false;
+                    // A wait in the library yields to a drain.
+                    if shared.account.lock().waits() {
+                        continue;
+                    }
                     self.warned = true;
                     tracing::warn!(
                         target: "handover::task",

@@ -14,6 +14,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use tokio::time::{Instant, sleep_until};
 
+use super::activity::{Wait, Waiting};
 use super::cx::Shared;
 use crate::error::{Error, Result};
 
@@ -62,7 +63,20 @@ pub(crate) async fn yielding_since<F: Future>(began: Instant, call: Pin<&mut F>)
     }
 }
 
+/// For a call that has failed because a node drains or is closed. If this is a step on a draining
+/// node, the call yields instead of returning, so that its error costs the task no attempt.
+pub(crate) async fn yield_if_draining() {
+    let Ok(shared) = STEP.try_with(Arc::clone) else { return };
+    let began = Instant::now();
+    // Tasks learn of a drain a moment after handles do.
+    sleep_until(began + PATIENCE).await;
+    if shared.drain.borrow().is_some() {
+        match Box::pin(give_up(&shared, began)).await {}
+    }
+}
+
 async fn give_up(shared: &Shared, began: Instant) -> Infallible {
+    let _waiting = Waiting::new(shared, Wait::Call);
     sleep_until(began + PATIENCE).await;
     shared.leaving().await;
     let _yielded = Yielded::new(&shared.yielded);

@@ -61,6 +61,7 @@ impl Task for Waiter {
             "lock" => drop(node.names().lock("taken").await?),
             "call" => endless.call::<(), ()>(Duration::from_secs(3600), ()).await?,
             "visible" => node.names().visible_to(9).await?,
+            "nodes" => node.wait_for(9).await?,
             "ended children" => {
                 let child = cx.child::<Leaf>("only", true).await?;
                 loop {
@@ -131,8 +132,17 @@ async fn waits_through_the_node_yield_to_a_drain_and_cost_no_attempt() {
     };
     let a = node("a", Seeds::None).await;
     let _taken = a.names().lock("taken").await.unwrap();
-    let waits =
-        ["output", "enqueued", "lock", "call", "visible", "ended children", "own way", "short"];
+    let waits = [
+        "output",
+        "enqueued",
+        "lock",
+        "call",
+        "visible",
+        "nodes",
+        "ended children",
+        "own way",
+        "short",
+    ];
     for wait in waits {
         a.run::<Waiter>(wait, wait.to_owned()).await.unwrap();
     }

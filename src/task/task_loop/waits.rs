@@ -78,7 +78,7 @@ impl Waits {
         let _ = self.events.send(Event::Resting { name, epoch, resting }).await;
     }
 
-    /// Runs a step, and reports while it only waits for a message or a child. Whatever wakes the step, a branch of a
+    /// Runs a step, and reports while it only waits in a call of the library. Whatever wakes the step, a branch of a
     /// `select!` too, none of its code runs before the end of the wait is reported.
     async fn watch<F: Future>(&mut self, mut step: Pin<&mut F>) -> F::Output {
         let woken = Arc::<Woken>::default();
@@ -103,8 +103,7 @@ impl Waits {
     }
 
     fn only_waits(&self) -> bool {
-        let account = self.shared.account.lock();
-        (account.receives() || !account.children.is_empty()) && self.shared.tracker.is_empty()
+        self.shared.account.lock().waits() && self.shared.tracker.is_empty()
     }
 }
 

@@ -520,14 +520,18 @@ async fn a_step_longer_than_the_drain_budget_is_warned_about_once_while_it_runs(
         let about = |line: &&str| line.contains("longer than the drain budget");
         text.lines().filter(about).map(String::from).collect::<Vec<_>>()
     };
-    let script = Script::new(|_, _, _| {
-        Box::pin(async {
-            tokio::time::sleep(Duration::from_secs(60)).await;
+    let script = Script::new(|cx, _, _| {
+        Box::pin(async move {
+            match cx.task().as_str() {
+                "slow" => tokio::time::sleep(Duration::from_secs(60)).await,
+                _ => drop(cx.receive::<u64>().await),
+            }
             Ok(Step::More)
         })
     });
     let mut world = World::new(script);
     world.start("slow");
+    world.start("only waits");
     tokio::time::sleep(Duration::from_secs(24)).await;
     assert!(warnings().is_empty());
     tokio::time::sleep(Duration::from_secs(2)).await;

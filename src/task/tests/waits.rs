@@ -34,6 +34,19 @@ fn listening(log: &Log<()>) -> Script {
     })
 }
 
+/// Waits for 3 s as `Handle::output` and `Names::lock` do, then logs.
+fn calling(log: &Log<()>) -> Script {
+    let log = log.clone();
+    Script::new(move |_, _, _| {
+        let log = log.clone();
+        Box::pin(async move {
+            crate::task::yielding::yielding(std::pin::pin!(tokio::time::sleep(ms(3_000)))).await;
+            log.push(());
+            Ok(Step::More)
+        })
+    })
+}
+
 fn sleeping(log: &Log<()>, result: fn() -> Result<Step<u64>>) -> Script {
     let (log, first) = (log.clone(), std::sync::Once::new());
     let mut script = Script::new(move |_, _, _| {
@@ -49,8 +62,9 @@ fn sleeping(log: &Log<()>, result: fn() -> Result<Step<u64>>) -> Script {
 
 #[tokio::test(start_paused = true)]
 async fn no_code_runs_after_a_wait_before_the_wake_is_confirmed() {
-    let scripts: [fn(&Log<()>) -> Script; 3] = [
+    let scripts: [fn(&Log<()>) -> Script; 4] = [
         listening,
+        calling,
         |log| sleeping(log, || Ok(Step::Wait(ms(3_000)))),
         |log| sleeping(log, || Err(crate::Error::retry("away"))),
     ];
