@@ -156,20 +156,35 @@ pub use self::node::{DrainReport, Handle, Node, NodeBuilder, Seeds};
 pub use self::public::{errors, events, names, nodes, placement, prelude, tasks};
 #[doc(inline)]
 pub use self::rules::{mode::Mode, timing::Timing};
+#[doc(inline)]
 pub use self::store::Enqueue;
 pub use self::task::{Cx, Retry, Step, Task};
 
 // Released paths. They compile for ever, and the documentation shows each item in its module
 // instead. The comparison of APIs sets `api_check`, because it ignores hidden paths.
 #[cfg_attr(not(api_check), doc(hidden))]
+#[doc(no_inline)]
 pub use self::{
     clock::{Clock, SharedClock, SystemClock, Time},
-    errors::*,
-    events::*,
+    errors::{
+        ChildError, DecodeError, DirectoryError, EncodeError, HandleError, InvalidName,
+        InvalidNodes, InvalidTiming, LeaveError, LockError, MailError, NodeClosed, NodeError,
+        OutputError, RegisterError, RegisterNameError, RunError, SecretTooShort, StartError,
+    },
+    events::{Cause, CutStep, Events, Gone, Happenings, NodeEvent, StartReason, TaskEvent, Watch},
     lease_store::{LeaseError, LeaseStore, MemoryLeases},
-    names::*,
+    names::{
+        Consent, Held, Message, NameEvent, NameWatch, Names, Process, Registered, Registration,
+        Request,
+    },
     net::{Datagrams, InvalidLimit, Listener, Network, NetworkLimits, Stream, SystemNetwork},
-    nodes::*,
-    placement::*,
-    tasks::*,
+    nodes::{
+        Executor, Keyring, KindStatus, NodeId, NodeOrder, NodeState, Pace, PeerStatus, RunningTask,
+        SessionId, Status, Trigger, WeakNode,
+    },
+    placement::{Candidate, Chooser, Label, Nodes, Rebalancing, Strategy},
+    tasks::{
+        AnyTask, Branch, Entry, Epoch, Fence, Job, Kind, Name, OnLostState, Progress, Reconciled,
+        Run, RunCx, RunId, Running, TaskState, Tracked, Value, assert_resumable, decode, encode,
+    },
 };

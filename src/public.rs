@@ -37,7 +37,8 @@ pub mod nodes {
     };
 }
 
-/// Names, groups, processes and locks: registrations that end with their node. Start at [`Names`].
+/// Names, groups, processes and locks: registrations that end with their node. Start at
+/// [`Names`](crate::names::Names).
 pub mod names {
     pub use crate::node::{Held, Names, Process, Registration};
     pub use crate::post::{Message, Request};

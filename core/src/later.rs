@@ -39,6 +39,7 @@ pub use grows;
 
 /// An enum that users read as well, in whatever format: its `Deserialize` stays the plain one, which takes numbers for
 /// names and knows no other variants. Where nodes say it, [`known`] reads it.
+#[doc(hidden)]
 pub trait Public: DeserializeOwned {
     /// The variant that stands for all that are not known.
     const UNKNOWN: &'static str;

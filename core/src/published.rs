@@ -51,7 +51,7 @@ impl Published {
     /// Bound on single releases remembered of a session.
     const MAX_LISTED: usize = 64;
 
-    /// Takes a session's claim in, see [`Claims::merge`]. Returns whether anything changed.
+    /// Takes a session's claim in, see `Claims::merge`. Returns whether anything changed.
     pub fn merge(&mut self, claims: &mut Claims, mut claim: Claim) -> bool {
         claims.raise(claim.epoch);
         if let Phase::Transferred { epoch, .. } = claim.phase {

@@ -269,7 +269,7 @@ pub enum Event {
         /// Why it failed.
         error: Option<String>,
     },
-    /// The answer to [`Action::Load`].
+    /// The answer to [`Action::Load`](super::Action::Load).
     Loaded {
         /// Its header.
         header: Header,
@@ -278,7 +278,7 @@ pub enum Event {
         /// It could not be read now, which says nothing of whether it is there.
         failed: bool,
     },
-    /// The answer to [`Action::LoadEnd`].
+    /// The answer to [`Action::LoadEnd`](super::Action::LoadEnd).
     LoadedEnd {
         /// The task.
         name: Name,
@@ -294,7 +294,7 @@ pub enum Event {
         /// What there is instead.
         to: Header,
     },
-    /// The answer to [`Action::Reconcile`].
+    /// The answer to [`Action::Reconcile`](super::Action::Reconcile).
     Reconciled {
         /// The task.
         name: Name,

@@ -1,6 +1,6 @@
 //! The machine that decides: events in, actions out (`handle`, `poll`, `next_timeout`).
 //!
-//! It owns everything a decision depends on: all that is known of one task is a [`Task`], all else is in [`Env`]. Rule
+//! It owns everything a decision depends on: all that is known of one task is a `Task`, all else is in `Env`. Rule
 //! numbers are those of `docs/internals/protocol.md`.
 
 mod agenda;

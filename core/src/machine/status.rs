@@ -217,7 +217,7 @@ impl Machine {
         all.map(relay).collect()
     }
 
-    /// See [`Env::relay_to`].
+    /// See `Env::relay_to`.
     pub fn relay_to(&self, session: &SessionId) -> Option<&SessionId> {
         self.env.relay_to(session)
     }

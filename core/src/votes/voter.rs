@@ -181,7 +181,7 @@ impl Voter {
 
     /// How many names have been given.
     #[cfg(test)]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.given.len()
     }
 

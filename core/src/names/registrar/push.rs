@@ -76,7 +76,7 @@ impl Registrar {
         }
     }
 
-    /// Nobody waits any more for other calls of [`Event::Reach`] and [`Event::Know`] to be answered.
+    /// Nobody waits any more for other calls of `Event::Reach` and `Event::Know` to be answered.
     pub fn retain_reaches(&mut self, waits: impl Fn(u64) -> bool) {
         self.reaches.retain(|(call, ..)| waits(*call));
         self.knowing.retain(|call| waits(*call));
