@@ -9,7 +9,8 @@ use std::time::Duration;
 use std::{env, process};
 
 use handover::prelude::*;
-use handover::{Epoch, Error, Fence, signal};
+use handover::tasks::{Epoch, Fence};
+use handover::{Error, signal};
 use serde::{Deserialize, Serialize};
 
 struct Billing;

@@ -380,12 +380,12 @@ mod tests {
     }
 }
 
-/// How tasks are spread anew where nodes have more to do than others, as after one has joined.
+/// How tasks move from busier nodes to less busy ones, for example after a node has joined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rebalancing {
-    /// How many leave a node at once. Default: 4.
+    /// The number of tasks that may leave a node at the same time. Default: 4.
     pub at_once: usize,
-    /// For how long a task has run where it is before it moves. Default: a minute.
+    /// How long a task must have run on its node before it may move. Default: a minute.
     pub min_stay: Duration,
 }
 
