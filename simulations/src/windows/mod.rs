@@ -162,24 +162,24 @@ fn spread(scenario: &str, of: Milliseconds) -> String {
 fn what_happens() -> String {
     let mut text = String::new();
     for (mode, about) in [
-        (Mode::Available, "This is the default mode."),
-        (Mode::Lonely, "The table lists only the differences from `available`."),
+        (Mode::Available, "`available` is the default mode. Its failure timeout is 10 s."),
+        (Mode::Lonely, "Events that are not listed have the same outcome as in `available`."),
         (
             Mode::Quorum,
-            "The failure timeout T is 15 s in this mode. The table lists only the differences from `available`.",
+            "The failure timeout is 15 s in this mode. Events that are not listed have the same outcome as in `available`.",
         ),
     ] {
         let (timing, pace) = (Timing::of_mode(mode), Pace::default());
         let _ = writeln!(
             text,
-            "### `{mode}`\n\n{about}\n\n| event | what happens | duplicate window | gap |\n|---|---|---|---|"
+            "### `{mode}`\n\n{about}\n\n| event | what happens | longest time running twice | longest time not running |\n|---|---|---|---|"
         );
         for situation in ALL {
             let Some(outcome) = situation.outcome(mode) else { continue };
             let [twice, nowhere] = [&outcome.twice, &outcome.nowhere].map(|window| match window {
                 Window::None => "-".to_owned(),
                 Window::For(formula, value) => {
-                    format!("{formula}: **{}**", duration(value(&timing, &pace)))
+                    format!("**{}** ({formula})", duration(value(&timing, &pace)))
                 }
                 Window::Depends(formula) => (*formula).to_owned(),
             });

@@ -64,17 +64,24 @@ impl Situation {
 const P: Duration = Duration::from_secs(60);
 
 const CUT: Window =
-    Window::For("P + H + S - (T - 3 g)", |timing, pace| timing.overlap_of_cut(P, pace));
-const REFUSED: Window = Window::For("P + H + S", |timing, pace| timing.overlap_of_starts(P, pace));
-const HEAL: Window = Window::For("H + S", Timing::overlap_after_heal);
-const UNHEARD: Window = Window::For("F + S + ε - (T - 3 g), if positive", Timing::overlap_unheard);
-const DEAF: Window = Window::For("P + H + S - `alone_after`, if positive", |timing, pace| {
-    timing.overlap_of_starts(P, pace).saturating_sub(timing.alone_after)
-});
-const FENCED: Window = Window::For("F + S + ε", Timing::fenced_within);
-const STEP: Window = Window::For("S", Timing::stop_within);
-const SILENCE: Window = Window::For("takeover time", Timing::gap_of_silence);
-const BRAKE: Window = Window::For("takeover time + 3 T", Timing::gap_of_many);
+    Window::For("from takeover until shortly after the one-minute fault ends", |timing, pace| {
+        timing.overlap_of_cut(P, pace)
+    });
+const REFUSED: Window =
+    Window::For("the one-minute fault, plus time to stop one copy", |timing, pace| {
+        timing.overlap_of_starts(P, pace)
+    });
+const HEAL: Window = Window::For("time to notify and stop one copy", Timing::overlap_after_heal);
+const UNHEARD: Window =
+    Window::For("short steps end before takeover begins", Timing::overlap_unheard);
+const DEAF: Window =
+    Window::For("time to stop one copy, plus any part of the fault beyond 60 s", |timing, pace| {
+        timing.overlap_of_starts(P, pace).saturating_sub(timing.alone_after)
+    });
+const FENCED: Window = Window::For("6 s to self-fence + one step", Timing::fenced_within);
+const STEP: Window = Window::For("one step", Timing::stop_within);
+const SILENCE: Window = Window::For("failure timeout + 3.2 s", Timing::gap_of_silence);
+const BRAKE: Window = Window::For("four failure timeouts + 3.2 s", Timing::gap_of_many);
 const AS_LONG: Window = Window::Depends("while both processes run");
 
 const fn costs_nothing(what: &'static str) -> Outcome {
@@ -105,7 +112,7 @@ const fn nowhere(mode: Mode, simulated: Option<&'static str>) -> Measured {
 pub(super) const ALL: &[Situation] = &[
     Situation {
         name: "A node joins",
-        available: costs_nothing("No task moves. The node can receive tasks that start later."),
+        available: costs_nothing("No task moves. The new node can receive tasks that start later."),
         lonely: None,
         quorum: None,
         measured: &[available(Figure::Twice, Some("join-storm"), None)],
@@ -113,15 +120,15 @@ pub(super) const ALL: &[Situation] = &[
     Situation {
         name: "SIGTERM",
         available: Outcome {
-            what: "The node hands each task over between two steps. If the process is killed first, its remaining tasks wait for the failure timeout.",
+            what: "The node hands each task over between two steps. If the process is killed meanwhile, its remaining tasks wait for the failure timeout.",
             twice: Window::None,
-            nowhere: Window::Depends("state transfer + 1.5 round trips + σ"),
+            nowhere: Window::Depends("time to send the state + 1.5 round trips + 0.2 s"),
         },
         lonely: None,
         quorum: Some(Outcome {
-            what: "Handovers need a majority of the voters. A restarted voter does not vote for one failure timeout, so tasks stall if the next voter stops sooner.",
+            what: "Handovers need a majority of the voters. A restarted voter waits 15 s before it votes, so tasks stall if you stop another voter during that wait.",
             twice: Window::None,
-            nowhere: Window::Depends("as in `available`, or T"),
+            nowhere: Window::Depends("as in `available`, or 15 s while a majority cannot vote"),
         }),
         measured: &[
             available(Figure::Nowhere, Some("rolling"), Some("sigterm")),
@@ -133,17 +140,17 @@ pub(super) const ALL: &[Situation] = &[
     Situation {
         name: "SIGKILL",
         available: Outcome {
-            what: "The kernel refuses connections to the dead process. Two peers see the refusal, and takeover begins.",
+            what: "The kernel refuses connections to the dead process. Once two peers see a refusal, the dead node's tasks are taken over.",
             twice: Window::None,
-            nowhere: Window::Depends("tens of milliseconds + σ"),
+            nowhere: Window::Depends("tens of milliseconds + 0.2 s to start the task"),
         },
         lonely: Some(Outcome {
-            what: "The peers wait for the failure timeout, because a refused connection may come from a firewall.",
+            what: "The peers take over only after the failure timeout, because a refused connection may come from a firewall.",
             twice: Window::None,
             nowhere: SILENCE,
         }),
         quorum: Some(Outcome {
-            what: "The voters wait for the failure timeout, as in `lonely`.",
+            what: "The killed node's tasks are taken over only after the failure timeout.",
             twice: Window::None,
             nowhere: SILENCE,
         }),
@@ -156,12 +163,12 @@ pub(super) const ALL: &[Situation] = &[
     Situation {
         name: "A machine loses power",
         available: Outcome {
-            what: "The node is declared dead after the failure timeout. A single surviving node waits for `alone_after` (60 s) instead.",
+            what: "The node is declared dead after the failure timeout. If only one node survives, it waits 60 s (`alone_after`) before it takes over.",
             twice: Window::None,
             nowhere: SILENCE,
         },
         lonely: Some(Outcome {
-            what: "If only one node survives, that node stops its tasks too.",
+            what: "If only one node survives, it considers itself isolated and stops its own tasks.",
             twice: Window::None,
             nowhere: SILENCE,
         }),
@@ -187,7 +194,7 @@ pub(super) const ALL: &[Situation] = &[
         quorum: Some(Outcome {
             what: "Tasks resume only if a majority of the voters survives.",
             twice: Window::None,
-            nowhere: Window::Depends("takeover time + 3 T, or until a majority is back"),
+            nowhere: Window::Depends("four failure timeouts + 3.2 s, or until a majority is back"),
         }),
         measured: &[
             available(Figure::Nowhere, Some("zone"), None),
@@ -197,13 +204,13 @@ pub(super) const ALL: &[Situation] = &[
     Situation {
         name: "The network splits in two",
         available: Outcome {
-            what: "Each side declares the other dead, runs every task whose state it has, and parks the rest. A side that lost more than half of all nodes (at least three) waits three more failure timeouts. A new task that is started on both sides runs twice immediately.",
+            what: "Each side declares the other dead, and runs every task whose state it has. The remaining tasks are parked. A side that cannot reach most nodes (three or more) delays its takeover by three more failure timeouts. A new task that is started on both sides runs twice immediately.",
             twice: CUT,
             nowhere: Window::None,
         },
         lonely: None,
         quorum: Some(Outcome {
-            what: "The side without a majority of the voters stops its tasks. The majority side then resumes the tasks whose state it has; other tasks wait for a replica to return. If that side lost more than half of all nodes (at least three), it waits three more failure timeouts.",
+            what: "The side without a majority of the voters stops its tasks. The majority side then resumes the tasks whose state it has; other tasks wait for a replica to return. If the majority side cannot reach most nodes (three or more), it delays its takeover by three more failure timeouts.",
             twice: Window::None,
             nowhere: SILENCE,
         }),
@@ -217,17 +224,17 @@ pub(super) const ALL: &[Situation] = &[
     Situation {
         name: "A firewall rejects connections",
         available: Outcome {
-            what: "Each side assumes that the other side's processes have died, and takes over immediately. `known_dead(false)` prevents this, but a killed process is then noticed only after the failure timeout.",
+            what: "Each side assumes that the other side's processes have died, and takes over immediately. `known_dead(false)` prevents that assumption, but a killed process is then noticed only after the failure timeout.",
             twice: REFUSED,
             nowhere: Window::None,
         },
         lonely: Some(Outcome {
-            what: "The nodes treat the rejections as an ordinary partition.",
+            what: "The nodes treat rejected connections as an ordinary network partition.",
             twice: CUT,
             nowhere: Window::None,
         }),
         quorum: Some(Outcome {
-            what: "The nodes treat the rejections as an ordinary partition.",
+            what: "The nodes treat rejected connections as an ordinary network partition.",
             twice: Window::None,
             nowhere: SILENCE,
         }),
@@ -246,12 +253,12 @@ pub(super) const ALL: &[Situation] = &[
             nowhere: Window::None,
         },
         lonely: Some(Outcome {
-            what: "No peer acknowledges the node's heartbeats, so the node self-fences.",
+            what: "No peer acknowledges the node's heartbeats, so the node stops its own tasks (self-fencing).",
             twice: UNHEARD,
             nowhere: SILENCE,
         }),
         quorum: Some(Outcome {
-            what: "The voters do not acknowledge the node's heartbeats, so the node self-fences.",
+            what: "The voters do not acknowledge the node's heartbeats, so the node stops its own tasks.",
             twice: Window::None,
             nowhere: SILENCE,
         }),
@@ -265,17 +272,17 @@ pub(super) const ALL: &[Situation] = &[
     Situation {
         name: "One node cannot receive",
         available: Outcome {
-            what: "The peers still get the node's heartbeats, so they do not take over. After `alone_after`, the node starts every task whose state it has ([sooner with two nodes](reference/guarantees.md#two-nodes)).",
+            what: "The peers still get the node's heartbeats, so they do not take over. After 60 s without messages (`alone_after`), the node starts every task whose state it has ([sooner with two nodes](reference/guarantees.md#two-nodes)).",
             twice: DEAF,
             nowhere: Window::None,
         },
         lonely: Some(Outcome {
-            what: "The node self-fences and notifies its peers, which take over.",
+            what: "The node stops its own tasks and notifies its peers, which take over.",
             twice: UNHEARD,
             nowhere: SILENCE,
         }),
         quorum: Some(Outcome {
-            what: "The node self-fences, as in `lonely`.",
+            what: "The node stops its own tasks, and its peers take over.",
             twice: Window::None,
             nowhere: SILENCE,
         }),
@@ -288,7 +295,7 @@ pub(super) const ALL: &[Situation] = &[
     },
     Situation {
         name: "The link between two nodes fails",
-        available: costs_nothing("Other nodes relay messages between the two nodes."),
+        available: costs_nothing("Other nodes relay the messages around the failed link."),
         lonely: None,
         quorum: None,
         measured: &[available(Figure::Twice, Some("single-link"), Some("single-link"))],
@@ -296,15 +303,15 @@ pub(super) const ALL: &[Situation] = &[
     Situation {
         name: "A link flaps",
         available: costs_nothing(
-            "Outages shorter than T - 4 g (8 s) have no effect. A longer outage isolates the node.",
+            "Outages under 8 s have no effect. A longer outage counts as an isolated node.",
         ),
         lonely: Some(Outcome {
-            what: "Outages shorter than 0.9 F (4.5 s) have no effect. A longer outage isolates the node.",
+            what: "Outages under 4.5 s have no effect. In a longer outage, the disconnected node stops its own tasks.",
             twice: Window::None,
             nowhere: SILENCE,
         }),
         quorum: Some(Outcome {
-            what: "Short outages have no effect, as in `lonely`. Continued flapping can also isolate the node that is about to take over, which restarts the wait.",
+            what: "Outages under 4.5 s have no effect. Continued flapping can also isolate the node that is about to take over, which restarts the wait for the takeover.",
             twice: Window::None,
             nowhere: SILENCE,
         }),
@@ -318,17 +325,17 @@ pub(super) const ALL: &[Situation] = &[
     Situation {
         name: "A process stalls (SIGSTOP)",
         available: Outcome {
-            what: "Stalls shorter than T - 3 g (8.5 s) have no effect. After a longer stall the peers take over, and the woken process only finishes its current step.",
+            what: "Stalls under 8.5 s have no effect. After a longer stall the peers take over, and the woken process only finishes its current step.",
             twice: STEP,
             nowhere: SILENCE,
         },
         lonely: Some(Outcome {
-            what: "Stalls shorter than 0.9 F (4.5 s) have no effect. After a longer stall the process self-fences when it wakes.",
+            what: "Stalls under 4.5 s have no effect. After a longer stall the process stops its own tasks when it wakes.",
             twice: Window::None,
             nowhere: SILENCE,
         }),
         quorum: Some(Outcome {
-            what: "Stalls shorter than 0.9 F (4.5 s) have no effect. The woken process checks that it still owns a task before the task's step continues. A closure in `Cx::blocking` continues unchecked, and needs the fencing token.",
+            what: "Stalls under 4.5 s have no effect. The woken process checks that it still owns a task before the task's step continues. A running `Cx::blocking` closure continues without that check, so protect its writes with the fencing token.",
             twice: Window::None,
             nowhere: SILENCE,
         }),
@@ -361,13 +368,13 @@ pub(super) const ALL: &[Situation] = &[
     Situation {
         name: "A virtual machine is paused with its clocks",
         available: Outcome {
-            what: "The node cannot detect the pause, and runs its tasks until a peer reports the takeover.",
+            what: "The node cannot detect the pause, so after waking it runs its tasks until a peer reports that they were taken over.",
             twice: HEAL,
             nowhere: SILENCE,
         },
         lonely: None,
         quorum: Some(Outcome {
-            what: "The node runs its tasks until a peer reports the takeover, or until it self-fences. Only the fencing token protects this window.",
+            what: "After waking, the node runs its tasks until it learns of their takeover, or notices that its heartbeats are unacknowledged. Meanwhile, only the fencing token protects your writes.",
             twice: FENCED,
             nowhere: SILENCE,
         }),
@@ -380,15 +387,15 @@ pub(super) const ALL: &[Situation] = &[
     Situation {
         name: "All nodes restart",
         available: Outcome {
-            what: "Tasks resume from the data directories once all nodes are back, or after `boot_wait`.",
+            what: "Tasks resume from the data directories once all nodes are back, or after waiting 10 s (`boot_wait`) for missing nodes.",
             twice: Window::None,
-            nowhere: Window::Depends("slowest startup + `boot_wait` + σ"),
+            nowhere: Window::Depends("the slowest node's startup + `boot_wait` + 0.2 s"),
         },
         lonely: None,
         quorum: Some(Outcome {
             what: "Tasks resume once a majority of the voters has been up for one failure timeout.",
             twice: Window::None,
-            nowhere: Window::Depends("slowest startup + T + σ"),
+            nowhere: Window::Depends("the slowest node's startup + failure timeout + 0.2 s"),
         }),
         measured: &[
             available(Figure::Twice, Some("mass-restart"), None),
@@ -403,7 +410,7 @@ pub(super) const ALL: &[Situation] = &[
         ),
         lonely: None,
         quorum: Some(Outcome {
-            what: "A duplicated voter can vote twice, which voids the guarantee. Both processes log a warning.",
+            what: "If the id belongs to a voter, that voter can vote twice, so a task can run twice. Both processes log a warning.",
             twice: AS_LONG,
             nowhere: Window::None,
         }),
@@ -412,7 +419,7 @@ pub(super) const ALL: &[Situation] = &[
     Situation {
         name: "A partition heals",
         available: Outcome {
-            what: "All nodes pick the same copy to continue. The other copy stops after its current step, and the two states are reconciled.",
+            what: "If a task ran on both sides, all nodes pick the same copy to continue. The losing copy stops after its current step, and `Task::reconcile` chooses or merges the two copies' states.",
             twice: HEAL,
             nowhere: Window::None,
         },
