@@ -62,9 +62,8 @@ fn sleeping(log: &Log<()>, result: fn() -> Result<Step<u64>>) -> Script {
 
 #[tokio::test(start_paused = true)]
 async fn no_code_runs_after_a_wait_before_the_wake_is_confirmed() {
-    let scripts: [fn(&Log<()>) -> Script; 4] = [
+    let scripts: [fn(&Log<()>) -> Script; 3] = [
         listening,
-        calling,
         |log| sleeping(log, || Ok(Step::Wait(ms(3_000)))),
         |log| sleeping(log, || Err(crate::Error::retry("away"))),
     ];
@@ -80,6 +79,20 @@ async fn no_code_runs_after_a_wait_before_the_wake_is_confirmed() {
         assert_eq!(log.all().len(), 1);
         assert_eq!(report(&mut world).await, Some(true));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn wait_for_an_output_or_a_lock_is_reported() {
+    let log = Log::new();
+    let mut world = blamed(calling(&log));
+    // The first wake is the call's own timer, after which the call yields to a drain.
+    for resting in [true, false, true, false] {
+        assert_eq!(report(&mut world).await, Some(resting));
+    }
+    assert_eq!(log.all().len(), 0);
+    world.runner.wake(&name("a"), true);
+    tokio::time::sleep(ms(5)).await;
+    assert_eq!(log.all().len(), 1);
 }
 
 #[tokio::test(start_paused = true)]
