@@ -225,7 +225,7 @@ impl Scene {
         is_text("task", "main");
         // The name also survives the way back, in the query of an order.
         page.click("button", "Retry");
-        page.sees("#history tr", &["order", "retry"]);
+        page.sees("#history tr", &["command", "retry"]);
     }
 
     fn keeps_typed_and_selected_text(&self) {
