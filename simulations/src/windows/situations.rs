@@ -68,17 +68,19 @@ const CUT: Window =
         timing.overlap_of_cut(P, pace)
     });
 const REFUSED: Window =
-    Window::For("the one-minute fault, plus time to stop one copy", |timing, pace| {
+    Window::For("the one-minute fault + time to stop the extra copy", |timing, pace| {
         timing.overlap_of_starts(P, pace)
     });
-const HEAL: Window = Window::For("time to notify and stop one copy", Timing::overlap_after_heal);
+const HEAL: Window =
+    Window::For("time to detect and stop the extra copy", Timing::overlap_after_heal);
 const UNHEARD: Window =
-    Window::For("short steps end before takeover begins", Timing::overlap_unheard);
+    Window::For("steps under 2.5 s end before the takeover", Timing::overlap_unheard);
 const DEAF: Window =
-    Window::For("time to stop one copy, plus any part of the fault beyond 60 s", |timing, pace| {
+    Window::For("from 60 s into the fault until the extra copy stops", |timing, pace| {
         timing.overlap_of_starts(P, pace).saturating_sub(timing.alone_after)
     });
-const FENCED: Window = Window::For("6 s to self-fence + one step", Timing::fenced_within);
+const FENCED: Window =
+    Window::For("6 s to notice unacknowledged heartbeats + one step", Timing::fenced_within);
 const STEP: Window = Window::For("one step", Timing::stop_within);
 const SILENCE: Window = Window::For("failure timeout + 3.2 s", Timing::gap_of_silence);
 const BRAKE: Window = Window::For("four failure timeouts + 3.2 s", Timing::gap_of_many);
@@ -120,13 +122,13 @@ pub(super) const ALL: &[Situation] = &[
     Situation {
         name: "SIGTERM",
         available: Outcome {
-            what: "The node hands each task over between two steps. If the process is killed meanwhile, its remaining tasks wait for the failure timeout.",
+            what: "The node hands each task over between two steps. If the process is killed during shutdown, its remaining tasks resume elsewhere after the failure timeout.",
             twice: Window::None,
             nowhere: Window::Depends("time to send the state + 1.5 round trips + 0.2 s"),
         },
         lonely: None,
         quorum: Some(Outcome {
-            what: "Handovers need a majority of the voters. A restarted voter waits 15 s before it votes, so tasks stall if you stop another voter during that wait.",
+            what: "Handovers need a majority of the voters. A restarted voter cannot vote for 15 s. Stopping another voter during that time can stall tasks.",
             twice: Window::None,
             nowhere: Window::Depends("as in `available`, or 15 s while a majority cannot vote"),
         }),
@@ -163,7 +165,7 @@ pub(super) const ALL: &[Situation] = &[
     Situation {
         name: "A machine loses power",
         available: Outcome {
-            what: "The node is declared dead after the failure timeout. If only one node survives, it waits 60 s (`alone_after`) before it takes over.",
+            what: "The node is declared dead after the failure timeout. If only one node survives, it waits 60 s (`alone_after`) before taking tasks over.",
             twice: Window::None,
             nowhere: SILENCE,
         },
@@ -186,7 +188,7 @@ pub(super) const ALL: &[Situation] = &[
     Situation {
         name: "Most machines fail at once",
         available: Outcome {
-            what: "Losing more than half of the nodes (at least three) looks like a network fault, so takeover waits three more failure timeouts. A task that [lost all replicas](reference/guarantees.md#when-state-can-be-lost) is parked until a replica returns or an operator resumes the task.",
+            what: "If most nodes (at least three) fail, the survivors suspect a network fault. They delay the takeover by three extra failure timeouts. A task that [lost all replicas](reference/guarantees.md#when-state-can-be-lost) does not run until a replica returns or an operator resumes the task.",
             twice: Window::None,
             nowhere: BRAKE,
         },
@@ -204,13 +206,13 @@ pub(super) const ALL: &[Situation] = &[
     Situation {
         name: "The network splits in two",
         available: Outcome {
-            what: "Each side declares the other dead, and runs every task whose state it has. The remaining tasks are parked. A side that cannot reach most nodes (three or more) delays its takeover by three more failure timeouts. A new task that is started on both sides runs twice immediately.",
+            what: "Each side declares the other dead. Each side then runs the tasks for which it has a checkpoint, and parks (does not run) the rest. If most nodes (at least three) are unreachable, a side delays its takeover by three extra failure timeouts. A new task that is started on both sides runs twice immediately.",
             twice: CUT,
             nowhere: Window::None,
         },
         lonely: None,
         quorum: Some(Outcome {
-            what: "The side without a majority of the voters stops its tasks. The majority side then resumes the tasks whose state it has; other tasks wait for a replica to return. If the majority side cannot reach most nodes (three or more), it delays its takeover by three more failure timeouts.",
+            what: "The side without a majority of the voters stops its tasks. The majority side resumes the tasks for which it has a checkpoint. The other tasks wait until a replica is reachable. If most nodes (at least three) are unreachable, the takeover waits three extra failure timeouts.",
             twice: Window::None,
             nowhere: SILENCE,
         }),
@@ -224,7 +226,7 @@ pub(super) const ALL: &[Situation] = &[
     Situation {
         name: "A firewall rejects connections",
         available: Outcome {
-            what: "Each side assumes that the other side's processes have died, and takes over immediately. `known_dead(false)` prevents that assumption, but a killed process is then noticed only after the failure timeout.",
+            what: "A node assumes that a peer refusing connections has died, and immediately takes over that peer's tasks. `known_dead(false)` prevents that assumption, but a killed process is then noticed only after the failure timeout.",
             twice: REFUSED,
             nowhere: Window::None,
         },
@@ -248,7 +250,7 @@ pub(super) const ALL: &[Situation] = &[
     Situation {
         name: "One node is isolated, or cannot send",
         available: Outcome {
-            what: "The peers take over after the failure timeout. The isolated node keeps running its tasks until the network recovers.",
+            what: "The peers take over the node's tasks after the failure timeout. The isolated node keeps running its tasks until the network recovers.",
             twice: CUT,
             nowhere: Window::None,
         },
@@ -272,7 +274,7 @@ pub(super) const ALL: &[Situation] = &[
     Situation {
         name: "One node cannot receive",
         available: Outcome {
-            what: "The peers still get the node's heartbeats, so they do not take over. After 60 s without messages (`alone_after`), the node starts every task whose state it has ([sooner with two nodes](reference/guarantees.md#two-nodes)).",
+            what: "The peers still get the node's heartbeats, so they do not take over. After 60 s without messages (`alone_after`), the node starts duplicates of its peers' tasks from the checkpoints that it holds. A two-node cluster [can wait less](reference/guarantees.md#two-nodes).",
             twice: DEAF,
             nowhere: Window::None,
         },
@@ -303,7 +305,7 @@ pub(super) const ALL: &[Situation] = &[
     Situation {
         name: "A link flaps",
         available: costs_nothing(
-            "Outages under 8 s have no effect. A longer outage counts as an isolated node.",
+            "Outages under 8 s have no effect. For longer outages, see *One node is isolated* above.",
         ),
         lonely: Some(Outcome {
             what: "Outages under 4.5 s have no effect. In a longer outage, the disconnected node stops its own tasks.",
@@ -311,7 +313,7 @@ pub(super) const ALL: &[Situation] = &[
             nowhere: SILENCE,
         }),
         quorum: Some(Outcome {
-            what: "Outages under 4.5 s have no effect. Continued flapping can also isolate the node that is about to take over, which restarts the wait for the takeover.",
+            what: "Outages under 4.5 s have no effect. If flapping isolates a node while it waits to take a task over, its wait starts again.",
             twice: Window::None,
             nowhere: SILENCE,
         }),
@@ -325,7 +327,7 @@ pub(super) const ALL: &[Situation] = &[
     Situation {
         name: "A process stalls (SIGSTOP)",
         available: Outcome {
-            what: "Stalls under 8.5 s have no effect. After a longer stall the peers take over, and the woken process only finishes its current step.",
+            what: "Stalls under 8.5 s have no effect. During a longer stall, the peers take the tasks over. On waking, the process stops each task after its current step.",
             twice: STEP,
             nowhere: SILENCE,
         },
@@ -335,7 +337,7 @@ pub(super) const ALL: &[Situation] = &[
             nowhere: SILENCE,
         }),
         quorum: Some(Outcome {
-            what: "Stalls under 4.5 s have no effect. The woken process checks that it still owns a task before the task's step continues. A running `Cx::blocking` closure continues without that check, so protect its writes with the fencing token.",
+            what: "Stalls under 4.5 s have no effect. On waking, the process continues a step only if it still owns the task. A running `Cx::blocking` closure always continues, so protect its writes with the fencing token.",
             twice: Window::None,
             nowhere: SILENCE,
         }),
@@ -366,15 +368,15 @@ pub(super) const ALL: &[Situation] = &[
         measured: &[available(Figure::Twice, Some("suspended"), None)],
     },
     Situation {
-        name: "A virtual machine is paused with its clocks",
+        name: "A virtual machine and its clocks are paused",
         available: Outcome {
-            what: "The node cannot detect the pause, so after waking it runs its tasks until a peer reports that they were taken over.",
+            what: "The peers take over the paused node's tasks. The woken node cannot detect the pause, so it runs duplicates until a peer reports the takeover.",
             twice: HEAL,
             nowhere: SILENCE,
         },
         lonely: None,
         quorum: Some(Outcome {
-            what: "After waking, the node runs its tasks until it learns of their takeover, or notices that its heartbeats are unacknowledged. Meanwhile, only the fencing token protects your writes.",
+            what: "The woken node still runs tasks that its peers have taken over. The node stops these duplicates when it notices the takeover or unacknowledged heartbeats. Until then, only the fencing token protects your writes.",
             twice: FENCED,
             nowhere: SILENCE,
         }),
