@@ -376,7 +376,7 @@ pub(super) const ALL: &[Situation] = &[
         },
         lonely: None,
         quorum: Some(Outcome {
-            what: "The woken node still runs tasks that its peers have taken over. The node stops these duplicates when it notices the takeover or unacknowledged heartbeats. Until then, only the fencing token protects your writes.",
+            what: "The woken node still runs tasks that its peers have taken over. The node stops these duplicates when it learns of the takeover, or notices that the voters do not acknowledge its heartbeats. Until then, only the fencing token protects your writes.",
             twice: FENCED,
             nowhere: SILENCE,
         }),

@@ -406,7 +406,7 @@ fn explore(test: &str, weather: Weather, seeds: std::ops::Range<u64>) {
                 eprintln!("{at} {from} -> {to} {message:?}");
             }
             eprintln!(
-                "replay: HANDOVER_SEED={seed} cargo test --lib interleavings::{test} -- --nocapture"
+                "replay: HANDOVER_SEED={seed} cargo test -p handover-core interleavings::{test} -- --nocapture"
             );
             resume_unwind(panic);
         }
