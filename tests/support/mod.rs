@@ -98,6 +98,16 @@ impl Noticed {
     }
 }
 
+/// A loopback address that only the cluster with this directory listens on. Nodes keep sending to
+/// a dead peer's port, and on a shared address another test's node may have that port by then.
+pub fn own_loopback(directory: &std::path::Path) -> String {
+    use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+
+    let [a, b, ..] = BuildHasherDefault::<DefaultHasher>::new().hash_one(directory).to_le_bytes();
+    // Other systems route only 127.0.0.1 to the loopback interface.
+    if cfg!(target_os = "linux") { format!("127.{a}.{b}.2:0") } else { "127.0.0.1:0".into() }
+}
+
 /// No file of a node whose disk is full may grow beyond that: short logs can, and no database.
 const FULL: u64 = 24 * 1024;
 
@@ -213,6 +223,8 @@ impl Cluster {
         command.args(["--id", id, "--logs"]).arg(self.directory.path().join("logs"));
         if let Some(host) = host {
             command.args(["--listen", &host.listen]);
+        } else if build.is_some() {
+            command.args(["--listen", &own_loopback(self.directory.path())]);
         }
         if let Some(build) = build {
             command.args(["--revision", build.revision]);

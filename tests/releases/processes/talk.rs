@@ -16,7 +16,7 @@ mod protocol;
 pub use self::protocol::What;
 use self::protocol::{Event, Order};
 use crate::support::process::Process;
-use crate::support::{Build, log_to};
+use crate::support::{Build, log_to, own_loopback};
 
 /// Generous: the machine may be busy with other tests.
 const SOON: Duration = Duration::from_secs(30);
@@ -70,6 +70,7 @@ impl Talker {
         let mut command = tokio::process::Command::new(&build.program);
         command.args(options);
         command.args(["--id", id, "--revision", build.revision]);
+        command.args(["--listen", &own_loopback(place.path())]);
         command.arg("--secret").arg(place.secret());
         command.arg("--data-dir").arg(place.path().join(id));
         for seed in seeds {

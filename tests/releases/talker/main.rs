@@ -28,6 +28,9 @@ struct Options {
     /// The node's id.
     #[arg(long)]
     id: String,
+    /// The address for gossip and links.
+    #[arg(long)]
+    listen: String,
     /// The label of the program's revision.
     #[arg(long)]
     revision: String,
@@ -49,7 +52,7 @@ async fn main() -> anyhow::Result<ExitCode> {
     metrics::set_global_recorder(rejected::Rejected)?;
     let node = Node::builder("talkers")
         .node_id(&options.id)
-        .listen("127.0.0.1:0")
+        .listen(&options.listen)
         .revision(&options.revision)
         .key(Key::from_secret(&options.secret)?)
         .data_dir(&options.data_dir)

@@ -37,6 +37,9 @@ struct Options {
     /// The node's id.
     #[arg(long)]
     id: String,
+    /// The address for gossip and links.
+    #[arg(long)]
+    listen: String,
     /// The label of the program's revision.
     #[arg(long)]
     revision: String,
@@ -125,7 +128,7 @@ async fn start(options: &Options, schedules: &Schedules) -> anyhow::Result<Node>
     let (revision, database) = (options.revision.clone(), options.database.clone());
     let mut node = Node::builder("workers")
         .node_id(&options.id)
-        .listen("127.0.0.1:0")
+        .listen(&options.listen)
         .revision(&options.revision)
         .key(Key::from_secret(&options.secret)?)
         .seeds(Seeds::Addresses(options.seed.clone()))
