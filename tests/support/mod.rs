@@ -100,7 +100,7 @@ impl Noticed {
 
 /// A loopback address that only the cluster with this directory listens on. Nodes keep sending to
 /// a dead peer's port, and on a shared address another test's node may have that port by then.
-pub fn own_loopback(directory: &std::path::Path) -> String {
+pub fn own_loopback(directory: &Path) -> String {
     use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
     let [a, b, ..] = BuildHasherDefault::<DefaultHasher>::new().hash_one(directory).to_le_bytes();
