@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::Xxh3Default;
 
 use super::ids::NodeId;
 
-/// What a node does when it cannot tell a dead peer from a network partition.
+/// The behaviour of a node that cannot tell a dead peer from a network partition.
 ///
 /// A node that continues risks duplicates, and a node that stops risks stalled tasks. Set the mode
 /// for a node with `NodeBuilder::mode`, or for a kind of task with `Task::mode`. Use the same mode

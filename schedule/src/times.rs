@@ -14,7 +14,7 @@ use crate::surprises::surprises;
 /// The most candidates that a search for a time of two expressions tries.
 const MAX_CANDIDATES: usize = 1000;
 
-/// What happens to occurrences that were missed, because the cluster was down or the schedule's
+/// The policy for occurrences that were missed, because the cluster was down or the schedule's
 /// task was paused. A cluster remembers its schedules after all nodes have stopped only if it has a
 /// store or data directories.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

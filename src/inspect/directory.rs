@@ -111,7 +111,7 @@ pub struct KeptRun {
     pub ended: Option<TaskState>,
     /// When the run ended.
     pub ended_unix_ms: Option<u64>,
-    /// What happens to the run when a node starts on this directory, unless another node owns the
+    /// The run's outcome when a node starts on this directory, unless another node owns the
     /// task or has newer information.
     pub at_start: AtStart,
     /// `at_start` as a sentence without its subject, such as "resumes after step 12".
@@ -138,7 +138,7 @@ pub struct KeptCheckpoint {
     pub revision: String,
 }
 
-/// What happens to a [`KeptRun`] when a node of the same revision starts on the directory.
+/// The outcome for a [`KeptRun`] when a node of the same revision starts on the directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]

@@ -82,7 +82,7 @@ pub struct Obstacle {
     pub verdict: Verdict,
     /// A one-sentence description of the obstacle.
     pub text: String,
-    /// What the operator should do.
+    /// Advice for the operator.
     pub advice: String,
 }
 

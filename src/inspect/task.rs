@@ -26,7 +26,7 @@ pub struct TaskInfo {
     pub started_unix_ms: Option<u64>,
     /// The parent that started this task with [`Cx::child`](crate::Cx::child), if any.
     pub parent: Option<Name>,
-    /// What the task is doing or waiting for.
+    /// The task's present activity, or its reason for waiting.
     pub why: Why,
     /// The details from the task's owner, or `None` if the owner did not answer.
     pub activity: Option<Activity>,
@@ -70,7 +70,7 @@ pub struct Activity {
     /// The time until the next attempt, or until the next step after
     /// [`Step::Wait`](crate::Step::Wait).
     pub next_try_ms: Option<u64>,
-    /// What the task waits for, such as "a message".
+    /// The event that the task waits for, such as "a message".
     pub waits_for: Option<String>,
 }
 
@@ -83,7 +83,7 @@ pub struct Why {
     pub reason: String,
     /// One sentence without its subject, such as "is paused, and keeps its state".
     pub text: String,
-    /// What the operator can do, if anything.
+    /// Advice for the operator, if there is any.
     pub advice: Option<String>,
     /// A `handover` command line that follows the advice, quoted for a POSIX shell.
     pub command: Option<String>,

@@ -9,7 +9,7 @@ use crate::record::NodeRecord;
 use crate::stored::StoredRun;
 use crate::timing::Timing;
 
-/// What a node does when it takes over a task and cannot find the newest acknowledged checkpoint,
+/// The policy for a takeover that cannot find the newest acknowledged checkpoint,
 /// or a later one.
 /// See Rule 20 in `docs/internals/protocol.md`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -34,7 +34,7 @@ impl Control {
         }
     }
 
-    /// Says once that nobody answers at the seeds; gossip goes on trying.
+    /// Warns once that no seed answers. Gossip keeps trying the seeds.
     pub(crate) fn report_seeds(&mut self, now: Time) {
         if let Some(unanswered) = self.discovery.unanswered.take_if(|seeds| now >= seeds.until)
             && self.peers.is_empty()

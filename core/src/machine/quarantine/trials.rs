@@ -337,7 +337,7 @@ impl Env {
     /// Whether more nodes died just now than one task can end, and hardly any is left: then a task that was in a single one
     /// of these deaths may have caused that one, and end the last node. A data directory outlives that.
     fn many_died(&self) -> bool {
-        // A node that joins is told of all earlier crashes at once, and not of their times.
+        // A node that joins learns of all earlier crashes at once, without their times.
         let was_met = |node: &NodeId| {
             self.members.iter().any(|(session, peer)| session.node == *node && peer.was_met())
         };
