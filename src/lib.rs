@@ -110,6 +110,8 @@
 //! - [`errors`]: the error type of each operation.
 //! - [`store`]: the interface to a database.
 //! - [`inspect`]: examine and control a cluster as an operator.
+//! - [`controls`]: pause a kind or a key, and limit a rate, in the whole cluster.
+//! - [`trace`]: carry a trace context from a request into its tasks.
 //! - [`signal`]: SIGTERM and SIGINT. The library installs a signal handler only on request, and
 //!   ends the process only as described at [`NodeBuilder::last_resort`].
 //! - [`net`] and [`clock`]: network limits, and a replaceable network and clock for simulations.
@@ -150,6 +152,7 @@ mod test_log;
 mod test_support;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
+pub mod trace;
 
 pub(crate) use handover_core as rules;
 #[doc(hidden)]
@@ -157,8 +160,10 @@ pub use handover_core::planted;
 
 pub use self::error::{Classify, Error, Result};
 pub use self::key::Key;
+#[doc(hidden)]
+pub use self::node::ScheduleSource;
 pub use self::node::{DrainReport, Handle, Node, NodeBuilder, Seeds};
-pub use self::public::{errors, events, names, nodes, placement, prelude, tasks};
+pub use self::public::{controls, errors, events, names, nodes, placement, prelude, tasks};
 #[doc(inline)]
 pub use self::rules::{mode::Mode, timing::Timing};
 #[doc(inline)]

@@ -61,6 +61,16 @@ pub mod placement {
     };
 }
 
+/// Pauses and rates for the whole cluster. Start at [`Node::pause_all`](crate::Node::pause_all),
+/// [`Node::set_rate`](crate::Node::set_rate) and [`Cx::throttle`](crate::Cx::throttle).
+pub mod controls {
+    #[doc(inline)]
+    pub use crate::rules::{
+        controls::{Controls, Pause, Target},
+        rates::Rate,
+    };
+}
+
 /// Streams of events about nodes and tasks, and the causes that the events name.
 pub mod events {
     pub use crate::node::{Events, Happenings, NodeEvent};
@@ -77,11 +87,13 @@ pub mod errors {
     pub use crate::checkpoint::directory::DirectoryError;
     pub use crate::key::SecretTooShort;
     pub use crate::node::{
-        ChildError, HandleError, LeaveError, LockError, MailError, NodeClosed, NodeError,
-        OutputError, RegisterNameError, RunError, SignalError, StartError,
+        ChildError, ControlError, HandleError, LeaveError, LockError, MailError, NodeClosed,
+        NodeError, OutputError, RegisterNameError, RunError, SignalError, StartError,
     };
     #[doc(inline)]
-    pub use crate::rules::{ids::InvalidName, nodes::InvalidNodes, timing::InvalidTiming};
+    pub use crate::rules::{
+        ids::InvalidName, nodes::InvalidNodes, rates::InvalidRate, timing::InvalidTiming,
+    };
     pub use crate::task::signals::InvalidSignal;
     pub use crate::task::{DecodeError, EncodeError, RegisterError};
 }

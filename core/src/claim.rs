@@ -16,6 +16,7 @@ use super::lease::{Epoch, Lease};
 use super::limits;
 use super::mode::{Mode, Terms};
 use super::nodes::Nodes;
+use super::trace::TraceContext;
 use crate::planted::{Bug, planted};
 
 /// The claimant's state with the name. A state that only a later build knows is read as `Running`: it has the name.
@@ -473,12 +474,57 @@ pub struct Spec {
     /// Where, if not anywhere.
     #[serde(rename = "o", default, skip_serializing_if = "Option::is_none")]
     pub nodes: Option<Box<Nodes>>,
+    /// The run's key and trace, if it has either. A node of 466079c drops both.
+    #[serde(rename = "x", default, skip_serializing_if = "Option::is_none")]
+    pub context: Option<Box<RunContext>>,
+}
+
+/// The facts about a run on which no decision of the machine depends.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunContext {
+    /// The key with which the run was enqueued.
+    #[serde(rename = "k", default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<Name>,
+    /// The span that requested the run.
+    #[serde(rename = "t", default, skip_serializing_if = "Option::is_none")]
+    pub trace: Option<TraceContext>,
+}
+
+impl RunContext {
+    /// None for a run that has neither, so that such a run costs no more memory.
+    pub fn boxed(key: Option<Name>, trace: Option<TraceContext>) -> Option<Box<Self>> {
+        (key.is_some() || trace.is_some()).then(|| Box::new(Self { key, trace }))
+    }
 }
 
 impl Spec {
+    /// See [`RunContext::key`].
+    pub fn key(&self) -> Option<&Name> {
+        self.context.as_ref()?.key.as_ref()
+    }
+
+    /// See [`RunContext::trace`].
+    pub fn trace(&self) -> Option<&TraceContext> {
+        self.context.as_ref()?.trace.as_ref()
+    }
+
+    /// The spec of a run that leaves a queue with this key.
+    #[must_use]
+    pub fn with_key(self, key: Option<Name>) -> Self {
+        Self { context: RunContext::boxed(key, self.trace().cloned()), ..self }
+    }
+
     /// Whether the task counts against `max_running`. The library's own kinds, which start other tasks, must run on full nodes.
     pub fn takes_place(&self) -> bool {
-        !self.kind.as_str().starts_with("handover.")
+        !self.kind.is_internal()
+    }
+}
+
+impl Kind {
+    /// Whether this is one of the library's own kinds, such as the queue.
+    #[doc(hidden)]
+    pub fn is_internal(&self) -> bool {
+        self.as_str().starts_with("handover.")
     }
 }
 

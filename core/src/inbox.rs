@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::Name;
 use crate::limits;
+use crate::trace::TraceContext;
 
 /// The maximum size of a signal's encoded value: 48 KiB.
 pub const MAX_SIGNAL_BYTES: usize = 48 << 10;
@@ -33,12 +34,15 @@ pub struct StoredSignal {
     pub name: Name,
     /// The value as MessagePack with field names.
     pub value: Bytes,
+    /// The span that sent the signal.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trace: Option<TraceContext>,
 }
 
 impl StoredSignal {
     /// Creates a signal from its stored parts.
     pub const fn new(id: i64, name: Name, value: Bytes) -> Self {
-        Self { id, name, value }
+        Self { id, name, value, trace: None }
     }
 }
 

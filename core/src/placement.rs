@@ -256,7 +256,7 @@ mod tests {
     fn spec(name: &Name) -> Spec {
         let run = RunId { number: 1, uuid: Uuid::from_u128(7) };
         let (name, kind) = (name.clone(), Kind::new("count").unwrap());
-        Spec { name, run, kind, args: Bytes::new(), nodes: None }
+        Spec { name, run, kind, args: Bytes::new(), nodes: None, context: None }
     }
 
     /// Which of nodes with these numbers of tasks would have a name.

@@ -42,6 +42,16 @@ pub struct Waiter {
 }
 
 impl Waiter {
+    /// The key of the task's limit.
+    pub fn key(&self) -> Option<&Name> {
+        self.limit.as_ref().map(|(key, _)| key)
+    }
+
+    /// The time from which the task may start, in Unix milliseconds.
+    pub fn due_ms(&self) -> u64 {
+        self.spec.run.started_unix_ms().unwrap_or(0).max(self.not_before_ms)
+    }
+
     /// Whether the task must be the first run of its name, as a child must. Such a task joins even
     /// a run that has ended.
     pub const fn joins_any_run(&self) -> bool {
@@ -237,6 +247,11 @@ impl Queue {
             }
         }
         self.turns.next_time()
+    }
+
+    /// While a key is closed, none of its tasks is [next](Self::next). The mark is not stored.
+    pub fn set_closed(&mut self, key: &Name, is_closed: bool) {
+        self.turns.set_closed(key, is_closed);
     }
 
     /// Returns the task that starts next, apart from tasks of the `refused` kinds.

@@ -134,7 +134,8 @@ pub struct NodeRecord {
     /// It answers the questions of `inspect`, and keeps the history.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub inspects: bool,
-    /// It drops ended and sleeping tasks from gossip, and reads the messages that go with that.
+    /// It drops ended and sleeping tasks from gossip, obeys pauses and rates, and reads the
+    /// messages that go with both.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub retires: bool,
 }

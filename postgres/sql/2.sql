@@ -1,5 +1,5 @@
 -- Version 2 of the schema: sleeping tasks, families, commands, follow-ups, signals, large arguments,
--- and checks of the server's generation and of the cluster's name.
+-- pauses, rates, samples, trace context, and checks of the server's generation and of the cluster's name.
 -- `handover::store::Ledger` says what each request means. Nodes that know only version 1 keep
 -- working. Apply this file in one transaction.
 --
@@ -34,6 +34,33 @@ begin
 end $$;
 
 ---------------------------------------------------------------------------------------------------
+-- Expressions of indexes and defaults
+
+create function handover.unix_ms(at timestamptz) returns bigint language sql stable as $$
+    select floor(date_part('epoch', at) * 1000)::bigint
+$$;
+
+-- A time in Unix milliseconds, or else the milliseconds in the run's id.
+create function handover.time_ms(known bigint, run uuid) returns bigint language sql immutable as $$
+    select coalesce(known, ('x' || encode(substr(uuid_send(run), 1, 6), 'hex'))::bit(48)::bigint)
+$$;
+
+-- The stage, 'paused' or 'quarantined', or null for a run that is not listed because a node keeps it.
+create function handover.listed_stage(stage text, paused boolean, quarantine text, keeper text) returns text language sql immutable as $$
+    select case
+        when stage <> 'started' then stage
+        when quarantine is not null then 'quarantined'
+        when paused then 'paused'
+        when keeper is null then 'started'
+    end
+$$;
+
+-- Whether a name has the mark of an attached child. Most names are spared the regular expression.
+create function handover.is_attached(name text) returns boolean language sql immutable as $$
+    select case when name like '%~%' then name ~ '~[0-9a-f]{8}/' else false end
+$$;
+
+---------------------------------------------------------------------------------------------------
 -- Tables
 
 -- No column needs a rewrite of the table. Two columns of version 1 mean more now:
@@ -56,15 +83,37 @@ alter table handover.tasks
     add is_large boolean not null default false,
     -- The epoch of the last claim whose offer was accepted.
     add offer_epoch bigint,
+    -- The Unix milliseconds of the creation or the last retry, and of the end. Null from version 1.
+    add queued_ms bigint,
+    add ended_ms bigint,
     -- The run that this row has replaced. Its owner is kept only by a follow-up.
     add previous_run uuid,
     add previous_stage text,
     add previous_owner text collate "C";
+alter table handover.tasks alter queued_ms set default handover.unix_ms(clock_timestamp());
 
 drop index handover.tasks_kept;
 create index tasks_kept on handover.tasks (keeper, kind) where stage = 'started' and wake_at is null;
 create index tasks_asleep on handover.tasks (kind, wake_at) where wake_at is not null;
 create index tasks_troubled on handover.tasks (name) where paused or error is not null;
+drop index handover.tasks_blocked;
+create index tasks_lined_up on handover.tasks (limit_key, kind, limit_max, priority desc, number)
+    where stage in ('blocked', 'ready') and limit_key is not null;
+
+-- For listings, counts and bulk commands: see handover.task_groups. A running task has no entry.
+-- The last columns filter without a read of the table. With text_pattern_ops, a search can ask for
+-- an order that no other index has.
+create index tasks_by_name on handover.tasks (
+    handover.listed_stage(stage, paused, quarantine, keeper), kind, handover.is_attached(name),
+    name text_pattern_ops, handover.time_ms(ended_ms, run), limit_key
+) where handover.listed_stage(stage, paused, quarantine, keeper) is not null;
+create index tasks_by_time on handover.tasks (
+    handover.listed_stage(stage, paused, quarantine, keeper), kind, handover.is_attached(name),
+    handover.time_ms(ended_ms, run), name text_pattern_ops, limit_key
+) where handover.listed_stage(stage, paused, quarantine, keeper) is not null;
+create index tasks_by_key on handover.tasks (
+    handover.listed_stage(stage, paused, quarantine, keeper), kind, handover.is_attached(name), limit_key text_pattern_ops
+) where limit_key is not null and handover.listed_stage(stage, paused, quarantine, keeper) is not null;
 
 alter table handover.sessions
     -- The time of the session's last heartbeat, and of the last one through poll_1.
@@ -77,6 +126,8 @@ update handover.sessions set beat_at = now(), polled_1_at = now();
 alter table handover.meta
     -- The name of the only cluster that may use this schema.
     add cluster text,
+    -- Random, because a counter would repeat itself after a failover that loses changes.
+    add controls_version bigint not null default 0,
     -- The generation in which epochs were last given, and the server on which that was checked.
     add generation bigint not null default 0,
     add server text not null default '',
@@ -131,6 +182,7 @@ create table handover.signals (
     value bytea,
     value_json jsonb,
     size integer not null,
+    trace text,
     is_consumed boolean not null default false,
     primary key (name, run, id)
 );
@@ -143,12 +195,57 @@ create table handover.signalled (
     made_at timestamptz not null default clock_timestamp()
 );
 
--- The last counts of a large table, shared by all nodes.
+-- The last counts of each listed stage that has many runs, shared by all nodes.
 create table handover.counted (
-    only_row boolean primary key default true check (only_row),
+    stage text primary key,
     expires_at timestamptz not null,
     counts jsonb not null
 );
+
+-- The cluster's pauses and rates. The topics are 'paused_kind', 'paused_key' and 'rate'.
+create table handover.controls (
+    topic text collate "C",
+    name text collate "C",
+    -- The reason for a pause, or the text of a rate.
+    value text not null,
+    interval_us bigint,
+    since_ms bigint not null,
+    primary key (topic, name)
+);
+
+-- The last start of each key that has a rate. Only polls write here, under handover.lock_limits.
+-- Turns are in Unix microseconds.
+create table handover.start_turns (
+    key text collate "C" primary key,
+    last_us bigint not null,
+    -- When a poll must look at the key's blocked runs again.
+    unblock_us bigint
+);
+create index start_turns_due on handover.start_turns (unblock_us) where unblock_us is not null;
+
+-- The last turn that was reserved for the calls with each key.
+create table handover.call_turns (
+    key text collate "C" primary key,
+    last_us bigint not null,
+    -- A whole minute, so that most reservations change no indexed column.
+    delete_after timestamptz not null
+) with (fillfactor = 50);
+create index call_turns_expired on handover.call_turns (delete_after);
+
+-- The events of each kind in each minute since 1970. Floats are exact up to 2^53, and their sums
+-- cannot overflow.
+create table handover.samples (
+    minute bigint,
+    kind text collate "C",
+    started float8 not null,
+    wait_sum_ms float8 not null,
+    wait_max_ms float8 not null,
+    finished float8 not null,
+    failed float8 not null,
+    failed_attempts float8 not null,
+    backlog float8 not null,
+    primary key (minute, kind)
+) with (fillfactor = 80);
 
 -- Twice the time of the last notification in Unix milliseconds, plus 1 if a later one was skipped.
 -- Unlike a row, a sequence needs no lock and leaves no dead versions.
@@ -167,6 +264,7 @@ begin
             case when grantee = 0 then 'public' else grantee::regrole::text end as role
         from (values
             ('handover.tasks'::regclass, 'r'::"char", 'handover.follow_ups, handover.chores, handover.notices, handover.counted, handover.signals, handover.signalled'),
+            ('handover.tasks'::regclass, 'r', 'handover.controls, handover.start_turns, handover.call_turns, handover.samples'),
             ('handover.epochs'::regclass, 's', 'sequence handover.notified')
         ) model (id, class, objects), pg_class c, aclexplode(coalesce(relacl, acldefault(class, relowner)))
         where c.oid = id
@@ -417,6 +515,42 @@ create function handover.parent_of(name text) returns text[] language sql immuta
     select case when handover.is_child(name) then regexp_match(name, '^(.+)([~+])([0-9a-f]{8})/') end
 $$;
 
+create function handover.has_children(a_name text, a_run uuid) returns boolean language plpgsql stable set enable_seqscan = off as $$
+declare
+    prefix text collate "C" := a_name || '~' || handover.tag(a_run);
+begin
+    return (select min(name) from handover.tasks where name >= prefix || '/' and name < prefix || '0') is not null;
+end $$;
+
+---------------------------------------------------------------------------------------------------
+-- Trace context: the header traceparent, directly followed by the header tracestate.
+
+-- For users: sets the W3C trace context of the tasks and signals that the rest of this transaction
+-- creates. After an invalid or null traceparent they have none.
+create function handover.set_trace(traceparent text, tracestate text default null) returns void language plpgsql as $$
+declare
+    -- The characters that Rust trims. As bytes, because SQL_ASCII has no Unicode escapes.
+    spaces constant text := convert_from(decode('090a0b0c0d20c285c2a0e19a80e28080e28081e28082e28083e28084e28085e28086'
+        || 'e28087e28088e28089e2808ae280a8e280a9e280afe2819fe38080', 'hex'), 'UTF8');
+    parent text collate "C" := lower(btrim(traceparent, spaces) collate "C");
+    state text collate "C" := btrim(tracestate, spaces);
+begin
+    perform set_config('handover_trace.context', case
+        when parent ~ '^00-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2}$'
+        then parent || case when octet_length(state) <= 512 and state !~ '[^ -~]' then state else '' end
+        else '' end, true);
+end $$;
+
+-- The caller's own context, or else that of the transaction.
+create function handover.trace(own text) returns text language sql stable as $$
+    select coalesce(own, nullif(current_setting('handover_trace.context', true), ''))
+$$;
+
+-- The column `nodes` for a context: the MessagePack map {"t": trace}.
+create function handover.traced_nodes(trace text) returns bytea language sql stable as $$
+    select decode('81a174da', 'hex') || int2send(octet_length(trace)::smallint) || convert_to(trace, 'UTF8')
+$$;
+
 ---------------------------------------------------------------------------------------------------
 -- Ending runs
 
@@ -430,7 +564,7 @@ begin
         update handover.tasks t
         set stage = e.stage, output = e.output, error = e.error, keeper = null, held = false,
             state = case when e.stage = 'failed' then t.state end, delete_after = clock_timestamp() + e.retention,
-            wake_at = null, quarantine = null, cancelling = null
+            wake_at = null, quarantine = null, cancelling = null, ended_ms = handover.unix_ms(clock_timestamp())
         from unnest(names, stages, outputs, errors, retentions) e (name, stage, output, error, retention)
         where t.name = any (names) and t.name = e.name collate "C"
         returning t.limit_key
@@ -577,6 +711,11 @@ begin
     return handover.encoded_size(args_json) > size;
 end $$;
 
+-- The limit_max of a run that has a key, but no concurrency limit.
+create function handover.no_limit() returns integer language sql immutable as $$
+    select 2147483647
+$$;
+
 -- The stage in which a run waits. A run with a limit waits outside the list of ready runs until a
 -- poll finds that its key has a free slot, so one key's backlog is in the way of no other run. The
 -- caller adds the key of a blocked run to handover.freed.
@@ -626,12 +765,13 @@ begin
     end if;
     insert into handover.tasks (
         name, run, kind, args, args_json, is_large, nodes, keeper, stage, priority, not_before, limit_key, limit_max,
-        previous_run, previous_stage, previous_owner, delete_after, number
+        previous_run, previous_stage, previous_owner, delete_after, ended_ms, number
     ) overriding system value values (
         run_.name, run_.run, run_.kind, run_.args, run_.args_json, handover.exceeds(run_.args, run_.args_json, 4096),
         coalesce(run_.nodes, ''), case when the_stage = 'started' then a_keeper end, the_stage, coalesce(run_.priority, 0),
         run_.not_before, run_.limit_key, run_.limit_max, replaced, old_stage, case when is_follow_up then old_owner end,
         case when the_stage = 'cancelled' then clock_timestamp() + interval '1 hour' end,
+        case when the_stage = 'cancelled' then handover.unix_ms(clock_timestamp()) end,
         nextval('handover.tasks_number_seq') - (ancestors << 48)
     ) on conflict (name) do nothing;
     if not found then
@@ -716,10 +856,11 @@ end $$;
 -- Creates a run for a user's transaction.
 create function handover.enqueue_2(
     a_name text, a_run uuid, a_kind text, a_args bytea, a_json jsonb, a_priority integer, a_not_before timestamptz,
-    a_key text, a_max integer, again boolean, follows boolean, out the_run uuid, out the_kind text
+    a_key text, a_max integer, again boolean, follows boolean, a_trace text, out the_run uuid, out the_kind text
 ) language plpgsql as $$
 declare
     feature text := case when handover.exceeds(a_args, a_json, 4096) then 'args over 4096 bytes' when follows then 'follow-ups' end;
+    trace text := handover.trace(a_trace);
     made record;
 begin
     if feature is not null then
@@ -730,7 +871,8 @@ begin
         perform handover.require_version_2(feature);
     end if;
     made := handover.create_run(
-        (a_name, a_run, a_kind, a_args, a_json, null, a_priority, a_not_before, a_key, a_max), null, again, follows);
+        (a_name, a_run, a_kind, a_args, a_json, handover.traced_nodes(trace), a_priority, a_not_before, a_key, a_max),
+        null, again, follows);
     the_run := made.the_run;
     the_kind := made.the_kind;
 end $$;
@@ -747,7 +889,7 @@ begin
     for task in select jsonb_array_elements(request->'tasks') loop
         made := handover.enqueue_2(task->>0, (task->>1)::uuid, how->>'kind', decode(task->>2, 'base64'), null,
             (how->>'priority')::integer, to_timestamp((how->>'not_before_ms')::float8 / 1000), how->>'limit_key',
-            (how->>'limit_max')::integer, (how->>'again')::boolean, (how->>'follow_up')::boolean);
+            (how->>'limit_max')::integer, (how->>'again')::boolean, (how->>'follow_up')::boolean, how->>'trace');
         if made.the_kind <> how->>'kind' then
             conflict := coalesce(conflict, (task->>0) || chr(10) || made.the_kind);
         end if;
@@ -770,14 +912,15 @@ begin
     if limit_key is not null or limit_max is not null then
         limit_key := coalesce(limit_key, 'kind:' || kind);
         perform handover.check_name('limit_key', limit_key, 255);
-        if coalesce(limit_max, 0) < 1 then
+        limit_max := coalesce(limit_max, handover.no_limit());
+        if limit_max < 1 then
             raise exception 'handover: limit_max must be 1 or more' using errcode = 'invalid_parameter_value';
         end if;
     end if;
     if not isfinite(not_before) then
         raise exception 'handover: not_before must be a finite time' using errcode = 'invalid_parameter_value';
     end if;
-    made := handover.enqueue_2(name, id, kind, null, coalesce(args, 'null'), priority, not_before, limit_key, limit_max, again, follows);
+    made := handover.enqueue_2(name, id, kind, null, coalesce(args, 'null'), priority, not_before, limit_key, limit_max, again, follows, null);
     if made.the_kind <> kind then
         raise exception 'handover: the name % has a run of kind %: choose another name', name, made.the_kind
             using errcode = 'unique_violation';
@@ -810,7 +953,7 @@ end $$;
 -- open transactions can exceed the limits together.
 
 -- Returns 'stored', 'repeated', 'ended' or 'full'.
-create function handover.store_signal(a_name text, a_run uuid, a_stage text, a_id bigint, a_signal text, a_value bytea, a_json jsonb)
+create function handover.store_signal(a_name text, a_run uuid, a_stage text, a_id bigint, a_signal text, a_value bytea, a_json jsonb, a_trace text)
 returns text language plpgsql set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
 declare
     the_size integer := coalesce(octet_length(a_value), octet_length(a_json::text));
@@ -823,8 +966,8 @@ begin
         where name = a_name and run = a_run and not is_consumed) then
         return 'full';
     end if;
-    insert into handover.signals (name, run, id, signal, value, value_json, size)
-    values (a_name, a_run, a_id, a_signal, a_value, a_json, the_size) on conflict do nothing;
+    insert into handover.signals (name, run, id, signal, value, value_json, size, trace)
+    values (a_name, a_run, a_id, a_signal, a_value, a_json, the_size, a_trace) on conflict do nothing;
     if not found then
         return 'repeated';
     end if;
@@ -833,10 +976,12 @@ begin
 end $$;
 
 -- Stores a signal for a user's transaction. Returns null for an unknown task.
-create function handover.signal_2(a_name text, a_id bigint, a_signal text, a_value bytea, a_json jsonb) returns text language plpgsql as $$
+create function handover.signal_2(a_name text, a_id bigint, a_signal text, a_value bytea, a_json jsonb, a_trace text)
+returns text language plpgsql as $$
 begin
     perform handover.require_version_2('signals');
-    return (select handover.store_signal(a_name, run, stage, a_id, a_signal, a_value, a_json) from handover.tasks where name = a_name);
+    return (select handover.store_signal(a_name, run, stage, a_id, a_signal, a_value, a_json, handover.trace(a_trace))
+        from handover.tasks where name = a_name);
 end $$;
 
 -- For users: sends a signal when the caller's transaction commits. Returns false if the key repeats.
@@ -857,7 +1002,7 @@ begin
     elsif kind is not null then
         perform handover.start(name, kind, args);
     end if;
-    outcome := handover.signal_2(name, ('x' || encode(substr(hash, 1, 8), 'hex'))::bit(64)::bigint, signal, null, coalesce(value, 'null'));
+    outcome := handover.signal_2(name, ('x' || encode(substr(hash, 1, 8), 'hex'))::bit(64)::bigint, signal, null, coalesce(value, 'null'), null);
     if outcome is null then
         raise exception 'handover: no task is named %: check the name, or pass kind and args to start the task', name using errcode = 'HO004';
     elsif outcome = 'ended' then
@@ -1078,7 +1223,7 @@ begin
             -- as held only from its next write, so that a poll with `again` recovers it.
             held = row_.wake_at is null or row_.owner <> me,
             offer_epoch = case when c.has_offer then c.epoch else row_.offer_epoch end,
-            paused = false, quarantine = null, retried = false, wake_at = null, error = null, delete_after = null
+            paused = false, quarantine = null, retried = false, wake_at = null, error = null, delete_after = null, ended_ms = null
         from unnest(names, leases, epochs, all_deaths, accepted_offers) c (name, lease, epoch, deaths, has_offer)
         where row_.name = any (names) and row_.name = c.name collate "C";
     end if;
@@ -1221,13 +1366,34 @@ begin
     end if;
 end $$;
 
+-- Makes failed runs wait again. The caller has locked them.
+create function handover.retry_runs(names text[]) returns void language plpgsql as $$
+begin
+    with queued as (
+        update handover.tasks
+        set stage = handover.waiting_stage(null, limit_key), not_before = null, error = null, delete_after = null,
+            retried = true, lease = null, paused = false, deaths = 0, queued_ms = default, ended_ms = null
+        where name = any (names) returning limit_key
+    )
+    insert into handover.freed (limit_key) select distinct limit_key from queued where limit_key is not null;
+    perform handover.notify();
+end $$;
+
+-- Ends the pause of runs that the caller has locked.
+create function handover.resume_runs(names text[]) returns void language plpgsql as $$
+begin
+    update handover.tasks set paused = false, quarantine = null, deaths = 0,
+        wake_at = case when paused and wake_at > now() then now() else wake_at end
+    where name = any (names);
+end $$;
+
 -- Serves 'pause', which is a write of version 1, and one command other than 'sleep'.
 create function handover.command(generation bigint, r handover.request) returns handover.reply language plpgsql as $$
 declare
     t record;
     is_held boolean;
 begin
-    select run, kind, stage, held, epoch, paused, listens, wake_at, output, error, delete_after, cancelling, limit_key into t
+    select run, kind, stage, held, epoch, paused, listens, wake_at, output, error, delete_after, cancelling into t
     from handover.tasks where name = r.name for no key update skip locked;
     if t.run is distinct from r.run then
         if r.op = 'cancel' and exists (select from handover.follow_ups where name = r.name and run = r.run) then
@@ -1242,12 +1408,7 @@ begin
         update handover.tasks set paused = true where name = r.name and t.stage not in ('later', 'blocked', 'ready') and not is_held;
         return (r.at, 'paused', null, null, null, null, null, null)::handover.reply;
     elsif r.op = 'retry' and t.stage = 'failed' then
-        update handover.tasks
-        set stage = handover.waiting_stage(null, limit_key), not_before = null, error = null, delete_after = null,
-            retried = true, lease = null, paused = false, deaths = 0
-        where name = r.name;
-        insert into handover.freed (limit_key) select t.limit_key where t.limit_key is not null;
-        perform handover.notify();
+        perform handover.retry_runs(array[r.name]);
     elsif t.delete_after is not null then
         return (r.at, t.stage, null, t.error, null, null, null, t.output)::handover.reply;
     elsif r.op = 'wake' and t.wake_at > clock_timestamp() and t.listens and not t.paused then
@@ -1256,9 +1417,7 @@ begin
     elsif r.op = 'mark_paused' and t.stage = 'started' then
         update handover.tasks set paused = true, quarantine = coalesce(r.more->>'quarantine', quarantine) where name = r.name;
     elsif r.op = 'resume' then
-        update handover.tasks set paused = false, quarantine = null, deaths = 0,
-            wake_at = case when paused and wake_at > now() then now() else wake_at end
-        where name = r.name;
+        perform handover.resume_runs(array[r.name]);
         perform handover.notify() where t.paused and t.wake_at is not null;
     elsif r.op = 'cancel' then
         -- The stronger lock conflicts with transactions that are fenced or create a child.
@@ -1287,9 +1446,9 @@ begin
     if not found then
         outcome := 'other';
     elsif r.op = 'signal' then
-        outcome := handover.store_signal(r.name, r.run, t.stage, (r.more->>'id')::bigint, r.more->>'signal', a_value, null);
+        outcome := handover.store_signal(r.name, r.run, t.stage, (r.more->>'id')::bigint, r.more->>'signal', a_value, null, r.more->>'trace');
     else
-        update handover.signals set is_consumed = true, value = null, value_json = null, number = default
+        update handover.signals set is_consumed = true, value = null, value_json = null, trace = null, number = default
         where name = r.name and run = r.run and id = any (handover.texts(r.more)::bigint[]) and not is_consumed;
         delete from handover.signals where name = r.name and run = r.run and id = any (array(
             select id from handover.signals where name = r.name and run = r.run and is_consumed order by number desc offset 1000));
@@ -1368,6 +1527,167 @@ begin
 end $$;
 
 ---------------------------------------------------------------------------------------------------
+-- An operator's commands
+
+-- Refuses an old primary, makes the transaction durable, and wakes the nodes when it commits.
+create function handover.begin_command(seen bigint) returns void language plpgsql as $$
+begin
+    perform handover.checked_generation(seen), pg_notify('handover', '');
+    if current_setting('synchronous_commit') = 'off' then
+        perform set_config('synchronous_commit', 'local', true);
+    end if;
+end $$;
+
+-- Does the work of handover.cancel_run for many locked runs.
+create function handover.cancel_runs(names text[], retention interval) returns void language plpgsql as $$
+declare
+    parent record;
+    budget integer := 2000;
+begin
+    for parent in
+        select name, run from handover.tasks t where name = any (names) and (
+            select min(name) from handover.tasks
+            where name >= t.name || '~' || handover.tag(t.run) || '/' and name < t.name || '~' || handover.tag(t.run) || '0'
+        ) is not null
+    loop
+        perform handover.cascade(parent.name, parent.run, retention, least(budget, 50));
+        budget := greatest(0, budget - 50);
+    end loop;
+    -- Some of the runs may have ended as descendants.
+    if found then
+        names := array(select name from handover.tasks where name = any (names) and delete_after is null);
+    end if;
+    perform handover.drop_follow_ups(array(
+        select name from handover.follow_ups f
+        where name = any (names) and (select cancelling is null from handover.tasks where name = f.name)));
+    perform handover.finish_cancelled(names, retention, null);
+end $$;
+
+-- Applies 'cancel', 'retry', 'pause' or 'resume' to the runs that a search has found, unless they
+-- have got a keeper or another state since.
+create function handover.apply_all(
+    op text, retention interval, names text[], runs uuid[], states text[], seen bigint, out changed integer, out locked integer
+) language plpgsql set lock_timeout = '2s' set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off
+set enable_sort = on set enable_bitmapscan = on as $$
+begin
+    perform handover.begin_command(seen);
+    select array_agg(s.name) filter (
+            where t.run = s.run and keeper is null and handover.state_of(stage, paused, quarantine, keeper) = s.state and case op
+                when 'cancel' then delete_after is null
+                when 'retry' then stage = 'failed'
+                when 'pause' then stage = 'started' and not paused
+                when 'resume' then stage = 'started' and paused
+            end),
+        count(*) filter (where t.run is null and s.run = (select run from handover.tasks where name = s.name))
+    into names, locked
+    from unnest(names, runs, states) s (name, run, state) left join lateral (
+        select run, stage, paused, quarantine, keeper, delete_after from handover.tasks where name = s.name for update skip locked
+    ) t on true;
+    changed := coalesce(cardinality(names), 0);
+    if changed = 0 then
+        return;
+    elsif op = 'cancel' then
+        perform handover.cancel_runs(names, retention);
+    elsif op = 'retry' then
+        perform handover.retry_runs(names);
+    elsif op = 'resume' then
+        perform handover.resume_runs(names);
+    else
+        update handover.tasks set paused = true where name = any (names);
+    end if;
+end $$;
+
+-- Sets a pause or a rate, or removes it if the value is null. The limit is Controls::MAX.
+create function handover.control(a_topic text, a_name text, a_value text, a_interval_us bigint, seen bigint)
+returns void language plpgsql as $$
+begin
+    perform handover.begin_command(seen);
+    -- The row's lock also keeps the limit exact.
+    update handover.meta set controls_version = ('x' || right(gen_random_uuid()::text, 12))::bit(48)::bigint;
+    delete from handover.controls where topic = a_topic and name = a_name;
+    if a_value is not null then
+        if (select count(*) from handover.controls) >= 1000 then
+            raise exception 'handover: the cluster has 1000 pauses and rates: remove some' using errcode = 'program_limit_exceeded';
+        end if;
+        insert into handover.controls values (a_topic, a_name, a_value, a_interval_us, handover.unix_ms(clock_timestamp()));
+    end if;
+    insert into handover.freed (limit_key) select a_name where a_topic <> 'paused_kind';
+end $$;
+
+---------------------------------------------------------------------------------------------------
+-- Rates. These functions follow `Pacer` in handover-core, whose tolerance is 100 ms.
+
+create function handover.now_us() returns bigint language sql as $$
+    select (date_part('epoch', clock_timestamp()) * 1000000)::bigint
+$$;
+
+-- Reserves turns for calls, unless the first is over a second away.
+create function handover.reserve(a_key text, interval_us bigint, wanted bigint, out delay_us bigint, out turns bigint)
+language plpgsql set lock_timeout = '2s' set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
+declare
+    turn_us bigint;
+    now_us bigint;
+begin
+    perform set_config('synchronous_commit', 'off', true);
+    loop
+        select last_us + interval_us into turn_us from handover.call_turns where key = a_key for update;
+        exit when found;
+        insert into handover.call_turns values (a_key, 0, now()) on conflict do nothing;
+        -- Each new key deletes old ones. A poll would keep their locks for too long.
+        delete from handover.call_turns where key = any (array(
+            select key from handover.call_turns where delete_after < now() order by delete_after limit 20 for update skip locked));
+    end loop;
+    now_us := handover.now_us();
+    delay_us := greatest(0, turn_us - now_us);
+    if delay_us > 1000000 then
+        delay_us := delay_us - 500000;
+        turns := 0;
+        return;
+    end if;
+    turns := wanted;
+    -- Three hundred years at most, so that nothing overflows.
+    turn_us := now_us + delay_us + least((wanted - 1)::numeric * interval_us, 1e16);
+    update handover.call_turns set last_us = turn_us, delete_after = to_timestamp(((turn_us + interval_us) / 60000000 + 2) * 60)
+    where key = a_key;
+end $$;
+
+-- The number of runs that a key's pause and rate allow to start now, or null for any number.
+-- With a rate, `turn_us` is the turn of the next start.
+create function handover.allowed_starts(a_key text, out starts bigint, out turn_us bigint, out interval_us bigint)
+language plpgsql as $$
+declare
+    is_paused boolean;
+    late_us bigint;
+begin
+    select bool_or(topic = 'paused_key'), max(c.interval_us) into is_paused, interval_us
+    from handover.controls c where topic in ('paused_key', 'rate') and name = a_key;
+    if is_paused then
+        starts := 0;
+    elsif interval_us is not null then
+        turn_us := coalesce((select last_us from handover.start_turns where key = a_key), 0) + interval_us;
+        late_us := handover.now_us() - turn_us;
+        if late_us >= 100000 then
+            turn_us := turn_us + late_us;
+            late_us := 0;
+        end if;
+        starts := case when late_us < 0 then 0 else 1 + late_us / interval_us end;
+    end if;
+end $$;
+
+-- Uses a key's turn. Returns false if no run may start, and null if the key has no pause or rate.
+create function handover.take_turn(a_key text) returns boolean language plpgsql as $$
+declare
+    allowed record := handover.allowed_starts(a_key);
+begin
+    if allowed.starts > 0 then
+        -- A high rate starts several runs every 20 ms, instead of causing a poll for each.
+        insert into handover.start_turns values (a_key, allowed.turn_us, allowed.turn_us + greatest(allowed.interval_us, 20000))
+        on conflict (key) do update set last_us = excluded.last_us, unblock_us = excluded.unblock_us;
+    end if;
+    return allowed.starts > 0;
+end $$;
+
+---------------------------------------------------------------------------------------------------
 -- Polls
 
 -- Limits are exact because polls take turns in starting, blocking and unblocking limited runs.
@@ -1380,13 +1700,22 @@ begin
     return (select count(*) from handover.tasks where stage = 'started' and limit_key = key);
 end $$;
 
--- Makes as many blocked runs ready as the keys in handover.freed have free slots. Returns whether
--- more keys wait.
+create function handover.is_full(key text, limit_max integer) returns boolean language sql as $$
+    select case when limit_max < handover.no_limit() then limit_max <= handover.started_with(key) else false end
+$$;
+
+-- Makes blocked runs ready, for the keys in handover.freed and those whose turn has come. Only the
+-- runs that could start now become ready, and only the first 500 of a line, so that a pause of the
+-- key has few runs to block again. Returns whether more keys wait.
 create function handover.unblock() returns boolean language plpgsql as $$
+<<this>>
 declare
     key text collate "C";
     keys text[];
-    first_id bigint := (select min(id) from handover.freed);
+    first_id bigint;
+    now_us bigint := handover.now_us();
+    has_turns boolean;
+    allowed record;
     marks integer;
     left_over text[];
     started bigint;
@@ -1396,7 +1725,8 @@ declare
     budget integer := 3000;
     unblocked integer;
 begin
-    if first_id is null then
+    select (select min(id) from handover.freed), (select min(unblock_us) from handover.start_turns) <= now_us into first_id, has_turns;
+    if first_id is null and has_turns is not true then
         return false;
     end if;
     perform handover.lock_limits();
@@ -1407,12 +1737,25 @@ begin
     )
     select array_agg(limit_key order by first), sum(count) into keys, marks
     from (select limit_key, min(id) as first, count(*) from taken group by 1) by_key;
+    delete from handover.start_turns s
+    where s.key = any (keys) and not exists (select from handover.controls where topic = 'rate' and name = s.key);
+    if has_turns then
+        with due as (update handover.start_turns s set unblock_us = null where unblock_us <= now_us returning s.key)
+        select array_agg(due.key) || keys into keys from due;
+    end if;
     foreach key in array coalesce(keys, '{}') loop
         if budget <= 0 then
             left_over := left_over || key::text;
             continue;
         end if;
         budget := budget - 1;
+        allowed := handover.allowed_starts(key);
+        if allowed.starts = 0 then
+            -- The rate may have changed since the last start.
+            update handover.start_turns s set unblock_us = allowed.turn_us
+            where s.key = this.key and unblock_us is distinct from allowed.turn_us;
+            continue;
+        end if;
         started := null;
         the_kind := '';
         the_max := 0;
@@ -1420,14 +1763,20 @@ begin
         -- limit may still be full.
         loop
             select kind, limit_max into the_kind, the_max from handover.tasks
-            where stage = 'blocked' and limit_key = key and (kind, limit_max) > (the_kind, the_max)
+            where stage in ('blocked', 'ready') and limit_key = key and (kind, limit_max) > (the_kind, the_max)
             order by kind, limit_max limit 1;
             exit when not found;
-            started := coalesce(started, handover.started_with(key));
-            continue when started >= the_max;
+            if the_max < handover.no_limit() then
+                started := coalesce(started, handover.started_with(key));
+                continue when started >= the_max;
+            end if;
             wanted := array(
-                select name from handover.tasks where stage = 'blocked' and limit_key = key and kind = the_kind and limit_max = the_max
-                order by priority desc, number limit least(the_max - started, 500));
+                select name from (
+                    select name, stage from handover.tasks
+                    where stage in ('blocked', 'ready') and limit_key = key and kind = the_kind and limit_max = the_max
+                    order by priority desc, number limit least(the_max - started, allowed.starts, 500)
+                ) head where stage = 'blocked');
+            continue when wanted = '{}';
             update handover.tasks set stage = 'ready' where name = any (array(
                 select name from (
                     select name, stage from handover.tasks where name = any (wanted) limit 500 for no key update skip locked
@@ -1435,7 +1784,7 @@ begin
             get diagnostics unblocked = row_count;
             budget := budget - unblocked;
             -- A transaction that has locked a row may still roll back.
-            if unblocked < cardinality(wanted) or (unblocked = 500 and the_max - started > 500) then
+            if unblocked < cardinality(wanted) then
                 left_over := left_over || key::text;
             end if;
         end loop;
@@ -1444,7 +1793,7 @@ begin
     return budget <= 0 or coalesce(marks, 0) = 200000;
 end $$;
 
--- Blocks the ready runs, among the first of a kind, whose limit is reached. Returns their number.
+-- Blocks the ready runs, among the first of a kind, whose key allows no start. Returns their number.
 create function handover.block(a_kind text) returns integer language plpgsql as $$
 declare
     blocked integer;
@@ -1454,8 +1803,9 @@ begin
             select name, limit_key, limit_max from handover.tasks where stage = 'ready' and kind = a_kind
             order by priority desc, number limit 1000
         ), counts as materialized (
-            select limit_key, handover.started_with(limit_key) as started
-            from (select distinct limit_key from head where limit_key is not null) keys
+            select limit_key, case when (handover.allowed_starts(limit_key)).starts = 0 then handover.no_limit()
+                when lowest < handover.no_limit() then handover.started_with(limit_key) end as started
+            from (select limit_key, min(limit_max) as lowest from head where limit_key is not null group by 1) keys
         )
         select locked.name from head join counts using (limit_key), lateral (
             select name, stage from handover.tasks where name = head.name and head.limit_max <= counts.started
@@ -1474,15 +1824,24 @@ create function handover.take(
 declare
     next record;
     chosen text[];
+    chosen_keys text[];
     -- The number of started runs for each key, with the chosen runs.
     counts jsonb := '{}';
     started bigint;
+    has_controls boolean;
+    has_turn boolean;
+    may_start boolean;
+    has_used_turns boolean := false;
+    -- The keys that may have more free slots than ready runs.
+    refills text[];
     full_kind text;
+    full_kinds integer := cardinality(array_positions(rooms, 0));
     budget integer := 5000;
 begin
     names := '{}';
     loop
         chosen := '{}';
+        chosen_keys := '{}';
         full_kind := null;
         for next in
             select c.*, k.at from unnest(kinds, rooms, priorities, floors) with ordinality k (kind, free, priority, floor, at),
@@ -1502,17 +1861,31 @@ begin
             order by c.priority desc, c.number limit room
         loop
             if next.limit_key is not null then
-                if counts = '{}' then
+                if has_controls is null then
                     perform handover.lock_limits();
+                    has_controls := exists (select from handover.controls where topic in ('paused_key', 'rate'));
                 end if;
-                started := coalesce((counts->>next.limit_key)::bigint, handover.started_with(next.limit_key));
-                counts := counts || jsonb_build_object(next.limit_key, started + (started < next.limit_max)::integer);
-                if started >= next.limit_max then
+                started := (counts->>next.limit_key)::bigint;
+                if started is null and next.limit_max < handover.no_limit() then
+                    started := handover.started_with(next.limit_key) + cardinality(array_positions(chosen_keys, next.limit_key));
+                end if;
+                may_start := coalesce(started < next.limit_max, true);
+                has_turn := case when may_start and has_controls then handover.take_turn(next.limit_key) end;
+                may_start := coalesce(has_turn, may_start);
+                if started is not null then
+                    counts := counts || jsonb_build_object(next.limit_key, started + may_start::integer);
+                end if;
+                if not may_start then
                     update handover.tasks set stage = 'blocked' where name = next.name;
                     -- The next run of this kind may come before the rest of this list.
                     full_kind := kinds[next.at];
                     exit;
+                elsif has_turn then
+                    has_used_turns := true;
+                elsif next.limit_max > 500 then
+                    refills := refills || next.limit_key::text;
                 end if;
+                chosen_keys := chosen_keys || next.limit_key::text;
             end if;
             chosen := chosen || next.name::text;
             rooms[next.at] := rooms[next.at] - 1;
@@ -1526,6 +1899,13 @@ begin
         budget := budget - 250 - handover.block(full_kind);
         exit when budget <= 0;
     end loop;
+    if refills is not null then
+        insert into handover.freed (limit_key) select distinct unnest(refills);
+    end if;
+    -- Concurrent polls may have found no ready run, and this node may be too full to continue.
+    if cardinality(refills) >= 100 or (has_used_turns and (room = 0 or cardinality(array_positions(rooms, 0)) > full_kinds)) then
+        perform handover.notify();
+    end if;
     has_more := budget <= 0;
 end $$;
 
@@ -1652,6 +2032,7 @@ end $$;
 
 -- Serves a poll of a node that knows this version of the schema. The rows, by `what`:
 --   'generation'  number_
+--   'controls'    number_ is the version of the controls
 --   'beat'        text_ is the session, number_ its counter
 --   'cancelled'   text_ is the name, with run_
 --   'signalled'   text_ is the name
@@ -1665,13 +2046,16 @@ create function handover.poll_2(
     me text, beats boolean, evict text[], again boolean, room integer, kinds text[], rooms integer[],
     priorities integer[], floors bigint[], version integer default 2, seen bigint default 0
 ) returns table (
-    what text, text_ text, number_ bigint, run_ uuid, kind_ text, args_ bytea, json_ text, nodes_ bytea, priority_ integer, retried_ boolean
+    what text, text_ text, number_ bigint, run_ uuid, kind_ text, args_ bytea, json_ text, nodes_ bytea, priority_ integer, retried_ boolean,
+    key_ text, waited_ms_ bigint
 ) language plpgsql set lock_timeout = '2s' set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
 declare
     generation bigint;
     names text[] := '{}';
     had_room boolean := room > 0;
     resumed record;
+    resumed_count integer;
+    paused_kinds text[];
     taken record;
     promoted integer;
     has_chores boolean;
@@ -1691,8 +2075,11 @@ begin
     return next;
     -- One statement finds the usual case, in which there is none of this to do.
     select (select min(id) from handover.chores) is not null, exists (select from handover.notices where keeper = me),
-        (select min(id) from handover.signalled) is not null
-    into has_chores, has_notices, has_signals;
+        (select min(id) from handover.signalled) is not null, (select controls_version from handover.meta),
+        array(select name from handover.controls where topic = 'paused_kind')
+    into has_chores, has_notices, has_signals, number_, paused_kinds;
+    what := 'controls';
+    return next;
     if has_chores then
         has_more := handover.do_chores();
     end if;
@@ -1743,7 +2130,7 @@ begin
             select c.name from unnest(kinds, rooms) k (kind, free), lateral (
                 select name from handover.tasks t where wake_at <= now() and t.kind = k.kind
                 order by wake_at limit 64 for no key update skip locked
-            ) c where k.free = 0
+            ) c where k.free = 0 and k.kind <> all (paused_kinds)
         loop
             names := names || text_;
             return next;
@@ -1761,6 +2148,7 @@ begin
                 union all
                 select * from (
                     select name, wake_at from handover.tasks t where wake_at <= now() and t.kind = k.kind and (version > 1 or not is_large)
+                        and k.kind <> all (paused_kinds)
                     order by wake_at limit least(k.free, room) for no key update skip locked
                 ) sleepers
                 limit least(k.free, room)
@@ -1775,6 +2163,7 @@ begin
             end if;
         end loop;
     end if;
+    resumed_count := cardinality(names);
     if names <> '{}' then
         update handover.tasks set keeper = me, wake_at = null where name = any (names);
     end if;
@@ -1783,7 +2172,8 @@ begin
             (select min(not_before) from handover.tasks where stage = 'later')
         into next_ms, first_later
         from unnest(kinds) k, lateral (
-            select wake_at from handover.tasks where kind = k and wake_at > now() order by wake_at limit 1) first;
+            select wake_at from handover.tasks where kind = k and wake_at > now() order by wake_at limit 1) first
+        where k <> all (paused_kinds);
     end if;
     if had_room then
         if first_later <= now() then
@@ -1806,11 +2196,17 @@ begin
         has_more := handover.unblock() or has_more;
     end if;
     if room > 0 then
+        for at in 1 .. cardinality(kinds) loop
+            if kinds[at] = any (paused_kinds) then
+                rooms[at] := 0;
+            end if;
+        end loop;
         entries := pg_stat_get_xact_tuples_returned('handover.tasks_ready'::regclass)
             - pg_stat_get_xact_tuples_fetched('handover.tasks_ready'::regclass);
         taken := handover.take(me, room, kinds, rooms, version > 1, priorities, floors);
         names := names || taken.names;
         has_more := has_more or taken.has_more;
+        next_ms := least(next_ms, ((select min(unblock_us) from handover.start_turns) - handover.now_us()) / 1000 + 1);
         what := 'skipped';
         number_ := pg_stat_get_xact_tuples_returned('handover.tasks_ready'::regclass)
             - pg_stat_get_xact_tuples_fetched('handover.tasks_ready'::regclass) - entries;
@@ -1823,7 +2219,9 @@ begin
     end if;
     return query
     select 'run', t.name collate "default", case when t.owner is null then t.number end, t.run, t.kind collate "default",
-        case when not t.is_large then t.args end, case when not t.is_large then t.args_json::text end, t.nodes, t.priority, t.retried
+        case when not t.is_large then t.args end, case when not t.is_large then t.args_json::text end, t.nodes, t.priority, t.retried,
+        t.limit_key collate "default",
+        case when n.at > resumed_count then greatest(0, handover.unix_ms(clock_timestamp()) - handover.due_ms(t.queued_ms, t.run, t.not_before)) end
     from unnest(names) with ordinality n (name, at),
         lateral (select * from handover.tasks t where t.name = n.name collate "C" limit 1) t
     order by n.at;
@@ -1840,7 +2238,7 @@ begin
 end $$;
 
 ---------------------------------------------------------------------------------------------------
--- Counts
+-- Listings and counts
 
 -- The state under which a run is listed and counted, or null for a run that a node keeps.
 create function handover.state_of(stage text, paused boolean, quarantine text, keeper text) returns text language sql immutable as $$
@@ -1853,56 +2251,140 @@ create function handover.state_of(stage text, paused boolean, quarantine text, k
     end
 $$;
 
-create function handover.count_all() returns jsonb language sql stable as $$
-    select coalesce(jsonb_agg(c), '[]') from (
-        select kind, handover.state_of(stage, paused, quarantine, keeper) as state, count(*) as runs from handover.tasks group by 1, 2
-    ) c where state is not null
+create function handover.is_sleeping(stage text, paused boolean, not_before timestamptz, wake_at timestamptz)
+returns boolean language sql stable as $$
+    select coalesce(case when stage = 'later' then not_before when not paused then wake_at end > now(), false)
 $$;
 
--- Counts the runs by kind and state. A small table is counted for every caller. A large table is
--- counted by one caller for all, during 2 % of the time, or 5 % if the counts would be over a minute
--- old. The states that need the operator are exact as long as they have few runs.
-create function handover.counts() returns table (kind text, state text, runs bigint) language plpgsql set jit = off as $$
+-- The time from which a run that has not started is due.
+create function handover.due_ms(queued_ms bigint, run uuid, not_before timestamptz) returns bigint language sql stable as $$
+    select greatest(handover.time_ms(queued_ms, run), handover.unix_ms(not_before))
+$$;
+
+-- The values of the first three columns of the indexes for listings that may have runs.
+-- It costs one look into an index for each stage and kind.
+create function handover.task_groups(stages text[]) returns table (stage text, kind text, is_attached boolean)
+language plpgsql stable rows 20 set plan_cache_mode = force_generic_plan set enable_seqscan = off set enable_sort = off set jit = off as $$
+begin
+    foreach stage in array stages loop
+        kind := '';
+        loop
+            select t.kind into kind from handover.tasks t
+            where handover.listed_stage(t.stage, paused, quarantine, keeper) = task_groups.stage and t.kind > task_groups.kind
+            order by t.kind limit 1;
+            exit when not found;
+            foreach is_attached in array array[false, true] loop
+                return next;
+            end loop;
+        end loop;
+    end loop;
+end $$;
+
+-- Counts the runs of one listed stage. Returns null if there are more than `most`.
+create function handover.count_stage(a_stage text, most bigint) returns jsonb language plpgsql stable as $$
 declare
-    began timestamptz := clock_timestamp();
+    is_queued boolean := a_stage in ('later', 'blocked', 'ready');
+begin
+    return (
+        select case when sum(runs) > most then null else coalesce(jsonb_agg(c), '[]') end from (
+            select kind, handover.is_attached(name) as is_attached, count(*) as runs, count(*) filter (where sleeps) as sleeping,
+                count(*) filter (where is_queued and not sleeps and limit_key is not null and (
+                    (a_stage = 'blocked' and limit_max < handover.no_limit())
+                    or limit_key in (select name from handover.controls where topic in ('paused_key', 'rate')))) as blocked,
+                min(due_ms) filter (where not sleeps) as due_since_ms
+            from (
+                select name, kind, limit_key, limit_max,
+                    a_stage in ('later', 'started') and handover.is_sleeping(stage, paused, not_before, wake_at) as sleeps,
+                    case when is_queued then handover.due_ms(queued_ms, run, not_before)
+                        when a_stage = 'started' then handover.unix_ms(wake_at) end as due_ms
+                from handover.tasks where handover.listed_stage(stage, paused, quarantine, keeper) = a_stage limit most + 1
+            ) t group by 1, 2
+        ) c);
+end $$;
+
+-- A stage with at most this number of runs is counted for every caller.
+create function handover.few_runs(stage text) returns bigint language sql immutable as $$
+    select case when stage in ('failed', 'paused', 'quarantined') then 10000 else 2000 end::bigint
+$$;
+
+-- Renews the shared counts of a stage if they have expired. A stage is counted during 2 % of the
+-- time at most, or 5 % if its counts would be over a minute old.
+create function handover.recount(a_stage text, is_forced boolean) returns void language plpgsql
+set plan_cache_mode = force_custom_plan set enable_seqscan = on set enable_bitmapscan = on set enable_indexscan = off set jit = off as $$
+declare
+    began timestamptz;
     took interval;
-    last handover.counted;
-    troubled jsonb;
+    fresh jsonb;
 begin
     -- The cached counts need not wait for a standby.
     perform set_config('synchronous_commit', 'off', true);
-    if pg_relation_size('handover.tasks') < 4 << 20 then
-        last.counts := handover.count_all();
-    else
-        if not exists (select from handover.counted) then
-            perform pg_advisory_xact_lock(1751215716, 3);
-            began := clock_timestamp();
-        end if;
-        select * into last from handover.counted;
-        if (last.expires_at > began) is not true and pg_try_advisory_xact_lock(1751215716, 3) then
-            last.counts := handover.count_all();
-            took := clock_timestamp() - began;
-            insert into handover.counted values (true, clock_timestamp() + greatest(took * 20, least(took * 50, '1 minute')), last.counts)
-            on conflict (only_row) do update set expires_at = excluded.expires_at, counts = excluded.counts;
-        else
-            troubled := handover.count_troubled();
-        end if;
+    if is_forced or not exists (select from handover.counted where stage = a_stage) then
+        perform pg_advisory_xact_lock(1751215718, hashtext('handover.' || a_stage));
+    elsif not pg_try_advisory_xact_lock(1751215718, hashtext('handover.' || a_stage)) then
+        return;
     end if;
-    return query
-    select * from jsonb_to_recordset(last.counts) c (kind text, state text, runs bigint)
-    where troubled is null or c.state not in ('failed', 'paused', 'quarantined')
-    union all
-    select * from jsonb_to_recordset(troubled) c (kind text, state text, runs bigint)
-    where c.state in ('failed', 'paused', 'quarantined');
+    began := clock_timestamp();
+    if not is_forced and exists (select from handover.counted where stage = a_stage and expires_at > began) then
+        return;
+    end if;
+    if a_stage = 'finished' then
+        -- These are most of the rows. A sequential scan is faster, and does not displace the cache.
+        select coalesce(jsonb_agg(c), '[]') into fresh from (
+            select kind, handover.is_attached(name) as is_attached, count(*) as runs, 0 as sleeping, 0 as blocked
+            from handover.tasks where stage = 'finished' group by 1, 2) c;
+    else
+        fresh := handover.count_stage(a_stage, null);
+    end if;
+    took := clock_timestamp() - began;
+    delete from handover.counted where stage = a_stage;
+    insert into handover.counted
+    select a_stage, clock_timestamp() + greatest('1 second', took * 20, least(took * 50, '1 minute')), fresh
+    where (select sum(runs) from jsonb_to_recordset(fresh) c (runs bigint)) > handover.few_runs(a_stage);
 end $$;
 
--- The counts of the runs that are paused or have an error, or null if there are over 10,000.
-create function handover.count_troubled() returns jsonb language sql stable set enable_seqscan = off as $$
-    select case when coalesce(sum(runs), 0) <= 10000 then coalesce(jsonb_agg(c), '[]') end from (
-        select kind, handover.state_of(stage, paused, quarantine, keeper) as state, count(*) as runs
-        from (select kind, stage, paused, quarantine, keeper from handover.tasks where paused or error is not null limit 10001) t
-        group by 1, 2
-    ) c
-$$;
+-- Counts the runs of each group. A small table and a stage with few runs are counted exactly. Other
+-- stages have shared counts, which the caller renews with handover.recount if they have expired.
+create function handover.counts(stages text[] default '{later,blocked,ready,started,paused,quarantined,failed,cancelled,finished}')
+returns table (
+    stage text, has_expired boolean, kind text, is_attached boolean, runs bigint, sleeping bigint, blocked bigint, due_since_ms bigint
+) language plpgsql set plan_cache_mode = force_generic_plan set enable_seqscan = off set enable_bitmapscan = off set jit = off as $$
+declare
+    is_small boolean := pg_relation_size('handover.tasks') < 4 << 20;
+    the_stage text;
+    last handover.counted;
+begin
+    foreach the_stage in array stages loop
+        select * into last from handover.counted c where c.stage = the_stage and not is_small;
+        if not found then
+            last.counts := handover.count_stage(the_stage, case when not is_small then handover.few_runs(the_stage) end);
+        end if;
+        if last.counts is null then
+            perform handover.recount(the_stage, false);
+            last.counts := coalesce((select c.counts from handover.counted c where c.stage = the_stage), handover.count_stage(the_stage, null));
+        end if;
+        return query
+        select the_stage, coalesce(last.expires_at <= now(), false), c.* from jsonb_to_recordset(last.counts)
+            c (kind text, is_attached boolean, runs bigint, sleeping bigint, blocked bigint, due_since_ms bigint);
+    end loop;
+end $$;
+
+-- Adds a JSON array of `Sample`, and deletes the samples that are over 25 hours old.
+create function handover.add_samples(added jsonb) returns void language plpgsql as $$
+declare
+    oldest bigint := handover.unix_ms(now()) / 60000 - 25 * 60;
+begin
+    perform set_config('synchronous_commit', 'off', true);
+    -- All nodes lock the rows in the same order.
+    insert into handover.samples as s
+    select n.* from jsonb_array_elements(added) it, jsonb_populate_record(null::handover.samples, it || (it->'stats')) n
+    where n.minute >= oldest order by n.minute, n.kind
+    on conflict (minute, kind) do update
+    set started = s.started + excluded.started, wait_sum_ms = s.wait_sum_ms + excluded.wait_sum_ms,
+        wait_max_ms = greatest(s.wait_max_ms, excluded.wait_max_ms), finished = s.finished + excluded.finished,
+        failed = s.failed + excluded.failed, failed_attempts = s.failed_attempts + excluded.failed_attempts,
+        backlog = greatest(s.backlog, excluded.backlog);
+    delete from handover.samples where minute < oldest and ctid = any (array(
+        select ctid from handover.samples where minute < oldest limit 10000 for update skip locked));
+end $$;
 
 update handover.meta set version = 2;

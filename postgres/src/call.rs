@@ -24,6 +24,7 @@ const MAX_TASKS: usize = 1_000_000;
 const MAX_BYTES: usize = 64 << 20;
 
 /// One statement for your own transaction: it starts, signals, cancels or fences.
+/// A task or a signal gets the [trace context](handover::trace) in which the call was created.
 ///
 /// [`Call::run`] sends it with `tokio-postgres`, and `Call::run_sqlx` (feature `sqlx`) with sqlx.
 /// With any other driver, run [`Call::sql`] with the text [`Call::parameter`] as `$1`, and pass the
@@ -95,6 +96,7 @@ impl Call {
             "limit_max": how.limit.as_ref().map(|limit| limit.max),
             "again": how.again,
             "follow_up": how.follow_up,
+            "trace": handover::trace::current(),
         });
         Ok(Self::new(Action::Enqueue(kind), request.to_string()))
     }
@@ -110,8 +112,8 @@ impl Call {
         key: Option<&str>,
     ) -> Result<Self, Error> {
         let signal = signal.encode(value, key).map_err(SignalError::Invalid)?;
-        let request =
-            json!([Name::new(name)?, signal.id, signal.name, STANDARD.encode(signal.value)]);
+        let value = STANDARD.encode(signal.value);
+        let request = json!([Name::new(name)?, signal.id, signal.name, value, signal.trace]);
         Ok(Self::new(Action::Signal, request.to_string()))
     }
 
@@ -214,7 +216,7 @@ impl Action {
         match self {
             Self::Enqueue(_) => "select handover.enqueue_many_2($1::text::jsonb) as outcome",
             Self::Signal => {
-                "select handover.signal_2(it->>0, (it->>1)::bigint, it->>2, decode(it->>3, 'base64'), null) as outcome
+                "select handover.signal_2(it->>0, (it->>1)::bigint, it->>2, decode(it->>3, 'base64'), null, it->>4) as outcome
                 from (select $1::text::jsonb as it) given"
             }
             Self::Cancel => "select handover.cancel($1::text)::text as outcome",

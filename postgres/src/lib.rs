@@ -16,13 +16,17 @@
 mod builder;
 mod call;
 mod connection;
+mod controls;
+mod counts;
 mod epochs;
 mod error;
 mod floors;
 mod listing;
 mod migration;
 mod polls;
+mod samples;
 mod schema;
+mod search;
 mod store;
 mod transaction;
 mod writes;

@@ -3,11 +3,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use handover::store::{Assigned, Limit, MAX_INLINE_ARGS, Record, Stage, StoredSignal, Waits, Work};
+use handover::store::{
+    Admitted, Assigned, Limit, MAX_INLINE_ARGS, Record, Stage, StoredSignal, Waits, Work,
+};
 use handover::{Kind, Name};
 use tokio_postgres::Row;
 
 use crate::floors::Floors;
+use crate::listing::unsigned;
 use crate::store::Unreadable;
 use crate::writes::end;
 
@@ -18,11 +21,11 @@ pub(crate) const READ: &str = "
     select run as run_, kind as kind_, args as args_, args_json::text as json_, nodes as nodes_, stage, output, error as text_,
         case when not_before > clock_timestamp() then (extract(epoch from not_before) * 1000)::bigint end as not_before_ms,
         limit_key, limit_max,
-        case when stage in ('later', 'blocked', 'ready') then limit_max <= handover.started_with(limit_key) end as is_full
+        case when stage in ('later', 'blocked', 'ready') then handover.is_full(limit_key, limit_max) end as is_full
     from handover.tasks t where name = $1";
 
 pub(crate) const SIGNALS: &str = "
-    select id, signal, value, value_json::text from handover.signals
+    select id, signal, value, value_json::text, trace from handover.signals
     where name = $1 and run = $2 and not is_consumed and id <> all ($3) order by number";
 
 /// The limit is `MAX_PAYLOAD`.
@@ -40,6 +43,7 @@ pub(crate) fn assigned(
         let number = || Ok::<u64, Unreadable>(row.try_get::<_, i64>("number_")?.try_into()?);
         match row.try_get("what")? {
             "generation" => polled.generation = number()?,
+            "controls" => assigned.controls_version = number()?,
             "beat" => polled.beats.push((row.try_get("text_")?, number()?)),
             "next" => polled.next = Some(Duration::from_millis(number()?)),
             "skipped" if was_full_search => floors.note_full_search(number()?),
@@ -65,6 +69,7 @@ pub(crate) fn assigned(
                     if row.try_get("retried_")? {
                         assigned.retried.push(name.clone());
                     }
+                    assigned.admitted.push(admitted(row)?);
                     polled.runs.push((name, row.try_get("run_")?, work));
                 }
                 // One bad row must not keep all others from starting.
@@ -81,6 +86,13 @@ pub(crate) fn assigned(
         polled.next = Some(polled.next.map_or(full_search, |next| next.min(full_search)));
     }
     Ok(assigned)
+}
+
+fn admitted(row: &Row) -> Result<Admitted, Unreadable> {
+    let mut admitted = Admitted::default();
+    admitted.key = row.try_get::<_, Option<&str>>("key_")?.and_then(|key| Name::new(key).ok());
+    admitted.waited = unsigned(row, "waited_ms_")?.map(Duration::from_millis);
+    Ok(admitted)
 }
 
 pub(crate) fn record(row: &Row) -> Result<Record, Unreadable> {
@@ -105,7 +117,11 @@ pub(crate) fn waits(row: &Row) -> Result<Waits, Unreadable> {
 
 pub(crate) fn signal(row: &Row) -> Result<StoredSignal, Unreadable> {
     let name = Name::new(row.try_get::<_, &str>("signal")?)?;
-    Ok(StoredSignal::new(row.try_get("id")?, name, payload(row, "value", "value_json")?))
+    let mut signal =
+        StoredSignal::new(row.try_get("id")?, name, payload(row, "value", "value_json")?);
+    let trace: Option<&str> = row.try_get("trace")?;
+    signal.trace = trace.and_then(|text| serde_json::from_value(text.into()).ok());
+    Ok(signal)
 }
 
 /// Reads a value that is in one of two columns: encoded, or as JSON.

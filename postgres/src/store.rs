@@ -8,9 +8,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use async_trait::async_trait;
 use futures_util::{FutureExt, TryFutureExt};
 use handover::Name;
+use handover::controls::{Controls, Rate};
 use handover::store::{
-    Answer, Assigned, Checkpoint, Command, Count, Filter, Ledger, Listing, Poll, Polled, Record,
-    Store, StoreError, StoredSignal, Summary, Write,
+    Action, Answer, Applied, Assigned, Checkpoint, Command, ControlChange, Count, Filter, Ledger,
+    Listing, Permits, Poll, Polled, Record, Sample, Store, StoreError, StoredSignal, Summary,
+    Write,
 };
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -21,17 +23,21 @@ use tokio_util::task::AbortOnDropHandle;
 use uuid::Uuid;
 
 use crate::connection::{Dialer, Line, Param, Source, connector};
+use crate::controls::ControlRow;
+use crate::counts::Recounter;
 use crate::floors::Floors;
 use crate::listing::{EXACT_TOTAL, SlowListings};
+use crate::search::Search;
 use crate::writes::Batch;
-use crate::{Error, Settings, listing, polls, writes};
+use crate::{Error, Settings, controls, counts, listing, polls, samples, writes};
 
 /// A Postgres database as the [store](handover::NodeBuilder::store) of one node. Requires Postgres
 /// 13 or later. One [schema](crate::Schema) serves one cluster.
 ///
-/// The store opens up to five connections of its own, one each for writes, polls, reads, listings
-/// and notifications. Load on your service's connection pool therefore cannot delay a checkpoint.
-/// The store reconnects after any error.
+/// The store opens five connections of its own, one each for writes, polls, reads, listings and
+/// notifications. It opens up to three more when they are first needed: for permits, for an
+/// operator's commands, and for counting a large table. Load on your service's connection pool
+/// therefore cannot delay a checkpoint. The store reconnects after any error.
 pub struct Postgres {
     dialer: Dialer,
     listener: Option<Dialer>,
@@ -41,6 +47,11 @@ pub struct Postgres {
     polls: Line,
     reads: Line,
     listings: Line,
+    /// A permit that arrives late is lost, so permits wait behind no other request.
+    permits: Line,
+    /// For bulk commands and changes of the controls.
+    commands: Line,
+    recounter: Recounter,
     floors: Mutex<Floors>,
     slow_listings: SlowListings,
     _watching_hosts: AbortOnDropHandle<()>,
@@ -76,12 +87,15 @@ impl Postgres {
         Self {
             listener: Some(dialer.clone()),
             _watching_hosts: AbortOnDropHandle::new(tokio::spawn(dialer.clone().watch_hosts())),
+            recounter: Recounter::spawn(dialer.clone()),
             dialer,
             writes: Line::for_calls(),
             is_write_in_doubt: AtomicBool::new(false),
             polls: Line::for_calls(),
             reads: Line::for_queries(),
-            listings: Line::for_queries(),
+            listings: Line::for_searches(),
+            permits: Line::for_calls(),
+            commands: Line::for_searches(),
             floors: Mutex::default(),
             slow_listings: SlowListings::default(),
         }
@@ -114,6 +128,11 @@ impl Postgres {
         params: &[Param<'_>],
     ) -> Result<Vec<Row>, StoreError> {
         line.query(&self.dialer, sql, params).await.map_err(StoreError::new)
+    }
+
+    async fn page(&self, search: &Search<'_>, total: usize) -> Result<Vec<Summary>, StoreError> {
+        let rows = self.query(&self.listings, &search.page_sql(total), &search.params()).await?;
+        rows.iter().map(listing::summary).collect::<Result<_, _>>().map_err(unreadable)
     }
 
     async fn send(&self, session: &str, batch: &Batch<'_>) -> Result<Vec<Answer>, StoreError> {
@@ -169,32 +188,9 @@ impl Postgres {
         self.floors.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs a statement of [`listing`], whose first parameters are the filter's prefix and kinds.
-    async fn search(
-        &self,
-        sql: &str,
-        filter: &Filter,
-        numbers: &[usize],
-    ) -> Result<Vec<Row>, StoreError> {
-        let prefix = writes::text(&filter.prefix);
-        let kinds: Vec<&str> = filter.kinds.iter().map(|kind| kind.as_str()).collect();
-        let numbers: Vec<_> = numbers.iter().map(|it| writes::signed(*it as u64)).collect();
-        let mut params: Vec<Param<'_>> = vec![(&prefix, Type::TEXT), (&kinds, Type::TEXT_ARRAY)];
-        params.extend(numbers.iter().map(|number| -> Param<'_> { (number, Type::INT8) }));
-        self.query(&self.listings, sql, &params).await
-    }
-
-    /// Counts the runs that match a filter.
-    async fn total(&self, filter: &Filter) -> Result<usize, StoreError> {
-        let is_counted = filter.prefix.is_empty() && !filter.with_note;
-        let most = if is_counted { EXACT_TOTAL + 1 } else { usize::MAX };
-        let rows = self.search(&listing::total_sql(filter, most), filter, &[]).await?;
-        let found =
-            rows.first().and_then(|row| row.try_get::<_, i64>(0).ok()).unwrap_or(0) as usize;
-        Ok(match found == most {
-            true => found.max(listing::total(filter, &self.counts().await?)),
-            false => found,
-        })
+    async fn count(&self, search: &Search<'_>, sql: &str) -> Result<usize, StoreError> {
+        let rows = self.query(&self.listings, sql, &search.params()).await?;
+        Ok(rows.first().and_then(|row| row.try_get::<_, i64>(0).ok()).unwrap_or(0) as usize)
     }
 }
 
@@ -250,8 +246,7 @@ impl Store for Postgres {
 #[async_trait]
 impl Ledger for Postgres {
     async fn apply(&self, session: &str, commands: &[Command]) -> Result<Vec<Answer>, StoreError> {
-        let unknown = || StoreError::new("a command is unknown: update handover-postgres");
-        self.send(session, &Batch::of_commands(commands).ok_or_else(unknown)?).await
+        self.send(session, &Batch::of_commands(commands).ok_or_else(unknown_command)?).await
     }
 
     async fn assign(&self, session: &str, poll: &Poll) -> Result<Assigned, StoreError> {
@@ -283,24 +278,100 @@ impl Ledger for Postgres {
     }
 
     async fn list(&self, filter: &Filter) -> Result<Listing, StoreError> {
+        let (search, began, mut listing) =
+            (Search::new(filter), Instant::now(), Listing::default());
+        if filter.limit == 0 {
+            listing.total = self.count(&search, &search.total_sql(usize::MAX)).await?;
+            return Ok(listing);
+        }
+        if filter.ignores_total {
+            listing.runs = self.page(&search, usize::MAX).await?;
+            return Ok(listing);
+        }
         if let Some(listing) = self.slow_listings.get(filter) {
             return Ok(listing);
         }
-        let (began, mut listing) = (Instant::now(), Listing::default());
-        listing.total = self.total(filter).await?;
-        if listing.total > 0 && filter.limit > 0 {
-            let sql = listing::page_sql(filter, listing.total);
-            let rows = self.search(&sql, filter, &[filter.limit, filter.offset]).await?;
-            listing.runs =
-                rows.iter().map(listing::summary).collect::<Result<_, _>>().map_err(unreadable)?;
+        listing.total = self.count(&search, &search.total_sql(EXACT_TOTAL + 1)).await?;
+        if listing.total > 0 {
+            listing.runs = self.page(&search, listing.total).await?;
+        }
+        if listing.total > EXACT_TOTAL {
+            let estimate = self.count(&search, &search.estimate_sql()).await?.max(listing.total);
+            // A caller that pages up to the total must get every run, and must come to an end.
+            let end = filter.offset.saturating_add(listing.runs.len());
+            listing.total = match listing.runs.len() {
+                0 => estimate.min(end),
+                len if len < filter.limit => end,
+                _ => estimate.max(end + 1),
+            };
         }
         self.slow_listings.note(filter, &listing, began.elapsed());
         Ok(listing)
     }
 
     async fn counts(&self) -> Result<Vec<Count>, StoreError> {
-        let rows = self.query(&self.listings, listing::COUNTS, &[]).await?;
-        rows.iter().map(|row| listing::count(row).map_err(unreadable)).collect()
+        let rows = self.query(&self.listings, counts::SQL, &[]).await?;
+        if rows.iter().any(|row| row.try_get("has_expired").unwrap_or(false)) {
+            self.recounter.renew_expired();
+        }
+        rows.iter().map(|row| counts::count(row).map_err(unreadable)).collect()
+    }
+
+    async fn apply_all(&self, filter: &Filter, action: &Action) -> Result<Applied, StoreError> {
+        let (op, retention_s) = match action {
+            Action::Cancel { retention } => ("cancel", writes::seconds(*retention)),
+            Action::Retry => ("retry", 0.0),
+            Action::Pause => ("pause", 0.0),
+            Action::Resume => ("resume", 0.0),
+            _ => return Err(unknown_command()),
+        };
+        let search = Search::new(filter);
+        let sql = search.apply_sql(op, retention_s, self.dialer.newest.get());
+        let rows = self.query(&self.commands, &sql, &search.params()).await?;
+        let applied = listing::applied(&rows).map_err(unreadable)?;
+        self.slow_listings.clear();
+        if applied.last.is_none() {
+            self.recounter.renew_after_command();
+        }
+        Ok(applied)
+    }
+
+    async fn controls(&self) -> Result<(u64, Controls), StoreError> {
+        controls::controls(&self.query(&self.reads, controls::READ, &[]).await?).map_err(unreadable)
+    }
+
+    async fn control(&self, change: &ControlChange) -> Result<(), StoreError> {
+        let row = ControlRow::of(change).ok_or_else(unknown_command)?;
+        let params: [Param<'_>; 5] = [
+            (&row.topic, Type::TEXT),
+            (&row.name, Type::TEXT),
+            (&row.value, Type::TEXT),
+            (&row.interval_us, Type::INT8),
+            (&self.dialer.newest.get(), Type::INT8),
+        ];
+        self.query(&self.commands, controls::CHANGE, &params).await.map(drop)
+    }
+
+    async fn reserve(&self, key: &Name, rate: Rate, wanted: u32) -> Result<Permits, StoreError> {
+        let params: [Param<'_>; 3] = [
+            (&key.as_str(), Type::TEXT),
+            (&controls::interval_us(rate), Type::INT8),
+            (&i64::from(wanted.max(1)), Type::INT8),
+        ];
+        let rows = self.query(&self.permits, controls::RESERVE, &params).await?;
+        controls::permits(&rows).map_err(unreadable)
+    }
+
+    async fn add_samples(&self, samples: &[Sample]) -> Result<(), StoreError> {
+        let json = serde_json::to_string(samples).map_err(StoreError::new)?;
+        self.query(&self.listings, samples::ADD, &[(&json, Type::TEXT)]).await.map(drop)
+    }
+
+    async fn samples(&self, first: u32, minutes: u32) -> Result<Vec<Sample>, StoreError> {
+        let params: [Param<'_>; 2] =
+            [(&i64::from(first), Type::INT8), (&i64::from(minutes.max(1)), Type::INT8)];
+        let rows = self.query(&self.listings, samples::READ, &params).await?;
+        rows.iter().map(|row| samples::sample(row).map_err(unreadable)).collect()
     }
 }
 
@@ -310,11 +381,15 @@ impl fmt::Debug for Postgres {
     }
 }
 
+fn unknown_command() -> StoreError {
+    StoreError::new("a command is unknown: update handover-postgres")
+}
+
 /// A row that is not as the schema's functions make it.
 pub(crate) type Unreadable = Box<dyn std::error::Error + Send + Sync>;
 
 fn unreadable(error: Unreadable) -> StoreError {
     StoreError::new(format!(
-        "a row of handover.tasks cannot be read ({error}): check the row for manual changes"
+        "a row of the store cannot be read ({error}): check the row for manual changes"
     ))
 }

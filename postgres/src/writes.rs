@@ -5,6 +5,7 @@ use std::time::Duration;
 use handover::store::{
     Action, Answer, Change, Checkpoint, Command, End, INBOX_FULL, MAX_DEATHS, Work, Write,
 };
+use handover::trace::TraceContext;
 use handover::{Epoch, Kind, Name};
 use serde_json::json;
 use tokio_postgres::Row;
@@ -181,7 +182,12 @@ impl<'a> Fields<'a> {
             }
             Action::Retry => with("retry", None),
             Action::Signal(signal) => {
-                let more = json!({ "id": signal.id, "signal": signal.name });
+                // A context from a peer is not validated, and a NUL would fail the whole batch.
+                let trace = signal
+                    .trace
+                    .as_ref()
+                    .and_then(|it| TraceContext::new(it.traceparent(), it.tracestate()));
+                let more = json!({ "id": signal.id, "signal": signal.name, "trace": trace });
                 Self { output: Some(&signal.value), ..with("signal", Some(more)) }
             }
             Action::Consume(ids) => with("consume", Some(json!(ids))),
@@ -196,7 +202,7 @@ pub(crate) fn text(text: &str) -> String {
 }
 
 /// At most a thousand years, because a longer interval would overflow.
-const fn seconds(duration: Duration) -> f64 {
+pub(crate) const fn seconds(duration: Duration) -> f64 {
     duration.as_secs_f64().min(3.2e10)
 }
 

@@ -24,8 +24,10 @@
 //!
 //! The cron expression is part of your code, not of the task's arguments, so a new expression
 //! applies once it is deployed. To suspend a schedule, pause its task. After you remove a schedule
-//! from the code, cancel its task.
+//! from the code, cancel its task. `Node::schedules` and the admin page show the next and last run
+//! of each schedule, and `Node::run_schedule` starts an extra run.
 
+mod console;
 mod served;
 mod surprises;
 mod times;
@@ -81,6 +83,7 @@ type Start =
 
 #[derive(Clone)]
 struct Schedule {
+    kind: &'static str,
     times: Times,
     start: Arc<Start>,
     /// Logs that no time is left, once for each process.
@@ -116,7 +119,8 @@ impl Schedules {
                 }
             })
         });
-        let schedule = Schedule { times, start, warn_expired: Arc::new(Once::new()) };
+        let schedule =
+            Schedule { kind: T::kind(), times, start, warn_expired: Arc::new(Once::new()) };
         match self.0.insert(name.to_owned(), schedule) {
             Some(_) => Err(ScheduleError::Duplicate(name.to_owned())),
             None => Ok(self),
@@ -133,9 +137,10 @@ impl Schedules {
         for (name, Schedule { times, .. }) in &self.0 {
             times.surprises().iter().for_each(|surprise| warn_about(name, times, surprise));
         }
+        node.set_schedule_source(Arc::new(console::Console(self.clone())));
         node.wait_ready().await?;
         for name in self.0.keys() {
-            node.rerun::<Self>(format!("schedule/{name}"), name.clone()).await?;
+            node.rerun::<Self>(task_name(name), name.clone()).await?;
         }
         Ok(())
     }
@@ -256,4 +261,8 @@ fn warn_about(name: &str, times: &Times, surprise: &str) {
 
 fn run_name(schedule: &str, time: Timestamp) -> String {
     format!("{schedule}/{time}")
+}
+
+fn task_name(schedule: &str) -> String {
+    format!("schedule/{schedule}")
 }

@@ -48,7 +48,7 @@ pub struct Times {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Expression {
     pub(crate) cron: String,
-    zone: String,
+    pub(crate) zone: String,
 }
 
 impl Times {
@@ -117,7 +117,7 @@ impl Times {
     }
 
     /// The last time that is not later than `time`.
-    fn up_to(&self, time: i64) -> Option<i64> {
+    pub(crate) fn up_to(&self, time: i64) -> Option<i64> {
         let last = self.cron.find_previous_occurrence(&self.local(time).ok()?, true);
         Some(last.ok()?.timestamp().as_second())
     }

@@ -115,3 +115,30 @@ async fn a_cluster_that_was_down_runs_a_missed_time_once_or_not_at_all() {
     // A machine that is busy enough has the first node still there at that time.
     assert!(skipped == 0 || (skipped == 1 && !was_down));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_paused_schedule_is_listed_and_runs_on_request() {
+    for store in [None, Some(MemoryStore::default())] {
+        let (tick, times) =
+            (Tick::default(), Times::new("0 0 29 2 *", "Asia/Tokyo", Missed::Skip).unwrap());
+        let node = tick.node("a", &times, store.as_ref(), None).await;
+        let schedule = node.schedules().await.unwrap().remove(0);
+        let next = Timestamp::from_millisecond(schedule.next_unix_ms.unwrap() as i64).unwrap();
+        assert!(
+            next > Timestamp::now() && next.to_string().ends_with("-02-28T15:00:00Z"),
+            "{next}"
+        );
+        assert_eq!(
+            (&*schedule.expression, &*schedule.zone, schedule.last_run),
+            ("0 0 29 2 *", "Asia/Tokyo", None)
+        );
+
+        node.task(schedule.task_name.as_str()).pause().await.unwrap();
+        assert_eq!(node.run_schedule("unknown").await.unwrap(), None);
+        let run = node.run_schedule("tick").await.unwrap().unwrap();
+        node.get::<Tick>(run.as_str()).output().await.unwrap();
+        assert_eq!(node.schedules().await.unwrap().remove(0).last_run.unwrap().name, run);
+        assert_eq!(tick.0.lock().unwrap().len(), 1);
+        node.close().await;
+    }
+}

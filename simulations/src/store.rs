@@ -5,9 +5,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use handover::controls::{Controls, Rate};
 use handover::store::{
-    Action, Answer, Assigned, Change, Checkpoint, Command, Count, Filter, Ledger, Listing,
-    MemoryStore, Poll, Polled, Record, Store, StoreError, StoredSignal, Summary, Write,
+    Action, Answer, Applied, Assigned, Change, Checkpoint, Command, ControlChange, Count, Filter,
+    Ledger, Listing, MemoryStore, Permits, Poll, Polled, Record, Sample, Store, StoreError,
+    StoredSignal, Summary, Write,
 };
 use handover::{Fence, Name};
 use rand::Rng;
@@ -59,12 +61,12 @@ struct State {
     /// For each task, the tokens of the writes that were accepted, in order and without repeats.
     accepted: BTreeMap<String, Vec<Fence>>,
     /// The requests about each task, and the polls of each host.
-    rates: BTreeMap<String, Rate>,
+    rates: BTreeMap<String, Traffic>,
 }
 
 /// Seconds of the world's time, each with its number of requests.
 #[derive(Debug, Default)]
-struct Rate {
+struct Traffic {
     present: (u64, u32),
     busiest: (u64, u32),
 }
@@ -127,7 +129,7 @@ impl Database {
     fn count(&self, subject: &str) {
         let second = machine::clocks().map_or(0, |clocks| clocks.now / 1_000_000_000);
         let mut state = self.lock();
-        let Rate { present, busiest } = state.rates.entry(subject.to_owned()).or_default();
+        let Traffic { present, busiest } = state.rates.entry(subject.to_owned()).or_default();
         *present = (second, if present.0 == second { present.1 + 1 } else { 1 });
         if present.1 > busiest.1 {
             *busiest = *present;
@@ -306,5 +308,41 @@ impl Ledger for Connection {
         self.database.count(&format!("the counts of {}", self.host));
         let records = self.database.records.clone();
         self.call(async move { records.counts().await }).await
+    }
+
+    async fn apply_all(&self, filter: &Filter, action: &Action) -> Result<Applied, StoreError> {
+        let (records, filter, mut action) =
+            (self.database.records.clone(), filter.clone(), action.clone());
+        if let Action::Cancel { retention } = &mut action {
+            *retention = self.database.longest_retention().min(*retention);
+        }
+        self.call(async move { records.apply_all(&filter, &action).await }).await
+    }
+
+    async fn controls(&self) -> Result<(u64, Controls), StoreError> {
+        self.database.count(&format!("the controls of {}", self.host));
+        let records = self.database.records.clone();
+        self.call(async move { records.controls().await }).await
+    }
+
+    async fn control(&self, change: &ControlChange) -> Result<(), StoreError> {
+        let (records, change) = (self.database.records.clone(), change.clone());
+        self.call(async move { records.control(&change).await }).await
+    }
+
+    async fn reserve(&self, key: &Name, rate: Rate, wanted: u32) -> Result<Permits, StoreError> {
+        let (records, key) = (self.database.records.clone(), key.clone());
+        self.call(async move { records.reserve(&key, rate, wanted).await }).await
+    }
+
+    async fn add_samples(&self, samples: &[Sample]) -> Result<(), StoreError> {
+        self.database.count(&format!("the samples of {}", self.host));
+        let (records, samples) = (self.database.records.clone(), samples.to_vec());
+        self.call(async move { records.add_samples(&samples).await }).await
+    }
+
+    async fn samples(&self, first: u32, minutes: u32) -> Result<Vec<Sample>, StoreError> {
+        let records = self.database.records.clone();
+        self.call(async move { records.samples(first, minutes).await }).await
     }
 }

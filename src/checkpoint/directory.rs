@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::frame::{Format, FrameError};
+use crate::rules::controls::Settings;
 use crate::rules::ids::{NodeId, SessionId};
 use crate::rules::limits;
 
@@ -121,6 +122,9 @@ struct Identity {
     /// the count when it starts, so that its own good start does not leave a stale one behind.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     opening: Option<u32>,
+    /// The cluster's pauses and rates. A rollback to 466079c drops them.
+    #[serde(default, skip_serializing_if = "Settings::is_empty")]
+    settings: Settings,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -180,6 +184,7 @@ impl DataDirectory {
         let known = read(path)?;
         let revision = known.as_ref().and_then(|known| known.revision.clone());
         let opening = known.as_ref().and_then(|known| known.opening);
+        let settings = known.as_ref().map(|known| known.settings.clone()).unwrap_or_default();
         let last = known.as_ref().map_or(nonce, |known| known.nonce);
         if let Some(known) = &known {
             if known.node != *node {
@@ -215,6 +220,7 @@ impl DataDirectory {
             ended: inheritance.ended,
             tells_end: inheritance.ended || inheritance.killed,
             opening,
+            settings,
         };
         write(path, &identity).map_err(unusable)?;
         let directory = Self { path: path.to_owned(), identity: Mutex::new(identity), lock };
@@ -300,6 +306,15 @@ impl DataDirectory {
         let revision = Revision { label: label.to_owned(), since_ms: now_ms };
         self.save(|identity| identity.revision = Some(revision))?;
         Ok(now_ms)
+    }
+
+    pub(crate) fn settings(&self) -> Settings {
+        self.identity.lock().unwrap_or_else(PoisonError::into_inner).settings.clone()
+    }
+
+    /// Merges the settings into the saved ones, so that the order of two calls does not matter.
+    pub(crate) fn save_settings(&self, settings: Settings) -> Result<(), DirectoryError> {
+        self.save(|identity| _ = identity.settings.merge(settings))
     }
 
     fn save(&self, change: impl FnOnce(&mut Identity)) -> Result<(), DirectoryError> {
@@ -522,6 +537,7 @@ mod tests {
             ended: false,
             tells_end: false,
             opening: None,
+            settings: Settings::default(),
         };
         let temp = tempdir().unwrap();
         let write = |identity: &Identity| {

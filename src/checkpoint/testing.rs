@@ -68,6 +68,7 @@ pub(crate) fn spec(task: &str, number: u64) -> Spec {
         kind: Kind::new("kind").unwrap(),
         args: Bytes::from_static(b"\x90"),
         nodes: None,
+        context: None,
     }
 }
 

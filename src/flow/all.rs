@@ -90,7 +90,8 @@ impl Engine {
         let (work, limit, mut has_result) = (&work, options.timeout, false);
         loop {
             let may_begin = error.is_none() && !self.cx().is_leaving();
-            let free = if may_begin { at_once - running.len() } else { 0 };
+            let is_paused = self.cx().shared().paused_by().is_some();
+            let free = if may_begin && !is_paused { at_once - running.len() } else { 0 };
             for (index, item, path, stage) in open.by_ref().take(free) {
                 if stage.is_none() {
                     self.lock().journal.create(
@@ -121,6 +122,8 @@ impl Engine {
                 }
                 Some((.., Err(new))) if error.is_none() => error = Some(new),
                 Some(_) => {}
+                // The task loop waits here until the pause ends.
+                None if may_begin && open.len() > 0 => self.yield_with(Yield::Checkpoint).await,
                 None => break,
             }
         }

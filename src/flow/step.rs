@@ -11,6 +11,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
+use tracing::{Instrument, Span};
 
 use super::call::{Options, Repetition};
 use super::engine::{Engine, Found, Yield, encode};
@@ -132,7 +133,13 @@ impl Engine {
         }
         self.save().await;
         self.lock().unstarted = None;
-        let result = self.attempt((options.path.clone(), stage), options.timeout, work).await;
+        // Cheap steps come by the million.
+        let span = match self.cx().shared().spec.trace().is_some() && !options.is_cheap() {
+            true => tracing::info_span!(target: "handover::task", "step", name = options.label),
+            false => Span::none(),
+        };
+        let attempt = self.attempt((options.path.clone(), stage), options.timeout, work);
+        let result = attempt.instrument(span).await;
         self.conclude(&options, result).await
     }
 
@@ -158,7 +165,7 @@ impl Engine {
                 result.unwrap_or_else(|panic| Err(Error::panicked("the step", &*panic)))
             }
             () = moves.cancelled() => Err(Error::moved()),
-            () = sleep(limit.unwrap_or_default()), if limit.is_some() => {
+            () = expiry(&cx, limit.unwrap_or_default()), if limit.is_some() => {
                 Err(TimedOut(limit.unwrap_or_default()).into())
             }
         };
@@ -200,6 +207,17 @@ impl Engine {
             false => format!("gave up after attempt {}: {error}", cx.attempt()),
         };
         Err(self.fail(options, kind, message))
+    }
+}
+
+/// Completes after `limit`, not counting the time for which the task waits for rates.
+async fn expiry(cx: &Cx, limit: Duration) {
+    let throttled = || cx.shared().account.lock().throttled_for(cx.shared().clock.boot());
+    let mut left = limit;
+    while !left.is_zero() {
+        let before = throttled();
+        sleep(left).await;
+        left = throttled().saturating_sub(before).min(left);
     }
 }
 

@@ -5,6 +5,10 @@
 //! | Is anything wrong? | [`Node::overview`](crate::Node::overview) |
 //! | Which node runs which task? | [`Node::tasks`](crate::Node::tasks) |
 //! | Why is this task stalled? | [`AnyTask::why`](crate::AnyTask::why) |
+//! | What were its arguments and its result? | [`AnyTask::data`](crate::AnyTask::data) |
+//! | Is the backlog growing? | [`Overview::kinds`], [`Node::trends`](crate::Node::trends) |
+//! | How do I retry or cancel many tasks? | [`Node::bulk`](crate::Node::bulk) |
+//! | When does a schedule run next? | [`Node::schedules`](crate::Node::schedules) |
 //! | Can I stop this node? | [`Node::can_stop`](crate::Node::can_stop) |
 //! | Was anything run twice? | [`Node::history`](crate::Node::history) |
 //!
@@ -14,11 +18,16 @@
 //! change between releases. They can contain task names and error messages from your code, so
 //! escape them before you put them into HTML.
 
+pub(crate) mod bulk;
+pub(crate) mod data;
 #[cfg(feature = "redb")]
 mod directory;
 mod history;
+mod kinds;
 pub(crate) mod log;
 mod node;
+mod schedule;
+pub(crate) mod scope;
 mod stop;
 pub(crate) mod summary;
 mod task;
@@ -29,9 +38,13 @@ pub(crate) mod words;
 
 #[cfg(feature = "redb")]
 pub use crate::checkpoint::directory::peek::ReadDirectoryError;
+pub use bulk::{BulkCommand, BulkCursor, BulkPreview, BulkProgress, InvalidCursor};
+pub use data::TaskData;
 #[cfg(feature = "redb")]
 pub use directory::{AtStart, Directory, KeptCheckpoint, KeptRun, read_directory};
 pub use history::{Happened, Happening, History, HistoryQuery, Totals};
+pub use kinds::{KindCounts, ThrottleInfo, Trends, Window};
 pub use node::{DrainProgress, LongStep, NodeInfo, NodeReport, Overview, Trouble};
+pub use schedule::ScheduleInfo;
 pub use stop::{Move, Obstacle, StopCheck, Taker, Verdict, Votes};
-pub use task::{Activity, FlowStep, Sort, TaskInfo, TaskPage, TaskQuery, Unanswered, Why};
+pub use task::{Activity, FlowStep, Rest, Sort, TaskInfo, TaskPage, TaskQuery, Unanswered, Why};

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Totals, Unanswered, Verdict, Why};
-use crate::rules::ids::{Label, Name, NodeId};
+use super::{KindCounts, ThrottleInfo, Totals, Unanswered, Verdict, Why};
+use crate::rules::controls::Controls;
+use crate::rules::ids::{Kind, Label, Name, NodeId};
 use crate::rules::io::Gone;
 use crate::rules::record::NodeState;
 
@@ -38,11 +39,25 @@ pub struct Overview {
     pub nodes: Vec<NodeInfo>,
     /// The history's totals for the last hour.
     pub last_hour: Totals,
+    /// The tasks of each kind, except the library's own kinds.
+    #[serde(default)]
+    pub kinds: BTreeMap<Kind, KindCounts>,
+    /// Whether the store or the queue did not answer, so that its tasks are missing from all counts.
+    #[serde(default)]
+    pub backlog_unknown: bool,
+    /// The cluster's pauses and rates.
+    #[serde(default)]
+    pub controls: Controls,
+    /// Up to [`Overview::MAX_THROTTLES`] keys for which calls are waiting, the busiest first.
+    #[serde(default)]
+    pub throttles: Vec<ThrottleInfo>,
 }
 
 impl Overview {
     /// The maximum length of [`Overview::troubles`].
     pub const MAX_TROUBLES: usize = 20;
+    /// The maximum length of [`Overview::throttles`].
+    pub const MAX_THROTTLES: usize = 100;
 }
 
 /// A problem that needs an operator.
@@ -111,7 +126,7 @@ pub struct LongStep {
     /// The task.
     pub task: Name,
     /// How long the step has been running. In a [`StopCheck`](super::StopCheck), the value is the
-    /// task's usual step duration if that is longer.
+    /// usual step duration of the task or its kind if that is longer.
     pub step_ms: u64,
 }
 

@@ -27,10 +27,18 @@ pub(crate) fn view(me: &NodeId, nodes: &[NodeInfo], missed: &[NodeId]) -> String
     format!("as {me} sees it; {hears}")
 }
 
+/// The tasks that the summary takes out of "running" and "waiting".
+pub(crate) struct Resting {
+    pub(crate) sleeping_on_nodes: usize,
+    pub(crate) sleeping_in_backlog: usize,
+    pub(crate) held: usize,
+}
+
 /// "212 tasks: 210 running, 2 moving; 1 NEEDS YOU". `ownerless` counts the tasks that no live node holds, `tasks` all others.
 pub(crate) fn summary(
     tasks: &BTreeMap<TaskState, usize>,
     ownerless: usize,
+    resting: &Resting,
     needs_you: usize,
 ) -> String {
     use TaskState::*;
@@ -38,10 +46,16 @@ pub(crate) fn summary(
         states.iter().filter_map(|state| tasks.get(state)).sum()
     };
     let groups = [
-        (of(&[Running]), "running", "running"),
+        (
+            of(&[Running]).saturating_sub(resting.sleeping_on_nodes + resting.held),
+            "running",
+            "running",
+        ),
         (of(&[Stored, Starting, Moving, Recovering]), "moving", "moving"),
         (ownerless, "waiting for a node", "waiting for a node"),
-        (of(&[Waiting]), "waiting", "waiting"),
+        (of(&[Waiting]).saturating_sub(resting.sleeping_in_backlog), "waiting", "waiting"),
+        (resting.sleeping_on_nodes + resting.sleeping_in_backlog, "sleeping", "sleeping"),
+        (resting.held, "held", "held"),
         (of(&[Paused]), "paused", "paused"),
         (of(&[Parked, Quarantined]), "parked", "parked"),
         (of(&[Failed]), "failed", "failed"),

@@ -7,6 +7,7 @@ use crate::registry::TaskState;
 use crate::rules::branch::{Progress, Trail};
 use crate::rules::ids::{Kind, Name, NodeId, RunId};
 use crate::rules::later;
+use crate::task::{Account, Held};
 
 /// A description of one task, combined from gossip and from the owner's answer.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -35,6 +36,54 @@ pub struct TaskInfo {
     /// from gossip.
     #[serde(default, deserialize_with = "unanswered")]
     pub unanswered: Option<Unanswered>,
+    /// Whether a task in the state `running` or `waiting` is asleep or held.
+    #[serde(default, deserialize_with = "later::known", skip_serializing_if = "Rest::is_awake")]
+    pub rest: Rest,
+    /// When the run ended, if it has and the time is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ended_unix_ms: Option<u64>,
+    /// The [key](crate::Enqueue::key) with which the task was enqueued.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<Name>,
+    /// The W3C `traceparent` of the span that requested the run. See [`trace`](crate::trace).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub traceparent: Option<String>,
+    /// The [prefix](TaskQuery::prefix) that lists the task's attached children, if it is known to
+    /// have any. A listing can miss the children of a task that has just moved.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub children_prefix: Option<String>,
+}
+
+/// Whether a task has work that it may do now.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Rest {
+    /// The task's state says all there is to say.
+    #[default]
+    Awake,
+    /// The task waits for a time, a retry, a signal, a message or a child, and needs no slot.
+    Sleeping,
+    /// The task has started, and waits because its kind or key is [paused](crate::Node::pause_all).
+    Held,
+}
+
+impl later::Public for Rest {
+    const UNKNOWN: &'static str = "awake";
+}
+
+impl Rest {
+    pub(crate) const fn of(account: &Account) -> Self {
+        match account.held {
+            Some(Held::Paused(_)) => Self::Held,
+            _ if account.next.is_some() || account.is_idle() => Self::Sleeping,
+            _ => Self::Awake,
+        }
+    }
+
+    const fn is_awake(&self) -> bool {
+        matches!(self, Self::Awake)
+    }
 }
 
 fn unanswered<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Unanswered>, D::Error> {
@@ -193,6 +242,18 @@ pub struct TaskQuery {
     pub node: Option<NodeId>,
     /// Only tasks that need an operator, or whose last attempt failed.
     pub failing: bool,
+    /// Only tasks that are awake, sleeping or held.
+    pub rest: Option<Rest>,
+    /// Only tasks that were enqueued with this key.
+    pub key: Option<Name>,
+    /// Only tasks whose time is this or later. A task's time is its end, or else the time at which
+    /// it was requested.
+    pub since_unix_ms: Option<u64>,
+    /// Only tasks whose time is before this.
+    pub until_unix_ms: Option<u64>,
+    /// Leaves out attached children, unless the prefix is their parent's
+    /// [`TaskInfo::children_prefix`].
+    pub folded: bool,
     /// The sort key. Ties are sorted by name.
     pub sort: Sort,
     /// Reverses the order.
@@ -217,6 +278,11 @@ impl Default for TaskQuery {
             state: None,
             node: None,
             failing: false,
+            rest: None,
+            key: None,
+            since_unix_ms: None,
+            until_unix_ms: None,
+            folded: false,
             sort: Sort::Name,
             descending: false,
             offset: 0,
@@ -241,6 +307,8 @@ pub enum Sort {
     Node,
     /// By the start of the run, the oldest first.
     Started,
+    /// By the task's [time](TaskQuery::since_unix_ms), the oldest first.
+    Time,
 }
 
 /// One page of a listing.

@@ -6,6 +6,7 @@ use super::words::{count, list, ms, span};
 use super::{Activity, Unanswered, Why};
 use crate::registry::{Entry, TaskState};
 use crate::rules::branch::Wait;
+use crate::rules::controls::Target;
 use crate::rules::ids::{Name, NodeId};
 use crate::rules::io::Gone;
 use crate::rules::machine::{Bar, Holdup, Lack, Stopping};
@@ -109,7 +110,8 @@ pub(crate) fn child_in(error: &str) -> Option<Name> {
 
 /// A quick test that spares most tasks their sentence: false if one that runs is surely well.
 pub(crate) fn may_be_troubled(account: &Account, now: Time, drain_budget: Duration) -> bool {
-    account.attempts > 0 || account.held.is_some() || hangs(account, now, drain_budget)
+    let is_held_up = !matches!(account.held, None | Some(Held::Paused(_)));
+    account.attempts > 0 || is_held_up || hangs(account, now, drain_budget)
 }
 
 impl Facts<'_> {
@@ -219,6 +221,9 @@ impl Facts<'_> {
                 "restart that node's process; the task then resumes from its last checkpoint",
             );
         }
+        if let Some(Held::Paused(target)) = &account.held {
+            return all_paused(target);
+        }
         let is_hung = hangs(account, self.now, self.drain_budget);
         if let Some(error) = account.unjoined.as_ref().filter(|_| is_hung) {
             return Why::urgent(
@@ -313,6 +318,8 @@ impl Facts<'_> {
         let is_long =
             self.now.since(account.busy_since) > PATIENCE + account.usual.unwrap_or_default();
         match (&account.held, account.children.first()) {
+            (Some(Held::Paused(target)), _) => all_paused(target),
+            (None, None) if account.throttled_by().is_some() => Why::calm("waits_for_rate", text),
             (Some(Held::Replica), _) => Why::calm("unreplicated", text)
                 .advise("check the connections to the other nodes, and the disks of those nodes")
                 .urgent_if(is_long),
@@ -520,6 +527,17 @@ fn suspect(name: &str, lasts: Duration, needs_node: bool) -> Why {
     Why::urgent("on_trial", text, advice).with_command("resume", name)
 }
 
+/// The sentence for a task whose kind or key is paused.
+pub(crate) fn all_paused(target: &Target) -> Why {
+    let why = Why::calm("all_paused", format!("waits, because {target} is paused"));
+    let why = why.advise(format!("resume {target} to continue"));
+    match target {
+        Target::Kind(kind) => why.with_command("resume-kind", kind.as_str()),
+        Target::Key(key) => why.with_command("resume-key", key.as_str()),
+        _ => why,
+    }
+}
+
 /// "code of a, b"
 pub(crate) fn code_of(blockers: &[&Name]) -> String {
     match blockers {
@@ -536,6 +554,7 @@ pub(crate) fn waits_for(account: &Account) -> Option<String> {
     Some(match (&account.held, account.children.first()) {
         (Some(Held::Replica), _) => "another node to acknowledge its forced checkpoint".to_owned(),
         (Some(Held::Permit), _) => "peers to acknowledge its node's heartbeats again".to_owned(),
+        (Some(Held::Paused(target)), _) => format!("{target} to be resumed"),
         (Some(Held::Store), _) => "its store to answer".to_owned(),
         (Some(Held::Owner(owner)), _) => {
             format!("{owner}, its owner in the store, to release it")
@@ -552,7 +571,7 @@ pub(crate) fn waits_for(account: &Account) -> Option<String> {
         (None, Some(child)) => format!("its child {}{more}", child.name),
         (None, None) if !awaited(account).is_empty() => signals(awaited(account)),
         (None, None) if account.receives() => "a message".to_owned(),
-        (None, None) => return None,
+        (None, None) => format!("its turn under the rate of {}", account.throttled_by()?),
     })
 }
 

@@ -2,6 +2,7 @@
 
 mod api;
 mod control;
+mod controls;
 #[cfg(any(test, feature = "testing"))]
 pub(crate) mod detached;
 mod external;
@@ -21,7 +22,8 @@ pub use api::event::{Events, NodeEvent};
 pub use api::executor::Executor;
 pub use api::handle::{Handle, Sending, SignalError};
 pub use api::status::{KindStatus, PeerStatus, RunningTask, Status};
-pub use inspect::{AnyTask, Happenings, NodeError, NodeOrder};
+pub use controls::ControlError;
+pub use inspect::{AnyTask, Happenings, NodeError, NodeOrder, ScheduleSource};
 pub use names::locks::LockError;
 pub use names::mail::MailError;
 pub use names::processes::Process;

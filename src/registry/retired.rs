@@ -4,8 +4,9 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, OnceLock, PoisonError};
 
 use super::{Entry, Registry, TaskEvent, TaskState};
-use crate::rules::archive::{BUCKETS, SharedArchives, Tombstone};
-use crate::rules::ids::{Kind, Name, RunId};
+use crate::clock::{SharedClock, ms};
+use crate::rules::archive::{Archive, BUCKETS, SharedArchives, Tombstone};
+use crate::rules::ids::{Kind, Name};
 
 /// The number of retired runs that `list` shows.
 const RECENT: usize = 10_000;
@@ -15,6 +16,7 @@ const SCANNED: u32 = 16;
 #[derive(Debug, Default)]
 pub(super) struct Retired {
     archives: OnceLock<SharedArchives>,
+    clock: OnceLock<SharedClock>,
     /// The names that left gossip last, oldest first.
     recent: Mutex<VecDeque<Name>>,
 }
@@ -22,6 +24,13 @@ pub(super) struct Retired {
 impl Retired {
     pub(super) fn get(&self, name: &Name) -> Option<Entry> {
         self.archives.get()?.get(name).map(Entry::of_tombstone)
+    }
+
+    /// The time from which an archive counts ages, in Unix milliseconds.
+    fn wall_ms_of(&self, archive: &Archive) -> u64 {
+        self.clock
+            .get()
+            .map_or(0, |it| it.wall_ms().saturating_sub(ms(it.boot().since(archive.time()))))
     }
 
     pub(super) fn note(&self, name: &Name) {
@@ -42,8 +51,16 @@ impl Retired {
 
 impl Registry {
     /// Answers from these archives for the names that are not in gossip.
-    pub(crate) fn fall_back_to(&self, archives: SharedArchives) {
+    pub(crate) fn fall_back_to(&self, archives: SharedArchives, clock: SharedClock) {
         self.retired.archives.get_or_init(|| archives);
+        self.retired.clock.get_or_init(|| clock);
+    }
+
+    /// When a retired run ended, in Unix milliseconds. None if only the store knows.
+    pub(crate) fn ended_ms(&self, entry: &Entry) -> Option<u64> {
+        entry.retired.as_ref()?;
+        let archive = &self.retired.archives.get()?.read().replicated;
+        Some(self.retired.wall_ms_of(archive).saturating_sub(ms(archive.get(&entry.name)?.age)))
     }
 
     /// Reports the names that are forgotten with their tombstones.
@@ -62,20 +79,23 @@ impl Registry {
         counts.map(|(kind, phase, count)| (kind.clone(), TaskState::of(&phase), count)).collect()
     }
 
-    /// Reads the same runs, in no order, except for names that [`Registry::scan`] has. A million
+    /// Reads the same runs with the times of their ends, in no order, except for names that [`Registry::scan`] has. A million
     /// take about half a second, so do not call this on the control thread.
-    pub(crate) fn scan_archived(&self, mut read: impl FnMut(&str, &Kind, TaskState, RunId)) {
+    pub(crate) fn scan_archived(&self, mut read: impl FnMut(&Tombstone, TaskState, u64)) {
         let Some(archives) = self.retired.archives.get() else { return };
         let mut from = archives.read().replicated.next_bucket(0);
         while from < BUCKETS {
-            let some: Vec<Tombstone> = {
+            let (some, now_ms): (Vec<Tombstone>, _) = {
                 let archive = &archives.read().replicated;
                 let buckets = from..from + SCANNED;
                 from = archive.next_bucket(buckets.end);
-                archive.read(buckets).filter(|it| !it.is_expired()).collect()
+                (
+                    archive.read(buckets).filter(|it| !it.is_expired()).collect(),
+                    self.retired.wall_ms_of(archive),
+                )
             };
             for it in some.iter().filter(|it| !self.entries.contains_key(&it.name)) {
-                read(it.name.as_str(), &it.kind, TaskState::of(&it.phase), it.run);
+                read(it, TaskState::of(&it.phase), now_ms.saturating_sub(ms(it.age)));
             }
         }
     }

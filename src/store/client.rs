@@ -12,12 +12,15 @@ use uuid::Uuid;
 
 use super::pace::Pace;
 use super::{
-    Action, Answer, Assigned, Change, Checkpoint, Command, Count, End, Filter, Ledger, Listing,
-    Poll, Record, Store, StoreError, StoredSignal, Summary, Write,
+    Action, Answer, Applied, Assigned, Change, Checkpoint, Command, ControlChange, Count, End,
+    Filter, Ledger, Listing, Permits, Poll, Record, Sample, Store, StoreError, StoredSignal,
+    Summary, Write,
 };
 use crate::clock::SharedClock;
+use crate::rules::controls::Controls;
 use crate::rules::ids::{Name, NodeId, SessionId};
 use crate::rules::lease::{Epoch, Fence};
+use crate::rules::rates::Rate;
 use crate::rules::time::Time;
 
 /// A batch ends with so many writes, or once it has so many bytes.
@@ -27,7 +30,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 /// The time for a call whose failure keeps the node from starting.
 const STARTING: Duration = Duration::from_secs(30);
 /// The first and the longest pause after a call that has failed.
-const BACKOFF: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(500)];
+pub(crate) const BACKOFF: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(500)];
 /// The first and the longest pause before a locked record is tried again.
 const LOCKED: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(250)];
 
@@ -329,6 +332,43 @@ impl Client {
 
     pub(crate) async fn counts(&self) -> Result<Vec<Count>, StoreError> {
         patiently(PATIENCE, self.ledger()?.counts()).await
+    }
+
+    pub(crate) async fn apply_all(
+        &self,
+        filter: &Filter,
+        action: &Action,
+    ) -> Result<Applied, StoreError> {
+        patiently(PATIENCE, self.ledger()?.apply_all(filter, action)).await
+    }
+
+    pub(crate) async fn controls(&self) -> Result<(u64, Controls), StoreError> {
+        patiently(PATIENCE, self.ledger()?.controls()).await
+    }
+
+    pub(crate) async fn control(&self, change: &ControlChange) -> Result<(), StoreError> {
+        patiently(PATIENCE, self.ledger()?.control(change)).await
+    }
+
+    pub(crate) async fn reserve(
+        &self,
+        key: &Name,
+        rate: Rate,
+        wanted: u32,
+    ) -> Result<Permits, StoreError> {
+        patiently(PATIENCE, self.ledger()?.reserve(key, rate, wanted)).await
+    }
+
+    pub(crate) async fn add_samples(&self, samples: &[Sample]) -> Result<(), StoreError> {
+        patiently(PATIENCE, self.ledger()?.add_samples(samples)).await
+    }
+
+    pub(crate) async fn samples(
+        &self,
+        first: u32,
+        minutes: u32,
+    ) -> Result<Vec<Sample>, StoreError> {
+        patiently(PATIENCE, self.ledger()?.samples(first, minutes)).await
     }
 
     fn ledger(&self) -> Result<&dyn Ledger, StoreError> {

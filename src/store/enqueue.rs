@@ -75,6 +75,16 @@ impl Enqueue {
         Ok(self)
     }
 
+    /// Gives the task a key without a concurrency limit, so that you can
+    /// [pause](crate::Node::pause_all) the key or [set its rate](crate::Node::set_rate). The key of
+    /// [`Enqueue::limit`] serves the same purpose, and each of the two calls replaces the other.
+    ///
+    /// # Errors
+    /// The key is not valid as a task name.
+    pub fn key(self, key: impl AsRef<str>) -> Result<Self, InvalidName> {
+        self.limit(key, u32::MAX)
+    }
+
     /// Starts a new run if the name's previous run has ended, as
     /// [`Node::rerun`](crate::Node::rerun) does.
     pub const fn again(mut self) -> Self {

@@ -3,10 +3,13 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use uuid::Uuid;
 
-use super::{Answer, Checkpoint, Held, Limit, Poll, Polled, StoreError, StoredSignal};
+use super::{Answer, Checkpoint, Held, Limit, Poll, Polled, Sample, StoreError, StoredSignal};
+use crate::rules::controls::{ControlChange, Controls};
 use crate::rules::ids::{Kind, Name};
+use crate::rules::rates::{Permits, Rate};
 
 /// The maximum size of a task's arguments, and of its output, with a [`Ledger`]: 1 MiB.
 pub const MAX_PAYLOAD: usize = 1 << 20;
@@ -51,6 +54,10 @@ pub trait Ledger: Send + Sync {
     /// A kind that the poll lists with the number 0 still gets up to [`MAX_WOKEN`] sleeping runs
     /// whose time has come. They do not count against [`Poll::room`], and wait for a slot on the node.
     ///
+    /// The [controls](Ledger::controls) apply. Of a paused kind, only runs whose nodes are gone are
+    /// assigned. No run with a paused key starts. Runs whose key has a rate start one interval
+    /// apart; a start that is less than 100 ms late does not delay the following starts.
+    ///
     /// # Errors
     /// The same as for `Store::poll`.
     async fn assign(&self, session: &str, poll: &Poll) -> Result<Assigned, StoreError>;
@@ -81,7 +88,8 @@ pub trait Ledger: Send + Sync {
     async fn checkpoint(&self, name: &Name, run: Uuid) -> Result<Option<Checkpoint>, StoreError>;
 
     /// Lists runs whose status is not [`Status::Active`]. If over 10,000 runs match, the answer may
-    /// be as old as the [counts](Ledger::counts).
+    /// be as old as the [counts](Ledger::counts), and its total may be an estimate. With a
+    /// [limit](Filter::limit) of 0, the total is always exact and current.
     ///
     /// # Errors
     /// The store did not answer.
@@ -93,6 +101,64 @@ pub trait Ledger: Send + Sync {
     /// # Errors
     /// The store did not answer.
     async fn counts(&self) -> Result<Vec<Count>, StoreError>;
+
+    /// Applies [`Action::Cancel`], [`Action::Retry`], [`Action::Pause`] or [`Action::Resume`] to the
+    /// first [`Filter::limit`] runs, in the order of names, that match the filter and have no keeper.
+    /// The filter's order and offset are ignored. Returns once the changes are durable.
+    ///
+    /// # Errors
+    /// After an error, any of the runs may have been changed.
+    async fn apply_all(&self, filter: &Filter, action: &Action) -> Result<Applied, StoreError>;
+
+    /// Returns the cluster's pauses and rates, with their [version](Assigned::controls_version).
+    ///
+    /// # Errors
+    /// The store did not answer.
+    async fn controls(&self) -> Result<(u64, Controls), StoreError>;
+
+    /// Changes a pause or a rate durably, and [wakes](super::Store::wakes) the nodes.
+    ///
+    /// # Errors
+    /// The change would exceed [`Controls::MAX`]. After any other error, it may have been applied.
+    async fn control(&self, change: &ControlChange) -> Result<(), StoreError>;
+
+    /// Reserves `wanted` turns for calls with a key. The first turn is one interval of `rate` after
+    /// the key's last turn, or now if that is later. If the first turn is over a second away, the
+    /// call reserves nothing, and returns the time until half a second before that turn.
+    ///
+    /// Turns need not be durable, and are separate from the turns of starts. The store forgets a key
+    /// some time after its next turn has passed.
+    ///
+    /// # Errors
+    /// After an error, the turns may have been reserved.
+    async fn reserve(&self, key: &Name, rate: Rate, wanted: u32) -> Result<Permits, StoreError>;
+
+    /// [Adds](super::Stats::add) samples to those of the same kind and minute, and forgets minutes
+    /// that are over 25 hours old. No kind and minute occur twice in one call. Samples need not be
+    /// durable.
+    ///
+    /// # Errors
+    /// After an error, the samples may have been added.
+    async fn add_samples(&self, samples: &[Sample]) -> Result<(), StoreError>;
+
+    /// Returns the samples from the minute `first` on, in any order, summed by kind over periods of
+    /// `minutes`. Each period begins at a multiple of `minutes`.
+    ///
+    /// # Errors
+    /// The store did not answer.
+    async fn samples(&self, first: u32, minutes: u32) -> Result<Vec<Sample>, StoreError>;
+}
+
+/// The answer to [`Ledger::apply_all`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Applied {
+    /// The number of selected runs that have changed.
+    pub changed: usize,
+    /// The number of selected runs that were skipped, because a transaction has locked them.
+    pub locked: usize,
+    /// The value of [`Filter::after`] for the next call, or `None` if no further run matches.
+    pub last: Option<Name>,
 }
 
 /// One command for one run.
@@ -197,6 +263,22 @@ pub struct Assigned {
     pub cancelled: Vec<(Name, Uuid)>,
     /// Runs that this session keeps, and that have received a signal since they were last reported.
     pub signalled: Vec<Name>,
+    /// More about each of the [assigned runs](Polled::runs), in the same order.
+    pub admitted: Vec<Admitted>,
+    /// A number that differs after each change of the [controls](Ledger::controls), also if a
+    /// failover has lost changes.
+    pub controls_version: u64,
+}
+
+/// The details of a run that a poll has assigned.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Admitted {
+    /// The key of the run's limit.
+    pub key: Option<Name>,
+    /// How long the run was due, if this poll has started it. A run is due from the latest of its
+    /// creation, its start time and its retry.
+    pub waited: Option<Duration>,
 }
 
 /// A run, without its arguments, checkpoint and output.
@@ -215,12 +297,31 @@ pub struct Summary {
     pub note: String,
     /// The [signals](Sleep::signals) that a sleeping run waits for.
     pub signals: Vec<Name>,
+    /// The key of the run's limit.
+    pub key: Option<Name>,
+    /// The run's [`Work::nodes`](super::Work::nodes).
+    pub nodes: Bytes,
+    /// When the run ended, in Unix milliseconds. `None` unless it has ended at a known time.
+    pub ended_ms: Option<u64>,
+    /// Whether the store has a record of an attached child of this run.
+    pub has_children: bool,
 }
 
 impl Summary {
     /// Creates a summary.
     pub const fn new(name: Name, run: Uuid, kind: Kind, status: Status, note: String) -> Self {
-        Self { name, run, kind, status, note, signals: Vec::new() }
+        Self {
+            name,
+            run,
+            kind,
+            status,
+            note,
+            signals: Vec::new(),
+            key: None,
+            nodes: Bytes::new(),
+            ended_ms: None,
+            has_children: false,
+        }
     }
 }
 
@@ -306,6 +407,8 @@ pub enum Order {
     State,
     /// By the milliseconds in the run's id, the oldest first.
     Created,
+    /// By the run's [time](Filter::since_ms), the oldest first.
+    Time,
 }
 
 /// Selects the runs of a [`Listing`]. A run must match every field.
@@ -320,6 +423,23 @@ pub struct Filter {
     pub states: Vec<State>,
     /// Whether to list only runs that have a [note](Summary::note).
     pub with_note: bool,
+    /// Only runs whose limit has this key.
+    pub key: Option<Name>,
+    /// Only runs whose time is this Unix millisecond or later. A run's time is its
+    /// [end](Summary::ended_ms), or else the milliseconds in its id.
+    pub since_ms: Option<u64>,
+    /// Only runs whose time is before this Unix millisecond.
+    pub until_ms: Option<u64>,
+    /// With `true`, only runs that are [scheduled](Status::Scheduled) or
+    /// [sleeping](Status::Sleeping). With `false`, only the others.
+    pub sleeping: Option<bool>,
+    /// Whether to omit the waiting runs that have not started, which cannot be paused.
+    pub without_queued: bool,
+    /// Whether to omit runs whose name has the mark of an attached child after the prefix. That
+    /// mark is `~`, eight lowercase hexadecimal digits and `/`.
+    pub folded: bool,
+    /// Only names whose bytes sort after this name.
+    pub after: Option<Name>,
     /// The sort key. Ties are sorted by the bytes of the name.
     pub order: Order,
     /// Whether to reverse the order.
@@ -328,6 +448,8 @@ pub struct Filter {
     pub offset: usize,
     /// The maximum number of runs to list.
     pub limit: usize,
+    /// Whether the caller ignores [`Listing::total`], so that the ledger need not count.
+    pub ignores_total: bool,
 }
 
 /// The answer to [`Ledger::list`].
@@ -336,7 +458,7 @@ pub struct Filter {
 pub struct Listing {
     /// The requested runs, in order.
     pub runs: Vec<Summary>,
-    /// The number of all runs that match. It may be as old as the [counts](Ledger::counts).
+    /// The number of all runs that match. Above 10,000 it may be an [estimate](Ledger::list).
     pub total: usize,
 }
 
@@ -350,11 +472,20 @@ pub struct Count {
     pub state: State,
     /// The number of runs, at least 1.
     pub runs: usize,
+    /// The number of waiting runs that are [scheduled](Status::Scheduled) or
+    /// [sleeping](Status::Sleeping). The others are due.
+    pub sleeping: usize,
+    /// The number of due runs that wait for their key's limit, pause or rate, so that more nodes
+    /// would not start them sooner. The number may be an estimate.
+    pub blocked: usize,
+    /// The earliest time from which one of the due runs has been [due](Admitted::waited), or at
+    /// which its sleep ended, in Unix milliseconds. Runs whose nodes are gone do not count.
+    pub due_since_ms: Option<u64>,
 }
 
 impl Count {
     /// Creates a count.
     pub const fn new(kind: Kind, state: State, runs: usize) -> Self {
-        Self { kind, state, runs }
+        Self { kind, state, runs, sleeping: 0, blocked: 0, due_since_ms: None }
     }
 }

@@ -15,6 +15,7 @@ mod ledger;
 mod memory;
 mod pace;
 mod requests;
+mod stats;
 #[cfg(test)]
 mod tests;
 
@@ -26,17 +27,20 @@ use tokio::sync::watch;
 
 pub use self::enqueue::{Enqueue, Limit};
 pub use self::ledger::{
-    Action, Assigned, Command, Count, Filter, INBOX_FULL, Ledger, Listing, MAX_INLINE_ARGS,
-    MAX_PAYLOAD, MAX_WOKEN, Order, Sleep, State, Status, Summary,
+    Action, Admitted, Applied, Assigned, Command, Count, Filter, INBOX_FULL, Ledger, Listing,
+    MAX_INLINE_ARGS, MAX_PAYLOAD, MAX_WOKEN, Order, Sleep, State, Status, Summary,
 };
 pub use self::memory::MemoryStore;
 pub use self::requests::{
     Answer, Change, Checkpoint, Claim, End, Held, Offer, Poll, Polled, Record, Stage, Waits, Work,
     Write,
 };
+pub use self::stats::{Sample, Stats};
 use crate::rules::ids::Name;
 #[doc(inline)]
 pub use crate::rules::inbox::{MAX_INBOX_BYTES, MAX_SIGNALS, StoredSignal};
+#[doc(inline)]
+pub use crate::rules::{controls::ControlChange, rates::Permits};
 
 /// The position of the generation within an epoch: an epoch is `generation << GENERATION_SHIFT`,
 /// plus a counter.

@@ -17,7 +17,8 @@ pub struct Work {
     /// The task's arguments as MessagePack with field names: at most 4 KiB, or 1 MiB with a
     /// [`Ledger`](super::Ledger).
     pub args: Bytes,
-    /// The nodes that may run the task, opaque to the store. Empty means all nodes.
+    /// The nodes that may run the task, and its trace context. The bytes are opaque to the store,
+    /// and empty for a task without either.
     pub nodes: Bytes,
 }
 

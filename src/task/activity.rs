@@ -6,8 +6,10 @@ use std::time::Duration;
 use super::Retry;
 use super::capacity::Limit;
 use super::cx::Shared;
+use super::meter::usual_after;
 use super::signals::SignalFacts;
 use crate::rules::branch::Trail;
+use crate::rules::controls::Target;
 use crate::rules::ids::Name;
 use crate::rules::time::Time;
 
@@ -49,6 +51,10 @@ pub(crate) struct Account {
     listeners: u32,
     /// The children that it waits for.
     pub(crate) children: Vec<ChildWait>,
+    /// The task has started or joined a child on this node.
+    pub(crate) has_children: bool,
+    /// None until the task first waits for a rate.
+    throttled: Option<Box<Throttled>>,
     /// The signals that its step waits for.
     pub(crate) signals: Vec<Name>,
     /// Set only in the copy that the runner hands out.
@@ -57,6 +63,17 @@ pub(crate) struct Account {
     pub(crate) trail: Option<Arc<Trail>>,
     /// The retry policy of a flow's present step, in place of the kind's.
     pub(crate) retry: Option<Box<Retry>>,
+}
+
+/// A task's waits for rates.
+#[derive(Clone, Debug, Default)]
+struct Throttled {
+    /// One key for each call that waits.
+    keys: Vec<Name>,
+    /// Since when any call has waited.
+    since: Time,
+    /// The length of the earlier waits.
+    before: Duration,
 }
 
 /// The last attempt that failed.
@@ -93,6 +110,8 @@ pub(crate) enum Held {
     Owner(Box<str>),
     /// All slots of this limit are taken.
     Slot(Limit),
+    /// The task's kind or key is paused.
+    Paused(Target),
 }
 
 /// A wait for a child.
@@ -114,6 +133,7 @@ pub(crate) enum Wait {
     Leaving,
     Child(ChildWait),
     Signals(Vec<Name>),
+    Rate(Name),
 }
 
 impl Account {
@@ -142,13 +162,47 @@ impl Account {
     }
 
     /// Whether its step waits for a message, a child, or another call of the library.
-    pub(super) const fn waits(&self) -> bool {
-        self.receives() || self.calls > 0 || !self.children.is_empty()
+    pub(super) fn waits(&self) -> bool {
+        self.receives()
+            || self.throttled_by().is_some()
+            || self.calls > 0
+            || !self.children.is_empty()
     }
 
     /// Whether its step waits for something for which it gives up its slot at once.
-    pub(super) const fn is_idle(&self) -> bool {
+    pub(crate) const fn is_idle(&self) -> bool {
         self.receives() || self.long_calls > 0 || !self.children.is_empty()
+    }
+
+    /// The key of a rate for which the step waits.
+    pub(crate) fn throttled_by(&self) -> Option<&Name> {
+        self.throttled.as_ref()?.keys.first()
+    }
+
+    /// The total time for which the task has waited for rates on this node.
+    pub(crate) fn throttled_for(&self, now: Time) -> Duration {
+        let total = |it: &Throttled| {
+            if it.keys.is_empty() { it.before } else { it.before + now.since(it.since) }
+        };
+        self.throttled.as_deref().map_or(Duration::ZERO, total)
+    }
+
+    fn throttle(&mut self, key: &Name, now: Time) {
+        let throttled = self.throttled.get_or_insert_default();
+        if throttled.keys.is_empty() {
+            throttled.since = now;
+        }
+        throttled.keys.push(key.clone());
+    }
+
+    /// A call has its turn. The wait does not count as work.
+    fn unthrottle(&mut self, key: &Name, now: Time) {
+        let Throttled { keys, since, before } = &mut **self.throttled.get_or_insert_default();
+        remove_one(keys, key);
+        if keys.is_empty() {
+            *before += now.since(*since);
+            self.busy_since = now.min(self.busy_since + now.since(*since));
+        }
     }
 
     pub(super) const fn awaits_answer(&self) -> bool {
@@ -167,16 +221,19 @@ impl Account {
     }
 
     /// For how long the present step has been at work; none between steps, and while it waits for
-    /// a message, a child or a slot.
+    /// a message, a child, a slot or a rate.
     pub(crate) fn busy_for(&self, now: Time) -> Option<Duration> {
         let is_busy = self.began.is_some() && !self.receives() && self.children.is_empty();
-        (is_busy && self.queued.is_none()).then(|| now.since(self.busy_since))
+        (is_busy && self.queued.is_none() && self.throttled_by().is_none())
+            .then(|| now.since(self.busy_since))
     }
 
-    /// For how long a drain may have to wait for a step.
-    pub(crate) fn keeps_drain(&self, now: Time) -> Duration {
+    /// For how long a drain may have to wait for a step, given the usual step of the task's kind.
+    pub(crate) fn keeps_drain(&self, now: Time, of_kind: Option<Duration>) -> Duration {
         match self.busy_for(now) {
-            Some(busy) if self.listeners == 0 => busy.max(self.usual.unwrap_or_default()),
+            Some(busy) if self.listeners == 0 => {
+                busy.max(self.usual.max(of_kind).unwrap_or_default())
+            }
             _ => Duration::ZERO,
         }
     }
@@ -186,10 +243,9 @@ impl Account {
         (self.next, self.held, self.queued) = (None, None, None);
     }
 
-    /// A step has gone well. One long step among short ones raises `usual` at once, and fades slowly.
+    /// A step has succeeded.
     pub(super) fn stepped(&mut self, now: Time) {
-        let faded = self.usual.map_or(Duration::ZERO, |usual| usual - usual / 16);
-        self.usual = Some(now.since(self.busy_since).max(faded));
+        self.usual = Some(usual_after(self.usual, now.since(self.busy_since)));
         (self.step, self.began, self.postponed) = (self.step + 1, None, None);
     }
 
@@ -237,6 +293,7 @@ impl<'a> Waiting<'a> {
         let mut account = shared.account.lock();
         match &wait {
             Wait::Message => account.receivers += 1,
+            Wait::Rate(key) => account.throttle(key, shared.clock.boot()),
             Wait::Call => account.calls += 1,
             Wait::LongCall => account.long_calls += 1,
             Wait::Answer => account.answers += 1,
@@ -253,6 +310,7 @@ impl Drop for Waiting<'_> {
     fn drop(&mut self) {
         let mut account = self.shared.account.lock();
         match &self.wait {
+            Wait::Rate(key) => return account.unthrottle(key, self.shared.clock.boot()),
             Wait::Call => return account.calls -= 1,
             Wait::LongCall => return account.long_calls -= 1,
             Wait::Answer => return account.answers -= 1,

@@ -30,6 +30,7 @@ use crate::planted::{Bug, planted};
 use crate::post::{Inbox, Message, Request};
 use crate::rules::branch::Progress;
 use crate::rules::claim::Spec;
+use crate::rules::controls::{Controls, Target};
 use crate::rules::ids::{Name, RunId};
 use crate::rules::lease::{Epoch, Fence, Lease};
 use crate::rules::limits;
@@ -75,11 +76,29 @@ pub(crate) struct Shared {
     pub(crate) accepts_loss: bool,
     pub(crate) account: SharedAccount,
     pub(crate) host: Host,
+    pub(crate) controls: watch::Receiver<Arc<Controls>>,
     /// How many waits of the present step have yielded to the order to leave.
     pub(crate) yielded: AtomicU32,
 }
 
 impl Shared {
+    /// The paused kind or key that keeps the task from beginning a step.
+    pub(crate) fn paused_by(&self) -> Option<Target> {
+        self.controls.borrow().pause_of(&self.spec.kind, self.spec.key()).map(|(target, _)| target)
+    }
+
+    /// Completes when the answer of [`Shared::paused_by`] differs from `known`. Cancel-safe.
+    pub(super) async fn pause_changed(&self, known: Option<&Target>) {
+        // Boxed, so that the loop of a task that is not paused stays small.
+        let changed = Box::pin(async {
+            let mut controls = self.controls.clone();
+            while self.paused_by().as_ref() == known {
+                super::changed(&mut controls).await;
+            }
+        });
+        changed.await;
+    }
+
     /// The reader of the task's signals, which works until the task's loop is gone.
     pub(crate) fn signals(&self) -> &Reader {
         self.reader.get_or_init(|| {

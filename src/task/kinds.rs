@@ -13,6 +13,7 @@ use serde::de::DeserializeOwned;
 use super::Retry;
 use super::codec::{self, DecodeError, EncodeError, Limits, Value};
 use super::erased::{AnyKind, Job, Times};
+use super::meter::KindMeter;
 use crate::rules::ids::{InvalidName, Kind};
 use crate::rules::mode::Mode;
 use crate::rules::record::Versions;
@@ -62,6 +63,7 @@ pub(crate) struct Registered {
     pub(crate) writes: Arc<AtomicU32>,
     pub(crate) mode: Option<Mode>,
     pub(super) max_running: Option<usize>,
+    pub(super) meter: Arc<KindMeter>,
     pin: bool,
 }
 
@@ -83,6 +85,7 @@ impl Kinds {
             writes: Arc::new(AtomicU32::new(erased.versions().newest)),
             max_running: erased.max_running(),
             mode: erased.mode(),
+            meter: Arc::default(),
             pin: erased.pin(),
             erased,
         };
@@ -144,6 +147,10 @@ impl Kinds {
 
     pub(crate) fn get(&self, kind: &Kind) -> Option<Registered> {
         self.kinds.get(kind).cloned()
+    }
+
+    pub(super) fn meters(&self) -> impl Iterator<Item = (&Kind, &KindMeter)> {
+        self.kinds.iter().map(|(kind, of)| (kind, &*of.meter))
     }
 
     pub(crate) fn limits(&self) -> Limits {

@@ -19,6 +19,7 @@ mod hold;
 mod kinds;
 mod last;
 mod line;
+mod meter;
 mod orders;
 mod polls;
 mod pulse;

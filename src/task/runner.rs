@@ -40,6 +40,7 @@ use crate::error::Error;
 use crate::post::{Inbox, Office};
 use crate::rules::branch::{Ancestor, Header, Position};
 use crate::rules::claim::Spec;
+use crate::rules::controls::Controls;
 use crate::rules::ids::{Kind, Name};
 use crate::rules::io::{Event, Fences, Origin, Outcome, Stop, Stuck};
 use crate::rules::lease::Epoch;
@@ -79,6 +80,7 @@ pub(crate) struct RunnerConfig {
     /// Lets `handover::testing` interrupt steps.
     pub(crate) wrap: Option<Wrap>,
     pub(crate) host: Host,
+    pub(crate) controls: watch::Receiver<Arc<Controls>>,
 }
 
 /// Runs the tasks of a node. Its methods never wait; dropping it cancels every task.
@@ -253,6 +255,7 @@ impl Runner {
             accepts_loss: past.as_is,
             account: SharedAccount::new(account),
             host: Arc::clone(&self.config.host),
+            controls: self.config.controls.clone(),
             yielded: 0.into(),
         });
         let hold = arrival.map(|arrival| {
@@ -274,6 +277,7 @@ impl Runner {
             kind = %spec.kind,
             epoch = lease.epoch.0,
         );
+        crate::trace::adopt(&span, spec.trace());
         let cx = Cx::new(Arc::clone(&shared), lease.clone(), seq);
         let writing = (self.config.revision.clone(), self.config.throttle);
         let mut line = Line::new(spec.clone(), lease, from, lineage, seq, writing);

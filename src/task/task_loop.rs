@@ -1,5 +1,6 @@
 //! The loop of one task: boundary, step, boundary, until it ends or is told to stop.
 
+mod boundary;
 mod ending;
 mod failing;
 mod holding;
@@ -20,7 +21,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use metrics::Histogram;
 use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tracing::Span;
 
 use self::holding::Unclaimed;
@@ -28,17 +29,15 @@ use self::leaving::Pace;
 use self::run_start::keep_initial;
 use self::sleep::Sleep;
 use self::users::{discard, guarded};
-use self::waits::{LONG_WAIT, Waits, watched};
-use super::activity::Held;
-use super::capacity::Rank;
+use self::waits::{Waits, watched};
 use super::codec::Limits;
 use super::cx::{Cx, Turn};
 use super::erased::{self, AnyKind, Instance, Unreadable, Wrap, Writing};
 use super::kinds::Registered;
 use super::line::Line;
+use super::meter::KindMeter;
 use super::orders::{Halt, Wires, changed, gated};
 use super::scrutiny::{Length, Scrutiny};
-use super::slots::Urgency;
 use super::timeouts::Timeouts;
 use super::{Retry, Step};
 use crate::error::{Error, Result, one_line};
@@ -106,6 +105,7 @@ pub(crate) struct TaskLoop {
 struct Meters {
     step: Histogram,
     age: Histogram,
+    of_kind: Arc<KindMeter>,
 }
 
 /// Failures since the last progress.
@@ -148,6 +148,7 @@ impl TaskLoop {
         manners: Manners,
     ) -> Box<Self> {
         let meters = Meters {
+            of_kind: kind.meter,
             step: metrics::histogram!("handover_step_seconds", "kind" => spec.kind.to_string()),
             age: metrics::histogram!(
                 "handover_checkpoint_age_seconds",
@@ -264,118 +265,6 @@ impl TaskLoop {
                     Err(text) => return Box::pin(self.ended(Outcome::Failed(text))).await,
                 }
             }
-        }
-    }
-
-    /// Between two steps: commits what is due, waits for what has to be waited for, and says
-    /// whether another step may begin.
-    async fn boundary(&mut self, mut asleep: Option<Sleep>) -> Result<Next> {
-        if self.continues_work_in_flight() {
-            return Ok(Next::Step);
-        }
-        self.cx.shared().seat.take_turns();
-        loop {
-            let resume_at = asleep.map(|sleep| sleep.until);
-            let (halt, ordered) = self.obey();
-            self.confirm_signals();
-            let paused = resume_at.is_some_and(|at| at > self.wires.now());
-            if paused {
-                self.cx.shared().seat.release();
-            }
-            let steps_on = match halt {
-                Some(Halt::By(_)) => return Ok(Next::Stop),
-                Some(Halt::WithSlot(until)) => self.may_step_on(until),
-                None => true,
-            };
-            let leaving = halt.is_some();
-            let urgency = if steps_on || paused { Urgency::Unhurried } else { Urgency::Stalled };
-            if leaving && self.takes_slot(urgency) {
-                return Ok(Next::Stop);
-            }
-            if let Some(sleep) = asleep.as_mut().filter(|_| paused && !leaving)
-                && self.is_for_store(sleep)
-            {
-                return Ok(Next::Store(*sleep));
-            }
-            let pending = self.line.is_ahead() || self.line.is_uncommitted();
-            let due = pending && self.wires.now() >= self.line.due_at();
-            let held_by = self.held_by();
-            let held = held_by.is_some();
-            let is_ready = !paused && !held && steps_on;
-            let is_queued = is_ready && !self.takes_step_slot();
-            if self.commits < ordered || ((paused || is_queued) && due) {
-                if pending {
-                    self.commit(false).await?;
-                }
-                self.commits = ordered;
-                continue;
-            }
-            let rests = is_queued || resume_at.is_some_and(|at| self.wires.until(at) >= LONG_WAIT);
-            let is_news = |waits: &&mut Waits| rests && waits.is_needed() && !waits.is_resting();
-            if let Some(waits) = self.waits.as_deref_mut().filter(is_news) {
-                Box::pin(waits.begin()).await;
-                continue;
-            }
-            let len = self.line.kept_len();
-            if is_ready && !is_queued {
-                if let Some(waits) = self.waits.as_deref_mut().filter(|waits| waits.is_resting()) {
-                    Box::pin(waits.end()).await;
-                    continue;
-                }
-                if leaving && let Some(pause) = self.pace.next_pause() {
-                    let slot = self.wires.slots.reserve(&self.spec.name, len, urgency);
-                    let is_reserved = Box::pin(timeout(pause, slot)).await.is_ok();
-                    if is_reserved || self.must_stop() {
-                        continue;
-                    }
-                }
-                self.prepare_signals(asleep);
-                return Ok(Next::Step);
-            }
-            let timer = match is_queued {
-                true => self.manners.timeouts.run_ends(),
-                false => resume_at.filter(|_| paused),
-            };
-            let commit_at = (pending && (paused || is_queued)).then(|| self.line.due_at());
-            let timer = timer.into_iter().chain(commit_at).min();
-            let store_at = asleep.and_then(|sleep| sleep.store_at).filter(|_| paused && !leaving);
-            let wait = timer.into_iter().chain(store_at).min().map(|at| self.wires.until(at));
-            {
-                let mut account = self.cx.shared().account.lock();
-                (account.next, account.held) = (resume_at.filter(|_| paused), held_by);
-            }
-            let listens = paused && asleep.is_some_and(|sleep| sleep.ends_on_call);
-            let awaits_signal = paused && asleep.is_some_and(|sleep| sleep.ends_on_signal);
-            tokio::select! {
-                biased;
-                () = changed(&mut self.wires.orders) => {}
-                () = changed(&mut self.wires.permit), if held => {}
-                () = self.wires.slots.reserve(&self.spec.name, len, urgency), if leaving => {}
-                () = sleep(wait.unwrap_or_default()), if wait.is_some() => {}
-                () = self.cx.shared().seat.granted(), if is_queued => {}
-                () = self.cx.shared().inbox.called(), if listens => asleep = None,
-                () = signals::arrival(self.cx.shared()), if awaits_signal => asleep = None,
-            }
-        }
-    }
-
-    /// Takes a slot for the next step, or queues for one. A run whose time is over needs none to fail.
-    fn takes_step_slot(&self) -> bool {
-        // A task may have waited on another node in its first step, and so have no checkpoint.
-        let has_begun = self.manners.past.waits
-            || self.line.seq() > 0
-            || self.failures.in_a_row > 0
-            || self.pace.has_stepped();
-        self.cx.shared().seat.take(if has_begun { Rank::Begun } else { Rank::New })
-            || self.manners.timeouts.of_run(self.wires.now()).is_some()
-    }
-
-    /// The reason for which no step may begin.
-    fn held_by(&self) -> Option<Held> {
-        match &self.wires.hold {
-            Some(hold) if self.awaited.is_some() || hold.client().is_overdue() => Some(Held::Store),
-            _ if self.awaited.is_some() => Some(Held::Replica),
-            _ => (!self.wires.is_permitted()).then_some(Held::Permit),
         }
     }
 
@@ -498,6 +387,9 @@ impl TaskLoop {
         };
         self.pace.note(self.wires.now().since(started));
         self.meters.step.record(self.pace.last);
+        if result.is_ok() {
+            self.meters.of_kind.stepped(self.wires.now().since(shared.account.lock().busy_since));
+        }
         match result {
             Ok(step) => Attempt::Stepped(step),
             Err(error) if error.is_unreadable() => Attempt::Unreadable(error.to_string()),

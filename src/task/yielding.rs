@@ -20,7 +20,7 @@ use crate::error::{Error, Result};
 
 /// A call that returns within this time never yields: dropping its step would repeat the step's
 /// earlier effects, to save the drain next to nothing.
-pub(super) const PATIENCE: Duration = Duration::from_secs(1);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(1);
 
 tokio::task_local! {
     /// The task whose step is being polled.
@@ -61,6 +61,11 @@ pub(crate) async fn yielding_since<F: Future>(began: Instant, call: Pin<&mut F>)
         // Boxed, so that callers' futures stay small.
         never = Box::pin(give_up(&shared, began)) => match never {},
     }
+}
+
+/// Whether the caller is a step of one of the library's own tasks, such as a schedule.
+pub(crate) fn is_internal_step() -> bool {
+    STEP.try_with(|shared| shared.spec.kind.is_internal()).unwrap_or(false)
 }
 
 /// Awaits another task or process, which may need the calling step's slot to answer.

@@ -262,6 +262,7 @@ impl Bench {
         task.epoch.0 += 1;
         let ((host, office), probe) = (self.node.host(), Arc::clone(&self.probe));
         let config = RunnerConfig {
+            controls: tokio::sync::watch::channel(Arc::default()).1,
             handle: Handle::current(),
             inline: true,
             clock: Arc::clone(&self.clock),

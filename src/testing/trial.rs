@@ -111,7 +111,14 @@ impl<J: Job> Trial<J> {
         let (name, args) =
             (required(Name::new(J::kind())), required(Work::encode_args::<J>(&args)));
         let setup = Setup {
-            root: Spec { run: run_id(&name, 1), name, kind: kind.clone(), args, nodes: None },
+            root: Spec {
+                run: run_id(&name, 1),
+                name,
+                kind: kind.clone(),
+                args,
+                nodes: None,
+                context: None,
+            },
             old: BTreeMap::from([(kind, factory)]),
             new: BTreeMap::new(),
             signals: Vec::new(),

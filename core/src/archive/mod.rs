@@ -141,6 +141,11 @@ impl Archive {
         self.horizon.is_some_and(|horizon| it.at() <= horizon)
     }
 
+    /// The time by which ages are counted.
+    pub const fn time(&self) -> Time {
+        self.now
+    }
+
     /// Sets the time by which ages are counted.
     pub const fn set_time(&mut self, now: Time) {
         self.now = now;

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::branch::Progress;
-use crate::claim::{Claim, Outline, Phase, Spec};
+use crate::claim::{Claim, Outline, Phase, RunContext, Spec};
 use crate::ids::{Kind, Name, RunId, SessionId};
 use crate::lease::Epoch;
 use crate::limits;
@@ -87,6 +87,9 @@ pub struct Body {
     /// The placement of a failed run, for a retry.
     #[serde(rename = "w", default, skip_serializing_if = "Option::is_none")]
     pub nodes: Option<Box<Nodes>>,
+    /// The run's key and trace.
+    #[serde(rename = "x", default, skip_serializing_if = "Option::is_none")]
+    pub context: Option<Box<RunContext>>,
     /// The last progress that the run reported.
     #[serde(rename = "p", default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<Progress>,
@@ -118,8 +121,15 @@ impl Tombstone {
 
     /// The run's spec. Only a failed run can start again, so no other run has its args.
     pub fn spec(&self) -> Spec {
-        let Body { args, nodes, .. } = self.body.clone().unwrap_or_default();
-        Spec { name: self.name.clone(), run: self.run, kind: self.kind.clone(), args, nodes }
+        let Body { args, nodes, context, .. } = self.body.clone().unwrap_or_default();
+        Spec {
+            name: self.name.clone(),
+            run: self.run,
+            kind: self.kind.clone(),
+            args,
+            nodes,
+            context,
+        }
     }
 
     /// Whether a run began after this one had expired. Such a run can have a lower number, if its

@@ -47,14 +47,24 @@ impl<'a> Own<'a> {
         self.task.is_runnable_elsewhere(self.env)
     }
 
+    /// The header of the newest checkpoint that this node has.
+    pub fn latest(self) -> Option<&'a crate::branch::Header> {
+        self.task.local.as_deref()?.latest.as_ref()
+    }
+
+    /// When its run ended, if it has.
+    pub fn ended_at(self) -> Option<crate::time::Time> {
+        self.task.published_end()
+    }
+
     /// The start of its run, by the newest checkpoint that this node has.
     pub fn run_start(self) -> Option<RunStart> {
-        self.task.local.as_deref()?.latest.as_ref()?.run_start()
+        self.latest()?.run_start()
     }
 
     /// The last steps of a flow, by the newest checkpoint that this node has.
     pub fn trail(self) -> Option<std::sync::Arc<crate::branch::Trail>> {
-        self.task.local.as_deref()?.latest.as_ref()?.trail.clone()
+        self.latest()?.trail.clone()
     }
 
     /// Whether its run has failed before, and somebody retried it.
@@ -217,8 +227,13 @@ impl Machine {
 
     /// The run of a name that was ordered to be cancelled. The run may not have ended yet.
     pub fn cancelled_run(&self, name: &Name) -> Option<RunId> {
+        self.run_wanted(name, crate::claim::Want::Cancel)
+    }
+
+    /// The run of a name whose last command is `want`.
+    pub fn run_wanted(&self, name: &Name, want: crate::claim::Want) -> Option<RunId> {
         let order = self.tasks.get(name)?.desired.as_deref()?;
-        (order.want == crate::claim::Want::Cancel).then_some(order.run)
+        (order.want == want).then_some(order.run)
     }
 
     /// The spec of a run, if that is known here.

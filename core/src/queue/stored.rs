@@ -1,7 +1,7 @@
 //! The queue in a checkpoint.
 //!
-//! A build parks a task whose state has a field that the build does not know. So that a rollback to
-//! 466079c does not stop the queue, priorities and follow-ups are stored under reserved limit keys.
+//! A rollback to 466079c drops the fields that this release does not know, such as trace contexts. So
+//! that they survive, priorities and follow-ups are stored under reserved limit keys.
 //! That release keeps such an entry until its run ends, and otherwise ignores it.
 
 use std::borrow::Cow;

@@ -13,7 +13,14 @@ fn name(text: &str) -> Name {
 
 fn waiter(text: &str) -> Waiter {
     let (run, kind) = (RunId { number: 0, uuid: RUN }, Kind::new("k").unwrap());
-    let spec = Spec { name: name(text), run, kind, args: vec![0; 4096].into(), nodes: None };
+    let spec = Spec {
+        name: name(text),
+        run,
+        kind,
+        args: vec![0; 4096].into(),
+        nodes: None,
+        context: None,
+    };
     Waiter { spec, priority: 0, not_before_ms: 0, limit: None }
 }
 

@@ -32,6 +32,8 @@ type Lane = BTreeMap<Turn, Name>;
 struct Group {
     /// The number of runs that count against the key.
     taken: usize,
+    /// The key is paused, or waits for its rate.
+    is_closed: bool,
     /// The due tasks, by kind and maximum. If a lane's first task cannot start, none of it can.
     lanes: BTreeMap<(Kind, usize), Lane>,
 }
@@ -39,7 +41,7 @@ struct Group {
 impl Group {
     /// The first task of each lane that the limit does not block.
     fn heads(&self) -> impl Iterator<Item = (&Kind, &Turn, &Name)> {
-        let open = self.lanes.iter().filter(|((_, max), _)| self.taken < *max);
+        let open = self.lanes.iter().filter(|((_, max), _)| !self.is_closed && self.taken < *max);
         open.filter_map(|((kind, _), lane)| lane.first_key_value().map(|it| (kind, it.0, it.1)))
     }
 }
@@ -110,6 +112,10 @@ impl Turns {
         self.edit(Some(key.clone()), |group| group.taken -= 1);
     }
 
+    pub(super) fn set_closed(&mut self, key: &Name, is_closed: bool) {
+        self.edit(Some(key.clone()), |group| group.is_closed = is_closed);
+    }
+
     /// Changes a group, and keeps its heads current.
     fn edit(&mut self, key: Option<Name>, change: impl FnOnce(&mut Group)) {
         let group = self.groups.entry(key.clone()).or_default();
@@ -118,7 +124,7 @@ impl Turns {
         for (kind, turn, name) in group.heads() {
             self.heads.entry(kind.clone()).or_default().insert(*turn, name.clone());
         }
-        if group.taken == 0 && group.lanes.is_empty() {
+        if group.taken == 0 && !group.is_closed && group.lanes.is_empty() {
             self.groups.remove(&key);
         }
     }

@@ -10,6 +10,7 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::sync::mpsc;
 
+use crate::console::{Caller, Ticker};
 use crate::gaps::{Endless, EndlessFlow};
 
 pub(crate) fn now_us() -> u64 {
@@ -63,7 +64,7 @@ pub(crate) async fn node(url: &str, seed: Option<&str>) -> Result<()> {
         node = node.seeds(seed.parse::<std::net::SocketAddr>()?);
     }
     let node = node.store(Postgres::connect(url).await?).task(Endless).task(Short).task(Sleeper);
-    let node = node.task(EndlessFlow).start().await?;
+    let node = node.task(EndlessFlow).task(Ticker).task(Caller).start().await?;
     node.wait_ready().await?;
     println!("{}", node.address());
     node.drain_on(signal::term_or_int()).await;

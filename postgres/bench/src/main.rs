@@ -19,10 +19,12 @@
 //! | `gaps` | the downtime of running tasks when their node stops | |
 //! | `flows` | a flow's step beside that of DBOS, and the time from a signal to the next step | |
 //! | `flow-gaps` | the downtime of flows beside that of tasks | |
+//! | `console` | the overview, pages of tasks, a cancellation by filter, and a rate through a deploy; needs a superuser | 1,000,000 rows |
 
 mod checkpoint;
 mod cluster;
 mod commits;
+mod console;
 mod flows;
 mod gaps;
 mod lifecycle;
@@ -34,7 +36,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use handover_postgres::tokio_postgres::{self, Client, NoTls};
 
-const PARTS: [&str; 10] = [
+const PARTS: [&str; 11] = [
     "queues",
     "snapshot",
     "commits",
@@ -45,6 +47,7 @@ const PARTS: [&str; 10] = [
     "gaps",
     "flows",
     "flow-gaps",
+    "console",
 ];
 
 #[tokio::main]
@@ -73,6 +76,7 @@ async fn main() -> Result<()> {
             "gaps" => gaps::measure(&gaps::OF_TASKS).await?,
             "flows" => flows::measure().await?,
             "flow-gaps" => gaps::measure(&gaps::OF_FLOWS).await?,
+            "console" => console::measure(size.unwrap_or(1_000_000)).await?,
             _ => bail!("no part is called {part}: choose among {PARTS:?}"),
         }
     }

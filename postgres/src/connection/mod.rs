@@ -34,7 +34,13 @@ const PING_EVERY: Duration = Duration::from_secs(2);
 const PING_PATIENCE: Duration = Duration::from_secs(5);
 
 /// A statement whose caller has given up must not keep a server process waiting for a lock.
-const BEGIN: &str = "begin isolation level read committed; set local lock_timeout = '2s'";
+const BEGIN: &str =
+    "begin isolation level read committed; set local lock_timeout = '2s'; set local jit = off";
+/// A search must use the index that has its order, also while the table's statistics are outdated.
+const BEGIN_SEARCH: &str =
+    "begin isolation level read committed; set local lock_timeout = '2s'; set local jit = off;
+    set local enable_sort = off; set local enable_seqscan = off; set local enable_bitmapscan = off;
+    set local max_parallel_workers_per_gather = 0";
 
 /// A parameter with its type: such statements need no preparation, which a pooler in transaction mode would lose.
 pub(crate) type Param<'a> = (&'a (dyn ToSql + Sync), Type);
@@ -86,7 +92,7 @@ impl Connection {
     async fn query(&self, sql: &str, params: &[Param<'_>]) -> Result<Vec<Row>, Error> {
         match self.is_read_committed {
             true => Ok(self.without_pings(self.client.query_typed(sql, params)).await?),
-            false => self.query_in_transaction(sql, params).await,
+            false => self.query_in_transaction(BEGIN, sql, params).await,
         }
     }
 
@@ -94,11 +100,12 @@ impl Connection {
     /// pipelined, and take one round trip.
     async fn query_in_transaction(
         &self,
+        begin: &str,
         sql: &str,
         params: &[Param<'_>],
     ) -> Result<Vec<Row>, Error> {
         let client = &self.client;
-        let (begin, commit) = (client.batch_execute(BEGIN), client.batch_execute("commit"));
+        let (begin, commit) = (client.batch_execute(begin), client.batch_execute("commit"));
         Ok(self.without_pings(try_join3(begin, client.query_typed(sql, params), commit)).await?.1)
     }
 }
@@ -122,17 +129,22 @@ async fn ping_while_idle(client: &Client, mut is_busy: watch::Receiver<bool>) {
 pub(crate) struct Line {
     turn: Semaphore,
     idle: Mutex<Option<Connection>>,
-    needs_lock_timeout: bool,
+    /// Begins the transaction around each statement.
+    begin: Option<&'static str>,
 }
 
 impl Line {
     /// A line for functions that set their own `lock_timeout`.
     pub(crate) const fn for_calls() -> Self {
-        Self { turn: Semaphore::const_new(1), idle: Mutex::new(None), needs_lock_timeout: false }
+        Self { turn: Semaphore::const_new(1), idle: Mutex::new(None), begin: None }
     }
 
     pub(crate) const fn for_queries() -> Self {
-        Self { turn: Semaphore::const_new(1), idle: Mutex::new(None), needs_lock_timeout: true }
+        Self { turn: Semaphore::const_new(1), idle: Mutex::new(None), begin: Some(BEGIN) }
+    }
+
+    pub(crate) const fn for_searches() -> Self {
+        Self { turn: Semaphore::const_new(1), idle: Mutex::new(None), begin: Some(BEGIN_SEARCH) }
     }
 
     /// An error closes the connection, and so does dropping the future: the server may be gone, or be a standby by now.
@@ -149,9 +161,9 @@ impl Line {
             None => Box::pin(dialer.connect()).await?,
         };
         let sql = dialer.schema.sql(sql);
-        let rows = match self.needs_lock_timeout {
-            true => connection.query_in_transaction(&sql, params).await?,
-            false => connection.query(&sql, params).await?,
+        let rows = match self.begin {
+            Some(begin) => connection.query_in_transaction(begin, &sql, params).await?,
+            None => connection.query(&sql, params).await?,
         };
         *self.idle.lock().unwrap_or_else(PoisonError::into_inner) = Some(connection);
         Ok(rows)

@@ -24,13 +24,13 @@ async fn hold(store: &Postgres) -> Held {
     Held { lease: 1, epoch: epoch(write(store, "a", claim(None)).await) }
 }
 
-async fn taken(store: &Postgres, most: usize) -> Vec<String> {
+pub(crate) async fn taken(store: &Postgres, most: usize) -> Vec<String> {
     let runs = store.assign("a", &room(most)).await.unwrap().polled.runs;
     runs.iter().map(|(name, ..)| name.to_string()).collect()
 }
 
 /// The rows and index entries of `handover.tasks` that a statement reads.
-async fn rows_read(server: &Server, sql: &str) -> i64 {
+pub(crate) async fn rows_read(server: &Server, sql: &str) -> i64 {
     let user = server.client().await;
     user.batch_execute(&format!("begin; {sql}")).await.unwrap();
     let read = "select sum(pg_stat_get_xact_tuples_returned(oid))::bigint from pg_class

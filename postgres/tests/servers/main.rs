@@ -4,12 +4,15 @@
 
 mod cluster;
 mod connections;
+mod controls;
 mod examples;
 mod faults;
 mod ledger;
 mod migration;
 mod onboarding;
 mod proxy;
+mod searches;
+mod set_trace;
 mod sharing;
 mod signals;
 mod sql;

@@ -17,7 +17,7 @@ async fn write_1(node: &Client, op: &str, name: &str, more: &str) -> String {
     node.query_one(sql, &[&op, &name, &more]).await.unwrap().get(0)
 }
 
-async fn poll_1(node: &Client, room: i32) -> Vec<String> {
+pub(crate) async fn poll_1(node: &Client, room: i32) -> Vec<String> {
     let sql = "select text_ from handover.poll_1('old', true, '{}', false, $1::integer, '{k}', array[$1]) where what = 'run'";
     node.query(sql, &[&room]).await.unwrap().iter().map(|row| row.get(0)).collect()
 }

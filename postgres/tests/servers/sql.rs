@@ -231,7 +231,7 @@ async fn bad_arguments_of_the_sql_function_are_refused_with_their_cause() {
         ("repeat('ü', 128), 'k'", "a name needs"),
         ("'t', repeat('k', 65)", "a kind needs 1 to 64 bytes"),
         ("'t', 'k', to_jsonb(repeat('x', 1 << 20))", "1048576 bytes"),
-        ("'t', 'k', limit_key => 'c'", "limit_max must be 1 or more"),
+        ("'t', 'k', limit_max => 0", "limit_max must be 1 or more"),
         ("'t', 'k', not_before => 'infinity'", "finite"),
         ("'it''s; ü', 'other'", "has a run of kind k"),
     ] {

@@ -13,7 +13,7 @@ use super::facts::{Activity, Command, Commanded, End, Facts, Phase};
 use super::model::Model;
 use super::plan::{Intervention, Job, Queueing};
 use super::script::Scripted;
-use super::{SECOND, Workload, flows, follow_ups};
+use super::{SECOND, Workload, controls, flows, follow_ups};
 use crate::clock;
 use crate::fabric::Nanos;
 use crate::observer::Life;
@@ -43,6 +43,7 @@ enum Call {
     Command(Command),
     Message(u64),
     FollowUp,
+    Operate,
     Signal,
     Why,
 }
@@ -58,7 +59,9 @@ enum Lane {
 impl Call {
     const fn lane(self) -> Lane {
         match self {
-            Self::Submit | Self::Command(_) | Self::FollowUp | Self::Signal => Lane::Commands,
+            Self::Submit | Self::Command(_) | Self::FollowUp | Self::Operate | Self::Signal => {
+                Lane::Commands
+            }
             Self::Message(_) => Lane::Messages,
             Self::Why => Lane::Questions,
         }
@@ -100,6 +103,10 @@ impl Client {
         }
         calls.extend(model.indexes.due(model.now()).map(|it| (it, Job::default(), Call::FollowUp)));
         calls.extend(model.accounts.due(model.now()).map(|it| (it, Job::default(), Call::Signal)));
+        let callers = "callers".to_owned();
+        calls.extend(
+            model.provider.is_due(model.now()).then(|| (&callers, Job::default(), Call::Operate)),
+        );
         let mut requests = Vec::new();
         for (name, job, call) in calls {
             let key = (name.clone(), call.lane());
@@ -115,7 +122,7 @@ impl Client {
                 Call::Command(command) => model.command_sent(name, *command),
                 Call::Submit => model.submitted(name),
                 Call::Message(_) => model.called(name),
-                Call::FollowUp | Call::Signal | Call::Why => {}
+                Call::FollowUp | Call::Operate | Call::Signal | Call::Why => {}
             }
         }
         requests
@@ -203,6 +210,7 @@ impl Request {
             }
             // The task reports what it receives.
             Call::Message(message) => drop(handle.call::<u64, ()>(CALL_TIMEOUT, message).await),
+            Call::Operate => controls::operate(workload, node).await,
             Call::FollowUp => follow_ups::ask(workload, node, name).await,
             Call::Signal => flows::send(workload, node, name).await,
             Call::Why => {

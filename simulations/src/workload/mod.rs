@@ -4,6 +4,7 @@
 //! to `model`. `README.md` says how a new feature joins.
 
 mod client;
+mod controls;
 mod facts;
 mod fan_out;
 mod flows;
@@ -28,6 +29,7 @@ use tokio::time::sleep;
 
 use self::client::Client;
 pub(crate) use self::client::Request;
+use self::controls::{Caller, Provider};
 use self::facts::Facts;
 use self::flows::{Accounts, Book};
 use self::follow_ups::{Indexes, Refresh};
@@ -119,6 +121,7 @@ impl Workload {
         self.model().tasks.extend(jobs.map(task));
         self.model().indexes = Indexes::draw(rng, end);
         self.model().accounts = Accounts::draw(rng, end);
+        self.model().provider = Provider::plan(end);
     }
 
     /// Gives a node the kinds, the slots and the queue of the workload.
@@ -129,6 +132,7 @@ impl Workload {
             .task(Scripted::<true> { workload: self.clone(), life: life.clone() })
             .task(Refresh(self.clone()))
             .task(Book(self.clone()))
+            .task(Caller(self.clone()))
             .task(schedules())
             .max_running(self.settings.max_running + extra);
         let node = self.settings.max_names.into_iter().fold(node, NodeBuilder::max_names);

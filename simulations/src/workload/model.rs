@@ -7,6 +7,7 @@ use std::time::Duration;
 use handover::inspect::TaskInfo;
 use handover::{Cx, Error, HandleError, OutputError, TaskState};
 
+use super::controls::Provider;
 use super::facts::{Activity, Command, Commanded, End, Exit, Facts, parent_of};
 use super::flows::Accounts;
 use super::follow_ups::Indexes;
@@ -74,6 +75,7 @@ pub(super) struct Model {
     pub(super) tasks: BTreeMap<String, Facts>,
     pub(super) watches: BTreeMap<String, Watch>,
     pub(super) indexes: Indexes,
+    pub(super) provider: Provider,
     pub(super) accounts: Accounts,
     pub(super) findings: Findings,
     pub(super) steps: u64,
@@ -94,6 +96,7 @@ impl Model {
             tasks: BTreeMap::new(),
             watches: BTreeMap::new(),
             indexes: Indexes::default(),
+            provider: Provider::default(),
             accounts: Accounts::default(),
             findings: Findings::default(),
             steps: 0,

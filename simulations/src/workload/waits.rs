@@ -79,6 +79,7 @@ impl Model {
         }
         self.watches = watches;
         self.check_follow_ups(is_calm && is_free && !is_node_full);
+        self.check_callers(is_calm && is_free && !is_node_full);
         self.check_signals(is_calm && is_free && !is_node_full);
         if self.is_calm_for(PATIENCE) {
             let unstarted = self

@@ -636,7 +636,11 @@ impl<T> Handle<T> {
         Kind::new(self.kind.unwrap_or_default())
     }
 
-    async fn ask(&self, query: Query, attempt: usize) -> Result<Option<Answer>, NodeClosed> {
+    pub(in crate::node) async fn ask(
+        &self,
+        query: Query,
+        attempt: usize,
+    ) -> Result<Option<Answer>, NodeClosed> {
         self.ask_for(ASK_DEADLINE, query, attempt).await
     }
 

@@ -9,9 +9,12 @@ use tokio::sync::{broadcast, watch};
 use super::command::Goodbye;
 use crate::inspect::log::Record;
 use crate::inspect::{DrainProgress, Happening};
+use crate::node::ScheduleSource;
 use crate::node::api::drain::DrainReport;
 use crate::node::api::event::{Events, NodeEvent};
 use crate::node::api::status::PeerStatus;
+use crate::node::controls::{CurrentControls, Lanes};
+use crate::node::telemetry::samples::Samples;
 use crate::post::{Office, Offices};
 use crate::registry::{Directory, Registry};
 use crate::rules::names::Scope;
@@ -61,6 +64,10 @@ pub(crate) struct Board {
     pub(crate) offices: Arc<Offices>,
     /// How many members groups have had here: of this node alone, so that a replayed run is the same.
     pub(crate) members: AtomicU64,
+    pub(crate) controls: CurrentControls,
+    pub(crate) lanes: Lanes,
+    pub(crate) samples: Samples,
+    pub(crate) schedules: Mutex<Option<Arc<dyn ScheduleSource>>>,
     view: watch::Sender<View>,
     /// None once the node has closed, which ends the readers' streams.
     events: Mutex<Option<Told>>,
@@ -96,6 +103,10 @@ impl Board {
             names,
             offices,
             members: AtomicU64::new(0),
+            controls: CurrentControls::default(),
+            lanes: Lanes::default(),
+            samples: Samples::default(),
+            schedules: Mutex::default(),
             view: watch::Sender::new(View {
                 state: NodeState::Joining,
                 ready: false,

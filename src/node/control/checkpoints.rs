@@ -24,7 +24,7 @@ pub(crate) struct Checkpoints {
     pub(super) worker: StoreWorker<Pending>,
     /// Requests that the worker was too busy to accept.
     pub(super) backlog: Backlog<QueueFull<Pending>>,
-    pub(super) disk: Keep,
+    pub(crate) disk: Keep,
     /// The newest committed progress of each task that runs, is parked or has ended here.
     pub(crate) progress: BTreeMap<Name, (RunId, Progress)>,
     /// Tasks whose run could not be written to disk.
@@ -97,6 +97,9 @@ impl Control {
             (Pending::Output(whom), Reply::Output(result)) => {
                 let output = self.read_output(result);
                 self.reply(whom, output.map(Answer::Output));
+            }
+            (Pending::Output(whom), Reply::Loaded(result)) => {
+                self.reply(whom, result.ok().flatten().map(|(_, state)| Answer::Output(state)));
             }
             (Pending::End { name, run }, Reply::Output(result)) => {
                 let output = self.read_output(result);

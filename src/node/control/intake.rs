@@ -69,6 +69,7 @@ impl Control {
             GossipEvent::Static { of, record } => {
                 self.peers.advertised(&of, record.address);
                 self.feed(Event::Record { of: of.clone(), record });
+self.send_settings(&of);
                 self.want(&of);
             }
             GossipEvent::Load { of, load } => self.feed(Event::Load { of, load }),
@@ -159,6 +160,7 @@ impl Control {
                 self.peers.rerouted = true;
                 self.tell_conflicts(self.clock.boot());
                 self.feed(Event::LinkUp { with: session.clone() });
+                self.send_settings(&session);
                 // Of one that is gone nobody says so again: it counts once it is there again.
                 if !self.machine.is_gone(&session) {
                     self.names.feed(&*self.clock, || names::Event::Linked(session.clone()));
@@ -270,7 +272,8 @@ impl Control {
                 self.note_stop(name, header, lost.is_some());
                 self.telemetry.tally.sealed(name, header, *lost);
             }
-            Event::Ended { name, .. } => {
+            Event::Ended { name, outcome, .. } => {
+                self.count_end(name, outcome);
                 // No commit has the progress of the last step.
                 let last = self.runner.last_progress(name);
                 if let (Some(progress), Some(claim)) =

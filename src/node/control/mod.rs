@@ -42,6 +42,7 @@ use crate::gossip::{Gossip, GossipEvent};
 use crate::link::{LinkEvent, Links};
 use crate::node::api::builder::LastResort;
 use crate::node::api::event::NodeEvent;
+use crate::node::controls::Exchange;
 use crate::node::external::Stored;
 use crate::node::inspect::Inspection;
 use crate::node::names::registrations::Registrations;
@@ -118,6 +119,7 @@ pub(super) struct Control {
     pub(super) external: Option<Stored>,
     pub(super) telemetry: Telemetry,
     pub(super) inspection: Inspection,
+    pub(super) controls: Exchange,
 
     // The state of this folder.
     pub(super) checkpoints: Checkpoints,
@@ -294,6 +296,8 @@ impl Control {
         if now.since(self.telemetry.gauged) >= GAUGES {
             self.telemetry.gauged = now;
             self.set_gauges();
+            self.count_failed_attempts();
+            self.keep_controls(now);
             self.look_at_runtime();
             self.mark_waiting(capacity::MARKS);
             self.report_unlinked(now);
@@ -368,7 +372,7 @@ impl Control {
             .any(|claim| claim.phase == Phase::Running && claim.terms.mode == Mode::Quorum);
         let closures = self.runner.cancel_all();
         if let Some(stored) = self.external.take().filter(|_| left) {
-            stored.leave().await;
+            stored.leave(&self.board).await;
         }
         let deserted = self.shutdown.ending == Some(Ending::Deserted);
         if deserted {

@@ -13,7 +13,7 @@ pub(crate) enum Pending {
     Load(Box<Header>),
     /// What an end brought, for the machine.
     End { name: Name, run: RunId },
-    /// An output for somebody who asked.
+    /// An output or a state for a caller.
     Output(Whom),
 }
 

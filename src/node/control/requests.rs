@@ -20,7 +20,7 @@ use crate::node::telemetry::metrics;
 use crate::node::wire::{Answer, Query, Wire};
 use crate::registry::{Entry, TaskState};
 use crate::rules::archive::Body;
-use crate::rules::branch::Progress;
+use crate::rules::branch::{Header, Progress};
 use crate::rules::ids::{Kind, Name, RunId, SessionId};
 use crate::rules::io::{Action, Event};
 use crate::rules::machine::Own;
@@ -139,6 +139,20 @@ impl Control {
                     None => self.ask_store(Pending::Output(whom), Request::Output { name, run }),
                 }
             }
+            Query::State { name, run } => {
+                let latest = self.machine.own(&name).and_then(Own::latest).cloned();
+                match latest
+                    .filter(|it| it.run == run && it.len as usize <= crate::store::MAX_PAYLOAD)
+                {
+                    Some(Header { position, writer, .. }) => {
+                        self.ask_store(
+                            Pending::Output(whom),
+                            Request::Load { name, run, position, writer },
+                        );
+                    }
+                    None => self.reply(whom, None),
+                }
+            }
             Query::Kind { name, run } => {
                 let kind = self.machine.kind_of(&name, run).cloned();
                 self.reply(whom, kind.map(Answer::Kind));
@@ -157,7 +171,7 @@ impl Control {
     }
 
     /// The result of a retired run, within its retention.
-    fn body_of(&self, name: &Name, run: RunId) -> Option<Body> {
+    pub(crate) fn body_of(&self, name: &Name, run: RunId) -> Option<Body> {
         self.machine.archives().get(name).filter(|tombstone| tombstone.run == run)?.body
     }
 

@@ -25,7 +25,7 @@ use crate::rules::machine::Own;
 use crate::rules::mode::Mode;
 use crate::rules::time::Time;
 use crate::store::client::{self, Client, session_text};
-use crate::store::{Assigned, End, MAX_WOKEN, Poll, Work, Write};
+use crate::store::{Admitted, Assigned, End, MAX_WOKEN, Poll, Work, Write};
 use crate::task::changed;
 
 /// Between two beats; also the longest that work waits if no notification tells of it.
@@ -44,6 +44,8 @@ const WHILE_FULL: Duration = Duration::from_millis(200);
 /// A task that runs holds its record. So if the store hands that task out, the task is moving, or this
 /// node has not yet learnt that it sleeps or has failed. The feeder waits this long for the news.
 const NEWS: Duration = Duration::from_secs(2);
+/// After a stall this long, the store may have given this node's runs to other nodes.
+const STALL: Duration = Duration::from_secs(5);
 /// The cluster has so long to answer.
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -135,7 +137,19 @@ impl Feeder {
                 next_beat = if poll.beat { Instant::now() + BEAT } else { next_beat };
                 wakes.mark_unchanged();
                 match self.client.poll(&poll).await {
-                    Ok(Assigned { polled, retried, woken, cancelled, signalled }) => {
+                    Ok(Assigned {
+                        polled,
+                        retried,
+                        woken,
+                        cancelled,
+                        signalled,
+                        admitted,
+                        controls_version,
+                    }) => {
+                        if controls_version != self.board.controls.version() {
+                            // After a failure, the next poll finds the same difference.
+                            let _ = self.board.controls.refresh(&self.client).await;
+                        }
                         let of = |kind| polled.runs.iter().filter(|run| run.2.kind == kind).count();
                         has_news = woken.len() >= MAX_WOKEN;
                         has_more = lacks_kinds
@@ -152,13 +166,22 @@ impl Feeder {
                         if !cancelled.is_empty() {
                             self.read(|control| control.drop_cancelled(cancelled)).await?;
                         }
+                        let mut admitted = admitted.into_iter();
                         for (name, run, work) in polled.runs {
+                            let Admitted { key, waited } = admitted.next().unwrap_or_default();
+                            if let Some(waited) = waited {
+                                self.board.samples.started(
+                                    &work.kind,
+                                    self.clock.wall_ms(),
+                                    waited,
+                                );
+                            }
                             let origin = match () {
                                 () if retried.contains(&name) => Origin::Retried,
                                 () if woken.contains(&name) => Origin::Woken,
                                 () => Origin::Waiting,
                             };
-                            self.begin(&mut placing, (name, run, work), origin);
+                            self.begin(&mut placing, (name, run, work), key, (origin, sent));
                         }
                         if poll.beat {
                             let heard = (sent, polled.generation);
@@ -209,6 +232,11 @@ impl Feeder {
             *queued += on_the_way;
             *room = (*room).min(AT_ONCE).saturating_sub(on_the_way).min(all);
         }
+        // A ledger applies the pauses itself.
+        if !self.client.has_ledger() {
+            let controls = self.board.controls.get();
+            kinds.retain(|(_, kind, _)| !controls.paused_kinds.contains_key(kind));
+        }
         let known = kinds.len();
         kinds.retain(|(queued, _, room)| *room > 0 || (takes_sleepers && *queued < MAX_WOKEN));
         poll.kinds = kinds.into_iter().map(|(_, kind, room)| (kind, room)).collect();
@@ -249,16 +277,24 @@ impl Feeder {
         Some(())
     }
 
-    fn begin(&self, placing: &mut Placing, (name, run, work): (Name, Uuid, Work), origin: Origin) {
+    fn begin(
+        &self,
+        placing: &mut Placing,
+        (name, run, work): (Name, Uuid, Work),
+        key: Option<Name>,
+        (origin, polled): (Origin, Time),
+    ) {
         if let Some((_, placed, _)) = placing.kinds.get(&name) {
             placing.again.extend((*placed != run).then_some(name));
             return;
         }
-        match work.into_spec(name.clone(), run) {
+        match work.into_spec(name.clone(), run).map(|spec| spec.with_key(key)) {
             Ok(spec) => {
                 placing.kinds.insert(name.clone(), (spec.kind.clone(), run, Instant::now()));
                 let feeder = self.clone();
-                placing.tasks.spawn(async move { (name, feeder.place(spec, origin).await) });
+                placing
+                    .tasks
+                    .spawn(async move { (name, feeder.place(spec, origin, polled).await) });
             }
             Err(why) => {
                 tracing::error!(target: "handover::store", ?name, "a task from the store cannot start, and is marked as failed: {why}");
@@ -271,7 +307,7 @@ impl Feeder {
     }
 
     /// Offers a run to the cluster, with backoff. None if this node has ended.
-    async fn place(&self, spec: Spec, origin: Origin) -> Option<Placed> {
+    async fn place(&self, spec: Spec, origin: Origin, polled: Time) -> Option<Placed> {
         let is_retried = origin == Origin::Retried;
         let (mut pause, began) = (AGAIN[0], Instant::now());
         let mut changes = self.board.registry.changes_of(&spec.name);
@@ -281,8 +317,17 @@ impl Feeder {
             TaskState::Starting | TaskState::Released => is_retried,
             _ => false,
         };
+        let mut last_turn = polled;
         loop {
+            let now = self.clock.boot();
+            if now.since(std::mem::replace(&mut last_turn, now)) > STALL {
+                return Some(Placed::Doubtful);
+            }
             match self.board.registry.get(&spec.name) {
+                // Offering an outdated run for ever would keep the name's later runs waiting.
+                Some(entry) if entry.run.uuid > spec.run.uuid && began.elapsed() >= NEWS => {
+                    return Some(Placed::Doubtful);
+                }
                 Some(entry) if entry.run.uuid != spec.run.uuid => {
                     self.clear_away(entry, &spec).await;
                 }

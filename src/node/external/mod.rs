@@ -1,12 +1,13 @@
 //! The node's part in [`Mode::External`]: its work with the store beside the control loop, and what the loop tells the store.
 
 mod feeder;
+pub(super) mod work;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{Notify, mpsc};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use uuid::Uuid;
 
@@ -16,15 +17,14 @@ use crate::inspect::Why;
 use crate::node::control::Control;
 use crate::node::control::board::Board;
 use crate::node::control::command::Command;
-use crate::node::wire;
 use crate::rules::claim::{Claim, Phase, Spec, Want};
-use crate::rules::ids::{Kind, Name, RunId};
+use crate::rules::ids::{Kind, Name};
 use crate::rules::io::{Cause, Event, Origin, Stop};
 use crate::rules::machine::{MachineConfig, Own};
 use crate::rules::mode::Mode;
 use crate::rules::time::Time;
 use crate::store::client::{self, Client};
-use crate::store::{self, Action, Change, End, Poll, Work, Write};
+use crate::store::{self, Action, Change, End, Poll, Write};
 use crate::task::Arrival;
 
 /// A node that leaves waits so long for the store to take its tasks from it. Else other nodes do that later.
@@ -55,25 +55,38 @@ impl Stored {
         (board, clock): (Arc<Board>, SharedClock),
     ) -> Self {
         let freed = Arc::new(Notify::new());
+        let writer = write_all(client.clone(), board.clone());
         let feeder =
             Feeder { client: client.clone(), commands, board, clock, freed: freed.clone() };
-        let writer = client.clone();
         Self {
             client,
             freed,
             ends_drain: false,
             catches_up: None,
             feeder: AbortOnDropHandle::new(tokio::spawn(feeder.run())),
-            _writer: AbortOnDropHandle::new(tokio::spawn(async move { writer.write_all().await })),
+            _writer: AbortOnDropHandle::new(tokio::spawn(writer)),
         }
     }
 
     /// Gives up all runs that this session keeps, so that the next node finds them at once.
-    pub(super) async fn leave(self) {
+    pub(super) async fn leave(self, board: &Board) {
         self.feeder.abort();
         let poll = Poll { evict: vec![self.client.session.clone()], ..Poll::default() };
-        let _ = timeout(FAREWELL, self.client.poll(&poll)).await;
+        let both =
+            async { tokio::join!(self.client.poll(&poll), board.samples.flush(&self.client)) };
+        let _ = timeout(FAREWELL, both).await;
     }
+}
+
+/// Sends the node's writes once the node knows the controls. A task needs a write to start, so no
+/// task that moves here can miss a pause (Rule 34).
+async fn write_all(client: Arc<Client>, board: Arc<Board>) {
+    let mut pause = client::BACKOFF[0];
+    while client.has_ledger() && board.controls.refresh(&client).await.is_err() {
+        sleep(pause).await;
+        pause = (pause * 2).min(client::BACKOFF[1]);
+    }
+    client.write_all().await;
 }
 
 impl Control {
@@ -205,24 +218,4 @@ fn retention(config: &MachineConfig, kind: &Kind) -> Duration {
 /// An end that gossip knows of, and that no holder of the task has written.
 pub(super) const fn ended(end: End, retention: Duration) -> Change {
     Change::End { held: None, end, checkpoint: None, retention }
-}
-
-impl Work {
-    pub(crate) fn of(spec: &Spec) -> Self {
-        // A list of names always encodes.
-        let nodes = spec.nodes.as_ref().and_then(|nodes| wire::encode(nodes).ok());
-        Self { kind: spec.kind.clone(), args: spec.args.clone(), nodes: nodes.unwrap_or_default() }
-    }
-
-    /// The spec of a record's run, or why the cluster cannot have it.
-    pub(super) fn into_spec(self, name: Name, uuid: Uuid) -> Result<Spec, String> {
-        let Self { kind, args, nodes } = self;
-        let limit = crate::rules::limits::ARGS;
-        if args.len() > limit {
-            return Err(format!("its args take {} bytes, and the limit is {limit}", args.len()));
-        }
-        let nodes = (!nodes.is_empty()).then(|| wire::decode(&nodes)).transpose();
-        let nodes = nodes.map_err(|error| format!("its list of nodes cannot be read: {error}"))?;
-        Ok(Spec { name, run: RunId { number: 0, uuid }, kind, args, nodes })
-    }
 }

@@ -2,18 +2,20 @@
 
 use std::cmp::Reverse;
 
-use super::question::{Brief, MAX_TROUBLED, Question, Reply};
+use super::question::{Brief, MAX_COUNTS, MAX_TROUBLED, Question, Reply};
+use crate::inspect::scope::children_prefix;
 use crate::inspect::summary::grouped;
 use crate::inspect::verdict::Prospect;
-use crate::inspect::why::{Facts, child_in, may_be_troubled};
+use crate::inspect::why::{Facts, all_paused, child_in, may_be_troubled};
 use crate::inspect::words::{list, ms};
 use crate::inspect::{
-    Activity, LongStep, NodeReport, Obstacle, Overview, StopCheck, TaskInfo, Trouble, Unanswered,
-    Verdict,
+    Activity, LongStep, NodeReport, Obstacle, Overview, Rest, StopCheck, TaskInfo, Trouble,
+    Unanswered, Verdict,
 };
 use crate::node::control::Control;
 use crate::registry::TaskState;
-use crate::rules::claim::{Claim, Phase};
+use crate::rules::claim::{Claim, Phase, Spec};
+use crate::rules::controls::Target;
 use crate::rules::family;
 use crate::rules::ids::Name;
 use crate::rules::machine::{Depth, Own};
@@ -50,8 +52,40 @@ impl Control {
                 self.obey(order)?;
                 Reply::Done
             }
+            Question::Settings(settings) => {
+                self.merge_settings(settings);
+                Reply::Done
+            }
+            Question::Reserve { key, rate, wanted } => {
+                Reply::Reserved(self.reserve(&key, rate, wanted))
+            }
+            Question::Resting => Reply::Resting {
+                sleeping: self.names_with(Rest::Sleeping),
+                held: self.names_with(Rest::Held),
+            },
+            Question::Ends => {
+                let end =
+                    |own: Own<'_>| self.ended_ms(own).map(|at| (own.claim().name.clone(), at));
+                Reply::Ends(self.machine.all_own().filter_map(end).take(MAX_TROUBLED).collect())
+            }
+            Question::Samples { first, minutes } => Reply::Samples(
+                self.board.samples.read(first, minutes).into_iter().take(MAX_COUNTS).collect(),
+            ),
             Question::Later => return None,
         })
+    }
+
+    fn ended_ms(&self, own: Own<'_>) -> Option<u64> {
+        own.ended_at()
+            .map(|at| self.clock.wall_ms().saturating_sub(ms(self.clock.boot().since(at))))
+    }
+
+    fn names_with(&self, rest: Rest) -> Vec<Name> {
+        let mut names = Vec::new();
+        self.runner
+            .each_account(|name, it| names.extend((Rest::of(it) == rest).then(|| name.clone())));
+        names.truncate(MAX_TROUBLED);
+        names
     }
 
     /// A task as this node knows it. `unanswered` says why its owner, if that is another node, does not speak for itself.
@@ -106,8 +140,26 @@ impl Control {
             }
         });
         let unanswered = (!is_own).then(|| unanswered.unwrap_or(Unanswered::Moved));
+        let (spec, account) =
+            (self.machine.spec_of(name, entry.run), facts.account.as_ref().map(|it| &it.0));
+        let is_paused = |key: &&Name| {
+            facts.holdup.is_none() && self.board.controls.get().paused_keys.contains_key(*key)
+        };
         let mut info = TaskInfo {
-            why: facts.why(unanswered),
+            why: match account.and_then(|it| it.throttled_by()).filter(is_paused) {
+                Some(key) => all_paused(&Target::Key(key.clone())),
+                None => facts.why(unanswered),
+            },
+            rest: account.map(Rest::of).unwrap_or_default(),
+            ended_unix_ms: match self.machine.own(name).filter(|_| is_own) {
+                Some(own) => self.ended_ms(own),
+                None => self.board.registry.ended_ms(&entry),
+            },
+            key: spec.and_then(Spec::key).cloned(),
+            traceparent: spec.and_then(Spec::trace).map(|it| it.traceparent().to_owned()),
+            children_prefix: account
+                .filter(|it| it.has_children)
+                .and_then(|_| children_prefix(name, entry.run)),
             kind: self.machine.kind_of(name, entry.run).cloned(),
             started_unix_ms: entry.run.started_unix_ms(),
             parent: family::parent_of(name).map(|(parent, _)| parent.name),
@@ -118,6 +170,13 @@ impl Control {
             activity,
             unanswered,
         };
+        // A schedule's steps mean nothing to the operator, but its note names the next run.
+        if info.why.reason == "sleeping"
+            && info.kind.as_ref().is_some_and(|kind| kind.is_internal())
+            && let Some(progress) = self.runner.progress(name).filter(|it| !it.note.is_empty())
+        {
+            info.why.text = format!("sleeps; {}", progress.note);
+        }
         trail.inspect(|trail| info.add_steps(trail, failed));
         Some(info)
     }
@@ -185,6 +244,8 @@ impl Control {
             stop_text: check.text,
             needs_you,
             troubles,
+            counts: self.count_own().into_iter().take(MAX_COUNTS).collect(),
+            throttles: self.board.lanes.describe(),
         }
     }
 
@@ -192,8 +253,10 @@ impl Control {
         let (now, mut steps) = (self.clock.boot(), Vec::new());
         let least =
             if self.shutdown.draining.is_some() { 0 } else { ms(self.shutdown.drain_budget) };
+        let usual = self.usual_steps();
         self.runner.each_account(|name, account| {
-            let step_ms = ms(account.keeps_drain(now));
+            let of_kind = self.machine.own(name).and_then(|own| usual.get(own.kind()).copied());
+            let step_ms = ms(account.keeps_drain(now, of_kind));
             if step_ms > least {
                 steps.push(LongStep { task: name.clone(), step_ms });
             }

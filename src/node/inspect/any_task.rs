@@ -6,12 +6,13 @@ use tokio::time::timeout;
 use super::inactive::archived;
 use super::question::PATIENCE;
 use crate::checkpoint::envelope;
+use crate::inspect::scope::children_prefix;
 use crate::inspect::{Happened, TaskInfo, Unanswered, Why};
 use crate::node::{Handle, HandleError, Node, Sending, SignalError};
 use crate::registry::TaskState;
 use crate::rules::branch::Header;
 use crate::rules::ids::{InvalidName, Name, NodeId};
-use crate::store::State;
+use crate::store::{State, Status};
 use crate::task::signals::Signal;
 
 /// How often a task that moves is followed to its next node.
@@ -25,7 +26,7 @@ const HOPS: usize = 3;
 /// by dropping its future, but a command may still take effect.
 #[derive(Clone, Debug)]
 pub struct AnyTask {
-    node: Node,
+    pub(super) node: Node,
     name: Result<Name, InvalidName>,
 }
 
@@ -51,6 +52,23 @@ impl AnyTask {
         {
             info.add_steps(&trail, wait.map_or(0, |wait| wait.failed));
         }
+        // A paused sleeper comes to a node when its sleep ends, and only then learns of the pause.
+        let may_be_paused = matches!(info.why.reason.as_str(), "starting" | "waits_for_store");
+        if (info.children_prefix.is_none() || may_be_paused)
+            && self.node.registry().get(&info.name).is_some_and(|it| it.in_store && it.is_active())
+            && let Some(client) = self.node.ledger().filter(|client| client.trouble().is_none())
+            && let Ok(Ok(Some(summary))) = timeout(PATIENCE, client.describe(&info.name)).await
+        {
+            if summary.has_children {
+                info.children_prefix = children_prefix(&info.name, info.run);
+            }
+            if may_be_paused
+                && summary.status == Status::Paused
+                && let Some(paused) = self.node.describe_inactive(vec![summary]).await?.pop()
+            {
+                info.why = paused.why;
+            }
+        }
         Ok(info)
     }
 
@@ -73,7 +91,7 @@ impl AnyTask {
         }
     }
 
-    async fn describe(&self) -> Result<TaskInfo, HandleError> {
+    pub(super) async fn describe(&self) -> Result<TaskInfo, HandleError> {
         let name = self.name.clone()?;
         let retired = || archived(self.node.registry().get(&name)?);
         if let Some(summary) = self.node.inactive(&name).await?.or_else(retired) {
@@ -181,7 +199,7 @@ impl AnyTask {
         self.note("move to", NodeId::new(node).ok()).await
     }
 
-    fn handle(&self) -> Handle<()> {
+    pub(super) fn handle(&self) -> Handle<()> {
         Handle::of_any_kind(self.node.clone(), self.name.clone())
     }
 

@@ -274,7 +274,7 @@ impl Node {
         Happenings(BroadcastStream::new(self.0.board.happenings()))
     }
 
-    pub(super) async fn record(
+    pub(in crate::node) async fn record(
         &self,
         task: Option<Name>,
         what: Happened,

@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 
 use super::answers::keyed;
+use crate::inspect::scope::children_prefix;
 use crate::inspect::why::{self, child_in, failed};
 use crate::inspect::words::span;
-use crate::inspect::{Activity, Overview, TaskInfo, Trouble, Why};
+use crate::inspect::{Activity, Overview, Rest, TaskInfo, Trouble, Why};
 use crate::node::control::Control;
+use crate::node::external::work::trace_in;
 use crate::node::{Node, NodeClosed};
 use crate::registry::{Entry, TaskState};
 use crate::rules::family;
@@ -88,9 +90,10 @@ impl Node {
         // The tasks of groups that the screen has no room for are still counted, with the last one.
         let hidden = groups.split_off(groups.len().min(Overview::MAX_TROUBLES));
         let (mut troubles, mut failures) = (Vec::new(), None);
-        for Count { kind, state, runs } in groups {
+        for Count { kind, state, runs, .. } in groups {
             let (kinds, states) = (vec![kind.clone()], vec![state]);
-            let filter = Filter { kinds, states, limit: 1, ..Filter::default() };
+            let filter =
+                Filter { kinds, states, limit: 1, ignores_total: true, ..Filter::default() };
             let mut first = self.list_inactive(&filter).await.map(|it| it.runs).unwrap_or_default();
             if first.is_empty() && state == State::Failed {
                 let failures = failures.get_or_insert_with(|| self.archived_failures());
@@ -119,9 +122,9 @@ impl Node {
     /// One failed run of each kind from the archive.
     fn archived_failures(&self) -> BTreeMap<Kind, Summary> {
         let mut names = BTreeMap::new();
-        self.registry().scan_archived(|name, kind, state, _| {
-            if state == TaskState::Failed && !names.contains_key(kind) {
-                names.insert(kind.clone(), name.to_owned());
+        self.registry().scan_archived(|it, state, _| {
+            if state == TaskState::Failed && !names.contains_key(&it.kind) {
+                names.insert(it.kind.clone(), it.name.as_str().to_owned());
             }
         });
         let summary = |(kind, name): (Kind, String)| Some((kind, archived(self.whereis(&name)?)?));
@@ -143,21 +146,36 @@ impl Node {
 
 impl Control {
     fn describe_summary(&self, summary: Summary, admission: &Why) -> TaskInfo {
-        let Summary { name, run, kind, status, note, signals } = summary;
+        let Summary { name, run, kind, status, note, signals, key, nodes, ended_ms, has_children } =
+            summary;
         let entry = self.board.registry.get(&name).filter(|entry| entry.run.uuid == run);
         let run = entry.as_ref().map_or(RunId { number: 0, uuid: run }, |entry| entry.run);
         let left = |at: u64| at.saturating_sub(self.clock.wall_ms());
+        let archived = self.body_of(&name, run).and_then(|body| body.context).unwrap_or_default();
+        let (key, trace) = (key.or(archived.key), trace_in(&nodes).or(archived.trace));
+        let controls = self.board.controls.get();
+        let pause =
+            controls.pause_of(&kind, key.as_ref()).map(|(target, _)| why::all_paused(&target));
+        let rate =
+            key.as_ref().and_then(|key| controls.rates.get_key_value(key)).map(|(key, rate)| {
+                Why::calm(
+                    "waits_for_rate",
+                    format!("waits for its turn; tasks with the key {key} start at {rate}"),
+                )
+            });
         let why = match &status {
             _ if status.state() == Some(State::Waiting) && admission.needs_you => admission.clone(),
-            Status::Ready => admission.clone(),
+            Status::Ready => pause.or(rate).unwrap_or_else(|| admission.clone()),
             Status::Scheduled(at) => Why::calm(
                 "waits_for_time",
                 format!("waits for its start time, which is in {}", span(left(*at))),
             ),
-            Status::Blocked(limit) => Why::calm(
-                "waits_for_limit",
-                format!("waits for one of the {} slots of {}", limit.max, limit.key),
-            ),
+            Status::Blocked(limit) => pause.unwrap_or_else(|| {
+                Why::calm(
+                    "waits_for_limit",
+                    format!("waits for one of the {} slots of {}", limit.max, limit.key),
+                )
+            }),
             Status::Sleeping(at) if !signals.is_empty() => {
                 why::waits_for_signal(&signals, Some(left(*at)))
             }
@@ -201,6 +219,16 @@ impl Control {
         };
         let last_error = Some(note).filter(|note| !note.is_empty());
         TaskInfo {
+            rest: match status {
+                Status::Scheduled(_) | Status::Sleeping(_) => Rest::Sleeping,
+                _ => Rest::Awake,
+            },
+            ended_unix_ms: ended_ms
+                .or_else(|| self.board.registry.ended_ms(entry.as_ref()?))
+                .filter(|_| status.is_ended()),
+            key,
+            traceparent: trace.map(|it| it.traceparent().to_owned()),
+            children_prefix: children_prefix(&name, run).filter(|_| has_children),
             parent: family::parent_of(&name).map(|(parent, _)| parent.name),
             name,
             kind: Some(kind),

@@ -4,13 +4,18 @@
 
 mod answers;
 mod any_task;
+mod bulk;
+mod data;
 pub(super) mod explain;
 mod history;
 mod inactive;
+mod kinds;
 mod listing;
 mod overview;
 mod promises;
 mod question;
+mod schedules;
+mod selection;
 mod stopping;
 #[cfg(test)]
 mod tests;
@@ -20,6 +25,7 @@ pub use any_task::AnyTask;
 pub use history::Happenings;
 pub(super) use inactive::task_state;
 pub(crate) use question::{Question, Read, Reply};
+pub use schedules::ScheduleSource;
 pub use stopping::{NodeError, NodeOrder};
 
 use crate::rules::ids::SessionId;

@@ -1,5 +1,6 @@
 //! The first screen: one question to every node, and what this node knows of those that do not answer.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -7,11 +8,11 @@ use tokio::time::timeout;
 
 use super::answers::keyed;
 use super::inactive::task_state;
-use super::listing::is_in_ledger;
 use super::question::{PATIENCE, Question, Reply};
+use super::selection::is_in_ledger;
 use super::stopping::unknown;
-use crate::inspect::summary::{self, grouped};
-use crate::inspect::{HistoryQuery, NodeInfo, Overview, Unanswered, Verdict};
+use crate::inspect::summary::{self, Resting, grouped};
+use crate::inspect::{HistoryQuery, NodeInfo, Overview, Rest, ThrottleInfo, Unanswered, Verdict};
 use crate::node::control::Control;
 use crate::node::{Node, NodeClosed};
 use crate::registry::TaskState;
@@ -47,6 +48,7 @@ impl Node {
         let (answers, counts) = tokio::join!(self.inquire_all(questions), counting);
         let (answers, counts) = (answers?, counts.ok().and_then(Result::ok));
         let has_ledger = self.ledger().is_some() && counts.is_some();
+        let backlog_unknown = counts.is_none();
         let mut counts = counts.unwrap_or_default();
         counts.extend(self.count_archived());
         let (mut tasks, mut held) = (BTreeMap::<TaskState, usize>::new(), BTreeMap::new());
@@ -84,6 +86,7 @@ impl Node {
         }
         let (mut infos, mut answered) = (Vec::new(), BTreeSet::new());
         let (mut troubles, mut needs_you) = (Vec::new(), 0usize);
+        let (mut own, mut throttles) = (Vec::new(), Vec::new());
         for ((session, mut info), answer) in nodes.into_iter().zip(answers) {
             info.tasks = held.get(&session.nonce).copied().unwrap_or(0);
             match answer {
@@ -93,6 +96,8 @@ impl Node {
                     info.report = Some(brief.report);
                     needs_you = needs_you.saturating_add(brief.needs_you);
                     troubles.extend(brief.troubles);
+                    own.extend(brief.counts);
+                    throttles.extend(brief.throttles);
                     answered.insert(session);
                 }
                 other => {
@@ -133,12 +138,19 @@ impl Node {
             last_hour.text += "; `handover twice` names the tasks; check their effects";
         }
         let me = self.session().node.clone();
+        let on_nodes =
+            |rest| own.iter().filter(|it| it.rest == rest).map(|it| it.tasks as usize).sum();
+        let resting = Resting {
+            sleeping_on_nodes: on_nodes(Rest::Sleeping),
+            sleeping_in_backlog: counts.iter().map(|count| count.sleeping).sum(),
+            held: on_nodes(Rest::Held),
+        };
         Ok(Overview {
             cluster: self.0.cluster.clone(),
             now_unix_ms: self.0.clock.wall_ms(),
             view: summary::view(&me, &infos, &missed),
             seen_by: me,
-            summary: summary::summary(&owned, ownerless, needs_you),
+            summary: summary::summary(&owned, ownerless, &resting, needs_you),
             deploy,
             tasks: tasks
                 .into_iter()
@@ -148,8 +160,25 @@ impl Node {
             troubles: troubles.map(|(_, trouble)| trouble).collect(),
             nodes: infos,
             last_hour,
+            kinds: self.count_kinds(own, &counts),
+            backlog_unknown,
+            controls: self.controls(),
+            throttles: busiest(throttles),
         })
     }
+}
+
+/// Adds up the nodes' waiting calls by key.
+fn busiest(mut throttles: Vec<ThrottleInfo>) -> Vec<ThrottleInfo> {
+    throttles.sort_by(|a, b| a.key.as_str().cmp(b.key.as_str()));
+    let sum = |of_key: &[ThrottleInfo]| {
+        let waiting = of_key.iter().map(|it| it.waiting).fold(0, usize::saturating_add);
+        ThrottleInfo { waiting, ..of_key[0].clone() }
+    };
+    let mut sums: Vec<_> = throttles.chunk_by(|a, b| a.key == b.key).map(sum).collect();
+    sums.sort_by_key(|it| Reverse(it.waiting));
+    sums.truncate(Overview::MAX_THROTTLES);
+    sums
 }
 
 impl Control {

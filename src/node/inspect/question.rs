@@ -11,22 +11,29 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::NodeOrder;
+use super::kinds::OwnCount;
 use crate::inspect::{
-    NodeReport, Overview, StopCheck, TaskInfo, TaskQuery, Trouble, Unanswered, Verdict,
+    NodeReport, Overview, StopCheck, TaskInfo, TaskQuery, ThrottleInfo, Trouble, Unanswered,
+    Verdict,
 };
 use crate::node::control::Control;
 use crate::node::control::command::Command;
 use crate::node::control::queries::Asker;
 use crate::node::wire::{Answer, Query};
 use crate::node::{Node, NodeClosed};
+use crate::rules::controls::Settings;
 use crate::rules::ids::{Name, NodeId, SessionId};
 use crate::rules::later::{self, grows};
 use crate::rules::limits;
+use crate::rules::rates::{Permits, Rate};
+use crate::store::Sample;
 
 /// How long a node is given to answer.
 pub(super) const PATIENCE: Duration = Duration::from_secs(1);
 /// Bound on the names in [`Reply::Troubled`]: the default of `max_names`.
 pub(super) const MAX_TROUBLED: usize = 100_000;
+/// Bound on the counts in a [`Brief`], and on the samples in a reply.
+pub(super) const MAX_COUNTS: usize = 20_000;
 
 /// Sent only to nodes whose record says that they inspect.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -46,6 +53,17 @@ pub(crate) enum Question {
     Withdraw { ticket: u64 },
     /// Do this.
     Order(NodeOrder),
+    // The following questions go only to the nodes of `Control::current_peers`.
+    /// Merge these settings.
+    Settings(Settings),
+    /// Reserve turns under a rate.
+    Reserve { key: Name, rate: Rate, wanted: u32 },
+    /// Which of your tasks are not awake?
+    Resting,
+    /// When did the runs end whose ends you publish in gossip?
+    Ends,
+    /// Send your numbers for the charts.
+    Samples { first: u32, minutes: u32 },
     /// A question of a later build. Never sent.
     #[serde(skip_serializing)]
     Later,
@@ -74,6 +92,16 @@ pub(crate) enum Reply {
         left_ms: u64,
     },
     Done,
+    Reserved(Permits),
+    /// In Unix milliseconds.
+    Ends(#[serde(deserialize_with = "limits::rows::<_, _, MAX_TROUBLED>")] Vec<(Name, u64)>),
+    Resting {
+        #[serde(deserialize_with = "limits::list::<_, _, MAX_TROUBLED>")]
+        sleeping: Vec<Name>,
+        #[serde(deserialize_with = "limits::list::<_, _, MAX_TROUBLED>")]
+        held: Vec<Name>,
+    },
+    Samples(#[serde(deserialize_with = "limits::list::<_, _, MAX_COUNTS>")] Vec<Sample>),
     /// An answer of a later build. Never sent.
     #[serde(skip_serializing)]
     Later,
@@ -95,6 +123,12 @@ pub(crate) struct Brief {
     /// Each with the key under which it is grouped with others.
     #[serde(deserialize_with = "limits::rows::<_, _, { Overview::MAX_TROUBLES }>")]
     pub(super) troubles: Vec<(String, Trouble)>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(deserialize_with = "limits::list::<_, _, MAX_COUNTS>")]
+    pub(super) counts: Vec<OwnCount>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(deserialize_with = "limits::list::<_, _, { Overview::MAX_THROTTLES }>")]
+    pub(super) throttles: Vec<ThrottleInfo>,
 }
 
 /// The answer of one node, or why there is none.
@@ -137,7 +171,7 @@ impl Node {
     }
 
     /// Asks one session, which may be this node's own.
-    pub(super) async fn inquire(
+    pub(in crate::node) async fn inquire(
         &self,
         to: SessionId,
         question: Question,
@@ -171,6 +205,17 @@ impl Node {
         join_all(asked).await.into_iter().collect()
     }
 
+    /// Asks this node and its [current peers](Control::current_peers). Omits those that do not answer.
+    pub(in crate::node) async fn inquire_current(
+        &self,
+        question: Question,
+    ) -> Result<Vec<Reply>, NodeClosed> {
+        let all =
+            self.read(|it| Vec::from_iter(it.current_peers().chain([&it.me]).cloned())).await?;
+        let questions: Vec<_> = all.into_iter().map(|to| (to, question.clone())).collect();
+        Ok(self.inquire_all(questions).await?.into_iter().flatten().collect())
+    }
+
     /// This node's session and those of the nodes that are there, the oldest first.
     pub(super) async fn present(&self) -> Result<Vec<SessionId>, NodeClosed> {
         self.read(|control| {
@@ -185,6 +230,15 @@ impl Node {
 }
 
 impl Control {
+    /// The reachable peers whose release has pauses, rates and charts, the oldest first.
+    pub(in crate::node) fn current_peers(&self) -> impl Iterator<Item = &SessionId> {
+        self.peers.sessions().filter(|session| self.is_current(session))
+    }
+
+    pub(in crate::node) fn is_current(&self, peer: &SessionId) -> bool {
+        self.reaches(peer).is_ok() && self.machine.record_of(peer).is_some_and(|it| it.retires)
+    }
+
     /// Whether another session can be asked.
     pub(super) fn reaches(&self, session: &SessionId) -> Result<(), Unanswered> {
         let peer = self.machine.members().get(session).filter(|peer| peer.gone.is_none());

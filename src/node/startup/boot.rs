@@ -190,6 +190,10 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
     let client = settings.store.clone().map(new_client);
     if let Some(client) = &client {
         client.admit(&settings.cluster).await?;
+        if client.has_ledger() {
+            // After a failure, the node reads the controls before its first write.
+            let _ = board.controls.refresh(client).await;
+        }
     }
     let (path, cluster) = (settings.data_dir.as_deref(), &settings.cluster);
     let disk = disk::open(path, cluster, &me, wall_ms, settings.executor).await?;
@@ -273,7 +277,7 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
             rebalancing: settings.rebalancing,
         },
     );
-    board.registry.fall_back_to(machine.archives().share());
+    board.registry.fall_back_to(machine.archives().share(), clock.clone());
     let (runner_events, runner_inputs) = mpsc::channel(EVENTS);
     let runner = Runner::new(
         RunnerConfig {
@@ -296,6 +300,7 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
             jitter: rand::random,
             wrap: None,
             host,
+            controls: board.controls.subscribe(),
         },
         runner_events,
     );
@@ -322,7 +327,8 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
         },
         _resolving: resolving,
     };
-    let control = Control {
+    let mut control = Control {
+        controls: Default::default(),
         cluster: settings.cluster.clone(),
         inspection: Inspection::new(&me, now, wall_ms),
         me,
@@ -350,6 +356,7 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
         silence_floor: config.timing.silence_floor,
         mute: false,
     };
+    control.merge_settings(control.checkpoints.disk.settings());
     let inputs = Inputs {
         commands,
         gossip: gossip_inputs,

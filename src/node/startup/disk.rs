@@ -22,6 +22,7 @@ use crate::node::api::error::StartError;
 use crate::node::api::executor::Executor;
 use crate::node::control::pending::Pending;
 use crate::rules::archive::Archive;
+use crate::rules::controls::Settings;
 use crate::rules::ids::SessionId;
 use crate::rules::stored::{SIGN_OF_LIFE, StoredRun};
 use crate::rules::time::Time;
@@ -80,6 +81,20 @@ impl Keep {
     /// Whether checkpoints survive the process.
     pub(crate) const fn is_durable(&self) -> bool {
         self.directory.is_some()
+    }
+
+    pub(crate) fn settings(&self) -> Settings {
+        self.directory.as_deref().map(DataDirectory::settings).unwrap_or_default()
+    }
+
+    /// Saves the cluster's settings off the control thread, if the node has a data directory.
+    pub(crate) fn save_settings(&self, settings: &Settings) -> Option<JoinHandle<()>> {
+        let (directory, settings) = (self.directory.clone()?, settings.clone());
+        Some(self.executor.blocking(move || {
+            if let Err(error) = directory.save_settings(settings) {
+                tracing::warn!(target: "handover::node", %error, "pauses and rates could not be saved, and may not survive a restart of all nodes");
+            }
+        }))
     }
 
     /// Leaves a sign of life if one is due, off the control thread: the next process reads there how long this one lived.

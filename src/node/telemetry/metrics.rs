@@ -15,6 +15,7 @@ use crate::rules::io::Cause;
 use crate::rules::machine::Needs;
 use crate::rules::mode::Mode;
 use crate::rules::reason::StartReason;
+use crate::store::Stats;
 
 /// Describes every metric to the recorder. Doing it again changes nothing.
 pub(crate) fn describe() {
@@ -23,6 +24,21 @@ pub(crate) fn describe() {
         "handover_inactive_tasks",
         Unit::Count,
         "Tasks of the whole cluster that wait in the store or the queue, or have ended, by kind and state"
+    );
+    describe_counter!(
+        "handover_runs_ended_total",
+        Unit::Count,
+        "Runs that finished or failed on this node, by kind and outcome"
+    );
+    describe_counter!(
+        "handover_failed_attempts_total",
+        Unit::Count,
+        "Attempts at a step that failed on this node, by kind"
+    );
+    describe_histogram!(
+        "handover_queue_wait_seconds",
+        Unit::Seconds,
+        "Time for which a run was due before this node took it from the queue, by kind"
     );
     describe_gauge!("handover_peers", Unit::Count, "Peers that this node considers alive");
     describe_gauge!(
@@ -226,6 +242,19 @@ pub(crate) fn moved_here(cause: Cause, from_rev: String, to_rev: String, arrival
     if let Some(share) = arrival.redone {
         work_redone(reason, share);
     }
+}
+
+pub(crate) fn outcomes(kind: &Kind, stats: &Stats) {
+    for (outcome, runs) in [("finished", stats.finished), ("failed", stats.failed)] {
+        counter!("handover_runs_ended_total", "kind" => kind.to_string(), "outcome" => outcome)
+            .increment(runs);
+    }
+    counter!("handover_failed_attempts_total", "kind" => kind.to_string())
+        .increment(stats.failed_attempts);
+}
+
+pub(crate) fn waited(kind: &Kind, time: Duration) {
+    histogram!("handover_queue_wait_seconds", "kind" => kind.to_string()).record(time);
 }
 
 pub(crate) fn start_reason(reason: StartReason) {

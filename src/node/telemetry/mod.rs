@@ -4,6 +4,7 @@ pub(super) mod backlog;
 pub(super) mod conflicts;
 pub(super) mod metrics;
 pub(super) mod notices;
+pub(super) mod samples;
 pub(super) mod tally;
 
 use self::conflicts::Conflicts;

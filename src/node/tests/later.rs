@@ -384,7 +384,7 @@ fn every_enum_that_nodes_send_each_other_says_how_unknown_variants_are_read() {
     // Frames themselves: an unknown one is dropped whole, and is sent to nobody who does not know it.
     let frames = ["Message", "Wire", "Letter", "InboxRequest"];
     // These are in a query of a user, or in what is read from a stopped node's directory: no node sends them to another.
-    let unsent = ["Sort", "AtStart"];
+    let unsent = ["Sort", "Window", "BulkCommand", "AtStart"];
     // These are in a flow's state, which a build that cannot read it leaves to another build (Rule 31).
     let in_state = ["EntryKind", "Stage", "StepErrorKind"];
     let exempt = [&frames[..], &unsent, &in_state].concat();

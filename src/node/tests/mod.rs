@@ -23,6 +23,7 @@ use crate::test_support::{MemoryNetwork, TokioClock};
 
 mod blocking;
 mod children;
+mod console;
 mod cut_steps;
 #[cfg(feature = "redb")]
 mod damage;

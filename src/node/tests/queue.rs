@@ -91,7 +91,7 @@ async fn cancelled_task_that_the_other_side_of_a_partition_started_is_cancelled_
     // The other side's copy of the queue would start the run in this way.
     let (name, kind) = (Name::new("job").unwrap(), Kind::new(Count::KIND).unwrap());
     let args = b.0.kinds.encode_args(&ENDLESS).unwrap();
-    b.place(Spec { name, run, kind, args, nodes: None }, true).await.unwrap();
+    b.place(Spec { name, run, kind, args, nodes: None, context: None }, true).await.unwrap();
     let is_cancelled =
         || b.get::<Count>("job").state().is_some_and(|it| it == TaskState::Cancelled);
     until("the run is cancelled", is_cancelled).await;
@@ -152,7 +152,10 @@ async fn listing_of_long_names_spans_several_messages_in_order() {
         let count = |kind, state, runs| store::Count::new(Kind::new(kind).unwrap(), state, runs);
         let counts = node.count_queue().await.unwrap();
         assert!(counts.contains(&count("asked", State::Cancelled, 1)), "{counts:?}");
-        assert!(counts.contains(&count("count", State::Waiting, 400)), "{counts:?}");
+        assert!(
+            counts.contains(&store::Count { sleeping: 400, ..count("count", State::Waiting, 400) }),
+            "{counts:?}"
+        );
     }
     tokio::join!(a.close(), b.close());
 }

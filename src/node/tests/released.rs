@@ -501,6 +501,7 @@ fn tombstones_and_their_messages_are_read_and_written_alike() {
         body: None,
     };
     let body = Some(Body {
+        context: None,
         output: Some(Bytes::from_static(b"o")),
         note: "why".into(),
         args: Bytes::from_static(b"a"),

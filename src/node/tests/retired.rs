@@ -98,7 +98,7 @@ async fn retired_run_answers_like_a_whole_one_until_it_is_forgotten() {
     assert_eq!(b.task("t/7").info().await.unwrap().state, TaskState::Finished);
     assert_eq!((b.list("t/").len(), b.status().await.unwrap().tasks["finished"]), (50, 50));
     let mut scanned = 0;
-    b.registry().scan_archived(|_, _, _, _| scanned += 1);
+    b.registry().scan_archived(|_, _, _| scanned += 1);
     assert_eq!(scanned, 50);
     assert_eq!(b.rerun::<Short>("t/8", 4).await.unwrap().output().await.unwrap(), (4, 51));
 

@@ -9,6 +9,7 @@ use crate::node::api::error::RunError;
 use crate::node::{Handle, Node};
 use crate::registry::TaskState;
 use crate::rules::claim::Spec;
+use crate::rules::family::{self, Bond};
 use crate::rules::ids::Name;
 use crate::rules::nodes::Nodes;
 use crate::store::{Enqueue, Record, Stage};
@@ -27,6 +28,8 @@ impl Node {
         name: &Name,
         args: &T::Args,
     ) -> Result<Handle<T>, RunError> {
+        let is_attached = family::parent_of(name).is_some_and(|(_, bond)| bond == Bond::Attached);
+        cx.shared().account.lock().has_children |= is_attached;
         let start = || Box::pin(self.start::<T>(name.as_str(), args, false, Nodes::all()));
         if self.registry().get(name).is_some() {
             return start().await;

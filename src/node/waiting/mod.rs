@@ -15,7 +15,7 @@ use crate::node::api::error::{HandleError, NodeClosed, RunError};
 use crate::node::external::ended;
 use crate::node::{Handle, Node};
 use crate::registry::TaskState;
-use crate::rules::claim::Spec;
+use crate::rules::claim::{RunContext, Spec};
 use crate::rules::ids::{Kind, Name, NodeId, RunId};
 use crate::rules::limits;
 use crate::rules::mode::Mode;
@@ -25,7 +25,7 @@ use crate::store::{
     Work, Write,
 };
 use crate::task::Job;
-use crate::task::yielding::yielding;
+use crate::task::yielding::{is_internal_step, yielding};
 
 /// The first and the longest pause between two looks at the record of a task that waits.
 pub(super) const LOOK: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(10)];
@@ -80,7 +80,9 @@ impl Node {
             _ => self.0.kinds.encode_args(args)?,
         };
         let run = RunId { number: 0, uuid: self.fresh_uuid() };
-        Ok(Spec { name, run, kind, args, nodes: None })
+        // A schedule lives for years, and all its runs would share one trace.
+        let trace = crate::trace::current().filter(|_| !kind.is_internal() && !is_internal_step());
+        Ok(Spec { name, run, kind, args, nodes: None, context: RunContext::boxed(None, trace) })
     }
 
     /// Enqueues a run. Returns the id of the run that the name has then.
@@ -167,12 +169,14 @@ impl Node {
         if known.as_ref().is_some_and(|entry| entry.is_active()) {
             return Ok(None);
         }
+        let is_news = |it: &Summary| known.as_ref().is_none_or(|own| own.run.uuid != it.run);
         let found = match self.backlog() {
             Backlog::Ledger(client) => client.describe(name).await.map_err(RunError::from),
-            _ => self.record_of(name, None).await.map(|record| {
-                let is_news = |it: &Record| known.as_ref().is_none_or(|own| own.run.uuid != it.run);
-                record.filter(is_news).map(|record| summary(name.clone(), record))
-            }),
+            Backlog::Queue => self.queued_summary(name).await.map(|it| it.filter(is_news)),
+            _ => self
+                .record_of(name, None)
+                .await
+                .map(|it| it.map(|it| summary(name.clone(), it)).filter(is_news)),
         };
         // Only the store knows what a sleeper waits for, and whether a retired failure was retried.
         let is_final = known.is_some_and(|it| match it.state {
@@ -315,5 +319,8 @@ fn summary(name: Name, Record { run, work, stage }: Record) -> Summary {
         Stage::Ended(End::Failed(error)) => (Status::Failed, Some(error)),
         Stage::Ended(End::Cancelled) => (Status::Cancelled, None),
     };
-    Summary::new(name, run, work.kind, status, note.unwrap_or_default())
+    Summary {
+        nodes: work.nodes,
+        ..Summary::new(name, run, work.kind, status, note.unwrap_or_default())
+    }
 }

@@ -1,6 +1,7 @@
 //! The queue that the nodes keep in a cluster without a store: the calls that reach its task.
 
 mod answers;
+mod gates;
 mod keeper;
 mod listing;
 mod messages;
@@ -22,7 +23,7 @@ use crate::registry::TaskState;
 use crate::rules::claim::Spec;
 use crate::rules::ids::{Kind, Name, RunId};
 use crate::rules::queue::Waiter;
-use crate::store::{Enqueue, Record, Stage};
+use crate::store::{Enqueue, Record, Stage, Summary};
 use crate::task::yielding::yielding;
 
 /// The name of the task, and of its kind.
@@ -85,6 +86,13 @@ impl Node {
         Ok(self.ask_queue(Ask::read(name.clone(), run)).await?.map(Found::into_record))
     }
 
+    pub(super) async fn queued_summary(&self, name: &Name) -> Result<Option<Summary>, RunError> {
+        Ok(self
+            .ask_queue(Ask::read(name.clone(), None))
+            .await?
+            .map(|it| it.into_summary(name.clone())))
+    }
+
     /// Cancels a run that waits in the queue.
     pub(super) async fn cancel_queued(&self, name: Name, run: Uuid) -> Result<(), HandleError> {
         let found = self.ask_queue(Ask { cancel: true, ..Ask::read(name, Some(run)) }).await;
@@ -139,6 +147,6 @@ impl Node {
         let run = RunId { number: 0, uuid: Uuid::nil() };
         let (name, kind, args) =
             (Name::new(QUEUE)?, Kind::new(QUEUE)?, self.0.kinds.encode_args(&())?);
-        self.place(Spec { name, run, kind, args, nodes: None }, true).await
+        self.place(Spec { name, run, kind, args, nodes: None, context: None }, true).await
     }
 }

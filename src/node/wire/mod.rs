@@ -105,6 +105,14 @@ pub(crate) enum Query {
         /// Which run.
         run: RunId,
     },
+    /// Asks for the last committed state, as an [`Answer::Output`]. Only to nodes whose record says
+    /// that they retire runs.
+    State {
+        /// The task.
+        name: Name,
+        /// Which run.
+        run: RunId,
+    },
     /// Of which kind is it?
     Kind {
         /// The task.
@@ -132,6 +140,7 @@ impl Query {
         match self {
             Self::Progress { name, .. }
             | Self::Output { name, .. }
+            | Self::State { name, .. }
             | Self::Kind { name, .. }
             | Self::Yielded { name } => Some(name),
             Self::Inspect(_) | Self::Later => None,
@@ -312,6 +321,7 @@ mod tests {
             kind: kind.clone(),
             args: blob(len),
             nodes: None,
+            context: None,
         };
         let claim = |replicas, note| Claim {
             name: name.clone(),

@@ -161,7 +161,8 @@ mod tests {
     fn a_record_over_a_limit_is_refused() {
         let args = Bytes::from(vec![0; limits::ARGS + 1]);
         let kind = Kind::new("k").unwrap();
-        let spec = Spec { name: claim().name, run: claim().run, kind, args, nodes: None };
+        let spec =
+            Spec { name: claim().name, run: claim().run, kind, args, nodes: None, context: None };
         let error = read::<Spec>(&session("a"), &claim().name, &wire::encode(&spec).unwrap());
         assert!(matches!(error, Err(BadRecord::Undecodable(why)) if why.contains("limit")));
     }

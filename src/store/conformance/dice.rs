@@ -8,8 +8,10 @@ use rand::{Rng, SeedableRng};
 use uuid::Uuid;
 
 use super::Violation;
+use crate::rules::controls::{ControlChange, Target};
 use crate::rules::ids::{Kind, Name};
 use crate::rules::lease::Epoch;
+use crate::rules::trace::TraceContext;
 use crate::store::{
     Action, Change, Checkpoint, Claim, End, Enqueue, Filter, Held, Offer, Order, Poll, Sleep,
     State, StoredSignal, Work,
@@ -77,25 +79,78 @@ impl Dice {
             (8, _) => self.pick([Action::Pause, Action::Quarantine("poison ü".into())]),
             (9, _) => Action::Resume,
             (10..12, _) => Action::Cancel { retention: HOUR },
-            (12..15, _) => Action::Signal(StoredSignal::new(id, signal, self.bytes())),
+            (12..15, _) => {
+                let mut signal = StoredSignal::new(id, signal, self.bytes());
+                signal.trace =
+                    TraceContext::new(&format!("00-{id:032x}-{:016x}-01", self.below(2)), "a='b'");
+                Action::Signal(signal)
+            }
             _ => Action::Consume(vec![id, 2]),
+        })
+    }
+
+    pub(super) fn bulk_action(&mut self) -> Action {
+        self.pick([
+            Action::Cancel { retention: HOUR },
+            Action::Retry,
+            Action::Pause,
+            Action::Resume,
+        ])
+    }
+
+    pub(super) fn targets(&self) -> Result<[Target; 2], Violation> {
+        Ok([Target::Kind(self.kind()?), Target::Key(self.key()?)])
+    }
+
+    /// Sets no rates, whose effect depends on the store's clock.
+    pub(super) fn control(&mut self) -> Result<ControlChange, Violation> {
+        let target = self.pick(self.targets()?);
+        Ok(match self.below(3) {
+            0 => ControlChange::Pause(target, String::new()),
+            _ => ControlChange::Resume(target),
         })
     }
 
     pub(super) fn filter(&mut self) -> Result<Filter, Violation> {
         use State::*;
         let states = [Paused, Quarantined, Finished, Failed, Cancelled, Waiting];
-        let prefix = self.maybe(|dice| dice.pick(["", "p", "p~", "_", "%", "\\"]));
+        let prefix = self.maybe(|dice| dice.pick(["", "p", "p~", "p~00000000/", "_", "%", "\\"]));
         Ok(Filter {
             kinds: if prefix.is_none() { vec![self.kind()?] } else { Vec::new() },
             prefix: prefix.map(|prefix| format!("{}/{prefix}", self.seed)).unwrap_or_default(),
             states: (0..self.below(3)).map(|_| self.pick(states)).collect(),
             with_note: self.below(4) == 0,
+            key: self.rarely(|dice| dice.key()).transpose()?,
+            since_ms: self.rarely(Self::time),
+            until_ms: self.rarely(Self::time),
+            sleeping: self.rarely(|dice| dice.below(2) == 0),
+            ignores_total: false,
+            without_queued: self.below(6) == 0,
+            folded: self.below(4) == 0,
+            after: self.rarely(Self::name).transpose()?,
             order: self.pick([Order::Name, Order::Kind, Order::State, Order::Created]),
             descending: self.below(2) == 0,
             offset: self.pick([0, 0, 1]),
             limit: self.pick([0, 2, usize::MAX]),
         })
+    }
+
+    /// Returns a time among those of the ids, or after all ends.
+    fn time(&mut self) -> u64 {
+        self.pick([0, 100, 200, 300, 1000, u64::MAX])
+    }
+
+    /// Without a ledger, a seed must yield the requests that it yielded in earlier releases.
+    fn limit_max(&mut self) -> u32 {
+        if self.has_ledger { self.pick([1, 1, 2, u32::MAX]) } else { 1 }
+    }
+
+    fn key(&self) -> Result<Name, Violation> {
+        Ok(Name::new(format!("{}/key", self.seed))?)
+    }
+
+    fn rarely<T>(&mut self, make: impl FnOnce(&mut Self) -> T) -> Option<T> {
+        (self.below(6) == 0).then(|| make(self))
     }
 
     fn pick<T: Clone, const N: usize>(&mut self, among: [T; N]) -> T {
@@ -151,7 +206,7 @@ impl Dice {
             0..5 => {
                 let mut how = Enqueue::default().priority(self.below(3) as i32 - 1);
                 if self.below(3) > 0 {
-                    how = how.limit(format!("{}/key", self.seed), 1)?;
+                    how = how.limit(self.key()?.as_str(), self.limit_max())?;
                 }
                 if self.has_ledger && self.below(2) == 0 {
                     return Ok(Change::Enqueue(work, how.follow_up()));

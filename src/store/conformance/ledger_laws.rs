@@ -14,11 +14,11 @@ use crate::store::{
     StoredSignal, Work,
 };
 
-const HOUR: Duration = Duration::from_secs(3600);
-const CANCEL: Action = Action::Cancel { retention: HOUR };
+pub(super) const HOUR: Duration = Duration::from_secs(3600);
+pub(super) const CANCEL: Action = Action::Cancel { retention: HOUR };
 
 pub(super) async fn check(store: &dyn Store, ledger: &dyn Ledger) -> Checked {
-    let case = |kind| Ok::<_, Violation>(Case { bench: Bench::new(store, kind)?, store, ledger });
+    let case = |kind| Case::new(store, ledger, kind);
     sleeper_keeps_its_limit_and_wakes_first(&case("sleep")?).await?;
     full_session_gets_only_due_sleepers(&case("full")?).await?;
     children_come_first_and_outlive_their_retention(&case("children")?).await?;
@@ -264,7 +264,7 @@ async fn large_arguments_are_read_separately(case: &Case<'_>) -> Checked {
     expect("large arguments and outputs are kept", is_whole, true)
 }
 
-fn failure(held: Held) -> Change {
+pub(super) fn failure(held: Held) -> Change {
     Change::End {
         held: Some(held),
         end: End::Failed("no".into()),
@@ -274,19 +274,23 @@ fn failure(held: Held) -> Change {
 }
 
 /// The store of one law. The session is always `a`.
-struct Case<'a> {
-    bench: Bench<'a>,
+pub(super) struct Case<'a> {
+    pub(super) bench: Bench<'a>,
     store: &'a dyn Store,
-    ledger: &'a dyn Ledger,
+    pub(super) ledger: &'a dyn Ledger,
 }
 
-impl Case<'_> {
-    async fn enqueue(&self, name: &str, how: &Enqueue) -> Checked<Answer> {
+impl<'a> Case<'a> {
+    pub(super) fn new(store: &'a dyn Store, ledger: &'a dyn Ledger, kind: &str) -> Checked<Self> {
+        Ok(Self { bench: Bench::new(store, kind)?, store, ledger })
+    }
+
+    pub(super) async fn enqueue(&self, name: &str, how: &Enqueue) -> Checked<Answer> {
         self.bench.write("a", name, Change::Enqueue(self.bench.work.clone(), how.clone())).await
     }
 
     /// Enqueues another run from a node whose clock is behind, and returns the answer's id.
-    async fn enqueue_next(&self, name: &str, how: Enqueue) -> Checked<Uuid> {
+    pub(super) async fn enqueue_next(&self, name: &str, how: Enqueue) -> Checked<Uuid> {
         let change = Change::Enqueue(self.bench.work.clone(), how);
         match self.bench.write_to("a", name, Uuid::from_u128(0xb), change).await? {
             Answer::Run(run, _) => Ok(run),
@@ -294,7 +298,7 @@ impl Case<'_> {
         }
     }
 
-    async fn claim(&self, name: &str) -> Checked<Held> {
+    pub(super) async fn claim(&self, name: &str) -> Checked<Held> {
         let held = self.bench.claim("a", name, None).await?;
         held.ok_or_else(|| Violation(format!("the claim of {name} must succeed, but was refused")))
     }
@@ -306,13 +310,13 @@ impl Case<'_> {
         }
     }
 
-    async fn apply(&self, name: &str, action: Action) -> Checked<Answer> {
+    pub(super) async fn apply(&self, name: &str, action: Action) -> Checked<Answer> {
         let command = Command::new(self.bench.name(name)?, RUN, action);
         let answer = self.ledger.apply("a", &[command]).await?.pop();
         answer.ok_or_else(|| Violation("a command has no answer".into()))
     }
 
-    async fn assign(&self, room: usize) -> Checked<Assigned> {
+    pub(super) async fn assign(&self, room: usize) -> Checked<Assigned> {
         let kinds = vec![(self.bench.work.kind.clone(), room)];
         let mut assigned =
             self.ledger.assign("a", &Poll { room, kinds, ..Poll::default() }).await?;
@@ -322,13 +326,13 @@ impl Case<'_> {
         Ok(assigned)
     }
 
-    async fn expect_taken(&self, law: &str, room: usize, names: &[&str]) -> Checked {
+    pub(super) async fn expect_taken(&self, law: &str, room: usize, names: &[&str]) -> Checked {
         let taken = self.assign(room).await?.polled.runs.into_iter().map(|(name, ..)| name);
         let names: Checked<Vec<_>> = names.iter().map(|name| self.bench.name(name)).collect();
         expect(law, taken.collect(), names?)
     }
 
-    async fn status(&self, name: &str) -> Checked<Option<Status>> {
+    pub(super) async fn status(&self, name: &str) -> Checked<Option<Status>> {
         Ok(self.ledger.describe(&self.bench.name(name)?).await?.map(|summary| summary.status))
     }
 }

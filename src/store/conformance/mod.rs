@@ -15,6 +15,7 @@ mod dice;
 mod laws;
 mod ledger_laws;
 mod model;
+mod operator_laws;
 
 use std::ops::Range;
 
@@ -46,6 +47,7 @@ pub async fn check(store: &dyn Store, seeds: Range<u64>) -> Result<(), Violation
     }
     if let Some(ledger) = store.ledger() {
         ledger_laws::check(store, ledger).await?;
+        operator_laws::check(store, ledger).await?;
         for seed in seeds {
             model::compare(store, Some(ledger), seed).await?;
         }
@@ -69,9 +71,11 @@ mod tests {
 
     use super::*;
     use crate::Name;
+    use crate::controls::{Controls, Rate};
     use crate::store::{
-        Action, Answer, Assigned, Change, Checkpoint, Command, Count, Filter, Ledger, Listing,
-        MemoryStore, Poll, Polled, Record, StoredSignal, Summary, Write,
+        Action, Answer, Applied, Assigned, Change, Checkpoint, Command, ControlChange, Count,
+        Filter, Ledger, Listing, MemoryStore, Permits, Poll, Polled, Record, Sample, StoredSignal,
+        Summary, Write,
     };
 
     /// A store that gets one kind of write wrong.
@@ -145,6 +149,35 @@ mod tests {
 
         async fn counts(&self) -> Result<Vec<Count>, StoreError> {
             self.0.counts().await
+        }
+
+        async fn apply_all(&self, filter: &Filter, action: &Action) -> Result<Applied, StoreError> {
+            self.0.apply_all(filter, action).await
+        }
+
+        async fn controls(&self) -> Result<(u64, Controls), StoreError> {
+            self.0.controls().await
+        }
+
+        async fn control(&self, change: &ControlChange) -> Result<(), StoreError> {
+            self.0.control(change).await
+        }
+
+        async fn reserve(
+            &self,
+            key: &Name,
+            rate: Rate,
+            wanted: u32,
+        ) -> Result<Permits, StoreError> {
+            self.0.reserve(key, rate, wanted).await
+        }
+
+        async fn add_samples(&self, samples: &[Sample]) -> Result<(), StoreError> {
+            self.0.add_samples(samples).await
+        }
+
+        async fn samples(&self, first: u32, minutes: u32) -> Result<Vec<Sample>, StoreError> {
+            self.0.samples(first, minutes).await
         }
     }
 

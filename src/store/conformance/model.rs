@@ -7,8 +7,8 @@ use super::dice::Dice;
 use crate::rules::ids::Name;
 use crate::rules::lease::Epoch;
 use crate::store::{
-    Action, Answer, Change, Command, Filter, Held, Ledger, MemoryStore, Poll, Status, Store,
-    Summary, Write,
+    Action, Answer, Change, Command, ControlChange, Filter, Held, Ledger, MemoryStore, Poll,
+    Status, Store, Summary, Write,
 };
 
 const REQUESTS: usize = 400;
@@ -19,6 +19,8 @@ enum Request {
     Command(Command),
     Poll(Poll),
     List(Filter),
+    ApplyAll(Filter, Action),
+    Control(ControlChange),
 }
 
 pub(super) async fn compare(
@@ -37,10 +39,12 @@ pub(super) async fn compare(
         // Mostly the run that the record has: requests of any other are all refused.
         let known = model.read(&name).await?.map(|record| record.run).filter(|_| dice.below(5) > 0);
         let run = known.unwrap_or_else(|| dice.run(number));
-        let request = match dice.below(if ledger.is_some() { 10 } else { 6 }) {
+        let request = match dice.below(if ledger.is_some() { 11 } else { 6 }) {
             0 => Request::Poll(dice.poll()?),
             1..6 => Request::Write(Write { name: name.clone(), run, change: dice.change()? }),
             6 => Request::List(dice.filter()?),
+            7 if dice.below(3) == 0 => Request::Control(dice.control()?),
+            7 => Request::ApplyAll(dice.filter()?, dice.bulk_action()),
             _ => {
                 let claim = claims.get(&name);
                 session = claim.map_or(session, |(by, _)| by.clone());
@@ -68,6 +72,12 @@ pub(super) async fn compare(
             return Err(Violation(format!(
                 "seed {seed}, request {number} of {session}, {request:?}: expected {models:?}, {expected}, found {answer:?}, {found}"
             )));
+        }
+    }
+    // The pauses of many seeds would exceed the store's limit.
+    if let Some(ledger) = ledger {
+        for target in dice.targets()? {
+            ledger.control(&ControlChange::Resume(target)).await?;
         }
     }
     Ok(())
@@ -101,8 +111,19 @@ impl Side<'_> {
                 let (runs, kind) = (listing.runs.into_iter().map(timeless), dice.kind()?);
                 counts.retain(|count| count.kind == kind);
                 counts.sort_by_key(|count| count.state);
+                // One is an estimate, and the other depends on the store's clock.
+                for count in &mut counts {
+                    (count.blocked, count.due_since_ms) = (0, count.due_since_ms.and(Some(0)));
+                }
                 let runs: Vec<_> = runs.collect();
                 return Ok((None, format!("{runs:?} of {}, {counts:?}", listing.total)));
+            }
+            (Request::ApplyAll(filter, action), Some(ledger)) => {
+                return Ok((None, format!("{:?}", ledger.apply_all(filter, action).await?)));
+            }
+            (Request::Control(change), Some(ledger)) => {
+                ledger.control(change).await?;
+                Vec::new()
             }
             (_, None) => Vec::new(),
         };
@@ -120,9 +141,13 @@ impl Side<'_> {
 
     /// The order among runs without a keeper is free, so each poll has room for all.
     async fn poll(&self, session: &str, poll: &Poll) -> Result<String, Violation> {
+        let mut admitted = BTreeMap::new();
         let (mut runs, mut retried, mut cancelled) = match self.ledger {
             Some(ledger) => {
                 let assigned = ledger.assign(session, poll).await?;
+                for ((name, ..), it) in assigned.polled.runs.iter().zip(assigned.admitted) {
+                    admitted.insert(name.clone(), (it.key, it.waited.is_some()));
+                }
                 (assigned.polled.runs, assigned.retried, assigned.cancelled)
             }
             None => (self.store.poll(session, poll).await?.runs, Vec::new(), Vec::new()),
@@ -130,12 +155,13 @@ impl Side<'_> {
         runs.sort_by(|a, b| a.0.cmp(&b.0));
         retried.sort();
         cancelled.sort();
-        Ok(format!("{runs:?}, retried {retried:?}, cancelled {cancelled:?}"))
+        Ok(format!("{runs:?}, {admitted:?}, retried {retried:?}, cancelled {cancelled:?}"))
     }
 }
 
-/// Removes the end of a sleep, which depends on the store's clock.
-fn timeless(summary: Summary) -> Summary {
+/// Removes the times that depend on the store's clock.
+fn timeless(mut summary: Summary) -> Summary {
+    summary.ended_ms = summary.ended_ms.and(Some(0));
     match summary.status {
         Status::Sleeping(_) => Summary { status: Status::Sleeping(0), ..summary },
         _ => summary,

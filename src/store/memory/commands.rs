@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use super::row::Alarm;
+use super::row::{Alarm, Row};
 use super::writes::tag;
 use super::{Notice, Tables};
 use crate::clock::ms;
 use crate::rules::family::{self, Bond, Parent};
 use crate::rules::ids::Name;
-use crate::store::{Action, Answer, Command, End, INBOX_FULL, Sleep};
+use crate::store::{Action, Answer, Applied, Command, End, Filter, INBOX_FULL, Sleep};
 
 impl Tables {
     pub(super) fn apply(&mut self, me: &str, Command { name, run, action }: &Command) -> Answer {
@@ -23,6 +23,7 @@ impl Tables {
             (Action::Retry, Some((End::Failed(_), _))) => {
                 (row.end, row.started, row.retried, row.lease_is_void) = (None, false, true, true);
                 (row.paused, row.deaths, row.how.not_before_ms) = (false, 0, None);
+                row.queued_ms = self.now_ms;
             }
             (Action::Consume(ids), _) => row.inbox.consume(ids),
             (Action::Signal(signal), _) if row.inbox.ids().any(|id| id == signal.id) => {}
@@ -62,6 +63,31 @@ impl Tables {
             }
         }
         answer
+    }
+
+    pub(super) fn apply_all(&mut self, filter: &Filter, action: &Action) -> Applied {
+        let changes = |row: &Row| match action {
+            Action::Cancel { .. } => row.end.is_none(),
+            Action::Retry => matches!(row.end, Some((End::Failed(_), _))),
+            Action::Pause => row.end.is_none() && row.started && !row.paused,
+            Action::Resume => row.end.is_none() && row.paused,
+            _ => false,
+        };
+        let mut selected: Vec<_> = self.rows.iter().collect();
+        selected.retain(|(name, row)| row.keeper.is_none() && self.matches(filter, name, row));
+        selected.sort_by_key(|&(name, _)| name.as_str());
+        let has_more = selected.len() > filter.limit;
+        selected.truncate(filter.limit);
+        let last = selected.last().filter(|_| has_more).map(|&(name, _)| name.clone());
+        let commands: Vec<_> = selected
+            .into_iter()
+            .filter(|(_, row)| changes(row))
+            .map(|(name, row)| Command::new(name.clone(), row.run, action.clone()))
+            .collect();
+        for command in &commands {
+            self.apply("", command);
+        }
+        Applied { changed: commands.len(), locked: 0, last }
     }
 
     fn sleep(&mut self, me: &str, name: &Name, sleep: &Sleep) -> Answer {
@@ -132,6 +158,6 @@ impl Tables {
         let Some(row) = self.rows.get_mut(name) else { return };
         let (name, run, at_ms) = (name.clone(), row.run, self.now_ms);
         self.notices.extend(row.keeper.take().map(|keeper| Notice { keeper, name, run, at_ms }));
-        row.finish(End::Cancelled, at_ms.saturating_add(ms(retention)));
+        row.finish(End::Cancelled, at_ms, retention);
     }
 }

@@ -5,33 +5,53 @@ use std::collections::BTreeMap;
 
 use super::Tables;
 use super::row::Row;
+use super::writes::tag;
 use crate::rules::ids::Name;
-use crate::store::{Count, End, Filter, Listing, Order, State, Status, Summary, Waits};
+use crate::store::{Count, End, Filter, Limit, Listing, Order, State, Status, Summary, Waits};
 
 impl Tables {
     pub(super) fn summary(&self, name: &Name, row: &Row) -> Summary {
         let status = self.status(row, |key| self.started_with(key));
         let signals = row.sleep.map(|_| row.awaited.clone()).unwrap_or_default();
         let (kind, note) = (row.work.kind.clone(), note(row).to_owned());
-        Summary { name: name.clone(), run: row.run, kind, status, note, signals }
+        let prefix = format!("{name}~{:08x}/", tag(row.run));
+        let has_children = self.rows.keys().any(|child| child.as_str().starts_with(&prefix));
+        Summary {
+            signals,
+            key: row.key().cloned(),
+            nodes: row.work.nodes.clone(),
+            ended_ms: row.ended_ms(),
+            has_children,
+            ..Summary::new(name.clone(), row.run, kind, status, note)
+        }
+    }
+
+    pub(super) fn matches(&self, filter: &Filter, name: &Name, row: &Row) -> bool {
+        let Some(rest) = name.as_str().strip_prefix(&filter.prefix) else { return false };
+        let Some(state) = self.state(row) else { return false };
+        let is_omitted = (filter.with_note && note(row).is_empty())
+            || (filter.without_queued && state == State::Waiting && !row.started)
+            || (filter.folded && has_child_mark(rest));
+        !is_omitted
+            && (filter.kinds.is_empty() || filter.kinds.contains(&row.work.kind))
+            && (filter.states.is_empty() || filter.states.contains(&state))
+            && filter.key.as_ref().is_none_or(|key| row.key() == Some(key))
+            && filter.since_ms.is_none_or(|since| row.time_ms() >= since)
+            && filter.until_ms.is_none_or(|until| row.time_ms() < until)
+            && filter.sleeping.is_none_or(|wanted| self.is_sleeping(row) == wanted)
+            && filter.after.as_ref().is_none_or(|after| name.as_str() > after.as_str())
     }
 
     pub(super) fn list(&self, filter: &Filter) -> Listing {
-        let matches = |(name, row): &(&Name, &Row)| {
-            name.as_str().starts_with(&filter.prefix)
-                && (filter.kinds.is_empty() || filter.kinds.contains(&row.work.kind))
-                && !(filter.with_note && note(row).is_empty())
-                && self
-                    .state(row)
-                    .is_some_and(|state| filter.states.is_empty() || filter.states.contains(&state))
-        };
-        let mut rows: Vec<_> = self.rows.iter().filter(matches).collect();
+        let mut rows: Vec<_> =
+            self.rows.iter().filter(|(name, row)| self.matches(filter, name, row)).collect();
         rows.sort_by(|(a_name, a), (b_name, b)| {
             let order = match filter.order {
                 Order::Name => Ordering::Equal,
                 Order::Kind => a.work.kind.as_str().cmp(b.work.kind.as_str()),
                 Order::State => self.state(a).cmp(&self.state(b)),
                 Order::Created => a.run.as_bytes()[..6].cmp(&b.run.as_bytes()[..6]),
+                Order::Time => a.time_ms().cmp(&b.time_ms()),
             };
             order.then_with(|| a_name.as_str().cmp(b_name.as_str()))
         });
@@ -46,14 +66,31 @@ impl Tables {
     }
 
     pub(super) fn counts(&self) -> Vec<Count> {
-        let mut counts = BTreeMap::new();
-        for key in self.rows.values().filter_map(|row| Some((&row.work.kind, self.state(row)?))) {
-            *counts.entry(key).or_default() += 1;
+        let (mut counts, mut slots_used) = (BTreeMap::new(), self.started_by_key());
+        for row in self.rows.values() {
+            let (kind, Some(state)) = (&row.work.kind, self.state(row)) else { continue };
+            let count =
+                counts.entry((kind, state)).or_insert_with(|| Count::new(kind.clone(), state, 0));
+            count.runs += 1;
+            if self.is_sleeping(row) {
+                count.sleeping += 1;
+            } else if state == State::Waiting {
+                count.due_since_ms = count.due_since_ms.into_iter().chain(row.due_ms()).min();
+                if let Some(Limit { key, max }) = row.how.limit.as_ref().filter(|_| !row.started) {
+                    let used = slots_used.entry(key.clone()).or_default();
+                    let is_blocked = *used >= *max as usize
+                        || self.controls.paused_keys.contains_key(key)
+                        || self.controls.rates.contains_key(key);
+                    count.blocked += usize::from(is_blocked);
+                    *used += usize::from(!is_blocked);
+                }
+            }
         }
-        counts
-            .into_iter()
-            .map(|((kind, state), runs)| Count::new(kind.clone(), state, runs))
-            .collect()
+        counts.into_values().collect()
+    }
+
+    fn is_sleeping(&self, row: &Row) -> bool {
+        matches!(self.status(row, |_| 0), Status::Scheduled(_) | Status::Sleeping(_))
     }
 
     fn state(&self, row: &Row) -> Option<State> {
@@ -79,6 +116,12 @@ impl Tables {
             _ => Status::Active,
         }
     }
+}
+
+fn has_child_mark(text: &str) -> bool {
+    let is_digit = |it: &u8| matches!(it, b'0'..=b'9' | b'a'..=b'f');
+    let is_mark = |it: &[u8]| matches!(it, [b'~', tag @ .., b'/'] if tag.iter().all(is_digit));
+    text.as_bytes().windows(10).any(is_mark)
 }
 
 fn note(row: &Row) -> &str {

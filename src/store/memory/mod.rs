@@ -4,6 +4,7 @@ mod commands;
 mod listing;
 mod polls;
 mod row;
+mod samples;
 mod writes;
 
 use std::collections::BTreeMap;
@@ -15,13 +16,17 @@ use uuid::Uuid;
 
 use self::row::{Epochs, Row};
 use super::{
-    Answer, Assigned, Change, Checkpoint, Command, Count, Filter, Ledger, Listing, MAX_PAYLOAD,
-    Poll, Polled, Record, Stage, Store, StoreError, StoredSignal, Summary, Write,
+    Action, Answer, Applied, Assigned, Change, Checkpoint, Command, Count, Filter,
+    GENERATION_SHIFT, Ledger, Listing, MAX_PAYLOAD, Poll, Polled, Record, Sample, Stage, Stats,
+    Store, StoreError, StoredSignal, Summary, Write,
 };
 use crate::clock::{SharedClock, SystemClock};
-use crate::rules::ids::Name;
+use crate::rules::controls::{ControlChange, Controls};
+use crate::rules::ids::{Kind, Name};
 use crate::rules::inbox::Wanted;
 use crate::rules::lease::Fence;
+use crate::rules::rates::{Pacer, Permits, Rate};
+use crate::rules::time::Time;
 
 /// An in-memory [`Store`]: the reference for other implementations, and a substitute for a database
 /// in tests. Clones share their records. The cost of a poll grows with the total number of records.
@@ -40,8 +45,20 @@ struct Tables {
     /// Counts the records that were made.
     made: u64,
     notices: Vec<Notice>,
+    controls: Controls,
+    controls_version: u64,
+    start_turns: Pacer,
+    call_turns: Pacer,
+    samples: BTreeMap<(u32, Kind), Stats>,
     /// The time of the current request, in Unix milliseconds.
     now_ms: u64,
+}
+
+impl Tables {
+    /// Turns follow the wall clock, because each simulated host has a boot clock of its own.
+    const fn now(&self) -> Time {
+        Time::from_micros(self.now_ms.saturating_mul(1000))
+    }
 }
 
 /// A cancellation that the run's keeper has not fetched yet.
@@ -77,6 +94,7 @@ impl MemoryStore {
         let mut copy = standby.lock().clone();
         let mut tables = self.lock();
         copy.epochs.generation = tables.epochs.generation + 1;
+        copy.controls_version = copy.epochs.generation << GENERATION_SHIFT;
         *tables = copy;
     }
 
@@ -182,5 +200,42 @@ impl Ledger for MemoryStore {
 
     async fn counts(&self) -> Result<Vec<Count>, StoreError> {
         Ok(self.begin().counts())
+    }
+
+    async fn apply_all(&self, filter: &Filter, action: &Action) -> Result<Applied, StoreError> {
+        let applied = self.begin().apply_all(filter, action);
+        self.wakes.send_replace(());
+        Ok(applied)
+    }
+
+    async fn controls(&self) -> Result<(u64, Controls), StoreError> {
+        let tables = self.lock();
+        Ok((tables.controls_version, tables.controls.clone()))
+    }
+
+    async fn control(&self, change: &ControlChange) -> Result<(), StoreError> {
+        let tables = &mut *self.begin();
+        if !tables.controls.has_capacity_for(change) {
+            return Err(StoreError::new("the cluster has too many pauses and rates: remove some"));
+        }
+        tables.controls.apply(change.clone(), tables.now_ms);
+        tables.controls_version += 1;
+        self.wakes.send_replace(());
+        Ok(())
+    }
+
+    async fn reserve(&self, key: &Name, rate: Rate, wanted: u32) -> Result<Permits, StoreError> {
+        let mut tables = self.begin();
+        let now = tables.now();
+        Ok(tables.call_turns.reserve(key, rate, wanted, now))
+    }
+
+    async fn add_samples(&self, samples: &[Sample]) -> Result<(), StoreError> {
+        self.begin().add_samples(samples);
+        Ok(())
+    }
+
+    async fn samples(&self, first: u32, minutes: u32) -> Result<Vec<Sample>, StoreError> {
+        Ok(self.lock().samples(first, minutes))
     }
 }

@@ -11,7 +11,7 @@ use super::row::Row;
 use super::writes::tag;
 use crate::rules::family;
 use crate::rules::ids::Name;
-use crate::store::{Assigned, End, MAX_INLINE_ARGS, MAX_WOKEN, Poll, Waits, Work};
+use crate::store::{Admitted, Assigned, End, MAX_INLINE_ARGS, MAX_WOKEN, Poll, Waits, Work};
 
 /// The time after which a notice of a cancellation is dropped, because its keeper must be gone.
 const NOTICE_MS: u64 = 600_000;
@@ -21,6 +21,7 @@ impl Tables {
     pub(super) fn assign(&mut self, session: &str, poll: &Poll, uses_ledger: bool) -> Assigned {
         let mut assigned = Assigned::default();
         assigned.polled.generation = self.epochs.generation;
+        assigned.controls_version = self.controls_version;
         self.promote_follow_ups();
         if poll.beat {
             *self.beats.entry(session.to_owned()).or_default() += 1;
@@ -90,14 +91,15 @@ impl Tables {
     }
 
     fn take(&mut self, session: &str, poll: &Poll, uses_ledger: bool, assigned: &mut Assigned) {
-        let mut started = BTreeMap::<Name, usize>::new();
-        for key in self.rows.values().filter_map(Row::counted_key) {
-            *started.entry(key.clone()).or_default() += 1;
-        }
+        let (mut started, now) = (self.started_by_key(), self.now());
         let is_large = |row: &Row| row.work.args.len() > MAX_INLINE_ARGS;
         let mut open: Vec<_> = self.rows.iter_mut().collect();
         open.retain(|(_, row)| row.end.is_none() && row.keeper.is_none());
         open.retain(|(_, row)| uses_ledger || !is_large(row));
+        open.retain(|(_, row)| match row.started {
+            true => row.sleep.is_none() || self.controls.pause_of(&row.work.kind, None).is_none(),
+            false => self.controls.pause_of(&row.work.kind, row.key()).is_none(),
+        });
         open.sort_by_cached_key(|(name, row)| {
             let rank = Reverse((row.how.priority, ancestors(name)));
             (!row.started, row.sleep.map(|alarm| alarm.at_ms), rank, row.number)
@@ -107,9 +109,14 @@ impl Tables {
         let mut spare: BTreeMap<_, _> = full.map(|(kind, _)| (kind, MAX_WOKEN)).collect();
         let mut left = poll.room;
         for (name, row) in open {
+            let key = row.key().filter(|_| !row.started);
+            let rate = key.and_then(|key| self.controls.rates.get_key_value(key));
+            let delay = rate.map(|(key, rate)| self.start_turns.delay(key, *rate, now));
+            let delay_ms = delay.unwrap_or_default().as_micros().div_ceil(1000) as u64;
             let waits = match row.sleep {
                 Some(alarm) if self.now_ms < alarm.at_ms => Waits::Time(alarm.at_ms),
                 _ if row.started => Waits::Room,
+                _ if delay_ms > 0 => Waits::Time(self.now_ms.saturating_add(delay_ms)),
                 _ => row.waits(self.now_ms, |key| started.get(key).copied().unwrap_or(0)),
             };
             let spare = spare.get_mut(&row.work.kind).filter(|_| row.sleep.is_some());
@@ -126,6 +133,12 @@ impl Tables {
                 }
                 _ => continue,
             }
+            if let Some((key, rate)) = rate {
+                self.start_turns.take(key, *rate, now);
+            }
+            let due_ms = row.due_ms().filter(|_| !row.started);
+            let waited = due_ms.map(|due| Duration::from_millis(self.now_ms.saturating_sub(due)));
+            assigned.admitted.push(Admitted { key: row.key().cloned(), waited });
             assigned.woken.extend(row.sleep.map(|_| name.clone()));
             if let Some(limit) = row.how.limit.as_ref().filter(|_| !row.started) {
                 *started.entry(limit.key.clone()).or_default() += 1;
@@ -135,6 +148,14 @@ impl Tables {
             polled.runs.push((name.clone(), row.run, Work { args, ..row.work.clone() }));
             assigned.retried.extend(row.retried.then(|| name.clone()));
         }
+    }
+
+    pub(super) fn started_by_key(&self) -> BTreeMap<Name, usize> {
+        let mut started = BTreeMap::new();
+        for key in self.rows.values().filter_map(Row::counted_key) {
+            *started.entry(key.clone()).or_default() += 1;
+        }
+        started
     }
 
     /// Counts the runs that count against the limits with this key.

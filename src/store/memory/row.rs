@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use uuid::Uuid;
 
+use crate::clock::ms;
 use crate::rules::ids::Name;
 use crate::rules::inbox::Inbox;
 use crate::rules::lease::Epoch;
@@ -23,6 +24,10 @@ pub(super) struct Row {
     pub(super) work: Work,
     pub(super) how: Enqueue,
     pub(super) number: u64,
+    /// The time of the creation or of the last retry.
+    pub(super) queued_ms: u64,
+    /// The time of the last end, which a retry does not clear.
+    last_end_ms: u64,
     pub(super) started: bool,
     /// With the time at which the record may be deleted.
     pub(super) end: Option<(End, u64)>,
@@ -92,12 +97,14 @@ impl Epochs {
 
 impl Row {
     /// Creates the record of a run that waits.
-    pub(super) fn new(run: Uuid, work: Work, how: Enqueue, number: u64) -> Self {
+    pub(super) fn new(run: Uuid, work: Work, how: Enqueue, number: u64, now_ms: u64) -> Self {
         Self {
             run,
             work,
             how,
             number,
+            queued_ms: now_ms,
+            last_end_ms: 0,
             started: false,
             end: None,
             keeper: None,
@@ -134,10 +141,33 @@ impl Row {
 
     /// Returns the key of the limit against which the run counts now.
     pub(super) fn counted_key(&self) -> Option<&Name> {
-        self.how.limit.as_ref().filter(|_| self.started && self.end.is_none()).map(|it| &it.key)
+        self.key().filter(|_| self.started && self.end.is_none())
     }
 
-    pub(super) fn finish(&mut self, end: End, until_ms: u64) {
+    pub(super) fn key(&self) -> Option<&Name> {
+        self.how.limit.as_ref().map(|limit| &limit.key)
+    }
+
+    /// Returns the time from which a queued or sleeping run is due.
+    pub(super) fn due_ms(&self) -> Option<u64> {
+        match self.started {
+            true => self.sleep.map(|alarm| alarm.at_ms),
+            false => Some(self.queued_ms.max(self.how.not_before_ms.unwrap_or(0))),
+        }
+    }
+
+    pub(super) fn ended_ms(&self) -> Option<u64> {
+        self.end.as_ref().map(|_| self.last_end_ms)
+    }
+
+    /// Returns the time by which listings filter and sort.
+    pub(super) fn time_ms(&self) -> u64 {
+        self.ended_ms().unwrap_or((self.run.as_u128() >> 80) as u64)
+    }
+
+    pub(super) fn finish(&mut self, end: End, now_ms: u64, retention: Duration) {
+        let until_ms = now_ms.saturating_add(ms(retention));
+        self.last_end_ms = now_ms;
         self.checkpoint.take_if(|_| !matches!(end, End::Failed(_)));
         (self.end, self.keeper, self.held) = (Some((end, until_ms)), None, false);
         (self.sleep, self.last_error, self.quarantine, self.cancelling) = (None, None, None, None);

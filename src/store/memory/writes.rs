@@ -7,7 +7,6 @@ use uuid::Uuid;
 
 use super::Tables;
 use super::row::{FollowUp, Previous, Row};
-use crate::clock::ms;
 use crate::rules::family::{self, Bond};
 use crate::rules::ids::Name;
 use crate::store::{Answer, Change, Claim, End, Enqueue, Work, Write};
@@ -70,7 +69,7 @@ impl Tables {
                     return Ok(self.cancel(name, *retention, held.map(|_| me)));
                 }
                 row.keep(checkpoint.as_ref());
-                row.finish(end.clone(), self.now_ms.saturating_add(ms(*retention)));
+                row.finish(end.clone(), self.now_ms, *retention);
                 Ok(Answer::Ended(end.clone(), None))
             }
             Change::Pause => {
@@ -120,7 +119,7 @@ impl Tables {
         keeper: Option<&str>,
     ) -> &mut Row {
         self.made += 1;
-        let mut row = Row::new(run, work.clone(), how.clone(), self.made);
+        let mut row = Row::new(run, work.clone(), how.clone(), self.made, self.now_ms);
         (row.started, row.keeper) = (keeper.is_some(), keeper.map(str::to_owned));
         if let Some(Row { run, end: Some((end, _)), follow_up, .. }) = self.rows.remove(name) {
             row.previous = Some(Previous { run, end: discriminant(&end), owner: None });
@@ -137,7 +136,7 @@ impl Tables {
                 record.previous.as_ref().is_some_and(|it| (tag(it.run), it.end) == cancelled)
             };
             if is_cancelled && bond == Bond::Attached {
-                row.finish(End::Cancelled, self.now_ms.saturating_add(ms(LATE_CHILD_RETENTION)));
+                row.finish(End::Cancelled, self.now_ms, LATE_CHILD_RETENTION);
             }
         }
         self.rows.entry(name.clone()).or_insert(row)

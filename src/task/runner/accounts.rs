@@ -7,6 +7,7 @@ use crate::rules::branch::{Progress, RunStart};
 use crate::rules::ids::{Kind, Name};
 use crate::task::Retry;
 use crate::task::activity::{Account, Held};
+use crate::task::meter::KindMeter;
 
 impl Runner {
     /// The progress that a task on this node has reported last.
@@ -38,6 +39,19 @@ impl Runner {
         let limit = self.config.kinds.get(kind).and_then(|kind| kind.times.run);
         let elapsed = start.elapsed(self.config.clock.wall_ms());
         elapsed.zip(limit).is_some_and(|(elapsed, limit)| elapsed >= limit)
+    }
+
+    pub(crate) fn meters(&self) -> impl Iterator<Item = (&Kind, &KindMeter)> {
+        self.config.kinds.meters()
+    }
+
+    /// Reads the account of a task that runs here, without copying the account.
+    pub(crate) fn read_account<T>(
+        &self,
+        name: &Name,
+        read: impl FnOnce(&Account) -> T,
+    ) -> Option<T> {
+        Some(read(&self.tasks.get(name).filter(|entry| !entry.is_over())?.shared.account.lock()))
     }
 
     /// Reads the account of each task that runs here.

@@ -97,7 +97,8 @@ impl<T> Signal<T> {
     {
         let value = codec::encode(value, MAX_SIGNAL_BYTES);
         let value = value.map_err(|error| InvalidSignal::Value(error.to_string()))?;
-        let signal = StoredSignal::new(rand::random(), Name::new(self.name())?, value);
+        let mut signal = StoredSignal::new(rand::random(), Name::new(self.name())?, value);
+        signal.trace = crate::trace::current();
         match key {
             Some(key) => with_key(signal, key),
             None => Ok(signal),
@@ -263,7 +264,16 @@ impl Cx {
         is_last_chance: bool,
     ) -> Result<Option<(StoredSignal, T)>> {
         let reader = self.shared().signals();
-        if let Some(read) = reader.read(signals) {
+        let read = || {
+            let (mut signal, value) = reader.read(signals)?;
+            crate::trace::read_signal(
+                self.name(),
+                signal.name.as_str(),
+                signal.trace.take().as_ref(),
+            );
+            Some((signal, value))
+        };
+        if let Some(read) = read() {
             return Ok(Some(read));
         }
         if is_last_chance {
@@ -282,6 +292,6 @@ impl Cx {
                 () = must_leave => return Err(Error::moved()),
             }
         }
-        Ok(reader.read(signals))
+        Ok(read())
     }
 }

@@ -39,6 +39,7 @@ impl TaskLoop {
         self.keep_trail();
         self.undo_attempt();
         self.failures.in_a_row += 1;
+        self.meters.of_kind.failed();
         let attempts = self.failures.in_a_row;
         let text = limits::clipped(error.to_string(), Claim::MAX_NOTE);
         self.cx.shared().account.lock().failed(self.wires.now(), attempts, text);

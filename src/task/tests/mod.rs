@@ -169,6 +169,7 @@ impl World {
         kinds.register(job).unwrap();
         let clock = Arc::new(TestClock(Instant::now()));
         let mut config = RunnerConfig {
+            controls: tokio::sync::watch::channel(Arc::default()).1,
             handle: Handle::current(),
             inline: false,
             clock: clock.clone(),
@@ -294,6 +295,7 @@ pub(super) fn spec(kind: &str, text: &str) -> Spec {
         kind: Kind::new(kind).unwrap(),
         args: codec::encode(&text, Value::Args, &Limits::default()).unwrap(),
         nodes: None,
+        context: None,
     }
 }
 

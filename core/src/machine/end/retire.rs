@@ -75,7 +75,7 @@ impl Task {
     }
 
     /// The time of the end that this node publishes.
-    fn published_end(&self) -> Option<Time> {
+    pub(crate) fn published_end(&self) -> Option<Time> {
         let (local, end) = (self.local.as_deref()?, self.end.as_deref()?);
         let publishes = local.is_over() && local.phase().is_terminal();
         (publishes && local.draft.run == end.claim.run).then_some(end.at)
@@ -178,7 +178,8 @@ impl Task {
         let last = self.last_progress.as_deref().filter(|(run, _)| *run == claim.run);
         let progress = last.map(|(_, progress)| progress.clone());
         let progress = progress.or_else(|| local.latest.as_ref()?.progress.clone());
-        let mut body = Body { note: claim.note, progress, ..Body::default() };
+        let context = local.spec.context.clone().filter(|_| !in_ledger);
+        let mut body = Body { note: claim.note, progress, context, ..Body::default() };
         let can_be_retried = claim.phase == Phase::Failed && !in_ledger;
         if can_be_retried {
             (body.args, body.nodes) = (local.spec.args.clone(), local.spec.nodes.clone());

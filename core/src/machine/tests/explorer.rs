@@ -223,6 +223,7 @@ pub(super) fn spec(uuid: u128, number: u64) -> Spec {
         kind: Kind::new("count").unwrap(),
         args: Bytes::new(),
         nodes: None,
+        context: None,
     }
 }
 

@@ -42,6 +42,7 @@ fn spec() -> impl Strategy<Value = Spec> {
         kind: Kind::new(kind).unwrap(),
         args: Bytes::new(),
         nodes: None,
+        context: None,
     })
 }
 
@@ -306,6 +307,7 @@ fn use_it(machine: &mut Machine, mut now: Now, nodes: &[SessionId]) -> Told {
         kind: Kind::new("count").unwrap(),
         args: Bytes::new(),
         nodes: None,
+        context: None,
     };
     let mut told = Told::default();
     machine.handle(now, Event::Run { call: 1, spec, again: false });
@@ -417,6 +419,7 @@ fn names_sessions_and_askers_without_number_fill_no_memory() {
             kind: Kind::new("count").unwrap(),
             args: Bytes::new(),
             nodes: None,
+            context: None,
         };
         let mine = machine.view().claims(&super::world::name("a")).next().unwrap().clone();
         let claim = Claim { name: name.clone(), session: nodes[1].clone(), run, number: i, ..mine };

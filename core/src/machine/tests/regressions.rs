@@ -22,7 +22,8 @@ fn a_late_start_of_an_older_run_joins_the_one_that_runs() {
     let from = nodes.iter().find(|node| **node != owner).unwrap().clone();
     let older = RunId { number: 1, uuid: Uuid::nil() };
     let kind = Kind::new("count").unwrap();
-    let spec = Spec { name: name("a"), run: older, kind, args: Bytes::new(), nodes: None };
+    let spec =
+        Spec { name: name("a"), run: older, kind, args: Bytes::new(), nodes: None, context: None };
     world.record_messages = true;
     world.give(&owner, Event::Message { from, message: Message::Start { call: 9, spec } });
     world.run_for(S * 3);

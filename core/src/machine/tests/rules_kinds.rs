@@ -40,7 +40,7 @@ fn a_name_is_not_joined_as_a_task_of_another_kind() {
     let owner = world.runner("a");
     let from = nodes.iter().find(|node| **node != owner).unwrap().clone();
     let kind = Kind::new("other").unwrap();
-    let spec = Spec { name: name("a"), run, kind, args: Bytes::new(), nodes: None };
+    let spec = Spec { name: name("a"), run, kind, args: Bytes::new(), nodes: None, context: None };
     world.record_messages = true;
     world.give(&owner, Event::Message { from, message: Message::Start { call: 9, spec } });
     let told = |result: &Result<RunId, Refusal>| {

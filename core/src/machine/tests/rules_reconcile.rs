@@ -370,6 +370,7 @@ fn a_losers_branch_reaches_the_winner_though_another_run_was_asked_for() {
         let (mut world, old, new) = split_without_replicas(seed);
         let mine = world.claim_of(&old, "a").unwrap().run;
         let spec = Spec {
+            context: None,
             name: name("a"),
             run: RunId { uuid: Uuid::nil(), ..mine },
             kind: Kind::new("count").unwrap(),

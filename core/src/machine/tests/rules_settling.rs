@@ -250,6 +250,7 @@ fn a_claim_whose_end_is_overtaken_by_a_header_is_not_taken_for_nothing() {
         kind: Kind::new("count").unwrap(),
         args: Bytes::new(),
         nodes: None,
+        context: None,
     };
     let claimed = Claim { session: claimant.clone(), ..claim("a", run, 5, "n1", Phase::Claimed) };
     let ask = Message::Ask {
@@ -318,6 +319,7 @@ fn a_run_that_stepped_back_never_starts() {
             kind: Kind::new("count").unwrap(),
             args: Bytes::new(),
             nodes: None,
+            context: None,
         };
         world.give(&nodes[1], Event::Run { call: 1_000, spec, again: false });
         world.run_for(S * 20);
@@ -378,6 +380,7 @@ fn a_claimant_asks_whoever_has_asked_it() {
         kind: Kind::new("count").unwrap(),
         args: Bytes::new(),
         nodes: None,
+        context: None,
     };
     let relayed = |message| Message::Relay {
         from: stranger.clone(),

@@ -70,7 +70,7 @@ fn a_lookup_knows_the_name_before_the_call_is_answered() {
     let (mut world, nodes) = World::cluster(21, 1);
     let run = RunId { number: 0, uuid: Uuid::from_u128(7) };
     let kind = Kind::new("count").unwrap();
-    let spec = Spec { name: name("a"), run, kind, args: Bytes::new(), nodes: None };
+    let spec = Spec { name: name("a"), run, kind, args: Bytes::new(), nodes: None, context: None };
     let clock = world.clock();
     let machine = &mut world.nodes.get_mut(&nodes[0]).unwrap().machine;
     machine.handle(clock, Event::Run { call: 1, spec, again: false });

@@ -71,7 +71,10 @@ impl<T> Handle<T> {
                 Some(Ok(None)) => Ok(None),
                 Some(Err(_)) => Err(()),
                 _ => match client.read(name).await {
-                    Err(_) if is_in_memory => return Ok(None),
+                    // This node may have missed a retry of a failed run, so it reads again.
+                    Err(_) if is_in_memory && self.state() != Some(TaskState::Failed) => {
+                        return Ok(None);
+                    }
                     record => record.map_err(drop),
                 },
             };
@@ -117,7 +120,8 @@ impl<T> Handle<T> {
     ) -> Result<(), HandleError> {
         if let Some(entry) = self.active(&name) {
             match self.want_in_gossip(name.clone(), want).await {
-                Ok(()) if entry.in_store && client.trouble().is_none() => {
+                // A record that stayed paused would pause the task again at its next claim.
+                Ok(()) if entry.in_store && (want == Want::Run || client.trouble().is_none()) => {
                     let action = self.action(&name, want).await?;
                     let (done, recorded) = tokio::sync::oneshot::channel();
                     client.send(Command::new(name, entry.run.uuid, action), |_| _ = done.send(()));

@@ -27,7 +27,7 @@ async fn pages_have_each_task_once_whether_it_runs_waits_or_has_ended() {
     }
     sleep(Duration::from_secs(10)).await;
     let summary = b.overview().await.unwrap().summary;
-    assert_eq!(summary, "30 tasks: 6 running, 12 waiting, 6 failed, 6 ended; 6 NEED YOU");
+    assert_eq!(summary, "30 tasks: 6 running, 12 sleeping, 6 failed, 6 ended; 6 NEED YOU");
     for (sort, descending) in
         [(Sort::Name, false), (Sort::Name, true), (Sort::State, false), (Sort::Node, true)]
     {

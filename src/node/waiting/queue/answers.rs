@@ -170,7 +170,11 @@ impl Kept {
         });
         let has_started = |run| joined.as_ref().is_some_and(|it| it.run.uuid == run);
         let found = match (waiting, cancelled.filter(|(run, _)| !has_started(*run)), joined) {
-            (Some(waiter), ..) => Some(listing::found(&self.queue, waiter, node.0.clock.wall_ms())),
+            (Some(waiter), ..) => {
+                let is_read = ask.add.is_none() && ask.child.is_none();
+                let args = if is_read { waiter.spec.args.clone() } else { Default::default() };
+                Some(Found { args, ..listing::found(&self.queue, waiter, node.0.clock.wall_ms()) })
+            }
             (_, Some((run, kind)), _) => {
                 Some(Found { cancelled: true, ..Found::ready(run, kind.clone()) })
             }

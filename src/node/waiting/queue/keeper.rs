@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::QUEUE;
 use super::answers::Unsaved;
+use super::gates::Gates;
 use crate::error::Result;
 use crate::node::Node;
 use crate::node::api::error::NodeClosed;
@@ -23,6 +24,8 @@ use crate::task::{Branch, Cx, Reconciled, Retry, Step, Task};
 
 /// The maximum number of messages in one batch, and of starts in one pass.
 const AT_ONCE: usize = 256;
+/// A pass begins no further start after this time, because the queue answers nobody during a pass.
+const PASS: Duration = Duration::from_millis(200);
 /// The shortest and the longest delay before another pass, while a due task finds no node. A task
 /// that begins to wait frees its slot without any change in the registry.
 const RETRY: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(200)];
@@ -45,6 +48,8 @@ pub(in crate::node) struct Kept {
     pub(super) unsaved: Unsaved,
     #[serde(skip)]
     pub(super) pace: Pace,
+    #[serde(skip)]
+    gates: Gates,
     #[serde(skip)]
     changes: Option<Receiver<Change>>,
 }
@@ -185,11 +190,33 @@ impl Kept {
     async fn start_due(&mut self, cx: &Cx, node: &Node) -> Result<bool, NodeClosed> {
         let (now_ms, before) = (node.0.clock.wall_ms(), self.queue.waiting());
         let next_ms = self.queue.advance(now_ms);
+        let (controls, now) = (|| node.0.board.controls.get(), || node.0.clock.boot());
+        self.gates.reopen(&mut self.queue, &controls(), now());
         let mut refused = BTreeSet::new();
+        let end = Instant::now() + PASS;
         for _ in 0..AT_ONCE {
+            // Not before the first start, or a kind that is slow to be refused would block the rest.
+            if Instant::now() >= end && self.queue.waiting() < before {
+                break;
+            }
             let Some(waiter) = self.queue.next(&refused) else { break };
-            let (spec, again) = (waiter.spec.clone(), !waiter.joins_any_run());
+            let (key, waited) = (
+                waiter.key().cloned(),
+                Duration::from_millis(now_ms.saturating_sub(waiter.due_ms())),
+            );
+            let (spec, again) =
+                (waiter.spec.clone().with_key(key.clone()), !waiter.joins_any_run());
             let (name, kind) = (spec.name.clone(), spec.kind.clone());
+            if controls().paused_kinds.contains_key(&kind) {
+                refused.insert(kind);
+                continue;
+            }
+            if key
+                .as_ref()
+                .is_some_and(|key| self.gates.closes(&mut self.queue, key, &controls(), now()))
+            {
+                continue;
+            }
             if has_cancelled_ancestor(node, &name).await? {
                 self.queue.cancel(&name, spec.run.uuid);
                 continue;
@@ -203,19 +230,24 @@ impl Kept {
                 placed = node.place(spec, again) => placed,
             };
             match placed {
-                Ok(run) => drop(self.queue.observe(&name, Some(Seen::Live(run.uuid)))),
+                Ok(run) => {
+                    self.queue.observe(&name, Some(Seen::Live(run.uuid)));
+                    key.iter().for_each(|key| self.gates.started(key, &controls(), now()));
+                    node.0.board.samples.started(&kind, now_ms, waited);
+                }
                 Err(_) => drop(refused.insert(kind)),
             }
         }
         let has_changed = self.queue.waiting() < before;
         let retry = if has_changed { RETRY[0] } else { self.pace.retry };
+        let until_open = self.gates.reopen(&mut self.queue, &controls(), now());
         let pause = match self.queue.next(&refused) {
             Some(_) if has_changed => Duration::ZERO,
             None if refused.is_empty() => AUDIT,
             _ => retry,
         };
         let until_due = next_ms.map_or(pause, |at| Duration::from_millis(at - now_ms));
-        self.pace.next_pass = Instant::now() + pause.min(until_due);
+        self.pace.next_pass = Instant::now() + pause.min(until_due).min(until_open);
         self.pace.retry = (retry * 2).min(RETRY[1]);
         Ok(has_changed)
     }

@@ -11,20 +11,21 @@ use uuid::Uuid;
 
 use super::messages::{Ask, Found};
 use super::{Keeper, QUEUE};
+use crate::inspect::scope::{Scope, time_of};
 use crate::node::api::error::RunError;
 use crate::node::{MailError, Node};
 use crate::registry::TaskState;
 use crate::rules::ids::{Kind, Name, RunId};
 use crate::rules::later::grows;
 use crate::rules::queue::{Queue, Waiter};
-use crate::store::{Count, Filter, Limit, Listing, Order, State, Status, Summary};
+use crate::store::{Count, Filter, Listing, Order, State, Work};
 
 /// The time after which a listing or a count fails.
 const PATIENCE: Duration = Duration::from_secs(1);
 /// The maximum size of the rows in one reply. A message has at most 62 KiB.
 const PAGE_BYTES: usize = 56 << 10;
 /// An upper bound on the size of an encoded row, without its texts.
-const ROW_BYTES: usize = 110;
+const ROW_BYTES: usize = 130;
 
 /// A question about all tasks.
 #[derive(Clone, Serialize, Deserialize)]
@@ -41,7 +42,8 @@ grows!(Query, "Unknown");
 /// A [`Filter`] in a message.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Selection {
-    prefix: String,
+    scope: Scope,
+    sleeping: Option<bool>,
     kinds: Vec<Kind>,
     waiting: bool,
     cancelled: bool,
@@ -68,8 +70,18 @@ pub(super) struct Page {
     /// The first of the selected runs, as many as fit.
     runs: Vec<(Name, Found)>,
     total: usize,
-    /// A kind, whether the runs were cancelled, and their number.
-    counts: Vec<(Kind, bool, usize)>,
+    /// A kind, whether the runs were cancelled, and their numbers.
+    counts: Vec<(Kind, bool, Tally)>,
+}
+
+/// The numbers of a [`Count`].
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Tally {
+    runs: usize,
+    sleeping: usize,
+    blocked: usize,
+    due_since_ms: Option<u64>,
 }
 
 impl Node {
@@ -77,15 +89,16 @@ impl Node {
     pub(in crate::node) async fn list_queue(&self, filter: &Filter) -> Result<Listing, RunError> {
         let wants = |state| filter.states.is_empty() || filter.states.contains(&state);
         let mut selection = Selection {
-            prefix: filter.prefix.clone(),
+            scope: Scope::of(filter),
+            sleeping: filter.sleeping,
             kinds: filter.kinds.clone(),
-            waiting: wants(State::Waiting),
+            waiting: wants(State::Waiting) && !filter.without_queued,
             cancelled: wants(State::Cancelled),
             order: match filter.order {
                 Order::Name => SortKey::Name,
                 Order::Kind => SortKey::Kind,
                 Order::State => SortKey::State,
-                Order::Created => SortKey::Created,
+                Order::Created | Order::Time => SortKey::Created,
             },
             descending: filter.descending,
             offset: filter.offset,
@@ -99,7 +112,7 @@ impl Node {
             let Page { runs, total, .. } =
                 self.query_queue(Query::List(selection.clone()), until).await?;
             let listed = runs.len();
-            listing.runs.extend(runs.into_iter().map(|(name, found)| summary(name, found)));
+            listing.runs.extend(runs.into_iter().map(|(name, found)| found.into_summary(name)));
             listing.total = total;
             selection.offset = selection.offset.saturating_add(listed);
             selection.limit = selection.limit.saturating_sub(listed);
@@ -116,7 +129,14 @@ impl Node {
         Ok(page
             .counts
             .into_iter()
-            .map(|(kind, of, runs)| Count::new(kind, state(of), runs))
+            .map(|(kind, of, Tally { runs, sleeping, blocked, due_since_ms })| Count {
+                kind,
+                state: state(of),
+                runs,
+                sleeping,
+                blocked,
+                due_since_ms,
+            })
             .collect())
     }
 
@@ -140,21 +160,13 @@ impl Node {
     }
 }
 
-fn summary(name: Name, found: Found) -> Summary {
-    let status = match (found.not_before_ms, found.limit) {
-        _ if found.cancelled => Status::Cancelled,
-        (Some(at), _) => Status::Scheduled(at),
-        (_, Some((key, max))) => Status::Blocked(Limit { key, max }),
-        _ => Status::Ready,
-    };
-    Summary::new(name, found.run, found.kind, status, String::new())
-}
-
 /// Describes a waiting task.
 pub(super) fn found(queue: &Queue, waiter: &Waiter, now_ms: u64) -> Found {
     Found {
         not_before_ms: Some(waiter.not_before_ms).filter(|at| *at > now_ms),
         limit: waiter.limit.clone().filter(|_| queue.is_blocked(waiter)),
+        key: waiter.key().cloned(),
+        nodes: Work::of(&waiter.spec).nodes,
         ..Found::ready(waiter.spec.run.uuid, waiter.spec.kind.clone())
     }
 }
@@ -190,22 +202,42 @@ pub(super) fn answer(queue: &Queue, node: &Node, query: &Query) -> Page {
     match query {
         Query::List(selection) => list(queue, node, selection),
         Query::Unknown => Page::default(),
-        Query::Count => {
-            let mut counts = BTreeMap::new();
-            for row in rows(queue, node) {
-                *counts.entry((row.kind, row.waiter.is_none())).or_default() += 1;
-            }
-            let counts = counts.into_iter().map(|((kind, of), runs)| (kind.clone(), of, runs));
-            Page { counts: fitting(counts, |(kind, ..)| kind.as_str().len()), ..Page::default() }
-        }
+        Query::Count => count(queue, node),
     }
 }
 
+fn count(queue: &Queue, node: &Node) -> Page {
+    let (controls, now_ms) = (node.0.board.controls.get(), node.0.clock.wall_ms());
+    let is_gated = |key| controls.paused_keys.contains_key(key) || controls.rates.contains_key(key);
+    let mut counts = BTreeMap::<_, Tally>::new();
+    for row in rows(queue, node) {
+        let tally = counts.entry((row.kind, row.waiter.is_none())).or_default();
+        tally.runs += 1;
+        match row.waiter {
+            Some(waiter) if waiter.not_before_ms > now_ms => tally.sleeping += 1,
+            Some(waiter) => {
+                tally.blocked +=
+                    usize::from(queue.is_blocked(waiter) || waiter.key().is_some_and(is_gated));
+                tally.due_since_ms =
+                    Some(waiter.due_ms().min(tally.due_since_ms.unwrap_or(u64::MAX)));
+            }
+            None => {}
+        }
+    }
+    let counts = counts.into_iter().map(|((kind, of), tally)| (kind.clone(), of, tally));
+    Page { counts: fitting(counts, |(kind, ..)| kind.as_str().len()), ..Page::default() }
+}
+
 fn list(queue: &Queue, node: &Node, selection: &Selection) -> Page {
-    let Selection { prefix, kinds, waiting, cancelled, offset, limit, .. } = selection;
+    let now_ms = node.0.clock.wall_ms();
+    let Selection { scope, sleeping, kinds, waiting, cancelled, offset, limit, .. } = selection;
     let matches = |row: &Row<'_>| {
         (if row.waiter.is_some() { *waiting } else { *cancelled })
-            && row.name.as_str().starts_with(prefix)
+            && scope.has_name(row.name)
+            && scope.has_key(row.waiter.and_then(Waiter::key))
+            && scope.has_time(time_of(RunId { number: 0, uuid: row.run }, None))
+            && sleeping
+                .is_none_or(|it| it == row.waiter.is_some_and(|it| it.not_before_ms > now_ms))
             && (kinds.is_empty() || kinds.contains(row.kind))
     };
     let mut rows: Vec<_> = rows(queue, node).filter(matches).collect();
@@ -221,14 +253,13 @@ fn list(queue: &Queue, node: &Node, selection: &Selection) -> Page {
     }
     let page = rows.get_mut(*offset..).unwrap_or_default();
     page.sort_unstable_by(compare);
-    let now_ms = node.0.clock.wall_ms();
     let runs = page.iter().map(|row| {
         let cancelled = || Found { cancelled: true, ..Found::ready(row.run, row.kind.clone()) };
         (row.name.clone(), row.waiter.map_or_else(cancelled, |it| found(queue, it, now_ms)))
     });
     let texts = |(name, found): &(Name, Found)| {
-        let key = found.limit.as_ref().map_or("", |(key, _)| key.as_str());
-        name.as_str().len() + found.kind.as_str().len() + key.len()
+        let key = found.key.as_ref().map_or("", Name::as_str);
+        name.as_str().len() + found.kind.as_str().len() + 2 * key.len() + found.nodes.len()
     };
     Page { runs: fitting(runs, texts), total, counts: Vec::new() }
 }

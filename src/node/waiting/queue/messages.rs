@@ -1,5 +1,6 @@
 //! The messages to and from the queue's task. A task of 466079c ignores fields that it does not know.
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -7,7 +8,7 @@ use super::listing::Query;
 use crate::rules::claim::Spec;
 use crate::rules::ids::{Kind, Name};
 use crate::rules::queue::Waiter;
-use crate::store::{End, Limit, Record, Stage, Waits, Work};
+use crate::store::{End, Limit, Record, Stage, Summary, Waits, Work};
 
 /// A question about a name, after a change or without one. Repeating it is harmless.
 #[derive(Clone, Serialize, Deserialize)]
@@ -64,12 +65,34 @@ pub(super) struct Found {
     pub(super) cancelled: bool,
     pub(super) not_before_ms: Option<u64>,
     pub(super) limit: Option<(Name, u32)>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) key: Option<Name>,
+    /// Empty except in the reply to a plain read of a waiting run.
+    #[serde(default, skip_serializing_if = "Bytes::is_empty")]
+    pub(super) args: Bytes,
+    /// See [`Work::nodes`].
+    #[serde(default, skip_serializing_if = "Bytes::is_empty")]
+    pub(super) nodes: Bytes,
 }
 
 impl Found {
     /// A run that waits only for a node.
     pub(super) const fn ready(run: Uuid, kind: Kind) -> Self {
-        Self { run, kind, started: false, cancelled: false, not_before_ms: None, limit: None }
+        Self {
+            run,
+            kind,
+            started: false,
+            cancelled: false,
+            not_before_ms: None,
+            limit: None,
+            key: None,
+            args: Bytes::new(),
+            nodes: Bytes::new(),
+        }
+    }
+
+    pub(super) fn into_summary(self, name: Name) -> Summary {
+        Summary { key: self.key.clone(), ..crate::node::waiting::summary(name, self.into_record()) }
     }
 
     pub(super) fn into_record(self) -> Record {
@@ -80,7 +103,7 @@ impl Found {
             (_, Some((key, max))) => Stage::Waiting(Waits::Limit(Limit { key, max })),
             _ => Stage::Waiting(Waits::Room),
         };
-        let work = Work { kind: self.kind, args: Default::default(), nodes: Default::default() };
+        let work = Work { kind: self.kind, args: self.args, nodes: self.nodes };
         Record { run: self.run, work, stage }
     }
 }

@@ -90,14 +90,7 @@ fn queue_requests_of_the_second_release_keep_their_meaning() {
 #[test]
 fn queue_replies_of_the_second_release_keep_their_meaning() {
     let replies = || {
-        let found = || Found {
-            run: run(),
-            kind: spec("t", 1).kind,
-            started: false,
-            cancelled: false,
-            not_before_ms: None,
-            limit: None,
-        };
+        let found = || Found::ready(run(), spec("t", 1).kind);
         [
             ("unknown", None),
             ("ready", Some(found())),

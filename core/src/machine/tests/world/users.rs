@@ -43,6 +43,7 @@ impl World {
             kind: Kind::new(kind).unwrap(),
             args: Bytes::from_static(b"args"),
             nodes: nodes.map(Box::new),
+            context: None,
         };
         let call = self.calls;
         self.give(at, Event::Run { call, spec, again });

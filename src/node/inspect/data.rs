@@ -1,0 +1,112 @@
+//! Fetches a task's arguments, output and state from the store, the queue or the nodes.
+
+use bytes::Bytes;
+
+use super::AnyTask;
+use crate::checkpoint::envelope;
+use crate::inspect::data::to_json;
+use crate::inspect::{TaskData, TaskInfo};
+use crate::node::HandleError;
+use crate::node::wire::{Answer, Query};
+use crate::registry::TaskState;
+use crate::store::{End, MAX_PAYLOAD, Record, Stage};
+
+impl AnyTask {
+    /// Returns the task's arguments, output and state as JSON. They may hold secrets, and this
+    /// method redacts nothing. Without a store, the nodes drop the arguments of a run that has
+    /// finished or was cancelled.
+    ///
+    /// # Errors
+    /// The same as for [`AnyTask::info`]. Also fails if the store or the queue does not answer.
+    pub async fn data(&self) -> Result<TaskData, HandleError> {
+        let info = self.describe().await?;
+        let record = self.node.record_of(&info.name, Some(info.run.uuid)).await.map_err(refused)?;
+        let record = record.filter(|record| record.run == info.run.uuid);
+        let mut notes = Vec::new();
+        let mut show = |bytes: Option<Bytes>, missing: &str| {
+            let bytes = bytes.filter(|bytes| (1..=MAX_PAYLOAD).contains(&bytes.len()));
+            let json = bytes
+                .ok_or(missing)
+                .and_then(|it| to_json(&it).ok_or("a value is damaged, or has over 100 levels"));
+            json.map_err(|note| notes.push(note.to_owned())).ok()
+        };
+        let args = show(
+            self.args(&info, record.as_ref()).await?,
+            "only a store keeps the arguments of a task that has ended",
+        );
+        let (output, state) = match info.state {
+            TaskState::Finished => (
+                show(
+                    self.output(&info, record).await?,
+                    "the output has expired, or its nodes did not answer",
+                ),
+                None,
+            ),
+            TaskState::Cancelled | TaskState::Superseded => (None, None),
+            _ => (
+                None,
+                show(
+                    self.state(&info, record.is_some()).await?,
+                    "the state is missing: the task has no checkpoint yet, the checkpoint exceeds 1 MiB, or its node did not answer",
+                ),
+            ),
+        };
+        Ok(TaskData { name: info.name, kind: info.kind, args, output, state, notes })
+    }
+
+    async fn args(
+        &self,
+        info: &TaskInfo,
+        record: Option<&Record>,
+    ) -> Result<Option<Bytes>, HandleError> {
+        if let Some(record) = record.filter(|record| !record.work.args.is_empty()) {
+            return Ok(Some(record.work.args.clone()));
+        }
+        let (name, run) = (info.name.clone(), info.run);
+        let known = self.node.read(move |it| match it.machine.spec_of(&name, run) {
+            Some(spec) => Some(spec.args.clone()),
+            None => it.body_of(&name, run).map(|body| body.args),
+        });
+        Ok(known.await?)
+    }
+
+    async fn output(
+        &self,
+        info: &TaskInfo,
+        record: Option<Record>,
+    ) -> Result<Option<Bytes>, HandleError> {
+        match record.map(|record| record.stage) {
+            Some(Stage::Ended(End::Finished(output))) => Ok(Some(output)),
+            _ => self.fetch(Query::Output { name: info.name.clone(), run: info.run }).await,
+        }
+    }
+
+    async fn state(&self, info: &TaskInfo, has_record: bool) -> Result<Option<Bytes>, HandleError> {
+        let (name, run) = (info.name.clone(), info.run);
+        let checkpoint = match self.node.ledger().filter(|_| has_record) {
+            Some(client) => {
+                client.checkpoint(&name, run.uuid).await.map_err(refused)?.map(|it| it.bytes)
+            }
+            None if info.state == TaskState::Failed => {
+                self.fetch(Query::Output { name, run }).await?
+            }
+            None if self.node.older_node().await?.is_some() => None,
+            None => return self.fetch(Query::State { name, run }).await,
+        };
+        Ok(checkpoint.and_then(|bytes| envelope::decode(&bytes).ok()).map(|(_, state)| state))
+    }
+
+    /// Asks the task's holder, and then a node with a copy.
+    async fn fetch(&self, query: Query) -> Result<Option<Bytes>, HandleError> {
+        for attempt in 0..2 {
+            if let Some(Answer::Output(bytes)) = self.handle().ask(query.clone(), attempt).await? {
+                return Ok(Some(bytes));
+            }
+        }
+        Ok(None)
+    }
+}
+
+fn refused(error: impl ToString) -> HandleError {
+    HandleError::Refused(error.to_string())
+}

@@ -1,0 +1,84 @@
+use super::*;
+use crate::inspect::BulkCommand::{self, Cancel, Pause, Resume, Retry};
+
+/// Checks that the dry run and the command agree on the number of tasks.
+async fn command(it: &Cluster, command: BulkCommand, query: &TaskQuery, expected: usize) {
+    let preview = it.node().bulk_preview(command, query).await.unwrap();
+    assert_eq!((preview.total, preview.sample.len()), (expected, expected.min(10)), "{command:?}");
+    let done = it.node().bulk(command, query).await.unwrap();
+    assert_eq!((done.changed, done.errors), (expected, Vec::new()), "{command:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn retries_once_each_task_that_failed_since_a_time() {
+    with_both(async |it| {
+        let failing = Order { fails: true, work_ms: 100, ..Order::default() };
+        it.enqueue("old", 3, failing.clone(), Enqueue::default()).await;
+        it.enqueue("slow", 1, Order { work_ms: 8000, ..failing.clone() }, Enqueue::default()).await;
+        sleep(SECOND * 5).await;
+        let tonight = TaskQuery { since_unix_ms: Some(it.node().0.clock.wall_ms()), ..imports() };
+        // More tasks than the cluster has slots.
+        it.enqueue("new", 40, failing, Enqueue::default()).await;
+        it.enqueue("fine", 2, Order::default(), Enqueue::default()).await;
+        for is_fixed in [false, true] {
+            sleep(SECOND * 10).await;
+            it.until_counts(|counts| counts.failed == 44).await;
+            it.import.is_fixed.store(is_fixed, Ordering::Relaxed);
+            command(it, Retry, &tonight, 41).await;
+        }
+        it.until_counts(|counts| (counts.failed, counts.finished) == (3, 43)).await;
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn pauses_and_resumes_started_tasks_wherever_they_are() {
+    with_both(async |it| {
+        it.enqueue("runs", 3, endless(), Enqueue::default()).await;
+        it.enqueue("sleeps", 2, Order { rest_s: 3600, ..endless() }, Enqueue::default()).await;
+        it.enqueue("later", 4, endless(), Enqueue::default().after(SECOND * 100_000)).await;
+        sleep(SECOND * 3).await;
+        command(it, Pause, &TaskQuery::default(), 5).await;
+        it.until_counts(|counts| (counts.paused, counts.running) == (5, 0)).await;
+        sleep(SECOND).await;
+        command(it, Resume, &TaskQuery::default(), 5).await;
+        it.until_counts(|counts| (counts.paused, counts.running, counts.sleeping) == (0, 3, 6))
+            .await;
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn cancelling_everything_starts_no_queued_task_and_spares_later_ones() {
+    with_both(async |it| {
+        it.enqueue("runs", 12, endless(), Enqueue::default()).await;
+        it.until_counts(|counts| counts.running == 12).await;
+        it.enqueue("queued", 600, endless(), Enqueue::default()).await;
+        let (begun, all) = (Instant::now(), TaskQuery::default());
+        let preview = it.node().bulk_preview(Cancel, &all).await.unwrap();
+        sleep(SECOND).await;
+        it.enqueue("later", 1, Order::default(), Enqueue::default()).await;
+        let (mut next, mut changed, mut nodes) = (Some(preview.cursor), 0, it.nodes.iter().cycle());
+        while let Some(cursor) = next {
+            let batch = nodes.next().unwrap().bulk_batch(Cancel, &all, cursor).await.unwrap();
+            (next, changed) = (batch.next, changed + batch.changed);
+        }
+        assert_eq!((preview.total, changed), (612, 612));
+        it.until_counts(|counts| (counts.cancelled, counts.finished) == (612, 1)).await;
+        assert_eq!(it.calls_since("queued", begun), []);
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn resumes_a_task_that_has_not_finished_the_step_before_its_pause() {
+    with_both(async |it| {
+        it.enqueue("t", 1, Order { work_ms: 5000, ..endless() }, Enqueue::default()).await;
+        sleep(SECOND).await;
+        command(it, Pause, &imports(), 1).await;
+        until_reason(it.node(), "t/0", "pausing").await;
+        command(it, Resume, &imports(), 1).await;
+        assert!(it.next_calls("t/").await > 0);
+    })
+    .await;
+}

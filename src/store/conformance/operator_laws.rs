@@ -1,0 +1,165 @@
+//! The laws of pauses, rates, bulk commands, times and samples.
+
+use std::time::Duration;
+
+use super::laws::{Checked, checkpoint, expect};
+use super::ledger_laws::{CANCEL, Case, HOUR, failure};
+use crate::clock::{Clock, SystemClock};
+use crate::rules::controls::{ControlChange, Controls, Target};
+use crate::rules::rates::{Permits, Rate};
+use crate::store::{
+    Action, Applied, Enqueue, Filter, Ledger, Order, Poll, Sample, Sleep, Stats, Status, Store,
+};
+
+const HOURLY: Rate = Rate::new(1, HOUR);
+
+pub(super) async fn check(store: &dyn Store, ledger: &dyn Ledger) -> Checked {
+    let case = |kind| Case::new(store, ledger, kind);
+    paused_kind_gives_only_orphans(&case("paused")?).await?;
+    pause_and_rate_of_a_key_delay_only_its_runs(&case("keyed")?).await?;
+    turns_are_an_interval_apart(&case("turns")?).await?;
+    bulk_cancellation_is_a_whole_cancellation(&case("bulk")?).await?;
+    time_of_a_run_is_its_end(&case("time")?).await?;
+    samples_are_summed_and_expire(&case("samples")?).await?;
+    expect("removed controls are gone", ledger.controls().await?.1, Controls::default())
+}
+
+async fn paused_kind_gives_only_orphans(case: &Case<'_>) -> Checked {
+    let (kind, ledger) = (&case.bench.work.kind, case.ledger);
+    let sleep = Sleep::new(case.claim("sleeper").await?, checkpoint(1), Duration::ZERO);
+    case.apply("sleeper", Action::Sleep(sleep)).await?;
+    case.bench.claim("gone", "orphan", None).await?;
+    case.enqueue("new", &Enqueue::default()).await?;
+    let before =
+        ledger.assign("a", &Poll { evict: vec!["gone".into()], ..Poll::default() }).await?;
+    ledger.control(&ControlChange::Pause(Target::Kind(kind.clone()), "it's down".into())).await?;
+    let (version, controls) = ledger.controls().await?;
+    let reason = controls.paused_kinds.get(kind).map(|pause| pause.reason.as_str());
+    expect("a pause keeps its reason", reason, Some("it's down"))?;
+    expect("a change has a new version", version == before.controls_version, false)?;
+    let full = case.assign(0).await?;
+    expect("a poll names the version", full.controls_version, version)?;
+    expect("a full session gets no paused sleeper", full.polled.runs, vec![])?;
+    case.expect_taken("a paused kind gives only orphans", 9, &["orphan"]).await?;
+    ledger.control(&ControlChange::Resume(Target::Kind(kind.clone()))).await?;
+    case.expect_taken("a resumed kind continues", 9, &["sleeper", "new"]).await
+}
+
+async fn pause_and_rate_of_a_key_delay_only_its_runs(case: &Case<'_>) -> Checked {
+    let (key, ledger) = (case.bench.name("key")?, case.ledger);
+    for name in ["1", "2", "3", "4"] {
+        case.enqueue(name, &Enqueue::default().key(key.as_str())?).await?;
+    }
+    case.enqueue("other", &Enqueue::default()).await?;
+    let admitted = case.assign(1).await?.admitted.pop().unwrap_or_default();
+    expect("a start names its key", admitted.key.as_ref(), Some(&key))?;
+    expect("a run is due from its creation", admitted.waited.is_some_and(|it| it < HOUR), true)?;
+    ledger.control(&ControlChange::Pause(Target::Key(key.clone()), String::new())).await?;
+    case.expect_taken("a paused key starts nothing", 9, &["other"]).await?;
+    let count = ledger.counts().await?.into_iter().find(|it| it.kind == case.bench.work.kind);
+    expect("the runs of a paused key are blocked", count.map(|it| it.blocked), Some(3))?;
+    ledger.control(&ControlChange::SetRate(key.clone(), Some(HOURLY))).await?;
+    expect("a rate is kept", ledger.controls().await?.1.rates.get(&key), Some(&HOURLY))?;
+    case.expect_taken("a rate ends no pause", 9, &[]).await?;
+    ledger.control(&ControlChange::Resume(Target::Key(key.clone()))).await?;
+    case.expect_taken("a rate starts one run at a time", 9, &["2"]).await?;
+    let polled = case.assign(9).await?.polled;
+    expect(
+        "the next run waits for its turn",
+        (polled.runs, polled.next.is_some()),
+        (vec![], true),
+    )?;
+    expect("calls have their own turns", ledger.reserve(&key, HOURLY, 1).await?.count, 1)?;
+    ledger.control(&ControlChange::SetRate(key, None)).await?;
+    case.expect_taken("a removed rate delays nothing", 9, &["3", "4"]).await
+}
+
+async fn turns_are_an_interval_apart(case: &Case<'_>) -> Checked {
+    let (key, other) = (case.bench.name("key")?, case.bench.name("other")?);
+    let first = case.ledger.reserve(&key, HOURLY, 3).await?;
+    expect("the first turn is now", first, Permits::new(Duration::ZERO, 3))?;
+    for _ in 0..2 {
+        let Permits { delay, count, .. } = case.ledger.reserve(&key, HOURLY, 1).await?;
+        expect("a distant turn is not reserved", (count, delay.as_secs() / 3600), (0, 2))?;
+    }
+    let all = case.ledger.reserve(&other, Rate::new(1, Duration::MAX), u32::MAX).await?;
+    expect("each key has its own turns", all, Permits::new(Duration::ZERO, u32::MAX))
+}
+
+async fn bulk_cancellation_is_a_whole_cancellation(case: &Case<'_>) -> Checked {
+    let (limited, child) = (Enqueue::default().limit("bulk/key", 1)?, "t2~0000000a/c");
+    case.enqueue("t2", &limited).await?;
+    let sleep = Sleep::new(case.claim("t2").await?, checkpoint(1), HOUR);
+    case.apply("t2", Action::Sleep(sleep)).await?;
+    case.enqueue_next("t2", Enqueue::default().follow_up()).await?;
+    case.claim("t1").await?;
+    case.claim(child).await?;
+    case.enqueue("t3", &limited).await?;
+    case.enqueue("behind", &limited).await?;
+    case.expect_taken("a limit holds", 9, &[]).await?;
+    let mut filter =
+        Filter { prefix: "bulk/t".into(), folded: true, limit: 1, ..Filter::default() };
+    for last in [Some(case.bench.name("t2")?), None] {
+        let applied = case.ledger.apply_all(&filter, &CANCEL).await?;
+        filter.after.clone_from(&last);
+        expect(
+            "a bulk command proceeds by name",
+            applied,
+            Applied { changed: 1, locked: 0, last },
+        )?;
+    }
+    expect("a kept run is skipped", case.status("t1").await?, Some(Status::Active))?;
+    expect("a descendant is cancelled", case.status(child).await?, Some(Status::Cancelled))?;
+    case.expect_taken("the key is freed, and the follow-up dropped", 9, &["behind"]).await
+}
+
+async fn time_of_a_run_is_its_end(case: &Case<'_>) -> Checked {
+    let (ended, waiting) = (case.bench.name("ended")?, case.bench.name("waiting")?);
+    case.bench.write("a", "ended", failure(case.claim("ended").await?)).await?;
+    case.enqueue("waiting", &Enqueue::default()).await?;
+    let end = case.ledger.describe(&ended).await?.and_then(|summary| summary.ended_ms);
+    let all = Filter { prefix: "time/".into(), order: Order::Time, limit: 9, ..Filter::default() };
+    for (law, since_ms, until_ms, names) in [
+        ("an end sorts after an old id", None, None, vec![&waiting, &ended]),
+        ("a window includes its beginning", end, None, vec![&ended]),
+        ("a window excludes its end", None, end, vec![&waiting]),
+    ] {
+        let listing = case.ledger.list(&Filter { since_ms, until_ms, ..all.clone() }).await?;
+        expect(law, listing.runs.iter().map(|run| &run.name).collect(), names)?;
+    }
+    case.apply("waiting", CANCEL).await?;
+    case.ledger.apply_all(&all, &Action::Retry).await?;
+    let counts = case.ledger.counts().await?.into_iter();
+    let due = counts.filter(|it| it.kind == case.bench.work.kind).find_map(|it| it.due_since_ms);
+    expect("a run is due from its retry", due >= end, true)
+}
+
+async fn samples_are_summed_and_expire(case: &Case<'_>) -> Checked {
+    let hour = ((SystemClock.wall_ms() / 3_600_000) as u32).saturating_sub(1) * 60;
+    let sample = |minute, times: u64| {
+        let stats = Stats {
+            started: times,
+            wait_sum_ms: u64::MAX,
+            wait_max_ms: 7,
+            finished: 2 * times,
+            failed: 3 * times,
+            failed_attempts: 4 * times,
+            backlog: 9,
+        };
+        Sample::new(case.bench.work.kind.clone(), minute, stats)
+    };
+    let minutes = [hour.saturating_sub(25 * 60), hour + 1, hour + 9, hour + 10];
+    for _ in 0..2 {
+        case.ledger.add_samples(&minutes.map(|minute| sample(minute, 1))).await?;
+    }
+    for (first, times) in [(0, 4), (hour + 9, 2)] {
+        let mut found = case.ledger.samples(first, 10).await?;
+        found.sort_by_key(|sample| sample.minute);
+        expect(
+            "recent samples are summed",
+            found,
+            vec![sample(hour, times), sample(hour + 10, 2)],
+        )?;
+    }
+    Ok(())
+}

@@ -1,0 +1,132 @@
+//! The time between two steps: commits, sleeps, pauses, and the wait for a slot.
+
+use tokio::time::{sleep, timeout};
+
+use super::sleep::Sleep;
+use super::waits::{LONG_WAIT, Waits};
+use super::{Next, TaskLoop, signals};
+use crate::error::Result;
+use crate::task::activity::Held;
+use crate::task::capacity::Rank;
+use crate::task::orders::{Halt, changed};
+use crate::task::slots::Urgency;
+
+impl TaskLoop {
+    /// Between two steps: commits what is due, waits for what has to be waited for, and says
+    /// whether another step may begin.
+    pub(super) async fn boundary(&mut self, mut asleep: Option<Sleep>) -> Result<Next> {
+        if self.continues_work_in_flight() {
+            return Ok(Next::Step);
+        }
+        self.cx.shared().seat.take_turns();
+        loop {
+            let resume_at = asleep.map(|sleep| sleep.until);
+            let (halt, ordered) = self.obey();
+            self.confirm_signals();
+            let sleeps = resume_at.is_some_and(|at| at > self.wires.now());
+            let pause = if sleeps { None } else { self.cx.shared().paused_by() };
+            let is_idle = sleeps || pause.is_some();
+            if is_idle {
+                self.cx.shared().seat.release();
+            }
+            let steps_on = match halt {
+                Some(Halt::By(_)) => return Ok(Next::Stop),
+                Some(Halt::WithSlot(until)) => self.may_step_on(until),
+                None => true,
+            };
+            let leaving = halt.is_some();
+            let urgency = if steps_on || is_idle { Urgency::Unhurried } else { Urgency::Stalled };
+            if leaving && self.takes_slot(urgency) {
+                return Ok(Next::Stop);
+            }
+            if let Some(sleep) = asleep.as_mut().filter(|_| sleeps && !leaving)
+                && self.is_for_store(sleep)
+            {
+                return Ok(Next::Store(*sleep));
+            }
+            let pending = self.line.is_ahead() || self.line.is_uncommitted();
+            let due = pending && self.wires.now() >= self.line.due_at();
+            let held_by = self.held_by();
+            let held = held_by.is_some();
+            let is_ready = !is_idle && !held && steps_on;
+            let is_queued = is_ready && !self.takes_step_slot();
+            if self.commits < ordered || ((is_idle || is_queued) && due) {
+                if pending {
+                    self.commit(false).await?;
+                }
+                self.commits = ordered;
+                continue;
+            }
+            let rests = is_queued
+                || pause.is_some()
+                || resume_at.is_some_and(|at| self.wires.until(at) >= LONG_WAIT);
+            let is_news = |waits: &&mut Waits| rests && waits.is_needed() && !waits.is_resting();
+            if let Some(waits) = self.waits.as_deref_mut().filter(is_news) {
+                Box::pin(waits.begin()).await;
+                continue;
+            }
+            let len = self.line.kept_len();
+            if is_ready && !is_queued {
+                if let Some(waits) = self.waits.as_deref_mut().filter(|waits| waits.is_resting()) {
+                    Box::pin(waits.end()).await;
+                    continue;
+                }
+                if leaving && let Some(pause) = self.pace.next_pause() {
+                    let slot = self.wires.slots.reserve(&self.spec.name, len, urgency);
+                    let is_reserved = Box::pin(timeout(pause, slot)).await.is_ok();
+                    if is_reserved || self.must_stop() {
+                        continue;
+                    }
+                }
+                self.prepare_signals(asleep);
+                return Ok(Next::Step);
+            }
+            let timer = match is_queued {
+                true => self.manners.timeouts.run_ends(),
+                false => resume_at.filter(|_| sleeps),
+            };
+            let commit_at = (pending && (is_idle || is_queued)).then(|| self.line.due_at());
+            let timer = timer.into_iter().chain(commit_at).min();
+            let store_at = asleep.and_then(|sleep| sleep.store_at).filter(|_| sleeps && !leaving);
+            let wait = timer.into_iter().chain(store_at).min().map(|at| self.wires.until(at));
+            {
+                let mut account = self.cx.shared().account.lock();
+                (account.next, account.held) =
+                    (resume_at.filter(|_| sleeps), pause.clone().map(Held::Paused).or(held_by));
+            }
+            let listens = sleeps && asleep.is_some_and(|sleep| sleep.ends_on_call);
+            let awaits_signal = sleeps && asleep.is_some_and(|sleep| sleep.ends_on_signal);
+            tokio::select! {
+                biased;
+                () = changed(&mut self.wires.orders) => {}
+                () = changed(&mut self.wires.permit), if held => {}
+                () = self.wires.slots.reserve(&self.spec.name, len, urgency), if leaving => {}
+                () = sleep(wait.unwrap_or_default()), if wait.is_some() => {}
+                () = self.cx.shared().pause_changed(pause.as_ref()), if pause.is_some() => {}
+                () = self.cx.shared().seat.granted(), if is_queued => {}
+                () = self.cx.shared().inbox.called(), if listens => asleep = None,
+                () = signals::arrival(self.cx.shared()), if awaits_signal => asleep = None,
+            }
+        }
+    }
+
+    /// Takes a slot for the next step, or queues for one. A run whose time is over needs none to fail.
+    fn takes_step_slot(&self) -> bool {
+        // A task may have waited on another node in its first step, and so have no checkpoint.
+        let has_begun = self.manners.past.waits
+            || self.line.seq() > 0
+            || self.failures.in_a_row > 0
+            || self.pace.has_stepped();
+        self.cx.shared().seat.take(if has_begun { Rank::Begun } else { Rank::New })
+            || self.manners.timeouts.of_run(self.wires.now()).is_some()
+    }
+
+    /// The reason for which no step may begin.
+    pub(super) fn held_by(&self) -> Option<Held> {
+        match &self.wires.hold {
+            Some(hold) if self.awaited.is_some() || hold.client().is_overdue() => Some(Held::Store),
+            _ if self.awaited.is_some() => Some(Held::Replica),
+            _ => (!self.wires.is_permitted()).then_some(Held::Permit),
+        }
+    }
+}
