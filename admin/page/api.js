@@ -12,7 +12,8 @@ const TOKEN_KEY = `handover token ${new URL('.', location).pathname}`;
 export class Refusal extends Error {
   constructor(status, word, message) {
     super(message);
-    Object.assign(this, { status, word });
+    this.status = status;
+    this.word = word;
   }
 }
 
@@ -38,15 +39,15 @@ export function search(parameters = {}) {
   return text && `?${text}`;
 }
 
-function send(method, path, signal) {
-  const headers = token === null ? {} : { Authorization: `Bearer ${token}` };
+function send(method, path, signal, bearer = token) {
+  const headers = bearer === null ? {} : { Authorization: `Bearer ${bearer}` };
   return fetch(`api/${path}`, { method, headers, signal, cache: 'no-store' });
 }
 
-async function request(method, path, parameters, withinMs) {
+async function request(method, path, parameters, withinMs, { bearer, raw } = {}) {
   let response, text;
   try {
-    response = await send(method, path + search(parameters), AbortSignal.timeout(withinMs));
+    response = await send(method, path + search(parameters), AbortSignal.timeout(withinMs), bearer);
     text = await response.text();
   } catch {
     throw new Refusal(0, 'no_answer', 'The node does not answer.');
@@ -56,13 +57,17 @@ async function request(method, path, parameters, withinMs) {
   try {
     body = JSON.parse(text);
   } catch {}
-  if (response.ok && body) return body;
+  if (response.ok && body) return raw ? text : body;
   const message = body?.message ?? `The answer (HTTP ${response.status}) is not from a node.`;
   throw new Refusal(response.status, body?.error ?? 'no_answer', message);
 }
 
 export const get = (path, parameters) => request('GET', path, parameters, READ_WITHIN_MS);
 export const post = (path, parameters) => request('POST', path, parameters, CHANGE_WITHIN_MS);
+/** For a dry run, which may have to count a large store. */
+export const getSlowly = (path, parameters) => request('GET', path, parameters, CHANGE_WITHIN_MS);
+/** Returns the JSON unparsed. `bearer` replaces the page's token for this request. */
+export const getText = (path, parameters, bearer) => request('GET', path, parameters, CHANGE_WITHIN_MS, { bearer, raw: true });
 
 /** Reads the stream of events until it ends or `stop` aborts. EventSource could not send the token. */
 export async function listen(stop, onOpen, onEvent) {

@@ -6,14 +6,20 @@
 import { Refusal, get, hasToken, setToken } from './api.js';
 import { h, patch, say } from './dom.js';
 import { history as historyView } from './history.js';
+import { keys } from './keys.js';
+import { kind, kinds } from './kinds.js';
 import { Live } from './live.js';
 import { node } from './node.js';
 import { overview } from './overview.js';
 import { capital, clock, count, href, title } from './parts.js';
+import { schedules } from './schedules.js';
+import { forgetDataToken } from './task-data.js';
 import { task } from './task.js';
 import { tasks } from './tasks.js';
+import { sentence } from './text.js';
 
-const VIEWS = new Map([['', overview], ['tasks', tasks], ['task', task], ['node', node], ['history', historyView]]);
+const VIEWS = new Map([['', overview], ['tasks', tasks], ['task', task], ['node', node], ['history', historyView],
+  ['kinds', kinds], ['kind', kind], ['keys', keys], ['schedules', schedules]]);
 const NOWHERE = {
   name: () => 'No such page',
   load: async () => ({}),
@@ -62,8 +68,9 @@ async function refresh() {
   const locksBefore = locks;
   const due = performance.now() - seen.at >= (asked.view.overviewAgeMs ?? OVERVIEW_AGE_MS);
   try {
+    const loading = asked.view.load({ ...asked, now: Date.now() + seen.skewMs, redraw: render });
     // A refusal waits for the other answers, so that no request outlives its refresh.
-    const answers = await Promise.allSettled([asked.view.load(asked), due && get('overview'), rights ?? get('rights')]);
+    const answers = await Promise.allSettled([loading, due && get('overview'), rights ?? get('rights')]);
     // Late answers would give the next token the rights of the last one.
     if (locks !== locksBefore) return;
     const [data, overview, granted] = answers.map(({ value }) => value);
@@ -101,6 +108,7 @@ function speak() {
 function lock(complaint) {
   live.stop();
   setToken(null);
+  forgetDataToken();
   document.getElementById('dialog').close();
   locked = { complaint };
   locks += 1;
@@ -139,7 +147,7 @@ function tokenForm({ complaint }) {
 function staleNotice() {
   const who = seen.overview ? h('bdi', seen.overview.seen_by) : 'The node';
   return h('p.stale', { id: 'stale' },
-    h('strong', stale.status ? capital(stale.message) : [who, ' does not answer.']),
+    h('strong', stale.status ? sentence(capital(stale.message)) : [who, ' does not answer.']),
     route.data && [' The page shows the state at ', clock(route.loadedAt), ' UTC.'],
     ' The page keeps retrying; any other node can answer too.');
 }
@@ -152,7 +160,8 @@ function bar(held) {
   return h('div.bar',
     h('p.brand', h('bdi', seen.overview?.cluster ?? 'handover')),
     !locked && [
-      h('nav', { 'aria-label': 'Views' }, link('', 'Overview'), link('tasks', 'Tasks'), link('history', 'History')),
+      h('nav', { 'aria-label': 'Views' }, link('', 'Overview'), link('tasks', 'Tasks'), link('kinds', 'Kinds'),
+        link('keys', 'Keys'), link('schedules', 'Schedules'), link('history', 'History')),
       h('p.connection',
         (seen.overview || stale) && h('span.state', { key: 'state', id: 'connection', class: tone }, text),
         hasToken() && h('button.plain', { type: 'button', onclick: () => lock() }, rights?.change === false ? 'Read only: switch token' : 'Forget token')),
@@ -165,8 +174,11 @@ function render() {
     rights,
     overview: seen.overview,
     now: Date.now() + seen.skewMs,
-    instead: route.refusal ? h('p.card.trouble', capital(route.refusal.message)) : !stale && h('p.loading', 'Loading…'),
+    instead: route.refusal ? h('p.card.trouble', sentence(capital(route.refusal.message))) : !stale && h('p.loading', 'Loading…'),
+    redraw: render,
     refresh() {
+      // A command may have changed the pauses, which the overview has.
+      seen.at = -Infinity;
       render();
       live.now();
     },

@@ -26,6 +26,10 @@ export function patch(parent, children) {
 
 const selected = (node) => selection?.intersectsNode(node);
 
+function create(tag, parent) {
+  return document.createElementNS(tag === 'svg' ? 'http://www.w3.org/2000/svg' : parent.namespaceURI, tag);
+}
+
 function patchChildren(parent, children) {
   const old = new Map([...parent.childNodes].map((node) => [described.get(node)?.id ?? node, node]));
   const seen = new Map();
@@ -35,7 +39,7 @@ function patchChildren(parent, children) {
     const like = child.tag ? `${child.tag} ${child.props.key ?? child.props.class}` : '';
     seen.set(like, (seen.get(like) ?? 0) + 1);
     const id = `${seen.get(like)} ${like}`;
-    const node = old.get(id) ?? (child.tag ? document.createElement(child.tag) : new Text());
+    const node = old.get(id) ?? (child.tag ? create(child.tag, parent) : new Text());
     old.delete(id);
     if (child.tag) patchElement(node, child);
     else if (node.data !== String(child)) {
@@ -55,6 +59,8 @@ function patchElement(element, { props, children }) {
   for (const name of Object.keys({ ...before, ...props })) {
     const value = props[name];
     if (name === 'key' || value === before[name]) continue;
+    // Writing a date field's own value back would erase the parts that are half typed.
+    if (name === 'value' && element === document.activeElement && element.value === value) continue;
     // A field is written only when its described value changes, never because somebody types.
     if (name.startsWith('on') || name === 'value' || name === 'checked') element[name] = value;
     else if (value == null || value === false) element.removeAttribute(name);

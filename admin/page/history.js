@@ -3,6 +3,7 @@
 import { get } from './api.js';
 import { h } from './dom.js';
 import { checkbox, choice, clock, filters, href, nodeChoice, nodeLink, number, table, taskLink, textField, title } from './parts.js';
+import { sentence } from './text.js';
 
 const FIRST = 200;
 const MOST = 10000;
@@ -32,7 +33,7 @@ export function entries({ entries, total, complete_since_unix_ms: since, seen_by
   const rows = entries.map((entry) => ({
     key: `${entry.node} ${entry.task} ${entry.text}`,
     cells: [clock(entry.at_unix_ms), label(entry), nodeLink(entry.node),
-      [entry.task && !ofTask && [taskLink(entry.task), ' '], h('bdi', entry.text)]],
+      [entry.task && !ofTask && [taskLink(entry.task), ' '], h('bdi', sentence(entry.text))]],
   }));
   return [
     rows.length ? table('History', COLUMNS, rows) : h('p.card.empty', none),
@@ -59,7 +60,7 @@ export const history = {
         nodeChoice(page),
         checkbox(query, 'conflicts', 'Only conflicts')),
       !data ? page.instead : [
-        h('p.listed', 'Whole cluster: ', data.totals.text),
+        h('p.listed', 'Whole cluster: ', sentence(data.totals.text)),
         entries(data, query.conflicts ? 'No conflict is recorded for this time.' : 'Nothing is recorded for this time.'),
         shown < Math.min(data.total, MOST) &&
           h('p.pager', h('a.button', { href: href('history', { ...query, limit: Math.min(MOST, 2 * shown) }) }, 'Show older entries')),

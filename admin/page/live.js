@@ -1,7 +1,8 @@
-// Decides when to refresh: at once on an event, five times a second at most, every 2 s without
+// Decides when to refresh: at once on an event, as far as the budget allows, every 2 s without
 // events, one refresh at a time, and never while nobody looks.
 
 import { listen } from './api.js';
+import { RefreshBudget } from './budget.js';
 
 const APART_MS = 200;
 const IDLE_MS = 2000;
@@ -15,6 +16,7 @@ export class Live {
   #busy = false;
   #owed = 0;
   #began = -Infinity;
+  #budget = new RefreshBudget();
   #timer;
   #stream = null;
   #reconnect;
@@ -53,13 +55,16 @@ export class Live {
   #plan() {
     clearTimeout(this.#timer);
     if (!this.#on || this.#busy) return;
-    const wait = this.#began + (this.#owed ? APART_MS : IDLE_MS) - performance.now();
+    const due = this.#began + (this.#owed ? APART_MS : IDLE_MS);
+    const userWaits = this.#began === -Infinity;
+    const wait = userWaits ? 0 : Math.max(due, this.#budget.availableAt) - performance.now();
     if (wait > 0) this.#timer = setTimeout(() => this.#run(), wait);
     else this.#run();
   }
 
   async #run() {
     this.#busy = true;
+    this.#budget.spend();
     this.#owed = Math.max(0, this.#owed - 1);
     this.#began = performance.now();
     try {

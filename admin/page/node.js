@@ -6,6 +6,7 @@ import { entries, kindOf } from './history.js';
 import { ask, orders } from './orders.js';
 import { advice, capital, clock, count, duration, facts, href, joined, nodeLink, number, quiet, section, state, taskLink, title, unanswered } from './parts.js';
 import { taskTable } from './tasks.js';
+import { sentence } from './text.js';
 
 const TASKS = 10;
 const ENTRIES = 10;
@@ -21,7 +22,7 @@ function few(items, show) {
 
 function obstacles(check) {
   return check.obstacles.length > 0 && h('ul.obstacles', check.obstacles.map((obstacle) =>
-    h('li', { key: obstacle.reason }, state(obstacle.verdict, `${obstacle.verdict}: ${obstacle.text}`), advice(obstacle))));
+    h('li', { key: obstacle.reason }, state(obstacle.verdict, sentence(`${obstacle.verdict}: ${obstacle.text}`)), advice(obstacle))));
 }
 
 function dryRun(check) {
@@ -47,7 +48,7 @@ function stoppable(page, info) {
   };
   return section('stop', 'Can it be stopped?', h('div.card',
     h('div.verdict',
-      (check && obstacles(check)) || h('p.why', state(check?.verdict ?? info.stop, check?.text ?? info.stop_text)),
+      (check && obstacles(check)) || h('p.why', state(check?.verdict ?? info.stop, sentence(check?.text ?? info.stop_text))),
       h('button', { type: 'button', onclick: toggle, 'aria-expanded': String(!!page.memory.checking) }, 'Dry run of its drain')),
     // Empty lists from a node that was not asked do not mean that nothing is in the way.
     check && check.verdict !== 'unknown' && dryRun(check)));
@@ -137,7 +138,7 @@ function body(page, id) {
       : state('left', absent), quiet('as ', h('bdi', overview.seen_by), ' sees it')),
     info && unanswered(info),
     overview.troubles.filter(({ task, node }) => !task && node === id).map(({ why }) =>
-      h('div.card.trouble', { key: why.reason }, h('p.why', h('strong.failed', 'Needs you: '), why.text), advice(why))),
+      h('div.card.trouble', { key: why.reason }, h('p.why', h('strong.failed', 'Needs you: '), sentence(why.text)), advice(why))),
     info && orders(page, buttons(info, overview.seen_by === id)),
     info && !info.gone && !progress && stoppable(page, info),
     drainSection(progress, drained(id, history)),

@@ -1,6 +1,7 @@
 // Buttons that change the cluster, and the dialog that asks first.
 
 import { h, patch, say } from './dom.js';
+import { sentence } from './text.js';
 
 const READ_ONLY = 'This token is read-only. Enter the change token to send commands.';
 const OUTCOME_MS = 20000;
@@ -10,6 +11,17 @@ const OUTCOME_MS = 20000;
  * the person has backed out; `unless` is a reason why the order makes no sense now.
  */
 export function orders(page, buttons) {
+  const outcome = page.rights?.change ? lastOutcome(page) : { text: READ_ONLY };
+  return h('div.orders', { role: 'group', 'aria-label': 'Commands' }, buttons.map((order) => orderButton(page, order)),
+    outcome && h('p.outcome', { key: 'outcome', class: outcome.failed && 'failed' }, sentence(outcome.text)));
+}
+
+/**
+ * One such button. Its view must show `lastOutcome`.
+ * @param {import('./types.js').Page} page
+ * @param {import('./types.js').Command} order
+ */
+export function orderButton(page, order) {
   const { memory } = page;
   const forbidden = !page.rights?.change && READ_ONLY;
   const tell = (text, failed) => {
@@ -31,22 +43,28 @@ export function orders(page, buttons) {
     }
   };
   // With `disabled`, a button would lose the focus at the moment when its order takes effect.
-  const button = (order) => h('button', {
-    key: order.label,
+  return h('button', {
+    key: order.key ?? order.label,
     type: 'button',
     class: order.danger && 'danger',
     title: forbidden || order.unless,
+    'aria-label': order.subject && `${order.label} ${order.subject}`,
     'aria-disabled': (forbidden || order.unless) && 'true',
     onclick: () => press(order),
   }, order.label);
-  // A refusal stays until the next order. Other outcomes would come to contradict the task's state.
-  const lasts = memory.ordering || memory.outcome?.failed || Date.now() - memory.outcome?.at < OUTCOME_MS;
-  const outcome = forbidden ? { text: forbidden } : lasts && memory.outcome;
-  return h('div.orders', { role: 'group', 'aria-label': 'Commands' }, buttons.map(button),
-    outcome && h('p.outcome', { key: 'outcome', class: outcome.failed && 'failed' }, outcome.text));
 }
 
-/** Asks in a modal dialog. Resolves to the values of its fields, or to null for "no". */
+export function lastOutcome({ memory }) {
+  // A refusal stays until the next order. Other outcomes would come to contradict the task's state.
+  const lasts = memory.ordering || memory.outcome?.failed || Date.now() - memory.outcome?.at < OUTCOME_MS;
+  return lasts && memory.outcome;
+}
+
+/**
+ * Asks in a modal dialog. Resolves to the values of its fields, or to null for "no".
+ * @param {{question: unknown, text: unknown, fields?: unknown, yes: string | false, no: string, danger?: boolean}} content
+ * @returns {Promise<Record<string, string> | null>}
+ */
 export function ask({ question, text, fields, yes, no, danger }) {
   const dialog = document.getElementById('dialog');
   return new Promise((resolve) => {
@@ -64,8 +82,12 @@ export function ask({ question, text, fields, yes, no, danger }) {
       fields,
       h('div.answers',
         h('button', { type: 'button', autofocus: !fields && 'autofocus', onclick: () => dialog.close() }, no),
-        h('button.primary', { type: 'submit', class: danger && 'danger' }, yes)))]);
-    dialog.onclose = () => resolve(answer);
+        yes && h('button.primary', { type: 'submit', class: danger && 'danger' }, yes)))]);
+    dialog.onclose = () => {
+      // A field may hold a token.
+      dialog.replaceChildren();
+      resolve(answer);
+    };
     dialog.showModal();
   });
 }

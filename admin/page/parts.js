@@ -2,6 +2,7 @@
 
 import { search } from './api.js';
 import { h, say } from './dom.js';
+import { prose } from './text.js';
 
 export const number = (n) => n.toLocaleString('en');
 export const count = (n, one, many = `${one}s`) => `${number(n)} ${n === 1 ? one : many}`;
@@ -35,8 +36,9 @@ export function section(id, heading, ...content) {
 
 const TONES = {
   good: ['up', 'running', 'yes'],
-  busy: ['joining', 'draining', 'leaving', 'stored', 'starting', 'moving', 'recovering', 'released'],
-  warn: ['cordoned', 'paused', 'wait', 'unknown', 'silent'],
+  busy: ['joining', 'draining', 'leaving', 'stored', 'starting', 'moving', 'recovering', 'released', 'waiting'],
+  asleep: ['sleeping'],
+  warn: ['cordoned', 'paused', 'held', 'wait', 'unknown', 'silent'],
   bad: ['fencing', 'fenced', 'dead', 'parked', 'quarantined', 'failed', 'no'],
 };
 
@@ -64,8 +66,9 @@ export function table(label, columns, rows) {
   const head = columns.map(({ name, link, sorted, look }) =>
     h('th', { key: name, role: 'columnheader', scope: 'col', class: look, 'aria-sort': sorted },
       link ? h('a', { href: link }, name) : name));
-  const cell = (content, i) => h(i ? 'td' : 'th',
-    { role: i ? 'cell' : 'rowheader', scope: !i && 'row', class: columns[i].look, 'data-label': columns[i].label },
+  const cell = (content, i, cells) => h(i ? 'td' : 'th',
+    { role: i ? 'cell' : 'rowheader', scope: !i && 'row', class: columns[i].look, 'data-label': columns[i].label,
+      colspan: cells.length === 1 && columns.length },
     content);
   return h('table', { role: 'table', 'aria-label': label },
     h('thead', { role: 'rowgroup', class: columns.some(({ link }) => link) && 'sorts' }, h('tr', { role: 'row' }, head)),
@@ -79,7 +82,7 @@ export function facts(pairs) {
     .map(([term, value]) => h('div', { key: term }, h('dt', term), h('dd', value))));
 }
 
-async function copy({ currentTarget: button }) {
+export async function copy({ currentTarget: button }) {
   const code = button.previousSibling;
   try {
     await navigator.clipboard.writeText(code.textContent);
@@ -89,14 +92,14 @@ async function copy({ currentTarget: button }) {
   } catch {
     // Plain HTTP has no clipboard.
     getSelection().selectAllChildren(code);
-    say('The command is selected.');
+    say('The text is selected.');
   }
 }
 
 /** The next step of a `Why`, and its command. */
 export function advice({ advice, command }) {
   return [
-    advice && h('p.advice', capital(advice)),
+    advice && h('p.advice', prose(capital(advice))),
     command && h('p.command', h('code', command), h('button', { type: 'button', onclick: copy, 'aria-label': 'Copy the command' }, 'Copy')),
   ];
 }

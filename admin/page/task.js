@@ -3,9 +3,12 @@
 import { get, post } from './api.js';
 import { h } from './dom.js';
 import { entries } from './history.js';
+import { hasNode, keyLink, kindLink, taskState } from './labels.js';
 import { ask, orders } from './orders.js';
 import { advice, capital, clock, count, duration, facts, href, nodeLink, number, progress, quiet, section, state, table, taskLink, title, unanswered } from './parts.js';
+import { dataSection } from './task-data.js';
 import { taskTable } from './tasks.js';
+import { sentence } from './text.js';
 
 const ENDED = ['finished', 'failed', 'cancelled', 'superseded'];
 const HALTED = ['paused', 'parked', 'quarantined'];
@@ -72,28 +75,33 @@ function factsOf(task) {
   const known = task.activity ?? {};
   const timed = (ms, before = '', after = '') => ms != null && before + duration(ms) + after;
   return facts([
-    ['Kind', task.kind && h('a.name', { href: href('tasks', { kind: task.kind }) }, task.kind)],
+    ['Kind', task.kind && kindLink(task.kind)],
+    ['Key', task.key && keyLink(task.key)],
     ['Parent', task.parent && taskLink(task.parent)],
-    ['Started', task.started_unix_ms && [clock(task.started_unix_ms), ' UTC']],
+    ['Created', task.started_unix_ms && [clock(task.started_unix_ms), ' UTC']],
+    ['Ended', task.ended_unix_ms && [clock(task.ended_unix_ms), ' UTC',
+      task.started_unix_ms && timed(task.ended_unix_ms - task.started_unix_ms, ', after ')]],
     ['Progress', known.progress && progress(known.progress)],
     ['Progress changed', known.progress && timed(known.progress_age_ms, '', ' ago')],
     ['Step', known.step && [known.steps ? h('bdi', known.steps.at(-1).name) : number(known.step), timed(known.step_ms, ', running for ')]],
     ['Usual step', timed(known.usual_step_ms)],
-    ['Waits for', known.waits_for],
+    ['Waits for', known.waits_for && sentence(known.waits_for)],
     ['Failed attempts', known.attempts > 0 &&
       [number(known.attempts), known.max_attempts && ` of ${number(known.max_attempts)}`, timed(known.failing_ms, ', for ')]],
     [known.attempts ? 'Next attempt' : 'Next step', timed(known.next_try_ms, 'in ')],
     ['Last error', known.last_error && h('samp', known.last_error)],
-    ['Run', [String(task.run.number), ' ', quiet(task.run.uuid)]],
+    ['Trace id', task.traceparent && h('code', { title: task.traceparent }, task.traceparent.split('-')[1])],
+    ['Run', [task.run.number > 0 && String(task.run.number), ' ', quiet(task.run.uuid)]],
   ]);
 }
 
 function present(page, task) {
   const since = task.activity?.since_ms;
   return [
-    h('p.standing', state(task.state), h('span', 'on ', nodeLink(task.node), since != null && ` for ${duration(since)}`)),
+    h('p.standing', taskState(task),
+      hasNode(task) && h('span', 'on ', nodeLink(task.node), since != null && !task.rest && ` for ${duration(since)}`)),
     h('div.card', { key: 'why', id: 'why', class: task.why.needs_you && 'trouble' },
-      h('p.why', task.why.needs_you && h('strong.failed', 'Needs you: '), task.why.text),
+      h('p.why', task.why.needs_you && h('strong.failed', 'Needs you: '), sentence(task.why.text)),
       advice(task.why), unanswered(task)),
     orders(page, buttons(task)),
   ];
@@ -170,8 +178,9 @@ export const task = {
       h('p.above', 'Task'),
       title(h('bdi', name ?? 'Task')),
       !data ? page.instead : [
-        data.task.unknown ? h('p.card.empty', capital(data.task.unknown)) : present(page, data.task),
+        data.task.unknown ? h('p.card.empty', sentence(capital(data.task.unknown))) : present(page, data.task),
         h('div.beside', !data.task.unknown && section('facts', 'Facts', factsOf(data.task)), route(data.history)),
+        !data.task.unknown && dataSection(page),
         flowSteps(data.task.activity?.steps),
         childrenOf(page, name, data.children),
         section('history', 'History', entries(data.history, 'No move, failure or command is recorded for this task.', true)),

@@ -1,36 +1,39 @@
 // The table of tasks. Its filters, order and page are in the URL.
 
-import { get } from './api.js';
+import { bulkButtons } from './bulk.js';
 import { h } from './dom.js';
-import { checkbox, choice, count, duration, filters, href, joined, nodeChoice, nodeLink, number, progress, quiet, state, table, taskLink, textField, title, unanswered } from './parts.js';
+import { hasNode, keyLink, kindLink, taskState, taskTime } from './labels.js';
+import { count, href, joined, nodeLink, number, progress, quiet, table, title, unanswered } from './parts.js';
+import { pauseCards } from './pauses.js';
+import { filterForm } from './task-filter.js';
+import { loadTree, treeRows } from './task-tree.js';
+import { sentence } from './text.js';
+import { toast } from './toast.js';
 
 const PAGE = 50;
-const STATES = ['running', 'paused', 'parked', 'quarantined', 'starting', 'moving', 'recovering', 'released',
-  'stored', 'waiting', 'finished', 'failed', 'cancelled', 'superseded'];
 
 const COLUMNS = [
   { name: 'Name', sort: 'name', look: 'lead' },
-  { name: 'Kind', sort: 'kind' },
+  { name: 'Kind', sort: 'kind', look: 'kind' },
   { name: 'State', sort: 'state', look: 'aside' },
-  { name: 'Node', sort: 'node', label: 'on' },
-  { name: 'Age', sort: 'started', label: 'age', look: 'figure' },
-  { name: 'Progress' },
+  { name: 'Node', sort: 'node', label: 'on', look: 'node' },
+  { name: 'Time, UTC', sort: 'time', look: 'when' },
   { name: 'Why', look: 'wide' },
 ];
 
-function row(task, now) {
+function row(task, name, now) {
   const { why, activity } = task;
   return {
     key: task.name,
     look: task.unanswered && 'unsure',
     cells: [
-      taskLink(task.name),
-      h('bdi', task.kind ?? 'unknown'),
-      state(task.state),
-      nodeLink(task.node),
-      task.started_unix_ms ? duration(Math.max(1000, now - task.started_unix_ms)) : quiet('unknown'),
-      activity?.progress && progress({ ...activity.progress, note: '' }),
-      [h('p.brief', why.needs_you && h('strong.failed', 'Needs you: '), why.text), unanswered(task)],
+      name,
+      [task.kind ? kindLink(task.kind) : quiet('unknown'), ' ', task.key && h('span.note', keyLink(task.key))],
+      taskState(task),
+      hasNode(task) && nodeLink(task.node),
+      taskTime(task, now),
+      [h('p.brief', why.needs_you && h('strong.failed', 'Needs you: '), sentence(why.text)),
+        task.state !== 'finished' && activity?.progress && h('p.note', progress({ ...activity.progress, note: '' })), unanswered(task)],
     ],
   };
 }
@@ -41,15 +44,14 @@ export function taskTable(page, label, tasks, query) {
     if (!query || !column.sort) return column;
     const present = (query.sort ?? 'name') === column.sort;
     const descending = query.descending === 'true';
-    // The oldest task has the earliest start and the greatest age.
-    const falling = descending !== (column.sort === 'started');
     return {
       ...column,
-      sorted: present && (falling ? 'descending' : 'ascending'),
-      link: href('tasks', { ...query, sort: column.sort, descending: present && !descending, offset: 0 }),
+      sorted: present && (descending ? 'descending' : 'ascending'),
+      link: href('tasks', { ...query, sort: column.sort, descending: present ? !descending : column.sort === 'time', offset: 0 }),
     };
   };
-  return table(label, COLUMNS.map(sortable), tasks.map((task) => row(task, page.now)));
+  const rows = treeRows(page, tasks, (task, name) => row(task, name, page.now));
+  return h('div.tasks', table(label, COLUMNS.map(sortable), rows));
 }
 
 function pager(query, { total, offset, tasks }) {
@@ -66,10 +68,11 @@ function listing(page) {
   const { total, offset, tasks, not_asked, backlog_error } = data;
   const part = tasks.length ? `${number(offset + 1)} to ${number(offset + tasks.length)} of ` : 'Past the last of ';
   return [
-    h('p.listed', { id: 'listed', tabindex: -1 },
-      tasks.length < total && part, count(total, 'task'), ', as ', h('bdi', data.seen_by), ' sees it'),
+    pauseCards(page, ({ type, name }) => query[type] === name),
+    h('div.spread.toolbar', h('p.listed', { id: 'listed', tabindex: -1 },
+      tasks.length < total && part, count(total, 'task'), ', as ', h('bdi', data.seen_by), ' sees it'), bulkButtons(page)),
     not_asked.length > 0 && h('p.card.unanswered', 'Failing attempts may be missing: ', joined(not_asked.map(nodeLink)), ' could not be asked.'),
-    backlog_error && h('p.card.unanswered', 'Waiting and ended tasks may be missing: ', h('bdi', backlog_error), '.'),
+    backlog_error && h('p.card.unanswered', 'Waiting and ended tasks may be missing: ', h('bdi', sentence(backlog_error)), '.'),
     tasks.length > 0 && taskTable(page, 'Tasks', tasks, query),
     total === 0 && h('p.card.empty', 'No task matches. ', h('a', { href: href('tasks') }, 'Show all tasks')),
     pager(query, data),
@@ -78,20 +81,13 @@ function listing(page) {
 
 export const tasks = {
   name: () => 'Tasks',
-  load({ query: { prefix, kind, state, node, failing, sort, descending, offset } }) {
-    return get('tasks', { prefix, kind, state, node, failing, sort, descending, offset, limit: PAGE });
-  },
+  load: (route) => loadTree(route, PAGE),
   render(page) {
-    const { query } = page;
     return [
       title('Tasks'),
-      filters(page,
-        textField(query, 'prefix', 'Name begins with'),
-        textField(query, 'kind', 'Kind'),
-        choice(query, 'state', 'State', [['', 'any'], ...STATES.map((state) => [state, state])]),
-        nodeChoice(page),
-        checkbox(query, 'failing', 'Only failing')),
+      filterForm(page),
       page.data ? listing(page) : page.instead,
+      toast(page),
     ];
   },
 };

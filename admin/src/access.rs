@@ -1,4 +1,4 @@
-//! The right to read, and the right to change. GET reads; every other method changes.
+//! The rights to read, to change, and to see task data. GET reads; every other method changes.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -19,16 +19,18 @@ const MIN_TOKEN: usize = 16;
 /// prefixes give it away.
 const FORWARDED: [&str; 5] = ["forwarded", "x-forwarded-", "x-real-ip", "x-envoy-", "via"];
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Right {
-    Read,
-    Change,
+/// A request's rights beyond reading.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Rights {
+    pub(crate) change: bool,
+    pub(crate) data: bool,
 }
 
 /// Digests, so that the time of a comparison tells nothing of a token.
 pub(crate) struct Tokens {
     read: Option<[u8; 32]>,
     change: Option<[u8; 32]>,
+    data: Option<[u8; 32]>,
 }
 
 fn digest(token: &str) -> [u8; 32] {
@@ -37,7 +39,11 @@ fn digest(token: &str) -> [u8; 32] {
 }
 
 impl Tokens {
-    pub(crate) fn new(read: Option<&str>, change: Option<&str>) -> Result<Self, SetupError> {
+    pub(crate) fn new(
+        read: Option<&str>,
+        change: Option<&str>,
+        data: Option<&str>,
+    ) -> Result<Self, SetupError> {
         let checked = |token: Option<&str>, right| {
             let Some(token) = token else { return Ok(None) };
             let bare = token.trim_start_matches('\u{feff}').trim();
@@ -45,11 +51,18 @@ impl Tokens {
                 bare.len() >= MIN_TOKEN && bare.bytes().all(|byte| byte.is_ascii_graphic());
             if is_fit { Ok(Some(digest(bare))) } else { Err(SetupError::Token(right)) }
         };
-        let tokens = Self { read: checked(read, "read")?, change: checked(change, "change")? };
+        let tokens = Self {
+            read: checked(read, "read")?,
+            change: checked(change, "change")?,
+            data: checked(data, "data")?,
+        };
         if tokens.read.is_some() && tokens.read == tokens.change {
             return Err(SetupError::SameTokens);
         }
-        if tokens.read.is_none() && tokens.change.is_none() {
+        if tokens.data.is_some() && [tokens.read, tokens.change].contains(&tokens.data) {
+            return Err(SetupError::SharedDataToken);
+        }
+        if tokens.is_empty() {
             tracing::warn!(
                 target: "handover::admin",
                 "the admin router has no tokens, so every request from this host may change tasks; behind a proxy or sidecar, that can include every visitor: set `Admin::read_token` and `Admin::change_token`"
@@ -58,9 +71,13 @@ impl Tokens {
         Ok(tokens)
     }
 
-    fn right_of(&self, request: &Request) -> Result<Right, ApiError> {
-        if self.read.is_none() && self.change.is_none() {
-            return from_loopback(request).map(|()| Right::Change);
+    const fn is_empty(&self) -> bool {
+        self.read.is_none() && self.change.is_none() && self.data.is_none()
+    }
+
+    fn rights_of(&self, request: &Request) -> Result<Rights, ApiError> {
+        if self.is_empty() {
+            return from_loopback(request).map(|()| Rights { change: true, data: true });
         }
         let refuse = |word, message| ApiError::new(StatusCode::UNAUTHORIZED, word, message);
         let given = text(request.headers(), header::AUTHORIZATION.as_str());
@@ -73,12 +90,10 @@ impl Tokens {
             ));
         };
         match Some(digest(token)) {
-            token if token == self.change => Ok(Right::Change),
-            token if token == self.read => Ok(Right::Read),
-            _ => Err(refuse(
-                "wrong_token",
-                "the token is neither this node's read token nor its change token: check it",
-            )),
+            token if token == self.change => Ok(Rights { change: true, data: false }),
+            token if token == self.data => Ok(Rights { change: false, data: true }),
+            token if token == self.read => Ok(Rights { change: false, data: false }),
+            _ => Err(refuse("wrong_token", "the token is none of this node's tokens: check it")),
         }
     }
 }
@@ -147,11 +162,11 @@ fn is_cross_origin(request: &Request) -> bool {
     })
 }
 
-fn admit(shared: &Shared, request: &Request) -> Result<Right, ApiError> {
-    let right = shared.tokens.right_of(request)?;
+fn admit(shared: &Shared, request: &Request) -> Result<Rights, ApiError> {
+    let rights = shared.tokens.rights_of(request)?;
     let refuse = |word, message| Err(ApiError::new(StatusCode::FORBIDDEN, word, message));
     match is_read(request) {
-        false if right == Right::Read => {
+        false if !rights.change => {
             refuse("read_only", "this token is read-only: use the change token")
         }
         // A browser adds no token by itself, so only a router without one is open to other pages.
@@ -159,7 +174,7 @@ fn admit(shared: &Shared, request: &Request) -> Result<Right, ApiError> {
             "cross_origin",
             "a cross-origin request may not make changes: use this node's own page",
         ),
-        _ => Ok(right),
+        _ => Ok(rights),
     }
 }
 
@@ -169,8 +184,8 @@ pub(crate) async fn guard(
     next: Next,
 ) -> Response {
     let mut response = match admit(&shared, &request) {
-        Ok(right) => {
-            request.extensions_mut().insert(right);
+        Ok(rights) => {
+            request.extensions_mut().insert(rights);
             next.run(request).await
         }
         Err(refusal) => refusal.into_response(),

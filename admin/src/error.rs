@@ -3,7 +3,8 @@
 use axum::Json;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use handover::errors::SignalError;
+use handover::errors::{ControlError, RunError, SignalError};
+use handover::store::StoreError;
 use handover::{HandleError, InvalidName, NodeClosed, NodeError};
 use serde_json::json;
 
@@ -11,7 +12,7 @@ use serde_json::json;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SetupError {
-    /// The named token ("read" or "change") is too short, or cannot be sent in an HTTP header.
+    /// The named token ("read", "change" or "data") is too short, or cannot be sent in a header.
     #[error(
         "the {0} token must have at least 16 visible ASCII characters and no others: generate one \
          with `handover keygen`"
@@ -25,6 +26,12 @@ pub enum SetupError {
     /// The mount path is invalid.
     #[error("the path {0:?} may have only `/`, letters, digits, `-` and `_`")]
     Path(String),
+    /// The data token equals another token, which would then give access to task data.
+    #[error(
+        "the data token is the same as the read token or the change token: generate another with \
+         `handover keygen`"
+    )]
+    SharedDataToken,
 }
 
 /// A refusal: a word for programs, and a sentence for people.
@@ -42,6 +49,10 @@ impl ApiError {
 
     pub(crate) fn bad_request(message: impl ToString) -> Self {
         Self::new(StatusCode::BAD_REQUEST, "bad_request", message)
+    }
+
+    fn store_unavailable(error: &StoreError) -> Self {
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, "store_unavailable", error)
     }
 
     pub(crate) fn busy(message: impl ToString) -> Self {
@@ -103,6 +114,35 @@ impl From<HandleError> for ApiError {
                 refused("the task has been cancelled, which cannot be undone")
             }
             other => refused(&other.to_string()),
+        }
+    }
+}
+
+impl From<RunError> for ApiError {
+    fn from(error: RunError) -> Self {
+        // The library's texts for the first three are about starting a task.
+        match error {
+            RunError::Store(error) => Self::store_unavailable(&error),
+            RunError::NotReady => HandleError::NotReady.into(),
+            RunError::TimedOut => Self::new(
+                StatusCode::GATEWAY_TIMEOUT,
+                "timed_out",
+                "the cluster did not answer in time: try again",
+            ),
+            RunError::Closed(closed) => closed.into(),
+            RunError::InvalidName(error) => error.into(),
+            _ => Self::new(StatusCode::CONFLICT, "refused", error),
+        }
+    }
+}
+
+impl From<ControlError> for ApiError {
+    fn from(error: ControlError) -> Self {
+        match error {
+            ControlError::Store(error) => Self::store_unavailable(&error),
+            ControlError::Closed(closed) => closed.into(),
+            ControlError::InvalidKey(_) => Self::bad_request(error),
+            _ => Self::new(StatusCode::CONFLICT, "refused", error),
         }
     }
 }

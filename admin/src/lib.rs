@@ -43,10 +43,12 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::routing::get;
+use handover::inspect::TaskData;
 use handover::{Node, WeakNode};
 use tokio::net::TcpListener;
 
 use self::access::Tokens;
+use self::api::data::Redact;
 use self::error::ApiError;
 pub use self::error::SetupError;
 pub use self::prometheus::{RecorderInstalled, record_metrics};
@@ -54,13 +56,15 @@ pub use self::prometheus::{RecorderInstalled, record_metrics};
 /// A builder for the admin router of one node.
 ///
 /// Without tokens, the router answers only loopback requests that no proxy has forwarded, and gives
-/// them full access. Once any token is configured, every request for data needs a token, even from
+/// them full access. Once any token is configured, every API request needs a token, even from
 /// loopback. `/live`, `/ready` and the web page's static files never need a token.
 #[must_use = "the routes are made by `router()`"]
 pub struct Admin {
     node: WeakNode,
     read_token: Option<String>,
     change_token: Option<String>,
+    data_token: Option<String>,
+    redact: Option<Redact>,
     metrics: Option<prometheus::Render>,
 }
 
@@ -74,6 +78,8 @@ impl fmt::Debug for Admin {
 struct Shared {
     node: WeakNode,
     tokens: Tokens,
+    /// `None` while task data is off.
+    redact: Option<Redact>,
     load: load::Load,
     events: events::Hub,
     metrics: Option<prometheus::Render>,
@@ -88,7 +94,14 @@ impl Shared {
 impl Admin {
     /// Creates a builder for this node's router. The router does not keep the node alive.
     pub fn new(node: &Node) -> Self {
-        Self { node: node.downgrade(), read_token: None, change_token: None, metrics: None }
+        Self {
+            node: node.downgrade(),
+            read_token: None,
+            change_token: None,
+            data_token: None,
+            redact: None,
+            metrics: None,
+        }
     }
 
     /// Sets the token for read-only access. A token needs at least 16 visible ASCII characters;
@@ -106,6 +119,33 @@ impl Admin {
         self
     }
 
+    /// Sets the token that allows reads, including those of [task data](Admin::show_data), but no
+    /// changes. No other token gives access to task data. It must differ from the other tokens.
+    pub fn data_token(mut self, token: impl Into<String>) -> Self {
+        self.data_token = Some(token.into());
+        self
+    }
+
+    /// Lets operators see the arguments, output and state of tasks as JSON. This is off by default,
+    /// because they may hold secrets. If the router has any token, a request needs the
+    /// [data token](Admin::data_token). Each read is logged, without the values.
+    ///
+    /// `redact` edits the data before it leaves this node, and must not block. If it panics, the
+    /// request fails, and the answer has neither the data nor the panic's message. The process's
+    /// panic hook still prints that message.
+    ///
+    /// ```no_run
+    /// # fn example(node: handover::Node) -> handover::Result<()> {
+    /// let admin = handover_admin::Admin::new(&node)
+    ///     .data_token(std::env::var("DATA_TOKEN")?)
+    ///     .show_data(|data| data.redact(&["password", "api_key"]));
+    /// # Ok(()) }
+    /// ```
+    pub fn show_data(mut self, redact: impl Fn(&mut TaskData) + Send + Sync + 'static) -> Self {
+        self.redact = Some(Box::new(redact));
+        self
+    }
+
     /// Appends the Prometheus text that `render` returns to `/metrics`. Pass the result of
     /// [`record_metrics`], or the render function of your service's own recorder. Without this
     /// call, `/metrics` has only the gauges of the cluster overview.
@@ -119,11 +159,16 @@ impl Admin {
     /// `into_make_service_with_connect_info::<SocketAddr>()`.
     ///
     /// # Errors
-    /// Fails if a token is too short or has invalid characters, or if both tokens are equal.
+    /// Fails if a token is too short or has invalid characters, or if two tokens are equal.
     pub fn router<S: Clone + Send + Sync + 'static>(self) -> Result<Router<S>, SetupError> {
         let shared = Arc::new(Shared {
             node: self.node,
-            tokens: Tokens::new(self.read_token.as_deref(), self.change_token.as_deref())?,
+            tokens: Tokens::new(
+                self.read_token.as_deref(),
+                self.change_token.as_deref(),
+                self.data_token.as_deref(),
+            )?,
+            redact: self.redact,
             load: load::Load::default(),
             events: events::Hub::default(),
             metrics: self.metrics,

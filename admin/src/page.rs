@@ -11,22 +11,41 @@ use axum::routing::get;
 use crate::Shared;
 
 const SCRIPT: &str = "text/javascript; charset=utf-8";
+const STYLE: &str = "text/css; charset=utf-8";
 
 /// Path, type and content.
 const FILES: &[(&str, &str, &str)] = &[
     ("/index.html", "text/html; charset=utf-8", include_str!("../page/index.html")),
-    ("/app.css", "text/css; charset=utf-8", include_str!("../page/app.css")),
-    ("/app.js", SCRIPT, include_str!("../page/app.js")),
+    ("/app.css", STYLE, include_str!("../page/app.css")),
+    ("/console.css", STYLE, include_str!("../page/console.css")),
     ("/api.js", SCRIPT, include_str!("../page/api.js")),
+    ("/app.js", SCRIPT, include_str!("../page/app.js")),
+    ("/budget.js", SCRIPT, include_str!("../page/budget.js")),
+    ("/bulk.js", SCRIPT, include_str!("../page/bulk.js")),
+    ("/chart.js", SCRIPT, include_str!("../page/chart.js")),
     ("/dom.js", SCRIPT, include_str!("../page/dom.js")),
+    ("/form.js", SCRIPT, include_str!("../page/form.js")),
     ("/history.js", SCRIPT, include_str!("../page/history.js")),
+    ("/json.js", SCRIPT, include_str!("../page/json.js")),
+    ("/keys.js", SCRIPT, include_str!("../page/keys.js")),
+    ("/kinds.js", SCRIPT, include_str!("../page/kinds.js")),
+    ("/labels.js", SCRIPT, include_str!("../page/labels.js")),
     ("/live.js", SCRIPT, include_str!("../page/live.js")),
     ("/node.js", SCRIPT, include_str!("../page/node.js")),
     ("/orders.js", SCRIPT, include_str!("../page/orders.js")),
     ("/overview.js", SCRIPT, include_str!("../page/overview.js")),
     ("/parts.js", SCRIPT, include_str!("../page/parts.js")),
+    ("/pauses.js", SCRIPT, include_str!("../page/pauses.js")),
+    ("/poll.js", SCRIPT, include_str!("../page/poll.js")),
+    ("/schedules.js", SCRIPT, include_str!("../page/schedules.js")),
+    ("/task-data.js", SCRIPT, include_str!("../page/task-data.js")),
+    ("/task-filter.js", SCRIPT, include_str!("../page/task-filter.js")),
+    ("/task-tree.js", SCRIPT, include_str!("../page/task-tree.js")),
     ("/task.js", SCRIPT, include_str!("../page/task.js")),
     ("/tasks.js", SCRIPT, include_str!("../page/tasks.js")),
+    ("/text.js", SCRIPT, include_str!("../page/text.js")),
+    ("/toast.js", SCRIPT, include_str!("../page/toast.js")),
+    ("/trends.js", SCRIPT, include_str!("../page/trends.js")),
 ];
 
 /// Nothing comes from elsewhere, no text becomes a script, and no other page can put its buttons under a click.

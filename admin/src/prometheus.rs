@@ -8,8 +8,8 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
-use handover::TaskState;
 use handover::inspect::Overview;
+use handover::{Kind, TaskState};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder};
 
 use crate::Shared;
@@ -91,8 +91,10 @@ pub(crate) async fn text(State(shared): State<Arc<Shared>>) -> Result<Response, 
     Ok(([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response())
 }
 
-/// Labels are the library's own words, never a user's.
-fn gauges(overview: &Overview) -> String {
+/// A gauge's name without its prefix, its help, and its values by their labels.
+type Gauge = (&'static str, &'static str, Vec<(String, u64)>);
+
+fn cluster_gauges(overview: &Overview) -> [Gauge; 6] {
     let mut nodes = BTreeMap::from([("answers", 0), ("gone", 0), ("unanswered", 0)]);
     for node in &overview.nodes {
         let state = match (node.gone, node.unanswered) {
@@ -106,7 +108,7 @@ fn gauges(overview: &Overview) -> String {
     tasks.extend(overview.tasks.iter().map(|(state, count)| (state.as_str(), *count)));
     let by_state = |state: &str, count: usize| (format!("{{state=\"{state}\"}}"), count as u64);
     let plain = |value: u64| vec![(String::new(), value)];
-    let all = [
+    [
         (
             "needs_you",
             "Tasks and other problems that need an operator",
@@ -128,9 +130,56 @@ fn gauges(overview: &Overview) -> String {
             plain(overview.last_hour.twice),
         ),
         ("crashes_last_hour", "Processes that died", plain(overview.last_hour.crashes)),
-    ];
+        (
+            "backlog_unknown",
+            "1 if the store or the queue does not answer",
+            plain(overview.backlog_unknown.into()),
+        ),
+    ]
+}
+
+fn kind_gauges(overview: &Overview) -> [Gauge; 4] {
+    let (mut tasks, mut backlog, mut oldest) = (Vec::new(), Vec::new(), Vec::new());
+    // A false zero would make an autoscaler remove nodes while the store is unavailable.
+    for (kind, of) in overview.kinds.iter().filter(|_| !overview.backlog_unknown) {
+        let kind = kind_label(kind);
+        let states = [
+            ("waiting", of.waiting),
+            ("running", of.running),
+            ("sleeping", of.sleeping),
+            ("held", of.held),
+            ("paused", of.paused),
+            ("parked", of.parked),
+            ("failed", of.failed),
+            ("finished", of.finished),
+            ("cancelled", of.cancelled),
+        ];
+        tasks.extend(
+            states.map(|(state, count)| (format!("{{{kind},state=\"{state}\"}}"), count as u64)),
+        );
+        backlog.push((format!("{{{kind}}}"), of.startable as u64));
+        oldest.push((format!("{{{kind}}}"), of.oldest_wait_ms.unwrap_or(0) / 1000));
+    }
+    let mut paused: BTreeMap<_, _> = overview.kinds.keys().map(|kind| (kind, 0)).collect();
+    paused.extend(overview.controls.paused_kinds.keys().map(|kind| (kind, 1)));
+    let paused =
+        paused.into_iter().map(|(kind, value)| (format!("{{{}}}", kind_label(kind)), value));
+    [
+        ("kind_tasks", "Tasks of the whole cluster, by kind and state", tasks),
+        ("backlog", "Waiting tasks that more nodes would start now", backlog),
+        ("oldest_wait_seconds", "How long the oldest waiting task has been due", oldest),
+        ("kind_paused", "1 if the kind is paused", paused.collect()),
+    ]
+}
+
+/// A kind has no control characters, so no line break needs escaping.
+fn kind_label(kind: &Kind) -> String {
+    format!("kind=\"{}\"", kind.as_str().replace('\\', r"\\").replace('"', "\\\""))
+}
+
+fn gauges(overview: &Overview) -> String {
     let mut text = String::new();
-    for (name, help, samples) in all {
+    for (name, help, samples) in cluster_gauges(overview).into_iter().chain(kind_gauges(overview)) {
         let name = format!("handover_cluster_{name}");
         // Writing to a string cannot fail.
         let _ = writeln!(text, "# HELP {name} {help}, as this node sees it.\n# TYPE {name} gauge");

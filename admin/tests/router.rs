@@ -2,6 +2,11 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+#[path = "router/data.rs"]
+mod data;
+#[path = "router/queues.rs"]
+mod queues;
+
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -38,7 +43,12 @@ impl Task for Count {
 async fn node() -> Node {
     let mut timing = Timing::default();
     timing.solo_after = Duration::from_millis(100);
-    let node = Node::builder("admin").node_id("a").revision("r1").timing(timing).task(Count);
+    let node = Node::builder("admin")
+        .node_id("a")
+        .revision("r1")
+        .timing(timing)
+        .task(Count)
+        .task(data::Login);
     let node = node.accept_delay(Duration::from_millis(100)).start().await.unwrap();
     node.wait_ready().await.unwrap();
     node.run::<Count>("t", ()).await.unwrap();
@@ -85,6 +95,12 @@ async fn outcome(at: SocketAddr, request: &str, headers: &[&str]) -> String {
     format!("{status} {}", body["error"].as_str().unwrap_or_default()).trim().to_owned()
 }
 
+async fn json_of(at: SocketAddr, request: &str, headers: &[&str]) -> Value {
+    let (status, _, body) = ask(at, request, headers).await;
+    assert_eq!(status, 200, "{request}: {body}");
+    serde_json::from_str(&body).unwrap()
+}
+
 async fn read_until(stream: &mut TcpStream, wanted: &str) {
     let (mut all, mut part) = (Vec::new(), vec![0; 4096]);
     loop {
@@ -112,7 +128,18 @@ async fn reading_and_changing_have_separate_tokens() {
     let at = serve(admin.router().unwrap()).await;
     let (read, change) =
         (format!("Authorization: Bearer {READ}"), format!("authorization: bearer {CHANGE}"));
-    let reads = ["overview", "tasks", "task?name=t", "history", "node/can-stop?node=a", "rights"];
+    let reads = [
+        "overview",
+        "tasks",
+        "task?name=t",
+        "history",
+        "node/can-stop?node=a",
+        "rights",
+        "controls",
+        "trends?window=day",
+        "schedules",
+        "tasks/cancel",
+    ];
     for request in
         reads.map(|path| format!("GET /api/{path}")).iter().chain([&"GET /metrics".to_owned()])
     {
@@ -122,9 +149,16 @@ async fn reading_and_changing_have_separate_tokens() {
         assert_eq!(outcome(at, request, &[&change]).await, "200", "{request}");
     }
     assert_eq!(outcome(at, "GET /api/events", &[]).await, "401 no_token");
-    for path in
-        ["task/pause?name=t", "node/can-stop?node=a", "node/cordon?node=a", "node/drain?node=a"]
-    {
+    for path in [
+        "controls/pause?key=k",
+        "controls/resume?key=k",
+        "controls/rate?key=k&rate=1/s",
+        "tasks/retry?cursor=1.0.",
+        "task/pause?name=t",
+        "node/can-stop?node=a",
+        "node/cordon?node=a",
+        "node/drain?node=a",
+    ] {
         let request = format!("POST /api/{path}");
         assert_eq!(outcome(at, &request, &[&read]).await, "403 read_only", "{request}");
         assert_eq!(outcome(at, &request, &[&change]).await, "200", "{request}");
@@ -192,7 +226,7 @@ async fn a_faulty_request_is_told_its_fault() {
         ("GET /api/tasks?limit=1001", 400, "1000 at most"),
         ("GET /api/tasks?offset=-1", 400, "offset"),
         ("GET /api/tasks?state=asleep", 400, "running"),
-        ("GET /api/tasks?colour=red", 400, "colour"),
+        ("GET /api/tasks?colour=red", 400, "bad query: colour: unknown field"),
         ("GET /api/task", 400, "name"),
         ("GET /api/task?name=a%0Ab", 400, "control"),
         ("GET /api/task?name=%FF%", 404, "no task"),
@@ -202,6 +236,17 @@ async fn a_faulty_request_is_told_its_fault() {
         ("POST /api/task/explode?name=t", 404, "no such route"),
         ("GET /api/task/cancel?name=t", 405, "POST"),
         ("POST /api/node/drain?node=z", 404, "the nodes are a"),
+        ("GET /api/tasks?cursor=1.0.", 400, "`offset`"),
+        ("GET /api/tasks/explode", 404, "no such route"),
+        ("POST /api/tasks/cancel", 400, "dry run"),
+        ("POST /api/tasks/cancel?cursor=x", 400, "damaged"),
+        ("POST /api/controls/pause?kind=", 400, "either"),
+        ("POST /api/controls/pause?kind=a&key=b", 400, "either"),
+        ("POST /api/controls/pause?kind=handover.queue", 409, "library"),
+        ("POST /api/controls/rate?key=k&rate=", 400, "rate"),
+        ("POST /api/controls/rate?key=k&rate=10", 400, "10/s"),
+        ("GET /api/trends?window=week", 400, "day"),
+        ("POST /api/schedule/run?name=x", 404, "no schedule"),
         ("GET /api/nothing", 404, "no such route"),
     ] {
         let (got, _, body) = ask(at, request, &[]).await;

@@ -1,5 +1,9 @@
 //! The JSON routes. Each is one call of the library; parameters are in the query, where a name needs no second escaping.
 
+mod controls;
+pub(crate) mod data;
+mod selection;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,14 +14,14 @@ use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
-use handover::inspect::{History, HistoryQuery, Sort, StopCheck, TaskInfo, TaskPage, TaskQuery};
-use handover::{Kind, Name, NodeId, NodeOrder, TaskState};
+use handover::inspect::{History, HistoryQuery, StopCheck, TaskInfo, Trends, Window};
+use handover::{Name, NodeId, NodeOrder};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::Shared;
-use crate::access::Right;
+use crate::access::Rights;
 use crate::error::ApiError;
 
 /// The longest query: a name, escaped throughout, and all filters fit many times.
@@ -32,10 +36,19 @@ pub(crate) fn routes() -> Router<Arc<Shared>> {
     Router::new()
         .route("/rights", get(rights))
         .route("/overview", get(overview))
-        .route("/tasks", get(tasks))
+        .route("/tasks", get(selection::list))
+        .route("/tasks/{command}", get(selection::preview).post(selection::batch))
         .route("/task", get(task))
+        .route("/task/data", get(data::read))
         .route("/task/signal", post(signal))
         .route("/task/{order}", post(order_task))
+        .route("/controls", get(controls::list))
+        .route("/controls/pause", post(controls::pause))
+        .route("/controls/resume", post(controls::resume))
+        .route("/controls/rate", post(controls::rate))
+        .route("/trends", get(trends))
+        .route("/schedules", get(schedules))
+        .route("/schedule/run", post(run_schedule))
         .route("/history", get(history))
         .route("/explain", get(explain))
         .route("/node/can-stop", get(rehearse_stop).post(can_stop))
@@ -86,36 +99,18 @@ fn limit(asked: Option<usize>, default: usize, max: usize) -> Result<usize, ApiE
     limit.ok_or_else(|| ApiError::bad_request(format!("`limit` may be {max} at most")))
 }
 
-async fn rights(Extension(right): Extension<Right>) -> Json<Value> {
-    Json(json!({ "read": true, "change": right == Right::Change }))
+async fn rights(State(shared): Asked, Extension(rights): Extension<Rights>) -> Json<Value> {
+    let data_enabled = shared.redact.is_some();
+    Json(json!({
+        "read": true,
+        "change": rights.change,
+        "data": rights.data && data_enabled,
+        "data_enabled": data_enabled,
+    }))
 }
 
 async fn overview(State(shared): Asked) -> Result<Response, ApiError> {
     Ok(Json(&*shared.load.overview(&shared.node()?).await?).into_response())
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-struct Listing {
-    prefix: String,
-    kind: Option<Kind>,
-    state: Option<TaskState>,
-    node: Option<NodeId>,
-    failing: bool,
-    sort: Sort,
-    descending: bool,
-    offset: usize,
-    limit: Option<usize>,
-}
-
-async fn tasks(State(shared): Asked, Params(asked): Params<Listing>) -> Answer<TaskPage> {
-    let mut query = TaskQuery::default();
-    (query.prefix, query.kind, query.state, query.node) =
-        (asked.prefix, asked.kind, asked.state, asked.node);
-    (query.failing, query.sort, query.descending) = (asked.failing, asked.sort, asked.descending);
-    (query.offset, query.limit) =
-        (asked.offset, limit(asked.limit, query.limit, TaskQuery::MAX_LIMIT)?);
-    Ok(Json(shared.load.read(shared.node()?.tasks(&query)).await??))
 }
 
 #[derive(Deserialize)]
@@ -201,6 +196,41 @@ async fn history(State(shared): Asked, Params(asked): Params<OfHistory>) -> Answ
     (query.task, query.node, query.conflicts) = (asked.task, asked.node, asked.conflicts);
     query.limit = limit(asked.limit, query.limit, HistoryQuery::MAX_LIMIT)?;
     Ok(Json(shared.load.read(shared.node()?.history(&query)).await??))
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct OfTrends {
+    window: Window,
+}
+
+async fn trends(State(shared): Asked, Params(asked): Params<OfTrends>) -> Answer<Trends> {
+    Ok(Json(shared.load.read(shared.node()?.trends(asked.window)).await??))
+}
+
+async fn schedules(State(shared): Asked) -> Answer<Value> {
+    let schedules = shared.load.read(shared.node()?.schedules()).await??;
+    Ok(Json(json!({ "schedules": schedules })))
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Named {
+    name: Name,
+}
+
+async fn run_schedule(
+    State(shared): Asked,
+    Params(Named { name }): Params<Named>,
+) -> Answer<Value> {
+    let _turn = shared.load.change()?;
+    let Some(run) = shared.node()?.run_schedule(name.as_str()).await? else {
+        let message =
+            format!("this node has no schedule named {name}: check the list of schedules");
+        return Err(ApiError::new(StatusCode::NOT_FOUND, "unknown_schedule", message));
+    };
+    tracing::info!(target: "handover::admin", ?run, "started an extra run of a schedule");
+    Ok(Json(json!({ "run": run })))
 }
 
 async fn explain(State(shared): Asked) -> Answer<Value> {
