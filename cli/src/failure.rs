@@ -51,6 +51,10 @@ impl Failure {
         Self::new(Code::Usage, "usage", message)
     }
 
+    pub(crate) fn is_older_release(&self) -> bool {
+        self.error == "older_release"
+    }
+
     /// Whether a command that waits should ask again: nodes come and go in a deploy.
     pub(crate) const fn may_pass(&self) -> bool {
         matches!(self.code, Code::Unreachable | Code::Uncertain)

@@ -62,11 +62,19 @@ impl Out {
     }
 
     pub(crate) fn value(&mut self, value: &impl Serialize) {
-        let json = serde_json::to_string(value).unwrap_or_else(|_| "null".into());
+        self.write_json(serde_json::to_string(value));
+    }
+
+    pub(crate) fn indented_value(&mut self, value: &impl Serialize) {
+        self.write_json(serde_json::to_string_pretty(value));
+    }
+
+    fn write_json(&mut self, json: serde_json::Result<String>) {
+        let json = json.unwrap_or_else(|_| "null".into());
         // JSON escapes only some of the characters that steer a terminal. The others can stand in strings alone.
         let mut line = String::with_capacity(json.len() + 1);
         for c in json.chars() {
-            match is_unsafe(c) {
+            match c != '\n' && is_unsafe(c) {
                 true => drop(write!(line, "\\u{:04x}", u32::from(c))),
                 false => line.push(c),
             }
@@ -87,6 +95,28 @@ impl Out {
         let mut page = page_for(&io::stderr());
         page.text(plain(text));
         to_stderr(&page);
+    }
+
+    /// Like [`Out::note`], but on a screen the text replaces the previous progress. Pass an empty
+    /// text before any other output.
+    pub(crate) fn progress(&self, text: &str) {
+        if is_screen(&io::stderr()) {
+            let _ = write!(io::stderr(), "\r\x1b[K{text}");
+        } else if !text.is_empty() {
+            self.note(text);
+        }
+    }
+
+    /// Whether a person can see and answer a question.
+    pub(crate) fn can_ask(&self) -> bool {
+        !self.json && io::stdin().is_terminal() && io::stderr().is_terminal()
+    }
+
+    pub(crate) fn confirm(&self, question: &str) -> bool {
+        let mut answer = String::new();
+        write!(io::stderr(), "{question} [y/N] ").is_ok()
+            && io::stdin().read_line(&mut answer).is_ok()
+            && matches!(answer.trim().to_lowercase().as_str(), "y" | "yes")
     }
 
     pub(crate) fn failure(&mut self, failure: &Failure) {

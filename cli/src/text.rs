@@ -18,10 +18,10 @@ pub(crate) fn parse_duration(text: &str) -> Result<Duration, &'static str> {
         let (unit, after) = split_while(after, |c| c.is_ascii_alphabetic());
         let unit = match unit {
             "ms" => 1.0,
-            "s" | "sec" => 1e3,
-            "m" | "min" => 60e3,
-            "h" => 3600e3,
-            "d" => 86_400e3,
+            "s" | "sec" | "second" | "seconds" => 1e3,
+            "m" | "min" | "minute" | "minutes" => 60e3,
+            "h" | "hour" | "hours" => 3600e3,
+            "d" | "day" | "days" => 86_400e3,
             _ => return Err(HOW),
         };
         ms += number.parse::<f64>().map_err(|_| HOW)? * unit;
@@ -96,6 +96,12 @@ pub(crate) fn date_and_time(unix_ms: u64) -> String {
     format!("{year}-{month:02}-{:02} {}", day + 1, time_of_day(unix_ms))
 }
 
+/// "03-01 03:12", in UTC.
+pub(crate) fn day_and_minute(unix_ms: u64) -> String {
+    let full = date_and_time(unix_ms);
+    full[full.len() - "03-01 03:12:07".len()..full.len() - ":07".len()].to_owned()
+}
+
 /// "2026-03-01 03:12:07 UTC, 4 min ago".
 pub(crate) fn moment(unix_ms: u64) -> String {
     format!("{} UTC, {} ago", date_and_time(unix_ms), age(unix_ms))
@@ -124,6 +130,23 @@ pub(crate) fn fraction(progress: &Progress) -> String {
 
 pub(crate) fn joined<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
     items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
+}
+
+/// None if the other name is not similar.
+pub(crate) fn distance(name: &str, other: &str) -> Option<usize> {
+    let (name, other) = (name.to_lowercase(), other.to_lowercase());
+    let distance = strsim::osa_distance(&name, &other);
+    (distance <= (name.chars().count() / 3).max(1) || other.contains(&name)).then_some(distance)
+}
+
+/// Ends a sentence about an unknown name, with the most similar known name or the first ten.
+pub(crate) fn suggestion<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> String {
+    let known = Vec::from_iter(known);
+    match known.iter().filter_map(|other| Some((distance(name, other)?, other))).min() {
+        Some((_, similar)) => format!("; did you mean {similar}?"),
+        None if known.is_empty() => ".".to_owned(),
+        None => format!("; the choices include {}.", joined(known.iter().take(10))),
+    }
 }
 
 /// A sentence about a task with the task's node before it, unless it names that node itself.

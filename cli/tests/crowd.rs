@@ -7,7 +7,6 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-#[allow(dead_code, reason = "the page's own test uses the rest of it")]
 mod browser;
 mod support;
 

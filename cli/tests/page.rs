@@ -40,6 +40,7 @@ fn the_person_on_call_sees_and_steers_a_cluster() {
     scene.keeps_typed_and_selected_text();
     scene.cancels_by_keyboard();
     scene.shows_children();
+    scene.folds_children();
     scene.shows_the_steps_of_a_flow();
     scene.shows_a_crash();
     scene.asks_and_drains();
@@ -91,13 +92,6 @@ impl Scene {
         self.page.press(&format!("{token}{ENTER}"));
     }
 
-    /// Returns when the page has loaded its view again, twice, so that one refresh lies wholly within the wait.
-    fn refreshes(&self) {
-        self.page.eval("performance.clearResourceTimings()");
-        let names = "performance.getEntriesByType('resource').map(({name}) => name)";
-        self.page.until(&format!("new Set({names}).size < {names}.length"));
-    }
-
     fn asks_for_a_token(&self) {
         let page = &self.page;
         self.go("task?name=import/1");
@@ -108,6 +102,7 @@ impl Scene {
         self.enter(READ_TOKEN);
         page.sees(".standing", &["running"]);
         page.sees(".orders", &["is read-only"]);
+        page.sees("#data", &["off until the service allows them"]);
         assert_eq!(
             page.eval("document.querySelector('.orders button:not([aria-disabled])')"),
             json!(null)
@@ -218,7 +213,7 @@ impl Scene {
     fn keeps_markup_as_text(&self) {
         let page = &self.page;
         let name = format!("<b>bold</b>&amp;?a=1#+%20'\"/{}", "long".repeat(30));
-        let error = "<img src=x alt=markup></p><h1>heading</h1>";
+        let error = "<img src=x alt=markup></p><h1>heading</h1> missing field `id`";
         self.shops[1].run(&name, &[("fault", "fatal"), ("error", error)]);
         let is_text = |view: &str, css: &str| {
             page.sees(css, &[&name, error]);
@@ -248,7 +243,7 @@ impl Scene {
         page.look("tasks");
         page.click("label", "Name begins with");
         page.press("import/");
-        self.refreshes();
+        page.refreshes();
         page.press("2");
         page.sees("#listed", &["6 tasks"]);
         page.click("thead a", "Name");
@@ -280,7 +275,7 @@ impl Scene {
         assert_eq!(page.eval("document.activeElement.tagName"), "H1");
         page.tab_to(FAILING);
         assert_eq!(page.eval("getComputedStyle(document.activeElement).outlineStyle"), "solid");
-        self.refreshes();
+        page.refreshes();
         page.press(ENTER);
         page.sees("h1:focus", &[FAILING]);
         page.sees("#why", &[ERROR]);
@@ -290,12 +285,12 @@ impl Scene {
         page.sees("dialog button:focus", &["Keep it"]);
         page.press(ESCAPE);
         page.sees("button:focus", &["Cancel…"]);
-        self.refreshes();
+        page.refreshes();
         assert_ne!(self.task(FAILING)["state"], "cancelled");
 
         page.press(ENTER);
         page.tab_to("Cancel the task");
-        self.refreshes();
+        page.refreshes();
         page.look("cancel");
         page.press(ENTER);
         page.sees(".standing", &["cancelled"]);
@@ -313,6 +308,26 @@ impl Scene {
         self.page.look("parent");
         self.page.click("#children a", "part-1");
         self.page.sees("#facts dl > div", &["Parent", "import/whole"]);
+    }
+
+    fn folds_children(&self) {
+        let page = &self.page;
+        self.shops[1].run("import/wide", &[("children", "22"), ("step_ms", "500")]);
+        self.go("tasks?prefix=import/wide");
+        page.sees("#listed", &["1 task,"]);
+        page.click(".fold", "Children");
+        page.sees(".child-pager", &["1 to 20 of 22"]);
+        page.click("button", "Next children");
+        page.refreshes();
+        page.sees(".child-pager", &["21 to 22 of 22"]);
+        page.sees("tr.child", &["part-9"]);
+        assert_eq!(page.focused(), "Next children");
+        page.look("unfolded");
+        page.click(".fold", "Children");
+        page.until("!document.querySelector('.child')");
+        page.choose("kind", "import");
+        page.sees("#listed", &["23 tasks"]);
+        self.order("cancel", "import/wide");
     }
 
     fn shows_a_crash(&mut self) {

@@ -6,15 +6,19 @@
 mod cluster;
 #[path = "program/connecting.rs"]
 mod connecting;
+mod demo;
 #[path = "program/directory.rs"]
 mod directory;
 #[path = "program/offline.rs"]
 mod offline;
+#[path = "program/queues.rs"]
+mod queues;
 #[path = "program/running.rs"]
 mod running;
 #[path = "program/seeing.rs"]
 mod seeing;
 #[path = "program/steering.rs"]
 mod steering;
+mod support;
 #[path = "program/work.rs"]
 mod work;

@@ -1,12 +1,16 @@
 //! The commands.
 
+mod bulk;
 mod can_stop;
+mod controls;
 mod directory;
 mod drain;
 mod events;
 mod explain;
 mod history;
+mod kinds;
 mod orders;
+mod schedules;
 mod signal;
 mod status;
 mod task;
@@ -15,9 +19,10 @@ mod watch;
 
 use clap::CommandFactory;
 use handover::NodeId;
-use handover::inspect::Overview;
+use handover::inspect::{BulkCommand, Overview};
 use serde_json::json;
 
+use self::controls::Group;
 use crate::args::{Args, Command, Common};
 use crate::failure::{Code, Failure, Outcome};
 use crate::out::Out;
@@ -30,6 +35,8 @@ pub(crate) fn run(command: Command, common: &Common, out: &mut Out) -> Outcome {
         Command::Status { check, watch } => status::run(&remote()?, out, check, &watch),
         Command::Why { name } => task::why(&remote()?, out, &name),
         Command::Show { name } => task::show(&remote()?, out, &name),
+        Command::Data { name } => task::data(&remote()?, out, &name),
+        Command::Kinds(args) => kinds::run(&remote()?, out, &args),
         Command::Tasks(args) => tasks::run(&remote()?, out, &args),
         Command::CanStop(args) => can_stop::run(&remote()?, out, &args),
         Command::Drain(args) => drain::run(&remote()?, out, &args),
@@ -38,11 +45,27 @@ pub(crate) fn run(command: Command, common: &Common, out: &mut Out) -> Outcome {
         Command::Twice { since, check } => history::twice(&remote()?, out, since, check),
         Command::History(args) => history::list(&remote()?, out, &args),
         Command::Events => events::run(&remote()?, out, common.timeout),
-        Command::Pause(of) => Ok(orders::give(&remote()?, out, "pause", &of.names, None)),
+        Command::Pause(tasks) => bulk::run(&remote()?, out, BulkCommand::Pause, &tasks),
         Command::Resume { all_parked: true, .. } => orders::resume_parked(&remote()?, out),
-        Command::Resume { names, .. } => Ok(orders::give(&remote()?, out, "resume", &names, None)),
-        Command::Cancel(of) => Ok(orders::give(&remote()?, out, "cancel", &of.names, None)),
-        Command::Retry(of) => Ok(orders::give(&remote()?, out, "retry", &of.names, None)),
+        Command::Resume { tasks, .. } => bulk::run(&remote()?, out, BulkCommand::Resume, &tasks),
+        Command::Cancel(tasks) => bulk::run(&remote()?, out, BulkCommand::Cancel, &tasks),
+        Command::Retry(tasks) => bulk::run(&remote()?, out, BulkCommand::Retry, &tasks),
+        Command::PauseKind { kind, reason } => {
+            controls::pause(&remote()?, out, Group::Kind, kind.as_str(), reason)
+        }
+        Command::PauseKey { key, reason } => {
+            controls::pause(&remote()?, out, Group::Key, key.as_str(), reason)
+        }
+        Command::ResumeKind { kind } => {
+            controls::resume(&remote()?, out, Group::Kind, kind.as_str())
+        }
+        Command::ResumeKey { key } => controls::resume(&remote()?, out, Group::Key, key.as_str()),
+        Command::Rate { key: Some(key), rate: Some(rate) } => {
+            controls::set_rate(&remote()?, out, &key, rate.0)
+        }
+        Command::Rate { key, .. } => controls::list_rates(&remote()?, out, key.as_ref()),
+        Command::Schedules => schedules::list(&remote()?, out),
+        Command::Schedule { action, name } => schedules::act(&remote()?, out, &action, &name),
         Command::Signal { name, signal, value, key } => {
             signal::send(&remote()?, out, (&name, &signal), &value, key)
         }

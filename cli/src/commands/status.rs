@@ -3,7 +3,7 @@
 use handover::NodeState;
 use handover::inspect::{NodeInfo, Overview, Trouble};
 
-use super::{can_stop, watch};
+use super::{can_stop, controls, watch};
 use crate::args::Watch;
 use crate::failure::{Code, Outcome};
 use crate::out::Out;
@@ -48,6 +48,8 @@ fn draw(page: Page, overview: &Overview) -> Page {
             page.beside([plain(more), prompt("handover tasks --failing")]);
         }
     }
+
+    controls::draw(&mut page, overview);
 
     page.blank();
     let head = ["NODE", "REV", "STATE", "TASKS", "LONGEST STEP", "STOP IT NOW?"];

@@ -1,7 +1,9 @@
 //! One task: `why` and `show`.
 
 use handover::Name;
-use handover::inspect::{Activity, FlowStep, History, TaskInfo, TaskPage, TaskQuery};
+use handover::inspect::{
+    Activity, FlowStep, History, Rest, TaskData, TaskInfo, TaskPage, TaskQuery,
+};
 use serde_json::json;
 
 use super::history;
@@ -9,7 +11,7 @@ use crate::failure::{Code, Failure, Outcome};
 use crate::out::Out;
 use crate::page::{Page, Tone, plain, prompt};
 use crate::remote::{Answer, Remote};
-use crate::text::{fraction, joined, moment, on_node, span};
+use crate::text::{distance, fraction, joined, moment, on_node, span, word};
 
 pub(super) fn why(remote: &Remote, out: &mut Out, name: &Name) -> Outcome {
     let task = find(remote, name)?;
@@ -36,6 +38,21 @@ pub(super) fn show(remote: &Remote, out: &mut Out, name: &Name) -> Outcome {
         history::entries(page, &past.value, false);
     });
     Ok(Code::Done)
+}
+
+pub(super) fn data(remote: &Remote, out: &mut Out, name: &Name) -> Outcome {
+    let data = remote.get::<TaskData>("task/data", &[("name", name.to_string())]);
+    let data = data.map_err(|failure| with_similar(remote, name, failure))?;
+    match out.json {
+        true => out.value(&data),
+        false => out.indented_value(&data.value),
+    }
+    Ok(Code::Done)
+}
+
+/// The task's state, or else that it is sleeping or held.
+pub(super) fn state_word(task: &TaskInfo) -> String {
+    if task.rest == Rest::Awake { task.state.as_str().to_owned() } else { word(task.rest) }
 }
 
 pub(super) fn find(remote: &Remote, name: &Name) -> Result<Answer<TaskInfo>, Failure> {
@@ -70,13 +87,6 @@ pub(super) fn with_similar(remote: &Remote, name: &Name, failure: Failure) -> Fa
         names => format!("similar names: {names}"),
     };
     Failure { message: format!("no task is named {name}; {next}"), ..failure }
-}
-
-/// None if the other name is not similar.
-fn distance(name: &str, other: &str) -> Option<usize> {
-    let (name, other) = (name.to_lowercase(), other.to_lowercase());
-    let distance = strsim::osa_distance(&name, &other);
-    (distance <= (name.chars().count() / 3).max(1) || other.contains(&name)).then_some(distance)
 }
 
 fn sentence(page: &mut Page, task: &TaskInfo) {
@@ -121,7 +131,7 @@ fn flow_steps(page: &mut Page, steps: &[FlowStep]) {
     page.blank();
 }
 
-fn facts(task: &TaskInfo) -> [(&'static str, Option<String>); 12] {
+fn facts(task: &TaskInfo) -> [(&'static str, Option<String>); 15] {
     let unknown = Activity::default();
     let of = task.activity.as_ref().unwrap_or(&unknown);
     let timed = |before: &str, ms: Option<u64>| {
@@ -143,12 +153,18 @@ fn facts(task: &TaskInfo) -> [(&'static str, Option<String>); 12] {
         let limit = of.max_attempts.map(|limit| format!(" of {limit}")).unwrap_or_default();
         format!("{}{limit} failed{}", of.attempts, timed(" within ", of.failing_ms))
     });
+    // The time in a state includes the steps before a sleep.
+    let since_ms = of.since_ms.filter(|_| task.rest == Rest::Awake);
+    let trace_id = task.traceparent.as_ref().and_then(|it| it.split('-').nth(1));
     [
         ("kind", task.kind.as_ref().map(ToString::to_string)),
-        ("state", Some(task.state.as_str().to_owned() + &timed(" for ", of.since_ms))),
+        ("key", task.key.as_ref().map(ToString::to_string)),
+        ("state", Some(state_word(task) + &timed(" for ", since_ms))),
         ("node", (task.run.number > 0).then(|| task.node.to_string())),
         ("run", Some(task.run.to_string())),
         ("started", task.started_unix_ms.map(moment)),
+        ("ended", task.ended_unix_ms.map(moment)),
+        ("trace id", trace_id.map(str::to_owned)),
         ("parent", task.parent.as_ref().map(ToString::to_string)),
         ("progress", progress),
         ("step", step),

@@ -6,48 +6,50 @@ use handover::TaskState;
 use handover::inspect::{TaskInfo, TaskPage, TaskQuery};
 use serde_json::json;
 
+use super::task::state_word;
 use super::{check_node, watch};
 use crate::args::Tasks;
 use crate::failure::{Code, Failure, Outcome};
 use crate::out::Out;
 use crate::page::{Page, Span, Tone, plain};
 use crate::remote::{Answer, Query, Remote};
-use crate::text::{age, counted, fraction, joined};
+use crate::text::{age, counted, day_and_minute, fraction, joined};
 
 pub(super) fn run(remote: &Remote, out: &mut Out, args: &Tasks) -> Outcome {
-    let filters = [
-        ("prefix", args.prefix.clone()),
-        ("kind", args.kind.as_ref().map(ToString::to_string)),
-        ("state", args.state.clone()),
-        ("node", args.node.as_ref().map(ToString::to_string)),
-        ("failing", args.failing.then(|| "true".into())),
-        ("sort", Some(args.sort.clone())),
-        ("descending", args.reverse.then(|| "true".into())),
-    ];
-    let filters: Vec<_> =
-        filters.into_iter().filter_map(|(key, value)| Some((key, value?))).collect();
-    let ask =
-        || list(remote, &filters, args.offset, if args.all { usize::MAX } else { args.limit });
+    let mut filters = args.filter.query(args.prefix.as_deref())?;
+    filters.push(("sort", args.sort.clone()));
+    filters.extend(args.reverse.then(|| ("descending", "true".into())));
+    let limit = if args.all { usize::MAX } else { args.limit };
+    // An older node knows `--state waiting`, but cannot leave out the sleepers.
+    let mut for_older = filters.clone();
+    for_older.retain(|(key, value)| (*key, value.as_str()) != ("rest", "awake"));
+    let ask = || match list(remote, &filters, args.offset, limit) {
+        Err(failure) if failure.is_older_release() && for_older != filters => {
+            list(remote, &for_older, args.offset, limit)
+        }
+        answer => answer,
+    };
     if args.watch.watch {
         return watch::forever(out, &args.watch, ask, |mut page, answer| {
             remarks(&answer.value).iter().for_each(|remark| page.text(plain(remark)));
-            draw(&mut page, &answer.value);
+            draw(&mut page, &answer.value.tasks);
             page
         });
     }
     let answer = ask()?;
-    if let (0, Some(node)) = (answer.value.total, &args.node) {
+    if let (0, Some(node)) = (answer.value.total, &args.filter.node) {
         check_node(remote, node)?;
     }
-    out.either(&answer, |page| draw(page, &answer.value));
+    out.either(&answer, |page| draw(page, &answer.value.tasks));
     if !out.json && !out.is_closed() {
-        remarks(&answer.value).iter().for_each(|remark| out.note(remark));
-        if let (0, Some(kind)) = (answer.value.total, &args.kind)
+        remarks(&answer.value)
+            .iter()
+            .chain(&args.filter.period())
+            .for_each(|remark| out.note(remark));
+        if let (0, Some(kind)) = (answer.value.total, &args.filter.kind)
             && list(remote, &[("kind", kind.to_string())], 0, 0)?.value.total == 0
         {
-            out.note(&format!(
-                "No task has the kind {kind}; `handover tasks --sort kind` shows the kinds."
-            ));
+            out.note(&format!("No task has the kind {kind}; `handover kinds` shows the kinds."));
         }
     }
     Ok(Code::Done)
@@ -92,14 +94,18 @@ pub(super) fn list(
     Ok(all)
 }
 
-fn draw(page: &mut Page, list: &TaskPage) {
-    if !list.tasks.is_empty() {
-        let head = ["NAME", "KIND", "STATE", "NODE", "AGE", "PROGRESS", "WHY"];
-        page.table(&head, list.tasks.iter().map(row).collect());
+pub(super) fn draw(page: &mut Page, tasks: &[TaskInfo]) {
+    if tasks.is_empty() {
+        return;
     }
+    let has_ends = tasks.iter().any(|task| task.ended_unix_ms.is_some());
+    let mut head = vec!["NAME", "KIND", "STATE", "NODE", "AGE"];
+    head.extend(has_ends.then_some("ENDED (UTC)"));
+    head.extend(["PROGRESS", "WHY"]);
+    page.table(&head, tasks.iter().map(|task| row(task, has_ends)).collect());
 }
 
-fn row(task: &TaskInfo) -> Vec<Span> {
+fn row(task: &TaskInfo, has_ends: bool) -> Vec<Span> {
     let tone = match task.state {
         _ if task.why.needs_you => Tone::Bad,
         _ if task.unanswered.is_some() => Tone::Warning,
@@ -110,15 +116,17 @@ fn row(task: &TaskInfo) -> Vec<Span> {
     let mark = if task.unanswered.is_some() { "?" } else { "" };
     let progress = task.activity.as_ref().and_then(|of| of.progress.as_ref());
     let or_dash = |text: Option<String>| plain(text.as_deref().unwrap_or("-"));
-    vec![
+    let mut cells = vec![
         plain(&task.name),
         or_dash(task.kind.as_ref().map(ToString::to_string)),
-        tone.of(format!("{}{mark}", task.state.as_str())),
-        plain(&task.node),
+        tone.of(format!("{}{mark}", state_word(task))),
+        // A run without a number is only in the store or the queue.
+        or_dash((task.run.number > 0).then(|| task.node.to_string())),
         or_dash(task.started_unix_ms.map(age)),
-        or_dash(progress.map(fraction)),
-        tone.of(&task.why.text),
-    ]
+    ];
+    cells.extend(has_ends.then(|| or_dash(task.ended_unix_ms.map(day_and_minute))));
+    cells.extend([or_dash(progress.map(fraction)), tone.of(&task.why.text)]);
+    cells
 }
 
 /// The limits of a listing. They stand beside the table, so that its lines can be counted and cut.

@@ -59,7 +59,8 @@ pub(super) fn not_admin(address: &Address, sign: &str) -> Failure {
 /// One error for all the addresses that were tried.
 pub(super) fn of_all(failures: &[Failure], is_default: bool) -> Failure {
     let mut message = failures.iter().map(|it| it.message.as_str()).collect::<Vec<_>>().join("; ");
-    let error = failures.first().map_or("unreachable", |first| first.error.as_str());
+    let telling = failures.iter().find(|it| it.is_older_release()).or(failures.first());
+    let error = telling.map_or("unreachable", |first| first.error.as_str());
     message += match error {
         "unreachable" | "not_admin" if is_default => {
             ": give the address of a node's admin router in --url or HANDOVER_URL"
@@ -70,6 +71,7 @@ pub(super) fn of_all(failures: &[Failure], is_default: bool) -> Failure {
         "not_admin" => {
             ": give the port and the path at which the router is mounted, as in --url http://shop-0:8080/admin"
         }
+        "older_release" => ": upgrade it, or name a newer node in --url",
         _ => "",
     };
     Failure::new(Code::Unreachable, error, message)
@@ -79,6 +81,15 @@ pub(super) fn of_all(failures: &[Failure], is_default: bool) -> Failure {
 struct Refusal {
     error: String,
     message: String,
+}
+
+/// Recognizes the words with which released routers refuse a later route, parameter or value.
+fn is_unknown_request(error: &str, message: &str) -> bool {
+    match error {
+        "not_found" => message.contains("no such route"),
+        "bad_request" => message.starts_with("bad query") && message.contains(": unknown "),
+        _ => error == "bad_method",
+    }
 }
 
 /// The error in an answer whose status is not a success.
@@ -109,6 +120,12 @@ pub(super) fn refused(
             _ => not_admin(address, &format!("status {status}")),
         };
     };
+    if is_unknown_request(&error, &message) {
+        let message = format!(
+            "{address} runs an older release of handover, which lacks this command or option"
+        );
+        return Failure::new(Code::Unreachable, "older_release", message);
+    }
     let source = token.map_or("HANDOVER_TOKEN", |token| token.source);
     let (code, message) = match (error.as_str(), status) {
         ("no_token", _) if token.is_none() => (
@@ -129,7 +146,12 @@ pub(super) fn refused(
                  that token into {source}"
             ),
         ),
-        ("unknown_task" | "unknown_node", _) => (Code::NotFound, message),
+        ("no_data_right", _) => (
+            Code::Forbidden,
+            format!("task data needs the router's data token: put that token into {source}"),
+        ),
+        ("redaction_failed", _) => (Code::Failed, message),
+        ("unknown_task" | "unknown_node" | "unknown_schedule", _) => (Code::NotFound, message),
         ("not_found", _) => return not_admin(address, "it does not know this request"),
         (_, 401 | 403) => (Code::Forbidden, message),
         (_, 400) => (Code::Usage, message),

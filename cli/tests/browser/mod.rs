@@ -1,5 +1,7 @@
 //! Headless Chromium, driven through chromedriver with the few commands of WebDriver that the page needs.
 
+#![allow(dead_code, reason = "each test uses a part of it")]
+
 use std::io::{BufRead, BufReader};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -15,6 +17,9 @@ use tempfile::TempDir;
 pub(crate) const TAB: &str = "\u{e004}";
 pub(crate) const ENTER: &str = "\u{e007}";
 pub(crate) const ESCAPE: &str = "\u{e00c}";
+pub(crate) const HOME: &str = "\u{e011}";
+pub(crate) const RIGHT: &str = "\u{e014}";
+const DOWN: &str = "\u{e015}";
 
 const PATIENCE: Duration = Duration::from_secs(60);
 const ELEMENT: &str = "element-6066-11e4-a52e-4f735466cecf";
@@ -163,6 +168,37 @@ impl Browser {
         self.command("/actions", json!({ "actions": [keyboard] }));
     }
 
+    /// Touches the middle of an element with a finger.
+    pub(crate) fn tap(&self, css: &str) {
+        let element = self.eval(&find(css, &[]));
+        let finger = json!({
+            "type": "pointer", "id": "finger", "parameters": { "pointerType": "touch" },
+            "actions": [
+                { "type": "pointerMove", "origin": element, "x": 0, "y": 0 },
+                { "type": "pointerDown", "button": 0 },
+                { "type": "pointerUp", "button": 0 },
+            ],
+        });
+        self.command("/actions", json!({ "actions": [finger] }));
+    }
+
+    /// Chooses the option with this value in the list with this name.
+    #[track_caller]
+    pub(crate) fn choose(&self, name: &str, value: &str) {
+        let list = format!("document.querySelector('select[name={name}]')");
+        self.until(&format!("{list}?.querySelector('[value=\"{value}\"]')"));
+        self.eval(&format!("{list}.focus()"));
+        let index = self.eval(&format!("[...{list}].findIndex((it) => it.value === '{value}')"));
+        self.press(&(HOME.to_owned() + &DOWN.repeat(serde_json::from_value(index).unwrap())));
+    }
+
+    /// Returns when the page has loaded its view again, twice, so that one refresh lies wholly within the wait.
+    pub(crate) fn refreshes(&self) {
+        self.eval("performance.clearResourceTimings()");
+        let names = "performance.getEntriesByType('resource').map(({name}) => name)";
+        self.until(&format!("new Set({names}).size < {names}.length"));
+    }
+
     /// The text of the element that has the focus.
     pub(crate) fn focused(&self) -> String {
         self.eval("document.activeElement.textContent").as_str().unwrap().to_owned()
@@ -236,6 +272,7 @@ pub(crate) fn find(css: &str, texts: &[&str]) -> String {
 fn capabilities() -> Value {
     let mut flags = vec![
         "--headless",
+        "--lang=en-US",
         "--hide-scrollbars",
         "--disable-gpu",
         "--disable-dev-shm-usage",

@@ -216,3 +216,99 @@ async fn twice_lists_conflicts_and_check_tells_scripts() {
         history
     );
 }
+
+fn refusal(status: &'static str, error: &str, message: &str) -> Reply {
+    Reply::With(status, serde_json::json!({ "error": error, "message": message }).to_string())
+}
+
+#[tokio::test]
+async fn a_selection_that_could_be_a_mistake_is_never_sent() {
+    let node = Fake::willing().await;
+    for flag in ["--kind", "--key", "--prefix", "--state", "--node", "--since", "--until"] {
+        handover(&["cancel", "--failing", flag, "", "--yes"])
+            .at(&node.url)
+            .exits(2)
+            .await
+            .warns(flag);
+    }
+    for line in [
+        "cancel --yes",
+        "cancel --kind --yes",
+        "cancel a --dry-run",
+        "cancel a --kind b",
+        "cancel a --all",
+        "resume --all-parked --dry-run",
+        "resume --all-parked --kind b",
+        "retry --since 1h --until 2h --yes",
+        "rate k 10",
+    ] {
+        handover(&Vec::from_iter(line.split(' '))).at(&node.url).exits(2).await;
+    }
+    handover(&["tasks", "--since", "today"])
+        .at(&node.url)
+        .env("TZ", "Mars/Olympus")
+        .exits(2)
+        .await
+        .warns("TZ");
+    assert_eq!(node.count(""), 0);
+}
+
+#[tokio::test]
+async fn a_batch_is_repeated_with_its_cursor_after_a_transient_error() {
+    let faults = Mutex::new(vec![
+        Reply::HangUp,
+        refusal("503 Unavailable", "store_unavailable", "no store"),
+    ]);
+    let node =
+        Fake::start(move |head| match head {
+            _ if head.contains("/rights") => ok(RIGHTS),
+            _ if head.starts_with("GET") => ok(r#"{"total":9,"sample":[],"cursor":"5.0."}"#),
+            _ if head.contains("cursor=5.0. ") => {
+                ok(r#"{"changed":4,"failed":0,"errors":[],"next":"5.0.d"}"#)
+            }
+            _ => faults.lock().unwrap().pop().unwrap_or_else(|| {
+                ok(r#"{"changed":4,"failed":1,"errors":["locked"],"next":null}"#)
+            }),
+        })
+        .await;
+    let call = handover(&["cancel", "--since", "1970-01-02", "--yes"]).env("TZ", "Asia/Tokyo");
+    let ran = call.at(&node.url).exits(1).await.warns("4 of 9 tasks").warns("500 ms");
+    ran.says("8 tasks got the command").says("failed for 1 task").says("locked");
+    assert_eq!(node.count("since_unix_ms=54000000&cursor=5.0.d "), 3);
+}
+
+#[tokio::test]
+async fn an_older_node_is_named_as_such_and_a_newer_one_is_asked() {
+    let bad_query = |text| refusal("400 Bad Request", "bad_request", text);
+    let old = Fake::start(move |head| match head {
+        _ if head.contains("/rights") => ok(RIGHTS),
+        _ if head.contains("/task/data") => refusal("405 Not Allowed", "bad_method", ""),
+        _ if head.contains("rest=") => bad_query("bad query: rest: unknown field `rest`"),
+        _ if head.contains("sort=time") => bad_query("bad query: sort: unknown variant `time`"),
+        _ if head.contains("/tasks?") => {
+            ok(r#"{"seen_by":"a","total":0,"offset":0,"tasks":[],"not_asked":[]}"#)
+        }
+        _ => refusal("404 Not Found", "not_found", "there is no such route"),
+    })
+    .await;
+    for line in [
+        "kinds",
+        "rate",
+        "schedules",
+        "data a",
+        "pause-kind a",
+        "cancel --all --yes",
+        "tasks --state held",
+        "tasks --sort time",
+    ] {
+        handover(&Vec::from_iter(line.split(' ')))
+            .at(&old.url)
+            .exits(69)
+            .await
+            .warns("older release");
+    }
+    handover(&["tasks", "--state", "waiting"]).at(&old.url).exits(0).await;
+    let new = Fake::willing().await;
+    handover(&["pause-key", "k"]).at(&format!("{},{}", old.url, new.url)).exits(0).await;
+    assert_eq!(new.count("POST /api/controls/pause?key=k"), 1);
+}

@@ -8,7 +8,8 @@ use handover::{Cx, Key, Mode, Node, Result, Step, Task};
 use crate::running::handover;
 
 const COMMANDS: &str = "status why show tasks can-stop drain cordon uncordon twice history events pause resume cancel \
-                        retry move explain dir keygen completions";
+                        retry move explain dir keygen completions data kinds pause-kind \
+                        resume-kind pause-key resume-key rate schedules schedule";
 
 #[tokio::test]
 async fn the_help_has_each_command_with_an_example_and_the_exit_codes() {

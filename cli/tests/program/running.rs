@@ -1,14 +1,18 @@
 //! Running the program, with no environment but the one that a test gives.
 
+use std::os::fd::OwnedFd;
 use std::process::{Output, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use rustix::pty::{self, OpenptFlags};
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 
+use crate::support::PATIENCE;
+
 pub(crate) async fn soon<F: Future>(work: F) -> F::Output {
-    tokio::time::timeout(Duration::from_secs(90), work).await.expect("it should not take that long")
+    tokio::time::timeout(PATIENCE, work).await.expect("it should not take that long")
 }
 
 pub(crate) async fn until(mut holds: impl AsyncFnMut() -> bool) {
@@ -18,6 +22,16 @@ pub(crate) async fn until(mut holds: impl AsyncFnMut() -> bool) {
         }
     })
     .await;
+}
+
+/// The user's end and the program's end.
+pub(crate) fn pseudo_terminal() -> (OwnedFd, OwnedFd) {
+    let screen = pty::openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
+    pty::grantpt(&screen).and_then(|()| pty::unlockpt(&screen)).unwrap();
+    let path = pty::ptsname(&screen, Vec::new()).unwrap();
+    let flags = rustix::fs::OFlags::RDWR | rustix::fs::OFlags::NOCTTY | rustix::fs::OFlags::CLOEXEC;
+    let terminal: OwnedFd = rustix::fs::open(path, flags, rustix::fs::Mode::empty()).unwrap();
+    (screen, terminal)
 }
 
 #[derive(Debug)]
@@ -119,8 +133,13 @@ pub(crate) struct Running {
 impl Running {
     /// Reads up to a line that has the text.
     pub(crate) async fn line_with(&mut self, text: &str) -> String {
-        let mut before = Vec::new();
+        let (mut before, began) = (Vec::new(), Instant::now());
         loop {
+            assert!(
+                began.elapsed() < PATIENCE,
+                "no {text:?} yet; the last line is {:?}",
+                before.last()
+            );
             match soon(self.lines.next_line()).await.unwrap() {
                 Some(line) if line.contains(text) => return line,
                 Some(line) => before.push(line),

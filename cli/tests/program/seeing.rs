@@ -1,14 +1,11 @@
 //! The commands that read.
 
-use std::os::fd::OwnedFd;
-
 use handover::TaskState;
-use rustix::pty::{self, OpenptFlags};
 use serde_json::Value;
 
 use crate::cluster::{CHANGE, Cluster, READ};
 use crate::connecting::refusing;
-use crate::running::{Call, handover};
+use crate::running::{Call, handover, pseudo_terminal};
 use crate::work::Does;
 
 fn names(page: &Value) -> Vec<&str> {
@@ -128,7 +125,7 @@ async fn tasks_are_filtered_sorted_and_paged() {
         .exits(0)
         .await
         .warns("1 to 2 of 3 tasks; --offset 2");
-    assert_eq!(table.says("x/2 work running b").out.lines().count(), 3);
+    assert_eq!(table.says("x/2 work sleeping b").out.lines().count(), 3);
     assert_eq!(cluster.call(&["tasks", "z"]).exits(0).await.warns("No task matches").out, "");
 }
 
@@ -151,7 +148,7 @@ async fn a_task_whose_owner_does_not_answer_is_marked() {
     let cluster = Cluster::with(2, |node| node.known_dead(false)).await;
     cluster.pin("t", Does::Three, "b").await;
     cluster.becomes("t", TaskState::Running).await;
-    cluster.soon_says(&["tasks"], "t work running b").await;
+    cluster.soon_says(&["tasks"], "t work sleeping b").await;
     cluster.members[1].node.close().await;
     cluster
         .call(&["tasks"])
@@ -221,7 +218,7 @@ async fn watching_goes_on_with_the_next_node_until_nobody_reads() {
     status.line_with("as a sees it").await;
     tasks.line_with("No task matches").await;
     cluster.pin("t", Does::Three, "b").await;
-    tasks.line_with("running").await;
+    tasks.line_with("sleeping").await;
     let started: Value = serde_json::from_str(&events.line_with("started").await).unwrap();
     assert_eq!([&started["event"], &started["data"]["name"]], ["task", "t"]);
     let ended = tasks.hang_up().await;
@@ -239,11 +236,7 @@ async fn watching_goes_on_with_the_next_node_until_nobody_reads() {
 
 /// Runs it with a terminal as its output, and returns what the terminal got.
 async fn on_terminal(mut call: Call) -> String {
-    let screen = pty::openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
-    pty::grantpt(&screen).and_then(|()| pty::unlockpt(&screen)).unwrap();
-    let path = pty::ptsname(&screen, Vec::new()).unwrap();
-    let flags = rustix::fs::OFlags::RDWR | rustix::fs::OFlags::NOCTTY | rustix::fs::OFlags::CLOEXEC;
-    let terminal: OwnedFd = rustix::fs::open(path, flags, rustix::fs::Mode::empty()).unwrap();
+    let (screen, terminal) = pseudo_terminal();
     call.0.stdout(terminal.try_clone().unwrap());
     call.exits(0).await;
     rustix::io::write(&terminal, b"\0").unwrap();

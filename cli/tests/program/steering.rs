@@ -191,9 +191,12 @@ impl Task for Later {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn queued_task_is_listed_as_waiting() {
+async fn a_task_that_is_not_due_is_listed_as_sleeping() {
     let cluster = Cluster::with(2, |node| node.queue().task(Later)).await;
     let later = Enqueue::default().after(Duration::from_secs(3600));
     cluster.members[1].node.enqueue::<Later>("queued", (), later).await.unwrap();
-    cluster.soon_says(&["tasks", "--state", "waiting"], "queued").await;
+    cluster.soon_says(&["tasks", "--state", "sleeping"], "queued").await;
+    cluster.call(&["tasks", "--state", "waiting"]).exits(0).await.hides("queued");
+    let listed = cluster.call(&["tasks", "queued", "--json"]).exits(0).await.json();
+    assert_eq!(listed["tasks"][0]["state"], "waiting");
 }

@@ -35,11 +35,15 @@ pub(crate) fn cluster_name() -> String {
     format!("shop-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
-/// `cargo test` builds the example, unless single targets are named.
 pub(crate) fn shop_program() -> PathBuf {
+    example("shop")
+}
+
+/// `cargo test` builds the examples, unless single targets are named.
+pub(crate) fn example(name: &str) -> PathBuf {
     let program =
-        PathBuf::from(env!("CARGO_BIN_EXE_handover")).with_file_name("examples").join("shop");
-    assert!(program.exists(), "build it first: cargo build -p handover-cli --example shop");
+        PathBuf::from(env!("CARGO_BIN_EXE_handover")).with_file_name("examples").join(name);
+    assert!(program.exists(), "build it first: cargo build -p handover-cli --example {name}");
     program
 }
 
@@ -130,12 +134,12 @@ impl Drop for Shop {
     }
 }
 
-fn agent() -> ureq::Agent {
+pub(crate) fn agent() -> ureq::Agent {
     let config = ureq::Agent::config_builder().proxy(None).http_status_as_error(false);
     config.timeout_global(Some(Duration::from_secs(40))).build().into()
 }
 
-fn answer(
+pub(crate) fn answer(
     response: Result<ureq::http::Response<ureq::Body>, ureq::Error>,
 ) -> Result<String, String> {
     let mut response = response.map_err(|error| error.to_string())?;

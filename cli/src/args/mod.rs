@@ -1,12 +1,19 @@
 //! The command line, and its help.
 
+mod filter;
+mod time;
+
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::{NonEmptyStringValueParser, PossibleValuesParser, TypedValueParser};
 use clap::{Parser, Subcommand, ValueHint};
+use handover::controls::Rate;
+use handover::errors::InvalidRate;
 use handover::{Kind, Mode, Name, NodeId, OnLostState};
 
+use self::filter::BY_FILTER;
+pub(crate) use self::filter::{Filter, Selection};
 use crate::text::parse_duration;
 
 const AFTER: &str = "\
@@ -14,6 +21,9 @@ Examples:
   handover status                    Is anything wrong?
   handover why import/8812           Why is this task stalled?
   handover tasks import/ --failing   Which imports are failing?
+  handover kinds                     Is the backlog growing?
+  handover pause-kind import         Stop all imports
+  handover retry --since 8h          Retry everything that failed tonight
   handover can-stop shop-3           May this node be stopped now?
   handover twice --since 1d          Was anything run twice?
   handover help COMMAND              All options of a command, with examples
@@ -22,7 +32,9 @@ Environment:
   HANDOVER_URL     Same as --url: the admin router's address, with its mount
                    path. Addresses in a comma-separated list are tried in turn.
                    A command that may have reached one is never sent to another
-  HANDOVER_TOKEN   The router's read token, or its change token to make changes
+  HANDOVER_TOKEN   The router's read token, or its change token to make changes,
+                   or its data token to see task data
+  TZ               The zone of the times that you type; the output is in UTC
   NO_COLOR         No colours, even on a terminal
   COLUMNS          The width to wrap at
   HTTPS_PROXY, HTTP_PROXY, ALL_PROXY, NO_PROXY   Never used for loopback
@@ -33,11 +45,11 @@ Exit codes:
   2   The command line or the environment is wrong
   3   An operator should act: --check found a problem, a drain left
       tasks behind, or a data directory is damaged
-  4   No such task or node
+  4   No such task, node or schedule
   5   The outcome is unknown: the command may have been carried out
-  69  No handover admin answers
+  69  No handover admin answers, or its release is too old for the command
   75  Not now: the node should not be stopped
-  77  The token is missing, wrong, or read-only
+  77  The token is missing, wrong, or lacks the right; or task data is off
   78  A node would refuse this configuration
 With several names, the first name that fails determines the exit code.";
 
@@ -95,12 +107,30 @@ pub(crate) enum Command {
         #[arg(value_parser = name)]
         name: Name,
     },
+    /// Print a task's arguments, output and state as JSON
+    #[command(after_help = "\
+The service must allow this with Admin::show_data. If the router has tokens,
+the command needs the data token.
+
+Example:
+  handover data import/8812 | jq .output")]
+    Data {
+        /// The task
+        #[arg(value_parser = name)]
+        name: Name,
+    },
+    /// Show each kind's tasks, throughput, failures and backlog
+    #[command(after_help = "Examples:
+  handover kinds --watch
+  handover kinds import --day")]
+    Kinds(Kinds),
     /// List tasks
     #[command(after_help = "\
 A ? marks the last known state of a task whose node has not answered.
 
 Examples:
   handover tasks import/ --failing
+  handover tasks --state finished --since yesterday --until today --sort time
   handover tasks --node shop-3 --sort started --reverse --limit 10
   handover tasks --state paused --all --json | jq -r '.tasks[].name'")]
     Tasks(Tasks),
@@ -163,30 +193,109 @@ Example:
   handover events --json | jq 'select(.event == \"happening\")'")]
     Events,
     /// Stop tasks after their current step, and keep their state
-    #[command(after_help = "Example:\n  handover pause import/8812 import/8813")]
-    Pause(Names),
+    #[command(after_help = "\
+A filter selects only tasks that have started, so queued tasks take their slots.
+To hold those back too, use `handover pause-kind` or `handover pause-key`.
+
+Examples:
+  handover pause import/8812 import/8813
+  handover pause --kind import --failing")]
+    Pause(Selection),
     /// Resume paused, parked or quarantined tasks
     #[command(after_help = "\
 A task that is parked because its state is lost resumes without that state.
-Run `handover why` first.
+Run `handover why` first. A filter selects parked or quarantined tasks only if
+--state names them.
 
 Examples:
   handover resume import/8812
+  handover resume --kind import
   handover resume --all-parked")]
     Resume {
-        /// The tasks
-        #[arg(value_name = "NAME", value_parser = name, required_unless_present = "all_parked")]
-        names: Vec<Name>,
+        #[command(flatten)]
+        tasks: Selection,
         /// Resume every parked and every quarantined task
-        #[arg(long, conflicts_with = "names")]
+        #[arg(long, conflicts_with = "names", conflicts_with_all = BY_FILTER)]
         all_parked: bool,
     },
     /// Cancel tasks permanently
-    #[command(after_help = "Example:\n  handover cancel import/8812")]
-    Cancel(Names),
+    #[command(after_help = "Examples:
+  handover cancel import/8812
+  handover cancel --key customer/7 --state waiting --dry-run")]
+    Cancel(Selection),
     /// Retry failed tasks from their last state
-    #[command(after_help = "Example:\n  handover retry import/8812")]
-    Retry(Names),
+    #[command(after_help = "Examples:
+  handover retry import/8812
+  handover retry --kind import --since 'yesterday 22:00' --yes")]
+    Retry(Selection),
+    /// Pause all present and future tasks of a kind, in the whole cluster
+    #[command(after_help = "\
+Queued tasks stay queued, and running tasks stop after their current step.
+
+Example:
+  handover pause-kind import --reason 'the supplier is down'")]
+    PauseKind {
+        /// The kind
+        #[arg(value_parser = kind)]
+        kind: Kind,
+        /// A note for other operators
+        #[arg(long, value_name = "TEXT")]
+        reason: Option<String>,
+    },
+    /// End the pause of a kind
+    #[command(after_help = "Example:\n  handover resume-kind import")]
+    ResumeKind {
+        /// The kind
+        #[arg(value_parser = kind)]
+        kind: Kind,
+    },
+    /// Pause all tasks and throttled calls of a key, in the whole cluster
+    #[command(after_help = "Example:\n  handover pause-key customer/7 --reason 'migration'")]
+    PauseKey {
+        /// The key
+        #[arg(value_parser = name)]
+        key: Name,
+        /// A note for other operators
+        #[arg(long, value_name = "TEXT")]
+        reason: Option<String>,
+    },
+    /// End the pause of a key
+    #[command(after_help = "Example:\n  handover resume-key customer/7")]
+    ResumeKey {
+        /// The key
+        #[arg(value_parser = name)]
+        key: Name,
+    },
+    /// List the rates of keys, or set one for the whole cluster
+    #[command(after_help = "\
+Tasks with the key start at the rate. It also replaces the rate that the code
+passes to Cx::throttle for the key.
+
+Examples:
+  handover rate
+  handover rate geocoder 10/s
+  handover rate geocoder off")]
+    Rate {
+        /// The key
+        #[arg(value_parser = name)]
+        key: Option<Name>,
+        /// The new rate, such as 10/s, 600/min or 1/5s; off removes the rate
+        #[arg(value_parser = rate)]
+        rate: Option<NewRate>,
+    },
+    /// List the schedules, with their next and last runs
+    #[command(after_help = "Example:\n  handover schedules")]
+    Schedules,
+    /// Start a schedule's task now, or pause or resume the schedule
+    #[command(after_help = "Example:\n  handover schedule run nightly-report")]
+    Schedule {
+        /// The command
+        #[arg(value_parser = ["run", "pause", "resume"])]
+        action: String,
+        /// The schedule
+        #[arg(value_parser = name)]
+        name: Name,
+    },
     /// Send a durable signal to a task
     #[command(after_help = "\
 The signal waits until the task reads it.
@@ -270,41 +379,14 @@ pub(crate) struct Names {
     pub(crate) names: Vec<Name>,
 }
 
-const STATES: [&str; 14] = [
-    "stored",
-    "starting",
-    "moving",
-    "recovering",
-    "running",
-    "paused",
-    "parked",
-    "quarantined",
-    "released",
-    "superseded",
-    "finished",
-    "failed",
-    "cancelled",
-    "waiting",
-];
-
 #[derive(Debug, clap::Args)]
 pub(crate) struct Tasks {
     /// Only tasks whose names begin with this prefix
     pub(crate) prefix: Option<String>,
-    /// Only tasks that need an operator, or whose last attempt failed
-    #[arg(long)]
-    pub(crate) failing: bool,
-    /// Only tasks of this kind
-    #[arg(long, value_parser = |text: &str| Kind::new(text))]
-    pub(crate) kind: Option<Kind>,
-    /// Only tasks in this state
-    #[arg(long, value_parser = STATES)]
-    pub(crate) state: Option<String>,
-    /// Only tasks that this node holds
-    #[arg(long, value_parser = node)]
-    pub(crate) node: Option<NodeId>,
+    #[command(flatten)]
+    pub(crate) filter: Filter,
     /// The sort order
-    #[arg(long, default_value = "name", value_name = "BY", value_parser = ["name", "kind", "state", "node", "started"])]
+    #[arg(long, default_value = "name", value_name = "BY", value_parser = ["name", "kind", "state", "node", "started", "time"])]
     pub(crate) sort: String,
     /// Reverse the order
     #[arg(short, long)]
@@ -321,6 +403,22 @@ pub(crate) struct Tasks {
     #[command(flatten)]
     pub(crate) watch: Watch,
 }
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Kinds {
+    /// Only this kind
+    #[arg(value_parser = kind)]
+    pub(crate) kind: Option<Kind>,
+    /// Chart the last day instead of the last hour
+    #[arg(long)]
+    pub(crate) day: bool,
+    #[command(flatten)]
+    pub(crate) watch: Watch,
+}
+
+/// `None` stands for "off".
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct NewRate(pub(crate) Option<Rate>);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct CanStop {
@@ -448,6 +546,15 @@ fn choices() -> impl TypedValueParser<Value = OnLostState> {
 
 fn name(text: &str) -> Result<Name, handover::InvalidName> {
     Name::new(text)
+}
+
+fn kind(text: &str) -> Result<Kind, handover::InvalidName> {
+    Kind::new(text)
+}
+
+fn rate(text: &str) -> Result<NewRate, InvalidRate> {
+    let is_off = text.trim().eq_ignore_ascii_case("off");
+    (!is_off).then(|| text.parse()).transpose().map(NewRate)
 }
 
 fn node(text: &str) -> Result<NodeId, handover::InvalidName> {
