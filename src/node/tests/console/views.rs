@@ -140,7 +140,9 @@ async fn a_task_keeps_its_time_key_and_output_after_it_has_left_gossip() {
         let begun_ms = it.node().0.clock.wall_ms();
         it.enqueue("old", 1, Order { work_ms: 2000, ..Order::default() }, keyed("k")).await;
         sleep(SECOND * 5).await;
-        it.enqueue("new", 100, Order::default(), keyed("k")).await;
+        // Each node retires only its own ends, so these tasks must take long enough to reach all nodes.
+        it.enqueue("new", 100, Order { work_ms: 500, ..Order::default() }, keyed("k")).await;
+        sleep(SECOND * 5).await;
         until("the end is retired", || {
             it.node().whereis("old/0").is_none_or(|it| it.retired.is_some())
         })
