@@ -23,6 +23,8 @@ fn described_by_a_node() -> Recorded {
 fn the_documented_metrics_are_those_that_a_node_describes() {
     let recorded = described_by_a_node();
     let rows = PAGE.lines().filter_map(|line| line.strip_prefix("| `handover_"));
+    // The admin router computes these gauges, and its tests compare them with the page.
+    let rows = rows.filter(|row| !row.starts_with("cluster_"));
     let documented: BTreeSet<String> =
         rows.map(|row| format!("handover_{}", row.split(['`', '{']).next().unwrap())).collect();
     assert_eq!(documented, recorded.described());

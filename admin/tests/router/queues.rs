@@ -62,3 +62,17 @@ async fn a_kind_without_tasks_has_gauges_with_an_escaped_label() {
         assert!(text.contains(&format!("\nhandover_cluster_{sample}\n")), "{sample}\n{text}");
     }
 }
+
+#[tokio::test]
+async fn the_documented_cluster_gauges_are_those_that_the_router_serves() {
+    fn names<'a>(text: &'a str, prefix: &str) -> std::collections::BTreeSet<&'a str> {
+        text.lines()
+            .filter_map(|it| it.strip_prefix(prefix)?.split(['`', '{', ' ']).next())
+            .collect()
+    }
+    let node = node().await;
+    let at = serve(Admin::new(&node).router().unwrap()).await;
+    let served = ask(at, "GET /metrics", &[]).await.2;
+    let page = include_str!("../../../docs/operations/observability.md");
+    assert_eq!(names(page, "| `handover_cluster_"), names(&served, "# TYPE handover_cluster_"));
+}
