@@ -75,5 +75,7 @@ pub(crate) async fn run(settings: &Settings, role: Role) -> Result<()> {
         tokio::spawn(feed::run(node.clone()));
     }
     println!("{}", serde_json::to_string(&addresses)?);
-    std::process::exit(node.drain_on(stop).await.code().into())
+    let report = node.drain_on(stop).await;
+    node.leave().await.unwrap_or_else(|error| eprintln!("{error}"));
+    std::process::exit(report.code().into())
 }

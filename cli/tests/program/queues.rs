@@ -72,7 +72,7 @@ impl Operator {
             .says("outage > handover resume-kind import");
         self.sees("kinds import", "import 18").await.says("PAUSED").hides("email");
         self.run("show import/1").await.says("key customer/2");
-        self.run("data import/1").await.says("<redacted>").hides("demo-secret");
+        self.run("data import/1 --json").await.says("<redacted>").hides("demo-secret");
         let cancelled = self.run("cancel --key customer/2 --state waiting --yes --json").await;
         assert_eq!(
             cancelled.json(),
