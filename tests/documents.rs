@@ -234,6 +234,9 @@ fn files() -> Vec<PathBuf> {
     open.retain(|path| path.is_file() || FOLDERS.iter().any(|folder| path.ends_with(folder)));
     let mut files = Vec::new();
     while let Some(path) = open.pop() {
+        if path.ends_with("node_modules") || path.ends_with("target") {
+            continue;
+        }
         if path.is_dir() {
             open.extend(entries(&path));
         } else if path.extension().is_some_and(|extension| extension == "md" || extension == "rs") {
