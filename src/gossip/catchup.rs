@@ -81,8 +81,8 @@ impl CatchUp {
         at_once
     }
 
-    /// A message of a peer was large: it probably has more.
-    pub(super) fn large(&mut self, peer: SocketAddr) {
+    /// A peer's message was large, or its push has followed one that did not arrive.
+    pub(super) fn has_more(&mut self, peer: SocketAddr) {
         self.wanted.insert(peer);
     }
 
@@ -225,8 +225,8 @@ mod tests {
     #[test]
     fn one_that_does_not_answer_keeps_the_others_waiting_only_so_long() {
         let mut catch_up = CatchUp::default();
-        catch_up.large(peer(1));
-        catch_up.large(peer(2));
+        catch_up.has_more(peer(1));
+        catch_up.has_more(peer(2));
         assert_eq!(catch_up.next(at(0)), Some(peer(1)));
         assert_eq!(catch_up.next(at(49)), None);
         assert_eq!(catch_up.next(at(50)), Some(peer(2)));

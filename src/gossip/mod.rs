@@ -17,6 +17,7 @@ mod pages;
 mod peers;
 mod places;
 mod pump;
+mod push;
 mod reader;
 mod rejected;
 mod replay;
@@ -125,7 +126,7 @@ impl Default for GossipLimits {
             max_peers: 1000,
             max_digest_bytes: 48 << 10,
             page_bytes: 8 << 10,
-            page_digits: 3,
+            page_digits: 2,
             queue: 256,
         }
     }
@@ -408,8 +409,7 @@ impl Gossip {
         });
     }
 
-    /// Publishes a record, or removes it. Changes within a millisecond travel together; then peers
-    /// are gossiped with at once.
+    /// Publishes a record, or removes it. The change is pushed to all peers within 100 ms.
     ///
     /// # Errors
     /// The record is longer than a page. Nothing has changed.

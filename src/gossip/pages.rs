@@ -24,6 +24,11 @@ use super::{RecordTooLarge, Table};
 /// Digits in a 64-bit hash.
 const MAX_DIGITS: u8 = 16;
 
+/// Every node keeps and scans each page that a peer has ever used, so a node begins with few pages.
+/// A change resends its whole page, so pages of up to this many digits are split early, at this size.
+const COARSE_DIGITS: u8 = 2;
+const COARSE_BYTES: usize = 2 << 10;
+
 /// What stands in a page that has been split. No base64 begins like this.
 const SPLIT: &str = "/";
 
@@ -48,6 +53,10 @@ impl Prefix {
     fn of(hash: u64, digits: u8) -> Self {
         let digits = digits.clamp(1, MAX_DIGITS);
         Self { hash: hash & (u64::MAX << (64 - 4 * u32::from(digits))), digits }
+    }
+
+    pub(super) const fn digits(self) -> u8 {
+        self.digits
     }
 
     pub(super) fn covers(self, name: &Name) -> bool {
@@ -232,7 +241,9 @@ impl Pages {
         let Some(page) = self.pages.get_mut(&key) else {
             return;
         };
-        if page.size <= self.limit || key.prefix.digits == MAX_DIGITS {
+        let is_coarse = key.prefix.digits <= COARSE_DIGITS && page.records.len() > 1;
+        let limit = if is_coarse { self.limit.min(COARSE_BYTES) } else { self.limit };
+        if page.size <= limit || key.prefix.digits == MAX_DIGITS {
             return;
         }
         page.split = true;
@@ -320,6 +331,21 @@ mod tests {
             }
         }
         all
+    }
+
+    #[test]
+    fn the_number_of_pages_follows_the_present_records_and_not_their_history() {
+        let limits = crate::gossip::GossipLimits::default();
+        for (at_once, expected) in [(300, 256..400), (10_000, 4096..4400)] {
+            let mut pages = Pages::new(limits.page_digits, limits.page_bytes);
+            let changed = &mut BTreeSet::new();
+            for number in 0..20_000 {
+                pages.put(Table::Claims, &name(number + at_once), Some(record(1, 150)), changed);
+                pages.put(Table::Claims, &name(number), None, changed);
+            }
+            assert!(expected.contains(&pages.keys().count()), "{}", pages.keys().count());
+            assert_eq!(read(&pages).len(), at_once);
+        }
     }
 
     #[test]

@@ -318,6 +318,15 @@ impl Peers {
             .collect()
     }
 
+    /// The same, with the sessions whose heartbeat has lately arrived through other nodes. In a large
+    /// cluster, two nodes rarely gossip with each other.
+    pub(super) fn alive(&self, now: Time) -> Vec<SocketAddr> {
+        let lately = |at: Time| now.since(at) <= self.silent_after;
+        let beats = |session| self.adverts.get(session).is_some_and(|advert| lately(advert.seen));
+        let alive = self.sessions.iter().filter(|(id, peer)| lately(peer.heard) || beats(id));
+        alive.filter_map(|(session, _)| self.reach(session)).collect()
+    }
+
     /// Where to send what is meant for this address: there, if somebody has proved to be there, or
     /// where else the session that is said to be there has proved to be.
     pub(super) fn route(&self, to: SocketAddr) -> Option<SocketAddr> {

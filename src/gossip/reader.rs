@@ -18,6 +18,8 @@ pub(super) type Change = (Name, Option<Bytes>);
 #[derive(Default)]
 pub(super) struct Reader {
     pages: BTreeMap<PageKey, Seen>,
+    /// A bit for each length of prefix that has been read. Most sessions have only one.
+    depths: u32,
     /// Records of earlier incarnations that this one has not confirmed yet.
     leftover: BTreeMap<(Table, Name), u64>,
 }
@@ -26,6 +28,10 @@ struct Seen {
     version: u64,
     /// Of a split page: those whose deeper page is not here yet.
     records: LiteMap<Name, u64>,
+}
+
+const fn has_depth(depths: u32, prefix: pages::Prefix) -> bool {
+    depths & 1 << prefix.digits() != 0
 }
 
 impl Reader {
@@ -60,7 +66,8 @@ impl Reader {
             Err(reason) => return reason.count(),
         };
         let mut before = self.pages.remove(&key).map_or_else(LiteMap::new, |seen| seen.records);
-        for prefix in key.prefix.above() {
+        self.depths |= 1 << key.prefix.digits();
+        for prefix in key.prefix.above().filter(|prefix| has_depth(self.depths, *prefix)) {
             let table = key.table;
             if let Some(above) = self.pages.get_mut(&PageKey { table, prefix }) {
                 above.records.retain(|name, hash| {
@@ -98,7 +105,10 @@ impl Reader {
     /// Whether a deeper page that is here speaks for the name.
     fn deeper(&self, key: PageKey, name: &Name) -> bool {
         let table = key.table;
-        key.prefix.below(name).any(|prefix| self.pages.contains_key(&PageKey { table, prefix }))
+        key.prefix
+            .below(name)
+            .filter(|prefix| has_depth(self.depths, *prefix))
+            .any(|prefix| self.pages.contains_key(&PageKey { table, prefix }))
     }
 }
 

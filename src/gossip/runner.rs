@@ -26,9 +26,10 @@ use super::exchange::Exchanges;
 use super::pages::{PageKey, Pages};
 use super::peers::Peers;
 use super::pump::{Ends, Port, Pump};
+use super::push::{self, Push};
 use super::seal::Sealer;
 use super::shared::{Shared, lock};
-use super::transport::{ChannelTransport, LARGE, Note};
+use super::transport::{ChannelTransport, LARGE, Note, Outbound};
 use super::view::{self, View};
 use super::watch::{Part, Watch, outcome};
 use super::{GossipConfig, GossipEvent};
@@ -36,17 +37,15 @@ use super::{GossipConfig, GossipEvent};
 /// Changes within this time travel together.
 const COALESCE: Duration = Duration::from_millis(1);
 
-/// Pushes are at least this far apart: each costs an exchange with every peer.
-const PUSH_EVERY: Duration = Duration::from_millis(20);
-
-/// A flood of changes travels in bulk: just then the node has more urgent things to do.
+/// A flood of changes waits this long. The node has more urgent work then, and of a claim that changes
+/// several times meanwhile only the last version travels.
 const COALESCE_FLOOD: Duration = Duration::from_millis(100);
 
-/// So many changes at once are a flood.
+/// This many pending records are a flood.
 const FLOOD: usize = 64;
 
-/// How many peers a change is pushed to; rounds bring it to the others.
-const PUSH_TO: usize = 8;
+/// The most exchanges that begin at once, outside of a round.
+const EXCHANGES: usize = 8;
 
 /// Above so many peers messages are taken in together, some each time: to read the engine takes longer, the more there are.
 const FEW: usize = 32;
@@ -254,14 +253,14 @@ impl Runner {
 
     async fn drive(&mut self, handle: &ChitchatHandle, pump: &mut JoinHandle<()>) -> End {
         let shared = Arc::clone(&self.shared);
-        #[cfg(test)]
         lock(&shared.engine).replace(handle.chitchat());
         let cancel = self.cancel.clone();
         let mut termination: Termination = Box::pin(handle.termination_watcher());
         let mut tick = tokio::time::interval(self.config.timing.gossip_interval / 2);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut push_at: Option<Instant> = None;
-        let (mut pushed, mut written) = (Instant::now(), 0);
+        let mut pacer = push::Pacer::new(Instant::now());
+        let mut flood_until = Instant::now();
         let mut retry_at = Instant::now();
         let mut rested = Instant::now();
         loop {
@@ -278,21 +277,22 @@ impl Runner {
                 }),
                 () = shared.renew.notified() => handle.abort(),
                 () = shared.changed.notified(), if push_at.is_none() => {
-                    // A flood that comes in waves is one as well.
-                    let goes_on = written >= FLOOD && pushed.elapsed() < COALESCE_FLOOD;
-                    let flood = goes_on || shared.pending_records() >= FLOOD;
-                    let wait = if flood { COALESCE_FLOOD } else { COALESCE };
-                    push_at = Some((Instant::now() + wait).max(pushed + PUSH_EVERY));
+                    push_at = Some(pacer.earliest.max(Instant::now() + COALESCE));
+                    flood_until = Instant::now() + COALESCE_FLOOD;
                 }
                 () = tokio::time::sleep_until(push_at.unwrap_or_else(Instant::now)),
                     if push_at.is_some() =>
                 {
+                    if Instant::now() < flood_until && shared.pending_records() >= FLOOD {
+                        push_at = Some(flood_until);
+                        continue;
+                    }
                     push_at = None;
-                    (pushed, written) = (Instant::now(), shared.pending_records());
-                    self.write(handle).await;
-                    self.push(handle);
+                    if let Some(changes) = self.write(handle).await {
+                        pacer.note_push(Instant::now(), self.push(handle, changes));
+                    }
                 }
-                Some(note) = async { tokio::time::sleep_until(rested).await; self.notes.recv().await } => {
+                Some(note) = next_note(&mut self.notes, rested) => {
                     self.note(handle, note).await;
                     rested = Instant::now() + rest(self.view.len());
                 }
@@ -324,13 +324,14 @@ impl Runner {
         changed
     }
 
-    async fn write(&mut self, handle: &ChitchatHandle) {
+    /// Writes the pending changes into the engine, and returns them as a push.
+    async fn write(&mut self, handle: &ChitchatHandle) -> Option<Push> {
         let changed = self.take_pending();
         let chitchat = handle.chitchat();
         let mut chitchat = chitchat.lock().await;
         if self.is_foreign(&mut chitchat) {
             self.overwrite(&mut chitchat);
-            return;
+            return None;
         }
         let state = chitchat.self_node_state();
         if let Some(record) = &self.record {
@@ -339,10 +340,12 @@ impl Runner {
         if let Some(load) = &self.load {
             state.set(view::LOAD, view::to_text(load));
         }
-        for key in &changed {
-            state.set(key, self.pages.value(key));
+        let keys: Vec<String> = changed.iter().map(ToString::to_string).collect();
+        for (key, page) in keys.iter().zip(&changed) {
+            state.set(key, self.pages.value(page));
         }
-        self.expected_version = state.max_version();
+        let from = std::mem::replace(&mut self.expected_version, state.max_version());
+        push::encode(state, from, keys.iter().map(String::as_str).chain([view::RECORD, view::LOAD]))
     }
 
     /// Whether somebody else's delta has written this node's state: every write raises its version.
@@ -381,12 +384,18 @@ impl Runner {
         self.expected_version = state.max_version();
     }
 
-    /// Gossips at once with all peers, or with some where there are many.
-    fn push(&self, handle: &ChitchatHandle) {
-        let peers = lock(&self.shared.peers).reachable(self.shared.clock.boot());
-        for address in peers.choose_multiple(&mut rand::rng(), PUSH_TO) {
-            self.gossip(handle, *address);
+    /// Returns the number of live peers. A peer that misses a push catches up after the next push, or in a round.
+    fn push(&self, handle: &ChitchatHandle, Push { message, is_whole }: Push) -> usize {
+        let peers = lock(&self.shared.peers).alive(self.shared.clock.boot());
+        for to in peers.choose_multiple(&mut rand::rng(), push::max_receivers(message.len())) {
+            Outbound { to: *to, message: message.clone() }.queue(&self.transport.outbound);
         }
+        if !is_whole {
+            peers
+                .choose_multiple(&mut rand::rng(), EXCHANGES)
+                .for_each(|to| self.gossip(handle, *to));
+        }
+        peers.len()
     }
 
     fn gossip(&self, handle: &ChitchatHandle, address: SocketAddr) {
@@ -409,11 +418,16 @@ impl Runner {
                     }
                 }
                 Note::Processed(message) => processed.push(message),
+                Note::Behind(address) => self.catch_up.has_more(address),
                 Note::Unanswered(by) => self.tell(GossipEvent::Unanswered { by }).await,
             }
             next = self.notes.try_recv().ok();
         }
-        self.poll(handle).await;
+        let pushes: Option<Vec<_>> = processed.iter().map(|it| it.pushed.as_ref()).collect();
+        match pushes {
+            Some(ids) => self.read_pushes(handle, &ids).await,
+            None => drop(self.poll(handle).await),
+        }
         for message in processed {
             if message.step == Step::SynAck {
                 let missing = missing(handle, &message.shown).await;
@@ -426,7 +440,7 @@ impl Runner {
                     self.tell(event).await;
                 }
             } else if message.step == Step::Ack && message.len > LARGE {
-                self.catch_up.large(message.from);
+                self.catch_up.has_more(message.from);
             }
         }
         self.pull(handle);
@@ -458,8 +472,16 @@ impl Runner {
         lock(&self.shared.screen).set_clock(self.shared.clock.wall_ms(), now);
         lock(&self.shared.screen).retain(&listed, lately);
         let incomplete = self.poll(handle).await;
-        for address in incomplete.choose_multiple(&mut rand::rng(), PUSH_TO) {
+        for address in incomplete.choose_multiple(&mut rand::rng(), EXCHANGES) {
             self.gossip(handle, *address);
+        }
+    }
+
+    /// A push changes only its sender's records, so the other sessions need no look.
+    async fn read_pushes(&mut self, handle: &ChitchatHandle, ids: &[&ChitchatId]) {
+        let events = self.view.read_records(&*handle.chitchat().lock().await, ids);
+        for event in events {
+            self.tell(event).await;
         }
     }
 
@@ -512,6 +534,15 @@ pub(super) fn failure_detector(timing: &Timing) -> FailureDetectorConfig {
         max_interval: Duration::from_secs(10).max(timing.gossip_interval * 4),
         ..FailureDetectorConfig::default()
     }
+}
+
+/// The next note, but not before `rested`. Cancel-safe.
+async fn next_note(notes: &mut mpsc::Receiver<Note>, rested: Instant) -> Option<Note> {
+    // A timer that is due still waits for the next tick of the wheel.
+    if rested > Instant::now() {
+        tokio::time::sleep_until(rested).await;
+    }
+    notes.recv().await
 }
 
 /// How long messages wait to be taken in together.

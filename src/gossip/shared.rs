@@ -31,8 +31,7 @@ pub(super) struct Shared {
     pub(super) nudge: Notify,
     /// Ends the engine, for the runner to start it afresh.
     pub(super) renew: Notify,
-    /// For tests to tamper with.
-    #[cfg(test)]
+    /// The engine that runs now.
     pub(super) engine: Mutex<Option<std::sync::Arc<tokio::sync::Mutex<chitchat::Chitchat>>>>,
     /// The part that panics at its next turn.
     #[cfg(test)]
@@ -79,7 +78,6 @@ impl Shared {
             changed: Notify::new(),
             nudge: Notify::new(),
             renew: Notify::new(),
-            #[cfg(test)]
             engine: Mutex::default(),
             #[cfg(test)]
             doomed: Mutex::default(),

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use async_trait::async_trait;
 use bytes::Bytes;
 use chitchat::transport::{Socket, Transport};
-use chitchat::{ChitchatMessage, Deserializable, Serializable};
+use chitchat::{ChitchatId, ChitchatMessage, Deserializable, Serializable};
 use tokio::sync::mpsc;
 
 use crate::rules::ids::SessionId;
@@ -17,6 +17,7 @@ use crate::rules::ids::SessionId;
 use super::declined::decline;
 use super::digest::{Shown, Step, step};
 use super::exchange::{Ask, versions};
+use super::push::Base;
 use super::rejected::Rejected;
 use super::shared::{Shared, lock};
 
@@ -35,12 +36,23 @@ pub(super) struct Outbound {
     pub(super) message: Bytes,
 }
 
+impl Outbound {
+    /// Drops the message if the pump is behind.
+    pub(super) fn queue(self, pump: &mpsc::Sender<Self>) {
+        if pump.try_send(self).is_err() {
+            metrics::counter!("handover_gossip_dropped_total", "what" => "outgoing").increment(1);
+        }
+    }
+}
+
 /// What the runner has to know of the traffic. Lost while it is behind: rounds make up for it.
 pub(super) enum Note {
     /// The engine has taken a message in.
     Processed(Processed),
     /// A peer is heard again: gossip with it at once.
     Returned(SocketAddr),
+    /// A peer's push was dropped, because this node lacks earlier changes.
+    Behind(SocketAddr),
     /// Its short datagrams come, and it has not answered a message for long.
     Unanswered(SocketAddr),
 }
@@ -49,6 +61,8 @@ pub(super) struct Processed {
     pub(super) from: SocketAddr,
     pub(super) session: SessionId,
     pub(super) step: Step,
+    /// The session whose changes the message has carried, if it was a push.
+    pub(super) pushed: Option<ChitchatId>,
     pub(super) len: usize,
     pub(super) shown: Vec<Shown>,
     pub(super) undecided: bool,
@@ -95,6 +109,15 @@ struct ChannelSocket {
     processing: Option<Processed>,
 }
 
+impl ChannelSocket {
+    /// False while the engine is locked. The engine then makes the same check, and logs a failure.
+    fn lacks(&self, base: &Base) -> bool {
+        let engine = lock(&self.shared.engine);
+        let engine = engine.as_ref().and_then(|engine| engine.try_lock().ok());
+        engine.is_some_and(|engine| base.is_missing_in(&engine))
+    }
+}
+
 #[async_trait]
 impl Socket for ChannelSocket {
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
@@ -129,9 +152,7 @@ impl Socket for ChannelSocket {
             _ => Arc::default(),
         };
         let message = decline(message.serialize_to_vec(), &declined).into();
-        if self.outbound.try_send(Outbound { to, message }).is_err() {
-            metrics::counter!("handover_gossip_dropped_total", "what" => "outgoing").increment(1);
-        }
+        Outbound { to, message }.queue(&self.outbound);
         Ok(())
     }
 
@@ -155,12 +176,18 @@ impl Socket for ChannelSocket {
                 Step::SynAck => lock(&self.shared.exchanges).answered(inbound.from, now),
                 Step::Ack | Step::Other => {}
             }
+            let base = Base::of(&inbound.message);
+            if base.as_ref().is_some_and(|base| self.lacks(base)) {
+                let _ = self.notes.try_send(Note::Behind(inbound.from));
+                continue;
+            }
             match ChitchatMessage::deserialize(&mut &inbound.message[..]) {
                 Ok(message) => {
                     self.processing = Some(Processed {
                         from: inbound.from,
                         session: inbound.session,
                         step,
+                        pushed: base.map(|base| base.id),
                         len: inbound.message.len(),
                         shown: inbound.shown,
                         undecided: inbound.undecided,

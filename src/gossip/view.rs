@@ -304,6 +304,24 @@ impl View {
         found
     }
 
+    /// Reads the changes of sessions that an earlier poll has found.
+    pub(super) fn read_records(
+        &mut self,
+        chitchat: &Chitchat,
+        ids: &[&ChitchatId],
+    ) -> Vec<GossipEvent> {
+        let mut events = Vec::new();
+        for id in ids {
+            if let Some(Some(of)) = self.owners.get(id)
+                && let Some(session) = self.sessions.get_mut(of).filter(|it| it.reading == **id)
+                && let Some(state) = chitchat.node_state(id)
+            {
+                session.read(of, state, &mut events);
+            }
+        }
+        events
+    }
+
     /// A reply of `from` was taken in, and the view polled since: where the engine's copy has
     /// reached what the reply showed, it is complete. A session's own word counts at once, the
     /// others' once it has had the time for its own.
@@ -314,6 +332,9 @@ impl View {
         now: Time,
     ) -> Vec<GossipEvent> {
         let mut events = Vec::new();
+        if self.sessions.values().all(|session| session.complete) {
+            return events;
+        }
         for Shown { id, version } in shown {
             let Some(of) = session_of(id) else {
                 continue;

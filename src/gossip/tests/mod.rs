@@ -32,6 +32,7 @@ mod crowd;
 mod ends;
 mod engine;
 mod liveness;
+mod pushes;
 mod records;
 mod strangers;
 

@@ -282,7 +282,7 @@ async fn what_a_peer_writes_into_ones_own_state_is_overwritten() {
     for node in [&b, &c] {
         node.until_record(&a, &name(1), Some("true")).await;
     }
-    let mut forged = Pages::new(3, 8000);
+    let mut forged = Pages::new(GossipLimits::default().page_digits, 8000);
     let mut keys = BTreeSet::new();
     let lie = Some(Bytes::from_static(b"forged"));
     forged.put(Table::Claims, &name(1), lie.clone(), &mut keys);
