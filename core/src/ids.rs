@@ -85,12 +85,14 @@ macro_rules! text_id {
             }
 
             /// Returns the identifier as a string.
+            #[inline]
             pub fn as_str(&self) -> &str {
                 &self.text
             }
         }
 
         impl PartialOrd for $name {
+            #[inline]
             fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
                 Some(self.cmp(other))
             }
@@ -172,6 +174,7 @@ impl Name {
 }
 
 impl PartialEq for Name {
+    #[inline]
     fn eq(&self, other: &Self) -> bool {
         self.digest == other.digest && self.text == other.text
     }
@@ -180,6 +183,7 @@ impl PartialEq for Name {
 impl Eq for Name {}
 
 impl Ord for Name {
+    #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
         self.digest.cmp(&other.digest).then_with(|| self.text.cmp(&other.text))
     }
@@ -208,6 +212,7 @@ macro_rules! short_id {
         }
 
         impl Ord for $name {
+            #[inline]
             fn cmp(&self, other: &Self) -> Ordering {
                 self.text.cmp(&other.text)
             }
@@ -271,6 +276,7 @@ impl SessionId {
 
 impl PartialEq for SessionId {
     /// The nonce alone tells nearly all sessions apart.
+    #[inline]
     fn eq(&self, other: &Self) -> bool {
         self.nonce == other.nonce && self.node == other.node
     }
@@ -278,12 +284,14 @@ impl PartialEq for SessionId {
 
 impl Ord for SessionId {
     /// Any order will do that is the same on all nodes (Rule 9): this one seldom reads a text.
+    #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
-        self.nonce.cmp(&other.nonce).then_with(|| self.node.cmp(&other.node))
+        self.nonce.as_u128().cmp(&other.nonce.as_u128()).then_with(|| self.node.cmp(&other.node))
     }
 }
 
 impl PartialOrd for SessionId {
+    #[inline]
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
@@ -361,12 +369,14 @@ impl Serialize for RunId {
 
 impl Ord for RunId {
     /// The higher number wins, then the lower (older) uuid (Rule 9).
+    #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
         self.number.cmp(&other.number).then_with(|| other.uuid.cmp(&self.uuid))
     }
 }
 
 impl PartialOrd for RunId {
+    #[inline]
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }

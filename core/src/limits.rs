@@ -25,6 +25,8 @@ pub const FOUND: usize = 1000;
 pub const PAGE: usize = 1 << 16;
 /// What is listed of one name or session: releases, askers, claims.
 pub const OF_ONE: usize = 64;
+/// With up to this many peers, every start asks all of them (Rule 13).
+pub const ALWAYS_ASKED: usize = 6;
 
 /// A point in time, or an epoch, that others count on from: they never come to an end.
 pub const COUNT: u64 = 1 << 62;

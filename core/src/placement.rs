@@ -121,7 +121,7 @@ pub fn rendezvous<'a>(
     sessions: impl IntoIterator<Item = &'a SessionId>,
 ) -> Vec<&'a SessionId> {
     let mut order: Vec<&SessionId> = sessions.into_iter().collect();
-    order.sort_by_cached_key(|session| Reverse((weight(name, &session.node), (*session).clone())));
+    order.sort_by_cached_key(|session| Reverse((weight(name, &session.node), *session)));
     order
 }
 

@@ -8,6 +8,7 @@ pub(crate) mod detached;
 mod external;
 mod inspect;
 mod names;
+mod recent;
 mod signals;
 mod startup;
 mod telemetry;
@@ -230,11 +231,17 @@ impl Node {
 
     /// Has the cluster start a run, or join the one that it knows.
     async fn place(&self, spec: Spec, again: bool) -> Result<RunId, RunError> {
-        let (name, kind) = (spec.name.clone(), spec.kind.clone());
+        let (name, kind, own) = (spec.name.clone(), spec.kind.clone(), spec.run.uuid);
         let answer = self.call(|reply| Command::Run { spec, again, reply }).await?;
         match answer {
             None => Err(RunError::TimedOut),
-            Some(Ok(run)) => Ok(run),
+            Some(Ok(run)) if run.uuid == own => Ok(run),
+            Some(Ok(run)) => match Box::pin(self.kind_of_joined(&name, run)).await {
+                Some(running) if running != kind => {
+                    Err(RunError::OtherKind { name, running, asked: kind })
+                }
+                _ => Ok(run),
+            },
             Some(Err(CallError::NoNode(Refusal::Incompatible))) => Err(RunError::UnknownKind(kind)),
             Some(Err(CallError::NoNode(Refusal::Excluded))) => Err(RunError::Excluded(kind)),
             Some(Err(CallError::NoNode(Refusal::Full))) => Err(RunError::Full),
@@ -265,6 +272,9 @@ impl Node {
     /// found on this node's disk is reported as [`TaskState::Stored`](crate::TaskState::Stored)
     /// from startup until the node has received its peers' records. To make sure that a task runs,
     /// call [`Node::run`], which joins the task if it exists.
+    ///
+    /// With eight or more nodes, a task that another node has started can be missing for about
+    /// 100 ms. [`AnyTask::info`](crate::AnyTask::info) finds such a task.
     pub fn whereis(&self, name: &str) -> Option<Entry> {
         self.registry().get(&Name::new(name).ok()?)
     }

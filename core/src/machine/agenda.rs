@@ -26,6 +26,8 @@ pub(crate) struct Agenda {
     pub vacant: BTreeSet<Name>,
     /// When nothing else is to be done: there may be very many.
     pub later: BTreeSet<Name>,
+    /// Until then `later` waits for the takeover of many tasks.
+    pub takeover_until: Time,
     pub alarms: BTreeSet<(Time, Name)>,
     pub alarm_of: BTreeMap<Name, Time>,
     /// When what this node holds is looked at because of who is there, and when at the latest.
@@ -60,6 +62,7 @@ impl Task {
         self.look_free(env);
         self.look_takeover(env);
         self.look_end(env);
+        self.look_failure(env);
         self.look_copies(env);
         self.look_owed(env);
         self.look_cleanup(env);
@@ -170,6 +173,28 @@ impl Machine {
         }
     }
 
+    /// A session is gone: looks at every name that it has claimed, some at once. If there are many, the
+    /// names for which this node is first come before all other work that can wait.
+    pub(crate) fn touch_vacant(&mut self, session: &SessionId) {
+        let mut names = self.env.known.claims.names_of(session);
+        if names.len() > PORTION {
+            let is_of_peer = |name: &mut Name| {
+                self.tasks.get(name).is_some_and(|it| it.is_peers_turn(&self.env))
+            };
+            let of_peers: Vec<Name> = names.extract_if(.., is_of_peer).collect();
+            self.env.agenda.later.extend(of_peers);
+            let lasts = TICK.min(self.env.config.timing.takeover_delay);
+            self.env.agenda.takeover_until = self.env.now.at + lasts;
+        }
+        self.env.agenda.vacant.extend(names);
+        self.env.touch_some();
+    }
+
+    /// Whether a session with many tasks has just gone. Work that can wait should then yield.
+    pub fn is_taking_over(&self) -> bool {
+        self.env.now.at < self.env.agenda.takeover_until
+    }
+
     fn look_at_dirty(&mut self) {
         let mut rounds = 0;
         // Looking at a name can make it dirty again; each rule makes progress, so a few rounds are enough, and the bound
@@ -219,12 +244,6 @@ impl Env {
         self.agenda.dirty.extend(self.known.claims.names_of(session));
     }
 
-    /// A session is gone: looks at every name that it has claimed, some at once.
-    pub(crate) fn touch_vacant(&mut self, session: &SessionId) {
-        self.agenda.vacant.extend(self.known.claims.names_of(session));
-        self.touch_some();
-    }
-
     /// A session's state has changed: what it held is looked at, and what waits for a node.
     pub(crate) fn on_state(&mut self, of: &SessionId) {
         self.touch_all_of(of);
@@ -265,8 +284,9 @@ impl Env {
 
     /// Looks at the next names of those that are looked at in portions.
     pub(crate) fn touch_some(&mut self) {
-        let Agenda { vacant, later, dirty, .. } = &mut self.agenda;
-        let next = std::iter::from_fn(|| vacant.pop_first().or_else(|| later.pop_first()));
+        let Agenda { vacant, later, dirty, takeover_until, .. } = &mut self.agenda;
+        let mut next_later = || (self.now.at >= *takeover_until).then(|| later.pop_first())?;
+        let next = std::iter::from_fn(|| vacant.pop_first().or_else(&mut next_later));
         dirty.extend(next.take(PORTION));
     }
 }

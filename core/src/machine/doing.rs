@@ -136,6 +136,8 @@ pub(crate) enum Why {
 
 #[derive(Clone, Debug)]
 pub(crate) struct Settling {
+    /// Set while only the witnesses are asked: the time at which all peers are asked instead.
+    pub ask_all_at: Option<Time>,
     pub asked: BTreeSet<SessionId>,
     pub waiting: BTreeSet<SessionId>,
     /// One of them has answered, and so knows the spec.

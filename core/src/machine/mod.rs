@@ -136,12 +136,14 @@ impl Machine {
     /// When `handle` must be called with [`Event::Tick`] at the latest. At once if there is more to
     /// decide: what has been decided is to be carried out first, and what has happened is to be told.
     pub fn next_timeout(&self) -> Time {
-        if !(self.env.agenda.later.is_empty() && self.env.agenda.vacant.is_empty()) {
+        let has_later = !self.env.agenda.later.is_empty();
+        if !self.env.agenda.vacant.is_empty() || has_later && !self.is_taking_over() {
             return self.env.now.at;
         }
         let tick = self.env.pulse.ticked + TICK;
         let alarm = self.env.agenda.alarms.first().map(|(at, _)| *at);
-        [alarm, self.env.agenda.review.map(|(at, _)| at)]
+        let later = has_later.then_some(self.env.agenda.takeover_until);
+        [alarm, later, self.env.agenda.review.map(|(at, _)| at)]
             .into_iter()
             .flatten()
             .fold(tick, Time::min)
@@ -173,6 +175,7 @@ impl Machine {
         self.tick_standstill(last);
         self.env.known.crowded &= self.names() >= self.env.config.max_names / 10 * 9;
         self.tick_join();
+        self.env.tick_stability();
         self.tick_boot();
         self.tick_drain();
         self.env.tick_burst();

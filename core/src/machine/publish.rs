@@ -3,6 +3,7 @@
 use std::mem::{Discriminant, discriminant, take};
 
 use super::doing::Doing;
+use super::local::Local;
 use super::phases::Last;
 use super::task::Task;
 use super::{Env, Machine};
@@ -70,7 +71,9 @@ impl Task {
             env.numbers.holding.insert(claim.number, &local.spec.kind, local.slot_use());
         } else if matches!(claim.phase, Phase::Transferred { .. }) {
             env.numbers.holding.decide(claim.number);
-        } else if claim.phase.is_terminal() && claim.replicas.is_empty() {
+        } else if claim.phase.is_terminal()
+            && (claim.replicas.is_empty() || claim.phase == Phase::Failed)
+        {
             env.numbers.holding.end(claim.number);
         } else if env.numbers.holding.remove(claim.number) && claim.phase.is_free() {
             env.note_released(claim.number);
@@ -89,6 +92,18 @@ impl Task {
     pub(crate) fn close(&mut self, env: &mut Env, phase: Last) {
         self.edit(|local| local.doing = Doing::over(phase));
         self.publish(env);
+    }
+
+    /// Lets the header release a failed claim once gossip has spread the failure (Rule 2). A peer that saw
+    /// the release first would take the task over, and its higher claim would revoke the failure.
+    pub(crate) fn look_failure(&self, env: &mut Env) {
+        let is_replicated_failure =
+            |local: &&Local| *local.phase() == Phase::Failed && !local.draft.replicas.is_empty();
+        let Some(local) = self.local.as_deref().filter(is_replicated_failure) else { return };
+        match self.published_end().map(|at| at + env.config.timing.silence_floor) {
+            Some(due) if env.now.at < due => env.alarm(&self.name, due),
+            _ => _ = env.numbers.holding.remove(local.draft.number),
+        }
     }
 
     /// Keeps what lookups answer from.

@@ -47,8 +47,21 @@ impl Tasks {
     }
 
     /// The same with each task of which anything is known, in the order of their names.
-    pub(crate) fn each(&mut self, env: &mut Env, mut act: impl FnMut(&mut Task, &mut Env)) {
+    pub(crate) fn each(&mut self, env: &mut Env, act: impl FnMut(&mut Task, &mut Env)) {
+        self.each_of(env, |_| true, act);
+    }
+
+    /// The same with the tasks that pass a test. The others cost far less than an `act` that does nothing.
+    pub(crate) fn each_of(
+        &mut self,
+        env: &mut Env,
+        test: impl Fn(&Task) -> bool,
+        mut act: impl FnMut(&mut Task, &mut Env),
+    ) {
         self.by_name.retain(|name, task| {
+            if !test(task) {
+                return true;
+            }
             act_on(task, env, &mut act);
             if task.is_blank() {
                 env.remove_child(name);

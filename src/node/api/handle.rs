@@ -171,6 +171,7 @@ impl<T> Handle<T> {
         let Ok(name) = &self.name else {
             return Ok(None);
         };
+        self.node.await_recent_start(name).await;
         for attempt in 0..ATTEMPTS {
             let known = self.entry().map(|entry| entry.run);
             let run = match (self.run, known) {
@@ -198,6 +199,7 @@ impl<T> Handle<T> {
             if ended {
                 return None;
             }
+            handle.node.await_recent_start(handle.name.as_ref().ok()?).await;
             loop {
                 // Looked at first: what is read after the end is the last word.
                 let ended = handle.state().is_none_or(TaskState::is_ended);
@@ -507,6 +509,7 @@ impl<T> Handle<T> {
             let text = "the task was not moved, because it waits in the store and is on no node";
             return Err(HandleError::Refused(text.to_owned()));
         }
+        self.node.await_recent_start(&name).await;
         let moving = async {
             loop {
                 let (name, run, to) = (name.clone(), self.run, node.clone());
@@ -553,6 +556,7 @@ impl<T> Handle<T> {
     }
 
     async fn check_kind(&self, name: &Name) -> Result<(), HandleError> {
+        self.node.await_recent_start(name).await;
         let Some(running) = self.other_kind(name).await? else {
             return Ok(());
         };

@@ -60,6 +60,10 @@ use crate::task::Runner;
 
 /// Events taken from one source before the others have their turn.
 const BATCH: usize = 1024;
+/// The same for routine events, while tasks wait for their takeover.
+const BATCH_IN_TAKEOVER: usize = 8;
+/// After this much work the loop yields. Links and gossip share its thread, and send nothing meanwhile.
+const SLICE: Duration = Duration::from_micros(300);
 /// The clock is looked at that often, whatever the timers say: they may stand still in suspend.
 const LOOK: Duration = Duration::from_millis(50);
 /// How long a node that leaves waits for its disk.
@@ -184,18 +188,30 @@ impl Control {
     async fn work(&mut self, inputs: &mut Inputs) {
         self.report_damage(self.checkpoints.disk.store.take_damage());
         self.act();
+        let mut worked = Duration::ZERO;
         while self.shutdown.ending.is_none() {
+            if worked >= SLICE {
+                worked = Duration::ZERO;
+                yield_now().await;
+            }
             let first = self.next(inputs).await;
+            let began = Instant::now();
             self.count_idle();
             self.take(first);
             // What is ready is taken together, so that the machine can answer it together.
-            for input in ready(inputs) {
+            for input in ready(inputs, self.machine.is_taking_over()) {
                 self.take(input);
             }
             self.keep_time();
             self.ask_waiting();
             self.act();
+            // A store in memory has answered already, and its acknowledgements can share a packet.
+            for answer in std::iter::from_fn(|| inputs.store.try_recv().ok()).take(BATCH) {
+                self.on_store(answer);
+            }
+            self.act();
             self.act_on_names();
+            worked += began.elapsed();
         }
     }
 
@@ -436,15 +452,16 @@ impl Drop for Closing {
 }
 
 /// Takes what is there already, from every source in turn: first what tasks wait for that do not run.
-fn ready(inputs: &mut Inputs) -> VecDeque<Input> {
-    fn drain<T>(from: &mut mpsc::Receiver<T>, to: &mut VecDeque<Input>, wrap: fn(T) -> Input) {
-        to.extend(std::iter::from_fn(|| from.try_recv().ok()).take(BATCH).map(wrap));
+fn ready(inputs: &mut Inputs, is_taking_over: bool) -> VecDeque<Input> {
+    fn drain<T>(from: &mut mpsc::Receiver<T>, max: usize) -> impl Iterator<Item = T> {
+        std::iter::from_fn(|| from.try_recv().ok()).take(max)
     }
+    let routine = if is_taking_over { BATCH_IN_TAKEOVER } else { BATCH };
     let mut ready = VecDeque::new();
-    drain(&mut inputs.commands, &mut ready, Input::Command);
-    drain(&mut inputs.links, &mut ready, Input::Link);
-    drain(&mut inputs.store, &mut ready, |answer| Input::Store(Box::new(answer)));
-    drain(&mut inputs.runner, &mut ready, |event| Input::Runner(Box::new(event)));
-    drain(&mut inputs.gossip, &mut ready, Input::Gossip);
+    ready.extend(drain(&mut inputs.commands, BATCH).map(Input::Command));
+    ready.extend(drain(&mut inputs.links, BATCH).map(Input::Link));
+    ready.extend(drain(&mut inputs.store, BATCH).map(|answer| Input::Store(Box::new(answer))));
+    ready.extend(drain(&mut inputs.runner, routine).map(|event| Input::Runner(Box::new(event))));
+    ready.extend(drain(&mut inputs.gossip, routine).map(Input::Gossip));
     ready
 }

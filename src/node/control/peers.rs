@@ -63,9 +63,9 @@ impl Peers {
     /// A hostile peer with the key could make up sessions without end.
     const MAX: usize = 4096;
     /// Among so many every change is shown at once.
-    const FEW: usize = 32;
-    /// For each of more than that a change waits so long at most.
-    const REST: Duration = Duration::from_micros(100);
+    const FEW: usize = 8;
+    /// Among more peers, a change waits at most this long.
+    const REST: Duration = Duration::from_millis(50);
 
     /// Where a session is reached.
     pub(crate) fn address(&self, session: &SessionId) -> Option<SocketAddr> {
@@ -253,7 +253,7 @@ impl Peers {
             return None;
         }
         if self.all.len() > Self::FEW {
-            self.rests_until = now + Self::REST * u32::try_from(self.all.len()).unwrap_or(u32::MAX);
+            self.rests_until = now + Self::REST;
         }
         Some(self.shown(members).into())
     }

@@ -157,6 +157,12 @@ impl Control {
                 let kind = self.machine.kind_of(&name, run).cloned();
                 self.reply(whom, kind.map(Answer::Kind));
             }
+            Query::CurrentKind { name } => {
+                // No push follows for a run that has left gossip.
+                let entry = self.board.registry.get(&name).filter(|entry| entry.retired.is_none());
+                let kind = entry.and_then(|entry| self.machine.kind_of(&name, entry.run).cloned());
+                self.reply(whom, kind.map(Answer::Kind));
+            }
             Query::Yielded { name } => {
                 let since = self.telemetry.tally.runs_since(&name);
                 let runs_for = since.map(|since| self.clock.boot().since(since));

@@ -102,11 +102,19 @@ impl AnyTask {
                 .pop()
                 .ok_or(HandleError::Unknown);
         }
+        self.node.await_recent_start(&name).await;
         let mut owner = self.node.registry().get(&name).ok_or(HandleError::Unknown)?.session;
         let mut hops = 1;
         loop {
             let info = self.node.describe(vec![(name.clone(), owner)]).await?.pop();
             let info = info.ok_or(HandleError::Unknown)?;
+            // The task has left its node for the store meanwhile, and only the store knows what it waits for.
+            if info.state == TaskState::Waiting
+                && let Some(client) = self.node.ledger()
+                && let Ok(Ok(Some(summary))) = timeout(PATIENCE, client.describe(&name)).await
+            {
+                return Ok(self.node.describe_inactive(vec![summary]).await?.pop().unwrap_or(info));
+            }
             let next = self.node.present().await?.into_iter().rfind(|at| at.node == info.node);
             match next.filter(|_| info.unanswered == Some(Unanswered::Moved) && hops < HOPS) {
                 Some(next) => (owner, hops) = (next, hops + 1),

@@ -41,3 +41,45 @@ async fn a_task_runs_where_its_labels_are_and_moves_to_where_it_is_wanted() {
     let nowhere = a.run_on::<Count>("b", args, tpu).await;
     assert!(matches!(nowhere, Err(RunError::Excluded(_))), "{nowhere:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn every_node_of_a_large_cluster_can_use_a_task_as_soon_as_run_has_returned() {
+    let mut nodes = Vec::new();
+    for number in 0..9 {
+        nodes.push(start(&format!("n{number}"), nodes.first()).await);
+    }
+    sleep(Duration::from_secs(5)).await;
+    for name in ["cancel", "progress", "stream", "info", "move", "join", "kind"] {
+        let args = CountTo { end: 1_000_000, pause_ms: 50 };
+        // The owner has just pushed, so its next push waits.
+        let owner = || Nodes::all().only(["n8"]).unwrap();
+        sleep(Duration::from_secs(1)).await;
+        nodes[0].run_on::<Count>(format!("before {name}"), args, owner()).await.unwrap();
+        let started = nodes[0].run_on::<Count>(name, args, owner()).await.unwrap();
+        assert!(started.state().is_some());
+        let unaware = nodes.iter().find(|node| node.whereis(name).is_none()).expect(name);
+        let task = unaware.get::<Count>(name);
+        match name {
+            "cancel" => task.cancel().await.unwrap(),
+            "progress" => assert!(task.progress().await.is_some()),
+            "stream" => {
+                use futures_util::StreamExt;
+                assert_eq!(StreamExt::take(task.progress_stream(), 2).count().await, 2);
+            }
+            "info" => assert_eq!(Some(unaware.task(name).info().await.unwrap().run), started.run()),
+            "move" => task.move_to("n8").await.unwrap(),
+            "kind" => {
+                let here = Nodes::all().only([unaware.session().node.as_str()]).unwrap();
+                let other = unaware.run_on::<Asked>(name, (), here).await;
+                assert!(matches!(other, Err(RunError::OtherKind { .. })), "{other:?}");
+            }
+            _ => {
+                let joined = unaware.run::<Count>(name, args).await.unwrap();
+                assert_eq!(joined.entry().map(|entry| entry.run), started.run());
+            }
+        }
+    }
+    let began = Instant::now();
+    assert!(matches!(nodes[0].get::<Count>("none").cancel().await, Err(HandleError::Unknown)));
+    assert!(began.elapsed() < Duration::from_millis(20));
+}

@@ -120,6 +120,11 @@ pub(crate) enum Query {
         /// Which run.
         run: RunId,
     },
+    /// The same for whichever run has the name. Only to nodes whose record says that they retire runs.
+    CurrentKind {
+        /// The task.
+        name: Name,
+    },
     /// "My copy of it has stopped for yours: for how long has yours been running?"
     Yielded {
         /// The task.
@@ -142,6 +147,7 @@ impl Query {
             | Self::Output { name, .. }
             | Self::State { name, .. }
             | Self::Kind { name, .. }
+            | Self::CurrentKind { name }
             | Self::Yielded { name } => Some(name),
             Self::Inspect(_) | Self::Later => None,
         }

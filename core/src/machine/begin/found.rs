@@ -138,6 +138,10 @@ impl Task {
         best: Option<Position>,
     ) {
         self.thaw_run(env, run);
+        // The finder may be no witness of the name, and must still be asked before a new run starts.
+        if !self.is_in_use() && env.has_room_beside(env.known.remembered) {
+            self.askers.insert(from.clone());
+        }
         // An end or a newer owner is published: the finder's copy must not be born again.
         env.agenda.dirty.insert(self.name.clone());
         if let Some(found) = self.found.as_mut().filter(|_| env.members.get(from).is_some()) {

@@ -11,3 +11,4 @@ pub(crate) mod recover;
 pub(crate) mod settle;
 pub(crate) mod start;
 pub(crate) mod voting;
+pub(crate) mod witnesses;

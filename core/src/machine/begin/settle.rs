@@ -1,9 +1,11 @@
 //! Nothing starts without settling (Rule 13): the claim is published, all live peers are asked at
 //! once, and the task starts when all have answered or `R_eta` has passed for those that have not.
+//! For a new name, the [`witnesses`] may answer for all peers.
 
 use std::collections::BTreeSet;
 
 use super::start::same_kind;
+use super::witnesses;
 use crate::branch::{Position, higher};
 use crate::claim::{Claim, Phase, Spec};
 use crate::ids::{RunId, SessionId};
@@ -11,7 +13,7 @@ use crate::io::{Action, CallError, Cause};
 use crate::lease::Epoch;
 use crate::limits;
 use crate::machine::doing::{Doing, Settling};
-use crate::machine::local::{Arrival, HeldThere, Local, Prior, Purpose};
+use crate::machine::local::{Arrival, Caller, HeldThere, Local, Prior, Purpose};
 use crate::machine::phases::{Last, Still};
 use crate::machine::task::Task;
 use crate::machine::{Env, MAX_BURIED, Machine, TICK};
@@ -21,6 +23,7 @@ use crate::planted::{Bug, planted};
 impl Task {
     /// Publishes a claim above everything seen of the name and asks about it.
     pub(crate) fn claim(&mut self, env: &mut Env, spec: Spec, cause: Cause, purpose: Purpose) {
+        let witnesses = (cause == Cause::Start).then(|| self.witnesses(env, &spec)).flatten();
         let top = self.claims.top_of(spec.run);
         let mut prior = self.prior(spec.run, top);
         let (arrival, strikes, deaths);
@@ -70,10 +73,12 @@ impl Task {
         };
         let until = env.now.at + env.patience(env.config.timing.convergence());
         let (asked, waiting, past) = (BTreeSet::new(), BTreeSet::new(), Past::Unknown);
-        let doing = Doing::Settling(Settling { asked, waiting, answered: false, past, until });
+        let ask_all_at = witnesses.is_some().then(|| until.min(env.now.at + witnesses::PATIENCE));
+        let doing =
+            Doing::Settling(Settling { ask_all_at, asked, waiting, answered: false, past, until });
         self.set_spec(spec.clone());
         self.replace_local(env, Local { prior, ..Local::new(draft, spec, doing, arrival) });
-        let mut ask: BTreeSet<SessionId> = env.members.asked().cloned().collect();
+        let mut ask = witnesses.unwrap_or_else(|| env.members.asked().cloned().collect());
         ask.extend(self.askers.iter().cloned());
         if planted(Bug::Unsettled) || planted(Bug::TwoVotes) {
             ask.clear();
@@ -202,6 +207,29 @@ impl Task {
         new.into_iter().for_each(|to| env.out.ask(to, local));
     }
 
+    /// The nodes of the callers look the name up next, so they are asked beside the witnesses.
+    pub(crate) fn ask_callers(&mut self, env: &mut Env) {
+        let Some(local) = &self.local else { return };
+        let Doing::Settling(Settling { ask_all_at: Some(_), .. }) = local.doing else { return };
+        let nodes = local.callers.iter().filter_map(|caller| match caller {
+            Caller::There(session, _) => Some(session.clone()),
+            Caller::Here(_) | Caller::Waking(_) => None,
+        });
+        self.ask(env, nodes.collect::<Vec<_>>());
+    }
+
+    /// The witnesses cannot settle the claim alone. The other peers get their full time to answer.
+    pub(crate) fn ask_beyond_witnesses(&mut self, env: &mut Env) {
+        if let Some(Doing::Settling(settling)) = self.local.as_deref_mut().map(|it| &mut it.doing)
+            && settling.ask_all_at.take().is_some()
+        {
+            let all: Vec<SessionId> = env.members.asked().cloned().collect();
+            self.ask(env, all);
+            self.wait_to_be_heard(env);
+            env.agenda.dirty.insert(self.name.clone());
+        }
+    }
+
     /// `run` returns once a peer knows the spec, where one lives: until then it is asked again.
     pub(crate) fn look_callers(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
@@ -216,6 +244,9 @@ impl Task {
     }
 
     pub(crate) fn on_answer(&mut self, env: &mut Env, from: &SessionId, answer: Answer) {
+        if !answer.knows_no_rival() {
+            self.ask_beyond_witnesses(env);
+        }
         let name = answer.name;
         for claim in answer.known {
             if claim.name == name {
@@ -364,7 +395,12 @@ impl Task {
         let (until, unanswered) = (settling.until, !settling.waiting.is_empty());
         // Only the peers know yet whether the name has ended (Rule 32).
         let may_have_ended = !settling.answered && env.lacks_archive();
-        if unanswered && env.now.at < until {
+        if let Some(at) = settling.ask_all_at.filter(|_| unanswered) {
+            match env.now.at < at {
+                true => env.alarm(&self.name, at),
+                false => self.ask_beyond_witnesses(env),
+            }
+        } else if unanswered && env.now.at < until {
             env.alarm(&self.name, until);
         } else if unanswered && (env.is_unheard(local) || may_have_ended) {
             self.wait_to_be_heard(env);
@@ -469,6 +505,7 @@ impl Machine {
 
     /// This node stood still, and answers lie unread: whoever was asked has as long again.
     pub(crate) fn wait_anew(&mut self) {
+        self.env.note_instability();
         self.each(|task, env| {
             let waiting = task.local.as_deref_mut().and_then(Local::waiting);
             if waiting.is_some_and(|waiting| !waiting.is_empty()) {

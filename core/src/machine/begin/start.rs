@@ -407,7 +407,8 @@ impl Task {
             _ if !self.admits(env) => Refusal::TooManyNames,
             true => {
                 self.claim(env, spec, Cause::Start, Purpose::Run);
-                return self.edit(|local| local.callers.extend(callers));
+                self.edit(|local| local.callers.extend(callers));
+                return self.ask_callers(env);
             }
             false if self.may_wake_here(env, &spec, &callers) => {
                 self.claim(env, spec, Cause::Start, Purpose::Run);

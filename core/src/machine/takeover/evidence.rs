@@ -24,6 +24,8 @@ pub(crate) struct Evidence {
     pub namesake: Option<SessionId>,
     pub inquiry: Inquiry,
     pub isolation: Isolation,
+    /// Since when this node has reached the same peers without a fault.
+    pub stable_since: Time,
     /// The sessions with which a task here is in conflict.
     pub rivalries: BTreeMap<SessionId, Rivalry>,
 }
@@ -123,6 +125,7 @@ impl Machine {
     }
 
     pub(crate) fn on_link_up(&mut self, with: &SessionId) {
+        self.env.note_instability();
         // Its handshake is as fresh as an echoed datagram.
         if self.env.graves.buried.remove(with).is_some() {
             self.env.touch_all_of(with);
@@ -183,8 +186,11 @@ impl Machine {
         let announced = self.env.members.get(session).is_some_and(|peer| peer.announced);
         self.env.tell(Notice::PeerGone { session: session.clone(), why, announced });
         self.env.evidence.rivalries.remove(session);
-        self.env.touch_vacant(session);
-        self.each(|task, env| task.peer_gone(env, session));
+        self.env.note_instability();
+        self.touch_vacant(session);
+        self.tasks.each_of(&mut self.env, Task::depends_on_peers, |task, env| {
+            task.peer_gone(env, session);
+        });
         self.starts_lost(session);
         self.env.review_later();
         if why == Gone::Dead
@@ -206,8 +212,14 @@ impl Machine {
 }
 
 impl Task {
+    /// Whether [`Task::peer_gone`] can change anything.
+    fn depends_on_peers(&self) -> bool {
+        self.local.is_some() || self.end.is_some() || !self.askers.is_empty()
+    }
+
     /// A session is gone: nobody waits for what it was to say, and what it holds counts no more.
     pub(crate) fn peer_gone(&mut self, env: &mut Env, session: &SessionId) {
+        self.ask_beyond_witnesses(env);
         let mut is_awaited = self.askers.remove(session);
         if self
             .end

@@ -241,6 +241,19 @@ impl Task {
         }
     }
 
+    /// Whether the first replica is a peer that can take the task over. This is a cheap estimate of
+    /// [`Task::takeover_rank`], and decides only the order of work.
+    pub(crate) fn is_peers_turn(&self, env: &Env) -> bool {
+        let first = || {
+            let session = env.members.session_of(self.claims.top()?.replicas.first()?)?;
+            let peer = env.members.get(session).filter(|peer| peer.is_up() && !peer.load.full)?;
+            let first =
+                placement::Candidate { session, record: peer.record.as_ref()?, load: peer.load };
+            Some(first.suits(self.spec.as_ref()?))
+        };
+        self.local.is_none() && first() == Some(true)
+    }
+
     /// This node's place in the order of takers, and whether it would run the name or only keep it.
     /// Replicas first, as the claim names them, then the rendezvous order.
     fn takeover_rank(&self, env: &Env, top: &Claim) -> Option<(u32, Purpose)> {

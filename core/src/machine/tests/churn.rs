@@ -28,7 +28,8 @@ fn sizes(machine: &Machine) -> Vec<(&'static str, usize)> {
     let Env {
         members,
         graves: Graves { buried, epitaphs, looked: _ },
-        evidence: Evidence { refused, rivalries, isolation, inquiry: _, namesake: _ },
+        evidence:
+            Evidence { refused, rivalries, isolation, inquiry: _, namesake: _, stable_since: _ },
         known: Known { claims, names: _, ended: _, remembered: _, crowded: _, unclaimed: _ },
         numbers: Numbers { holding, released: recently_released, next: _ },
         versions: Revisions { readers, revisions },
@@ -52,6 +53,7 @@ fn sizes(machine: &Machine) -> Vec<(&'static str, usize)> {
                 orders,
                 next_start: _,
                 review: _,
+                takeover_until: _,
             },
         out: Outbox { actions, replies, asks },
         said: _,

@@ -49,7 +49,9 @@ mod second_crash;
 mod settling_exhaustive;
 mod slow;
 mod spine;
+mod takeover_order;
 mod true_causes;
+mod witnesses;
 mod world;
 
 use super::local::Local;

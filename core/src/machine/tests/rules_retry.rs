@@ -168,3 +168,18 @@ fn a_retry_that_ends_its_process_at_once_keeps_its_state() {
         assert_eq!(last, Some((done, None)), "seed {seed}");
     }
 }
+
+#[test]
+fn the_header_releases_a_failed_claim_only_after_gossip_has_spread_the_failure() {
+    let (mut world, owner, others) = World::owned(1, 3, &Setup::default());
+    world.failing.insert((name("a"), owner.clone()));
+    for (seconds, is_released) in [(2, false), (10, true)] {
+        world.run_for(Duration::from_secs(seconds));
+        let failure = world.claim_of(&owner, "a").unwrap();
+        assert_eq!(failure.phase, Phase::Failed);
+        assert_eq!(
+            world.nodes[&others[0]].machine.env.known.claims.is_covered(failure),
+            is_released
+        );
+    }
+}

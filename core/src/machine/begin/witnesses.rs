@@ -1,0 +1,103 @@
+//! In a large and stable cluster, the claimant of a new name asks only the name's witnesses (Rule 13).
+//!
+//! The witnesses are the first nodes of the name's rendezvous order. Every claimant asks them, so they
+//! can refer two claimants to each other.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::claim::Spec;
+use crate::ids::SessionId;
+use crate::limits;
+use crate::machine::Env;
+use crate::machine::task::Task;
+use crate::members::Peer;
+use crate::message::{Answer, Past, Verdict};
+use crate::placement::{self, Candidate};
+use crate::record::NodeState;
+
+/// With three witnesses, a spec survives the simultaneous crash of its owner and both replicas.
+const WITNESSES: usize = 3;
+
+/// The time that the witnesses have to answer, before the claimant asks all peers.
+pub(crate) const PATIENCE: Duration = Duration::from_millis(250);
+
+impl Task {
+    /// The peers to ask about a new run, or `None` if all peers must be asked.
+    pub(crate) fn witnesses(&self, env: &Env, spec: &Spec) -> Option<BTreeSet<SessionId>> {
+        // Other nodes would answer with the previous run until gossip arrives, unless they read a ledger.
+        let is_new = || {
+            !self.is_in_use()
+                && self.askers.is_empty()
+                && env.tombstone(&self.name).is_none_or(|tombstone| tombstone.in_ledger)
+        };
+        // Nodes conclude from a missing queue or inbox that nothing waits there.
+        if spec.kind.is_internal() || !env.is_stable() || !is_new() {
+            return None;
+        }
+        let order = placement::rendezvous(&self.name, env.members.live());
+        let could_take_over = |session: &&&SessionId| {
+            let peer = env.members.get(session).filter(|peer| peer.is_up() && !peer.load.full);
+            peer.and_then(|it| {
+                Some(Candidate { session, record: it.record.as_ref()?, load: it.load })
+            })
+            .is_some_and(|candidate| candidate.suits(spec))
+        };
+        // The first taker needs the spec, in case this node dies before its next push.
+        let taker = order.iter().find(could_take_over);
+        Some(order.iter().take(WITNESSES).chain(taker).map(|session| (*session).clone()).collect())
+    }
+}
+
+impl Answer {
+    /// Whether the peer has no sign of another claimant, past or present.
+    pub(crate) fn knows_no_rival(&self) -> bool {
+        self.verdict == Verdict::Ok
+            && self.askers.is_empty()
+            && self.known.is_empty()
+            && self.held.is_none()
+    }
+}
+
+impl Env {
+    /// Restarts the time for which the cluster has been stable.
+    pub(crate) const fn note_instability(&mut self) {
+        self.evidence.stable_since = self.now.at;
+    }
+
+    pub(crate) fn tick_stability(&mut self) {
+        if !self.reaches_all_peers() {
+            self.note_instability();
+        }
+    }
+
+    fn reaches_all_peers(&self) -> bool {
+        let lately = self.config.timing.convergence();
+        let is_reached =
+            |peer: &Peer| peer.is_live() && peer.linked && self.now.at.since(peer.news) <= lately;
+        self.said.state == NodeState::Up
+            && self.members.iter().all(|(_, peer)| peer.gone.is_some() || is_reached(peer))
+    }
+
+    /// Whether gossip has had the time to deliver every claim about which today's witnesses were not asked.
+    fn is_stable(&self) -> bool {
+        let (now, timing) = (self.now.at, &self.config.timing);
+        let has_disk = |(_, peer): (_, &Peer)| {
+            peer.record.as_ref().is_some_and(|record| record.durable == Some(true))
+        };
+        // After a restart of all nodes, any peer's disk may list a member that has not returned (Rule 14).
+        let may_miss_a_disk = || {
+            self.boot.past(now, timing.boot_wait) != Past::Known
+                && self.members.iter().any(has_disk)
+        };
+        self.members.live().count() > limits::ALWAYS_ASKED
+            && now.since(self.evidence.stable_since) >= timing.convergence() * 2
+            && self.reaches_all_peers()
+            && !may_miss_a_disk()
+            && !self.lacks_archive()
+            // The handles of older releases do not wait for a name that has just started.
+            && self.may_retire()
+            // A witness at its limit of names remembers no claimant.
+            && self.has_room_beside(self.known.remembered + self.config.max_names / 10)
+    }
+}

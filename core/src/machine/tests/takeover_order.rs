@@ -1,0 +1,32 @@
+//! After the crash of a node with many tasks, resuming them comes before all work that can wait.
+
+use std::time::Duration;
+
+use super::world::{MS, Setup, World};
+use crate::message::Message;
+
+#[test]
+fn tasks_resume_at_once_and_get_new_replicas_afterwards() {
+    let (mut world, nodes) = World::cluster_of(1, 4, &Setup { replicas: 2, ..Setup::default() });
+    (world.goal, world.step, world.max_events) = (u64::MAX, Duration::from_secs(5), 1_000_000);
+    let names: Vec<String> = (0..400).map(|number| format!("task/{number}")).collect();
+    for name in &names {
+        world.start(&nodes[1], name);
+    }
+    world.run_for(Duration::from_secs(6));
+    let moved: Vec<_> = names.iter().filter(|name| world.runner(name) == nodes[0]).collect();
+    assert!(moved.len() > 64, "{}", moved.len());
+
+    world.record_messages = true;
+    world.crash(&nodes[0]);
+    world.run_for(MS * 80);
+    assert!(moved.iter().all(|name| world.runner(name) != nodes[0]));
+    assert!(!world.sent.iter().any(|(.., message)| matches!(message, Message::Checkpoint { .. })));
+
+    world.run_for(MS * 200);
+    for name in moved {
+        let owner = world.runner(name);
+        let replicas = &world.claim_of(&owner, name).unwrap().replicas;
+        assert!(replicas.len() == 2 && !replicas.contains(&owner.node), "{name}: {replicas:?}");
+    }
+}
