@@ -79,6 +79,8 @@ pub(crate) struct Shared {
     pub(crate) controls: watch::Receiver<Arc<Controls>>,
     /// How many waits of the present step have yielded to the order to leave.
     pub(crate) yielded: AtomicU32,
+    /// The task has forced a checkpoint on this node.
+    pub(super) has_forced: std::sync::atomic::AtomicBool,
 }
 
 impl Shared {

@@ -257,6 +257,7 @@ impl Runner {
             host: Arc::clone(&self.config.host),
             controls: self.config.controls.clone(),
             yielded: 0.into(),
+            has_forced: false.into(),
         });
         let hold = arrival.map(|arrival| {
             Hold::new(arrival, spec.clone(), orders.clone(), shared.stopping.clone())
@@ -470,7 +471,9 @@ impl Runner {
                 if newer {
                     orders.acknowledged = Some(position);
                 }
-                newer
+                // Most tasks never wait for an acknowledgement, and need not wake for one.
+                let Shared { has_forced, reader, .. } = &*entry.shared;
+                newer && (has_forced.load(Ordering::Relaxed) || reader.get().is_some())
             });
         }
     }

@@ -99,6 +99,8 @@ pub(crate) struct TaskLoop {
     /// None unless the task has a crash against it.
     waits: Option<Box<Waits>>,
     warned: bool,
+    /// The loop has returned to the runtime during its last step, or has only just been spawned.
+    has_yielded: bool,
     scrutiny: Scrutiny,
 }
 
@@ -179,6 +181,7 @@ impl TaskLoop {
             unkept: Duration::ZERO,
             waits,
             warned: false,
+            has_yielded: true,
             scrutiny,
         })
     }
@@ -201,7 +204,10 @@ impl TaskLoop {
         };
         loop {
             // A step that never waits must not keep its worker from the other tasks.
-            tokio::task::yield_now().await;
+            // Any other step has yielded already, and a second wait in the run queue would lengthen a handover.
+            if !std::mem::take(&mut self.has_yielded) {
+                tokio::task::yield_now().await;
+            }
             let due = asleep.take().map(|sleep| self.before_sleep(sleep));
             let attempt = match self.boundary(due).await {
                 Ok(Next::Stop) => return Box::pin(self.stop(None)).await,
@@ -335,6 +341,11 @@ impl TaskLoop {
         let shared = Arc::clone(self.cx.shared());
         let step = pin!(guarded(instance.as_mut(), &mut self.cx, expiry));
         let mut step = pin!(gated(gate, watched(self.waits.as_deref_mut(), step)));
+        let mut step = std::future::poll_fn(|context| {
+            let polled = step.as_mut().poll(context);
+            self.has_yielded |= polled.is_pending();
+            polled
+        });
         let mut may_warn = !self.warned;
         let result = loop {
             let (halt, ordered) = obey(&mut self.wires, &mut self.line, &mut self.awaited);
@@ -351,6 +362,8 @@ impl TaskLoop {
                 self.wires.until(self.line.due_at())
             };
             let warn = may_warn.then(|| self.wires.until(started + self.manners.drain_budget));
+            // One timer is enough for a short step: after the commit, this loop sets the other.
+            let warn = warn.filter(|warn| !(uncommitted && permitted && wait < *warn));
             tokio::select! {
                 biased;
                 result = &mut step => break result,
@@ -408,6 +421,8 @@ impl TaskLoop {
         let forced = self.cx.takes_force() | self.has_read_signal();
         if forced || self.wires.now() >= self.line.due_at() {
             self.commit(forced).await?;
+            // The control loop may share this thread, and is to have the commit before the next step.
+            self.has_yielded = false;
             self.failures.careful &=
                 self.failures.in_a_row > 0 || self.line.seq() <= self.failures.at;
         } else if self.line.is_small()
@@ -489,6 +504,7 @@ impl TaskLoop {
     /// Sends the newest state out, once permitted. If the task is told to stop before that, what it
     /// leaves behind carries the state instead.
     async fn commit(&mut self, forced: bool) -> Result<()> {
+        self.cx.shared().has_forced.fetch_or(forced, std::sync::atomic::Ordering::Relaxed);
         self.keep()?;
         while self.permitted().await {
             // Room comes first: what waits for it would be part of every task's future.
