@@ -250,6 +250,8 @@ create table handover.samples (
 -- Twice the time of the last notification in Unix milliseconds, plus 1 if a later one was skipped.
 -- Unlike a row, a sequence needs no lock and leaves no dead versions.
 create sequence handover.notified;
+-- handover.notify_at_commit reads it in a user's transaction.
+grant select on sequence handover.notified to public;
 
 -- Version 1 needed no right to this sequence.
 grant usage on sequence handover.tasks_number_seq to public;
@@ -454,7 +456,7 @@ end $$;
 
 -- Wakes the nodes, at most once in 20 ms: transactions that notify commit one at a time. A poll
 -- that follows a notification makes its node poll again, and so finds the work of skipped ones.
--- Triggers call this in a user's transaction, whose role may have no right to the sequence.
+-- Triggers call this in a user's transaction, whose role may have no right to change the sequence.
 create function handover.notify() returns void language plpgsql security definer set search_path = pg_catalog, pg_temp as $$
 declare
     now_ms bigint := date_part('epoch', clock_timestamp()) * 1000;
@@ -488,7 +490,11 @@ begin
             return null;
         end if;
     end if;
-    perform handover.notify();
+    -- During a burst, handover.notify has nothing to do, and its change of role is costly.
+    if (pg_sequence_last_value('handover.notified') % 2 = 1
+        and handover.unix_ms(clock_timestamp()) - pg_sequence_last_value('handover.notified') / 2 between 0 and 18) is not true then
+        perform handover.notify();
+    end if;
     return null;
 end $$;
 
@@ -853,6 +859,20 @@ begin
     end if;
 end $$;
 
+-- Inserts a run that has a new name, small arguments, and neither a parent, a start time nor a key.
+-- Returns false for any other run. PL/pgSQL prepares each expression again in each transaction, so
+-- the branches of the general path cost the user's transaction time even if none is taken.
+create function handover.insert_plain_run(a_name text, a_run uuid, a_kind text, a_args bytea, a_json jsonb, a_priority integer, a_trace text)
+returns boolean language plpgsql as $$
+begin
+    insert into handover.tasks (name, run, kind, args, args_json, nodes, stage, priority)
+    select a_name, a_run, a_kind, a_args, a_json, coalesce(handover.traced_nodes(a_trace), ''), 'ready', coalesce(a_priority, 0)
+    where coalesce(octet_length(a_args), octet_length(a_json::text) * 3) <= 4096 and not handover.is_child(a_name)
+        and not exists (select from handover.tasks where name = a_name)
+    on conflict (name) do nothing;
+    return found;
+end $$;
+
 -- Creates a run for a user's transaction.
 create function handover.enqueue_2(
     a_name text, a_run uuid, a_kind text, a_args bytea, a_json jsonb, a_priority integer, a_not_before timestamptz,
@@ -881,11 +901,17 @@ end $$;
 -- and on a second line that kind, or null.
 create function handover.enqueue_many_2(request jsonb) returns text language plpgsql as $$
 declare
-    how jsonb := request - 'tasks';
-    task jsonb;
+    how jsonb;
+    task jsonb := request->'tasks'->0;
     made record;
     conflict text;
 begin
+    if request->'tasks'->1 is null and request @> '{"not_before_ms": null, "limit_key": null, "follow_up": false}'
+        and handover.insert_plain_run(task->>0, (task->>1)::uuid, request->>'kind', decode(task->>2, 'base64'), null,
+            (request->>'priority')::integer, handover.trace(request->>'trace')) then
+        return null;
+    end if;
+    how := request - 'tasks';
     for task in select jsonb_array_elements(request->'tasks') loop
         made := handover.enqueue_2(task->>0, (task->>1)::uuid, how->>'kind', decode(task->>2, 'base64'), null,
             (how->>'priority')::integer, to_timestamp((how->>'not_before_ms')::float8 / 1000), how->>'limit_key',
@@ -919,6 +945,10 @@ begin
     end if;
     if not isfinite(not_before) then
         raise exception 'handover: not_before must be a finite time' using errcode = 'invalid_parameter_value';
+    end if;
+    if not_before is null and limit_key is null and not follows
+        and handover.insert_plain_run(name, id, kind, null, coalesce(args, 'null'), priority, handover.trace(null)) then
+        return id;
     end if;
     made := handover.enqueue_2(name, id, kind, null, coalesce(args, 'null'), priority, not_before, limit_key, limit_max, again, follows, null);
     if made.the_kind <> kind then

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Mutex, mpsc, watch};
 
 use crate::queues::PRODUCERS;
 
@@ -86,12 +86,15 @@ async fn handover(url: &str, began: Began) -> Result<System> {
     node.wait_ready().await?;
     let clients =
         futures_util::future::try_join_all((0..PRODUCERS).map(|_| crate::connect(url))).await?;
-    let clients = Arc::new(clients);
+    // A pool, as the peers have: no insert queues behind another while a connection is free.
+    let clients = Arc::new(Mutex::new(clients));
     let insert = Box::new(move |id: u32| -> BoxFuture<'static, Result<()>> {
         let (_alive, clients) = (&node, clients.clone());
         Box::pin(async move {
-            let client = &clients[id as usize % PRODUCERS];
-            Ok(handover_postgres::start::<Note>(client, &id.to_string(), &Nothing { id }).await?)
+            let client = clients.lock().await.pop().context("no connection is free")?;
+            handover_postgres::start::<Note>(&client, &id.to_string(), &Nothing { id }).await?;
+            clients.lock().await.push(client);
+            Ok(())
         })
     });
     Ok(System { insert, finished: "select count(*) from handover.tasks where stage = 'finished'" })
