@@ -54,7 +54,7 @@ impl Cluster {
         Self::of(NODES, first).await
     }
 
-    /// The same with `nodes` nodes, four at most.
+    /// The same with `nodes` nodes.
     pub async fn of(nodes: usize, first: &[&str]) -> anyhow::Result<Self> {
         let mut cluster = Self::new()?;
         cluster.launch(1, first).await?;

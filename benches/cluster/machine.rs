@@ -95,3 +95,10 @@ pub fn resident_mib(pid: u32) -> anyhow::Result<f64> {
     let kib: f64 = kib.context("no resident size")?.trim().parse()?;
     Ok((kib / 102.4).round() / 10.0)
 }
+
+/// The bytes that all processes have sent over the loopback interface, with packet headers.
+pub fn loopback_bytes() -> anyhow::Result<f64> {
+    let devices = fs::read_to_string("/proc/net/dev")?;
+    let counters = devices.lines().find_map(|line| line.trim_start().strip_prefix("lo:"));
+    Ok(counters.and_then(|it| it.split_whitespace().next()).context("no loopback")?.parse()?)
+}

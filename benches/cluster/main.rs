@@ -13,6 +13,7 @@ mod names;
 mod node;
 mod plot;
 mod scenarios;
+mod sizes;
 mod tasks;
 
 use std::path::PathBuf;
@@ -43,6 +44,9 @@ struct Arguments {
     /// How many short tasks `lifetime` runs.
     #[arg(long, default_value_t = 1_000_000)]
     tasks: u64,
+    /// The cluster sizes that `sizes` measures.
+    #[arg(long, value_delimiter = ',', default_value = "3,12,24")]
+    nodes: Vec<usize>,
     /// How many other nodes keep each checkpoint. Default: the library's.
     #[arg(long)]
     replicas: Option<usize>,
@@ -58,8 +62,9 @@ enum Role {
     Node(node::Options),
 }
 
-const EVERYTHING: [&str; 17] = [
+const EVERYTHING: [&str; 19] = [
     "sigkill",
+    "sigkill-idle",
     "sigkill-many",
     "sigkill-resident",
     "sigterm",
@@ -69,6 +74,7 @@ const EVERYTHING: [&str; 17] = [
     "checkpoint",
     "idle",
     "start",
+    "sizes",
     "lifetime",
     "names",
     "names-asked",
@@ -106,7 +112,7 @@ async fn main() -> anyhow::Result<ExitCode> {
         let mut runs = Vec::new();
         for _ in 0..arguments.repeat {
             let before = ProcessorTime::now();
-            let figures = measure(name, arguments.tasks).await?;
+            let figures = measure(name, arguments.tasks, &arguments.nodes).await?;
             let stolen_percent = ProcessorTime::now().stolen_percent_since(before);
             println!("{name} (stolen: {stolen_percent} %): {figures}");
             runs.push(json!({ "stolen_percent": stolen_percent, "figures": figures }));
@@ -123,9 +129,10 @@ async fn main() -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn measure(name: &str, tasks: u64) -> anyhow::Result<Value> {
+async fn measure(name: &str, tasks: u64, nodes: &[usize]) -> anyhow::Result<Value> {
     match name {
         "sigkill" => scenarios::sigkill(4, 4000, 1000, 0).await,
+        "sigkill-idle" => scenarios::sigkill(4, 4000, 3_600_000, 0).await,
         // So many commits each second would keep two cores busy by themselves.
         "sigkill-many" => scenarios::sigkill(3, 18_000, 3_600_000, 0).await,
         // The kernel frees memory before it closes sockets, so a large process is slow to be missed.
@@ -149,6 +156,13 @@ async fn measure(name: &str, tasks: u64) -> anyhow::Result<Value> {
         "sigterm-64k" => scenarios::sigterm(1000, 10, 64 << 10).await,
         "checkpoint" => scenarios::checkpoint().await,
         "start" => Ok(json!([scenarios::start(3_000).await?, scenarios::start(30_000).await?])),
+        "sizes" => {
+            let mut runs = Vec::new();
+            for nodes in nodes {
+                runs.push(sizes::measure(*nodes).await?);
+            }
+            Ok(Value::Array(runs))
+        }
         "names" => {
             let mut sizes = Vec::new();
             for size in SIZES {
