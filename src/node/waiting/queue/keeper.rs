@@ -13,7 +13,7 @@ use super::answers::Unsaved;
 use super::gates::Gates;
 use crate::error::Result;
 use crate::node::Node;
-use crate::node::api::error::NodeClosed;
+use crate::node::api::error::{NodeClosed, RunError};
 use crate::node::control::command::Command;
 use crate::registry::{Change, Entry, TaskEvent, TaskState};
 use crate::rules::claim::Want;
@@ -192,7 +192,7 @@ impl Kept {
         let next_ms = self.queue.advance(now_ms);
         let (controls, now) = (|| node.0.board.controls.get(), || node.0.clock.boot());
         self.gates.reopen(&mut self.queue, &controls(), now());
-        let mut refused = BTreeSet::new();
+        let (mut refused, mut repeated) = (BTreeSet::new(), BTreeSet::new());
         let end = Instant::now() + PASS;
         for _ in 0..AT_ONCE {
             // Not before the first start, or a kind that is slow to be refused would block the rest.
@@ -235,6 +235,8 @@ impl Kept {
                     key.iter().for_each(|key| self.gates.started(key, &controls(), now()));
                     node.0.board.samples.started(&kind, now_ms, waited);
                 }
+                // A slot that was freed while the refusal travelled must not go to the next kind.
+                Err(RunError::Full) if repeated.insert(kind.clone()) => {}
                 Err(_) => drop(refused.insert(kind)),
             }
         }
