@@ -1,5 +1,5 @@
-//! The figures of "With Postgres" in docs/reference/performance.md. The role must be allowed to
-//! create and drop databases called `bench_*`.
+//! The Postgres figures in docs/reference/performance.md and docs/reference/large-workloads.md.
+//! The role must be allowed to create and drop databases called `bench_*`.
 //!
 //! ```text
 //! cd postgres/bench; SERVER=postgres://postgres@127.0.0.1:5432 cargo run --release -- [PART[=SIZE]]...
