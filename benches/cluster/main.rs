@@ -16,6 +16,7 @@ mod scenarios;
 mod sizes;
 mod tasks;
 
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -39,14 +40,14 @@ struct Arguments {
     #[arg(long)]
     svg: Option<PathBuf>,
     /// How often each figure is measured.
-    #[arg(long, default_value_t = 1)]
-    repeat: usize,
+    #[arg(long, default_value = "1")]
+    repeat: NonZeroUsize,
     /// How many short tasks `lifetime` runs.
     #[arg(long, default_value_t = 1_000_000)]
     tasks: u64,
     /// The cluster sizes that `sizes` measures.
     #[arg(long, value_delimiter = ',', default_value = "3,12,24")]
-    nodes: Vec<usize>,
+    nodes: Vec<NonZeroUsize>,
     /// How many other nodes keep each checkpoint. Default: the library's.
     #[arg(long)]
     replicas: Option<usize>,
@@ -110,7 +111,7 @@ async fn main() -> anyhow::Result<ExitCode> {
     let mut figures = Map::new();
     for name in names {
         let mut runs = Vec::new();
-        for _ in 0..arguments.repeat {
+        for _ in 0..arguments.repeat.get() {
             let before = ProcessorTime::now();
             let figures = measure(name, arguments.tasks, &arguments.nodes).await?;
             let stolen_percent = ProcessorTime::now().stolen_percent_since(before);
@@ -129,7 +130,7 @@ async fn main() -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn measure(name: &str, tasks: u64, nodes: &[usize]) -> anyhow::Result<Value> {
+async fn measure(name: &str, tasks: u64, nodes: &[NonZeroUsize]) -> anyhow::Result<Value> {
     match name {
         "sigkill" => scenarios::sigkill(4, 4000, 1000, 0).await,
         "sigkill-idle" => scenarios::sigkill(4, 4000, 3_600_000, 0).await,
@@ -159,7 +160,7 @@ async fn measure(name: &str, tasks: u64, nodes: &[usize]) -> anyhow::Result<Valu
         "sizes" => {
             let mut runs = Vec::new();
             for nodes in nodes {
-                runs.push(sizes::measure(*nodes).await?);
+                runs.push(sizes::measure(nodes.get()).await?);
             }
             Ok(Value::Array(runs))
         }
