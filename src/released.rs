@@ -11,12 +11,17 @@ use std::fmt::{Debug, Write as _};
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::Path;
+use std::time::Duration;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::fuzz::survives;
 use crate::msgpack;
+use crate::rules::controls::{ControlChange, Settings, Target};
+use crate::rules::ids::{Kind, Name};
+use crate::rules::rates::Rate;
+use crate::rules::trace::TraceContext;
 
 /// The bytes of each named item of a file. `write` is asked for the bytes of a file that does not exist.
 pub(crate) fn recorded(
@@ -101,4 +106,25 @@ pub(crate) fn round_trip<T: Serialize + DeserializeOwned, const N: usize>(
         );
         value
     })
+}
+
+/// The trace context in the recordings.
+pub(crate) fn trace() -> TraceContext {
+    TraceContext::new("00-5d1e0c7a9b3f4e62a8c41f0b7d2e9a36-7c3b19e5f04d8a21-01", "a=b").unwrap()
+}
+
+/// The controls in the recordings: one of each topic, and a removed one.
+pub(crate) fn settings() -> Settings {
+    let mut settings = Settings::default();
+    let changes = [
+        ControlChange::Pause(Target::kind("k").unwrap(), "outage".into()),
+        ControlChange::Pause(Target::key("customer/7").unwrap(), "migration".into()),
+        ControlChange::Resume(Target::key("customer/8").unwrap()),
+        ControlChange::SetRate(Name::new("geocoder").unwrap(), Some(Rate::per_minute(10))),
+    ];
+    for (unix_ms, change) in (1..).zip(changes) {
+        settings.change(&change, unix_ms);
+    }
+    settings.set_long_steps(&Kind::new("k").unwrap(), Some(Duration::from_secs(40)), 5);
+    settings
 }

@@ -550,6 +550,8 @@ mod tests {
         };
         let later = Identity { ended: true, tells_end: true, opening: Some(1), ..identity.clone() };
         crate::released::check("identities_with_later_fields", [("of_a", later)], write, read);
+        let controls = Identity { settings: crate::released::settings(), ..identity.clone() };
+        crate::released::check("5d8bce0/identities", [("with_controls", controls)], write, read);
         crate::released::check("identities", [("of_a", identity)], write, read);
         // A checksum guards the rest.
         let body = |file: Vec<u8>| FORMAT.open(&file).unwrap().1.to_vec();

@@ -60,6 +60,8 @@ mod engine;
 mod error;
 mod instance;
 mod journal;
+#[cfg(test)]
+mod released;
 mod repeat;
 mod step;
 #[cfg(test)]

@@ -39,7 +39,9 @@ fn released_metrics_keep_their_names_types_and_labels() {
     let recorded = described_by_a_node();
     let rows = PAGE.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());
     let documented: Vec<_> = rows.map(words).collect();
-    for line in include_str!("../fixtures/v1/metrics").lines() {
+    let released =
+        [include_str!("../fixtures/v1/metrics"), include_str!("../fixtures/v1/5d8bce0/metrics")];
+    for line in released.into_iter().flat_map(str::lines) {
         let (series, of_type) = line.split_once(' ').unwrap();
         let series = words(series);
         assert_eq!(recorded.type_of(series[0]), Some(of_type), "{line}");

@@ -169,6 +169,21 @@ fn short_stay_on_a_build_without_the_schedule_loses_no_missed_time() {
 }
 
 #[test]
+fn state_of_5d8bce0_is_read_and_written_alike() {
+    let recorded = include_bytes!("../../../tests/fixtures/v1/5d8bce0/schedule_state");
+    let time = at("03-29T01:00");
+    let served = Served {
+        until: Some(time),
+        due: Some(time),
+        periods: vec![(time - DAY, time)],
+        expression: Some(utc("0 9 * * *", Missed::Skip).expression().clone()),
+        removed: Some(time + HOUR),
+    };
+    assert_eq!(handover::decode::<Served>(recorded).unwrap(), served);
+    assert_eq!(handover::encode(&served).unwrap(), recorded);
+}
+
+#[test]
 fn state_of_466079c_keeps_its_missed_time_and_repeats_none() {
     let (served, times) = Served::daily_at_nine(Missed::Once);
     let released = || served.through_466079c();

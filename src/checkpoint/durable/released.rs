@@ -1,15 +1,20 @@
-//! The rows that 466079c wrote and 97261d2 did not: see [`crate::released`].
+//! The rows that 466079c and 5d8bce0 added: see [`crate::released`].
 
 #![allow(clippy::unwrap_used)]
+
+use std::time::Duration;
 
 use serde_json::{from_value, json};
 use uuid::Uuid;
 
 use super::rows::{Record, Row, Table, long_key, open_output, seal_output};
+use super::{Op, tombstones};
 use crate::checkpoint::envelope;
-use crate::checkpoint::testing::{header, name, run, spec};
-use crate::released::{check, recorded};
-use crate::rules::claim::Cut;
+use crate::checkpoint::testing::{header, name, run, session, spec};
+use crate::released::{check, check_wire, recorded, trace};
+use crate::rules::archive::{Archive, Body, Change, Tombstone};
+use crate::rules::branch::Progress;
+use crate::rules::claim::{Cut, Phase, RunContext};
 use crate::rules::lease::Epoch;
 use crate::rules::limits;
 
@@ -53,4 +58,56 @@ fn last_states_of_the_second_release_are_read_and_written_alike() {
     let [(_, recorded)] =
         recorded("row_keys_of_long_states", || vec![("long".into(), long())]).try_into().unwrap();
     assert_eq!((long(), long_key(&key)), (recorded.clone(), recorded));
+}
+
+fn tombstone(phase: Phase) -> Tombstone {
+    let has_failed = phase == Phase::Failed;
+    let body = Body {
+        output: (phase == Phase::Finished).then(|| "o".into()),
+        note: "why".into(),
+        args: "a".into(),
+        nodes: Some(Box::default()),
+        context: RunContext::boxed(Some(name("customer/7")), Some(trace())),
+        progress: Some(Progress { done: 1, total: 2, note: "half".into() }),
+    };
+    Tombstone {
+        name: name("t"),
+        run: run(1),
+        kind: spec("t", 1).kind,
+        epoch: Epoch(3),
+        session: session("a"),
+        age: Duration::from_millis(1500),
+        retention: Duration::from_secs(60),
+        checkpointed: has_failed,
+        pinned: has_failed,
+        in_ledger: has_failed,
+        body: (phase != Phase::Cancelled).then_some(body),
+        phase,
+    }
+}
+
+#[test]
+fn tombstones_of_the_third_release_are_read_and_written_alike() {
+    const WALL_MS: u64 = 1_700_000_000_000;
+    let all =
+        [("finished", Phase::Finished), ("failed", Phase::Failed), ("cancelled", Phase::Cancelled)]
+            .map(|(label, phase)| (label, tombstone(phase)));
+    let put = |tombstone: &Tombstone| match tombstones::op(&Change::Put(tombstone.clone()), WALL_MS)
+    {
+        Some(Op::Tombstone(key, Some(row))) => (key, row),
+        _ => panic!("no row"),
+    };
+    let read = |row| tombstones::open(row, WALL_MS).unwrap();
+    check("5d8bce0/rows_tombstones", all.clone(), |it| put(it).1, read);
+    check("5d8bce0/row_keys", [("tombstone", put(&all[0].1).0)], Vec::clone, <[u8]>::to_vec);
+    check_wire("5d8bce0/tombstones", all.clone());
+
+    // Nodes compare their archives by these numbers.
+    let digests = all.map(|(label, tombstone)| {
+        let mut archive = Archive::default();
+        assert!(archive.insert(&tombstone));
+        let bucket = archive.next_bucket(0);
+        (label, (bucket, archive.digest(bucket, None)))
+    });
+    check_wire("5d8bce0/archive_digests", digests);
 }

@@ -42,7 +42,7 @@ pub(super) fn op(change: &Change, wall_ms: u64) -> Option<Op> {
     })
 }
 
-fn open(row: &[u8], now_ms: u64) -> Result<Tombstone, FrameError> {
+pub(super) fn open(row: &[u8], now_ms: u64) -> Result<Tombstone, FrameError> {
     let Row::<Tombstone> { tombstone, wall_ms } = rmp_serde::from_slice(ROW.open(row)?.1)
         .map_err(|_| FrameError::Corrupt("the record of the ended run is unreadable"))?;
     let away = Duration::from_millis(now_ms.saturating_sub(wall_ms));

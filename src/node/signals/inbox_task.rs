@@ -1,5 +1,8 @@
 //! The task that keeps one run's signals.
 
+#[cfg(test)]
+mod released;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;

@@ -52,6 +52,7 @@ mod sleepers;
 mod starting;
 mod stopping;
 mod task_messages;
+mod third_release;
 mod tunnel;
 mod unlinked;
 mod unstoppable;

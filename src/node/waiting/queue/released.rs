@@ -1,14 +1,18 @@
-//! The state, args and messages of `handover.queue`, as 466079c wrote them: see [`crate::released`].
+//! The state, args and messages of `handover.queue`, as releases wrote them: see [`crate::released`].
 
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;
 
+use serde_json::{from_value, json};
+
 use super::keeper::Kept;
-use super::messages::Found;
+use super::listing::{Page, Query};
+use super::messages::{Child, Follow, Found};
 use super::*;
 use crate::checkpoint::testing::{name, spec};
-use crate::released::round_trip;
+use crate::released::{round_trip, trace};
+use crate::rules::claim::RunContext;
 use crate::rules::queue::{Queue, Seen};
 use crate::store::{End, Limit, Waits};
 use crate::task::Task;
@@ -110,4 +114,63 @@ fn queue_replies_of_the_second_release_keep_their_meaning() {
         Some(Stage::Ended(End::Cancelled)),
     ];
     assert_eq!(stages, expected);
+}
+
+#[test]
+fn queue_state_of_the_third_release_keeps_its_meaning() {
+    let [Kept { queue, .. }] = round_trip("5d8bce0/queue_states", || {
+        let (mut kept, mut keyed) = (Kept::default(), waiter("keyed", 0, 0, Some(i32::MAX as u32)));
+        keyed.spec.context = RunContext::boxed(Some(name("customer/7")), Some(trace()));
+        kept.queue.add(keyed);
+        kept.queue.add(waiter("urgent", 5, 0, None));
+        kept.queue.observe(&name("urgent"), Some(Seen::Live(run())));
+        kept.queue.follow_up(waiter("followed", 0, 0, None), Some(Uuid::from_u128(9)));
+        [("key_priority_and_follow_up", kept)]
+    });
+    let keyed = queue.get(&name("keyed")).unwrap();
+    assert_eq!((keyed.key(), keyed.spec.trace()), (Some(&name("customer/7")), Some(&trace())));
+    assert!(queue.is_follow_up(&name("followed")) && !queue.is_follow_up(&name("keyed")));
+}
+
+#[test]
+fn queue_messages_of_the_third_release_keep_their_meaning() {
+    let [follow, child, count, lists @ ..] = round_trip("5d8bce0/queue_requests", || {
+        let read = || Ask::read(name("t"), None);
+        let list = |order| {
+            let scope = json!({
+                "prefix": "p", "after": "a", "folded": true, "key": "k", "since_ms": 1, "until_ms": 2,
+            });
+            let selection = json!({
+                "scope": scope, "sleeping": false, "kinds": ["k"], "waiting": true,
+                "cancelled": true, "order": order, "descending": true, "offset": 3, "limit": 4,
+            });
+            Ask { query: Some(Query::List(from_value(selection).unwrap())), ..read() }
+        };
+        let follow = Some(Follow { any_run: true, cancelled: Some(run()) });
+        let child = Some(Child { spec: spec("t", 1), is_refused: true });
+        [
+            ("follow", Ask { follow, ..read() }),
+            ("child", Ask { child, ..read() }),
+            ("count", Ask { query: Some(Query::Count), ..read() }),
+            ("list_by_name", list("Name")),
+            ("list_by_kind", list("Kind")),
+            ("list_by_state", list("State")),
+            ("list_by_creation", list("Created")),
+        ]
+    });
+    assert!(follow.follow.is_some_and(|it| it.any_run && it.cancelled == Some(run())));
+    assert!(child.needs_queue() && matches!(count.query, Some(Query::Count)));
+    assert!(lists.iter().all(|list| matches!(list.query, Some(Query::List(_)))));
+
+    let found = || {
+        let (key, args, nodes) = (Some(name("customer/8")), "a".into(), "n".into());
+        Found { key, args, nodes, ..Found::ready(run(), spec("t", 1).kind) }
+    };
+    let [reply] = round_trip("5d8bce0/queue_replies", || [("with_work", found())]);
+    assert_eq!((reply.key.clone(), reply.into_record()), (found().key, found().into_record()));
+    round_trip::<Page, 1>("5d8bce0/queue_pages", || {
+        let tally = json!({"runs": 3, "sleeping": 1, "blocked": 2, "due_since_ms": 4});
+        let page = json!({"runs": [["t", found()]], "total": 3, "counts": [["k", true, tally]]});
+        [("runs_and_counts", from_value(page).unwrap())]
+    });
 }

@@ -1,0 +1,61 @@
+//! The state, args and messages of `handover.inbox`, as 5d8bce0 wrote them: see [`crate::released`].
+
+#![allow(clippy::unwrap_used)]
+
+use super::*;
+use crate::checkpoint::testing::name;
+use crate::released::{round_trip, trace};
+use crate::tasks::Signal;
+
+/// The id is derived from the key, and must stay the same for a repeated signal to be recognised.
+fn signal(key: &str) -> StoredSignal {
+    let mut signal = Signal::new("approved").encode(&true, Some(key)).unwrap();
+    signal.trace = (key == "unread").then(trace);
+    signal
+}
+
+#[test]
+fn inbox_state_of_the_third_release_keeps_its_meaning() {
+    let (read, unread) = (signal("read"), signal("unread"));
+    let [empty, used] = round_trip("5d8bce0/inbox_states", || {
+        let mut state = InboxState::default();
+        assert!(state.inbox.push(read.clone()) && state.inbox.push(unread.clone()));
+        state.inbox.consume(&[read.id]);
+        [("empty", InboxState::default()), ("read_and_unread", state)]
+    });
+    assert_eq!(empty.inbox.ids().count(), 0);
+    assert_eq!(Vec::from_iter(used.inbox.ids()), [read.id, unread.id]);
+    assert_eq!(Vec::from_iter(used.inbox.news(&Wanted::default())), [&unread]);
+    let again = Wanted { again: vec![read.id], ..Wanted::default() };
+    assert_eq!(Vec::from_iter(used.inbox.news(&again)), [&read, &unread]);
+
+    let [args]: [<InboxTask as Task>::Args; 1] =
+        round_trip("5d8bce0/inbox_args", || [("task", name("t"))]);
+    let [output]: [<InboxTask as Task>::Output; 1] =
+        round_trip("5d8bce0/inbox_outputs", || [("ids", vec![-1, 2])]);
+    assert_eq!((args, output), (name("t"), vec![-1, 2]));
+}
+
+#[test]
+fn inbox_messages_of_the_third_release_keep_their_meaning() {
+    let [send, consume, fetch, watch] = round_trip("5d8bce0/inbox_requests", || {
+        let wanted = || Wanted { known: [-1].into(), again: vec![2] };
+        [
+            ("send", InboxRequest::Send(signal("unread"))),
+            ("consume", InboxRequest::Consume(vec![-1])),
+            ("fetch", InboxRequest::Fetch(wanted())),
+            ("watch", InboxRequest::Watch(wanted())),
+        ]
+    });
+    assert!(matches!(send, InboxRequest::Send(it) if it == signal("unread")));
+    assert!(matches!(consume, InboxRequest::Consume(ids) if ids == [-1]));
+    assert!(matches!(fetch, InboxRequest::Fetch(it) if it.known.contains(&-1)));
+    assert!(matches!(watch, InboxRequest::Watch(it) if it.again == [2]));
+
+    let [full, page] = round_trip("5d8bce0/inbox_replies", || {
+        let page = InboxReply { is_full: false, signals: vec![signal("read")], has_more: true };
+        [("full", InboxReply { is_full: true, ..InboxReply::default() }), ("page", page)]
+    });
+    assert!(full.is_full && page.has_more);
+    assert_eq!(page.signals, [signal("read")]);
+}
