@@ -9,6 +9,8 @@ use crate::release::checkout;
 
 /// The second release, which is also the folder of its recordings.
 pub const SECOND: &str = "466079c";
+/// The third release, 0.2.0.
+pub const THIRD: &str = "5d8bce0";
 
 /// The files of a data directory.
 const FILES: [&str; 2] = ["identity", "checkpoints.redb"];

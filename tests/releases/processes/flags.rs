@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
-use crate::fixtures::{self, SECOND};
+use crate::fixtures;
 
 fn help(program: &Path, command: Option<&str>) -> String {
     let output = Command::new(program).args(command).arg("-h").output().unwrap();
@@ -51,8 +51,8 @@ pub fn record(program: &Path, name: &str) {
     fixtures::write(name, facts(program).into_iter().map(|fact| fact + "\n").collect::<String>());
 }
 
-pub fn all_are_kept(program: &Path) {
-    let (today, recorded) = (facts(program), fixtures::read(&format!("{SECOND}/flags")));
+pub fn all_are_kept(release: &str, program: &Path) {
+    let (today, recorded) = (facts(program), fixtures::read(&format!("{release}/flags")));
     let missing: Vec<&str> = recorded.lines().filter(|fact| !today.contains(*fact)).collect();
     assert!(missing.is_empty(), "{missing:#?}");
 }

@@ -17,6 +17,7 @@ mod orders;
 #[path = "../../../postgres/tests/support/mod.rs"]
 mod postgres;
 mod release;
+mod schema;
 mod stored;
 mod superset;
 #[allow(dead_code, unreachable_pub, reason = "other tests use the rest of it")]
@@ -24,6 +25,7 @@ mod superset;
 mod support;
 mod talk;
 mod tasks;
+mod third;
 mod workers;
 
 use std::process::ExitCode;
@@ -38,10 +40,14 @@ use self::support::bounded;
 use self::workers::Workers;
 
 fn main() -> ExitCode {
-    let mut tests = of_recordings();
+    let mut tests = vec![trial("comparison_of_json_passes_only_additions", async || {
+        superset::only_additions_pass();
+        Ok(())
+    })];
     for release in &RELEASES {
         tests.extend(of_the_library(release));
         if release.has_all_crates {
+            tests.extend(of_recordings(release.commit));
             tests.extend(of_all_crates(release));
         }
         if std::env::var_os("RECORD").is_some() {
@@ -55,30 +61,27 @@ fn main() -> ExitCode {
 }
 
 /// Tests that need no build of a release.
-fn of_recordings() -> Vec<Trial> {
+fn of_recordings(release: &'static str) -> Vec<Trial> {
+    let name = |name| format!("recorded_{release}::{name}");
     vec![
-        trial("recorded_data_directory_resumes_every_task", async || {
-            stored::directory_opens(today("worker")).await;
+        trial(&name("data_directory_resumes_every_task"), async move || {
+            stored::directory_opens(release, today("worker")).await;
             Ok(())
         }),
-        trial("recorded_database_resumes_every_task", async || {
-            stored::database_opens(server().await?, today("worker")).await;
+        trial(&name("database_resumes_every_task"), async move || {
+            stored::database_opens(release, server().await?, today("worker")).await;
             Ok(())
         }),
-        trial("recorded_sql_functions_work_after_migration", async || {
-            stored::sql_functions_work(server().await?).await;
+        trial(&name("schema_is_frozen_and_its_functions_work"), async move || {
+            schema::is_frozen_and_functions_work(release, server().await?).await;
             Ok(())
         }),
-        trial("recorded_flags_are_all_kept", async || {
-            flags::all_are_kept(&today("handover").program);
+        trial(&name("flags_are_all_kept"), async move || {
+            flags::all_are_kept(release, &today("handover").program);
             Ok(())
         }),
-        trial("recorded_session_gets_the_same_codes_json_and_metrics", async || {
-            operating::replay(today("worker"), today("handover").program).await;
-            Ok(())
-        }),
-        trial("comparison_of_json_passes_only_additions", async || {
-            superset::only_additions_pass();
+        trial(&name("session_gets_the_same_codes_json_and_metrics"), async move || {
+            operating::replay(release, today("worker"), today("handover").program).await;
             Ok(())
         }),
     ]
@@ -115,26 +118,42 @@ fn of_the_library(release: &'static Release) -> Vec<Trial> {
 fn of_all_crates(release: &'static Release) -> Vec<Trial> {
     let mut tests = vec![
         with_release(release, "old_program_works_with_a_new_router", async |release| {
-            operating::replay(today("worker"), release.program("handover")?.program).await;
+            operating::replay(
+                release.commit,
+                today("worker"),
+                release.program("handover")?.program,
+            )
+            .await;
             Ok(())
         }),
         with_release(release, "new_program_works_with_an_old_router", async |release| {
-            operating::replay(release.program("worker")?, today("handover").program).await;
+            operating::replay(
+                release.commit,
+                release.program("worker")?,
+                today("handover").program,
+            )
+            .await;
             Ok(())
         }),
-        with_release(
-            release,
-            "rollback_wakes_sleepers_and_leaves_large_args_waiting",
-            async |release| {
-                let workers = Workers::new(Some(server().await?));
-                workers::rollback_of_new_stages(workers, release.and_today("worker")?).await;
-                Ok(())
-            },
-        ),
     ];
+    if release.commit == fixtures::SECOND {
+        let name = "rollback_wakes_sleepers_and_leaves_large_args_waiting";
+        tests.push(with_release(release, name, async |release| {
+            let workers = Workers::new(release.commit, Some(server().await?));
+            workers::rollback_of_new_stages(workers, release.and_today("worker")?).await;
+            Ok(())
+        }));
+    } else {
+        let name = "tombstones_travel_in_both_directions";
+        tests.push(with_release(release, name, async |release| {
+            let workers = Workers::new(release.commit, None);
+            third::tombstones_travel(workers, release.and_today("worker")?).await;
+            Ok(())
+        }));
+    }
     for (with, has_store) in [("a_queue", false), ("postgres", true)] {
         let workers = async move || -> Result<Workers, Stop> {
-            Ok(Workers::new(if has_store { Some(server().await?) } else { None }))
+            Ok(Workers::new(release.commit, if has_store { Some(server().await?) } else { None }))
         };
         let name = format!("deploy_and_rollback_with_{with}_keep_every_task");
         tests.push(with_release(release, &name, async move |release| {
@@ -167,10 +186,11 @@ async fn record(release: &'static Release) -> Result<(), Stop> {
         flags::record(&program, &name);
     }
     if let Some(name) = lacking("directory") {
-        stored::record(Workers::new(None), worker.clone(), &name).await;
+        stored::record(Workers::new(release.commit, None), worker.clone(), &name).await;
     }
     if let Some(name) = lacking("postgres") {
-        stored::record(Workers::new(Some(server().await?)), worker.clone(), &name).await;
+        stored::record(Workers::new(release.commit, Some(server().await?)), worker.clone(), &name)
+            .await;
     }
     if let Some(name) = lacking("operating") {
         operating::record(worker, program, &name).await;

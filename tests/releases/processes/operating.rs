@@ -12,18 +12,19 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::sleep;
 
 use crate::fixtures::{self, SECOND};
-use crate::orders::{CHANGE_TOKEN, READ_TOKEN, Script, Work};
-use crate::postgres::SOON;
+use crate::orders::{CHANGE_TOKEN, DATA_TOKEN, READ_TOKEN, Script, Work};
+use crate::postgres::{SOON, until};
 use crate::superset::Match;
 use crate::support::Build;
 use crate::talk::Talker;
-use crate::workers::Workers;
-use crate::written;
+use crate::workers::{SCHEDULE, Workers};
+use crate::{third, written};
 
 /// The inputs of a recording. A replay takes its steps from the recording.
 ///
 /// A step is a request, with `as TOKEN` unless it has the change token, or a command. `!` marks a
 /// step that changes something and is sent once; others are repeated until the answer matches.
+/// A path that ends in `&cursor=` gets the cursor of its dry run.
 const STEPS: &[&str] = &[
     "GET /live",
     "GET /ready",
@@ -67,6 +68,50 @@ const STEPS: &[&str] = &[
     "handover pause running --token-file READ_TOKEN_FILE",
     "handover status --url CLOSED_PORT",
     "handover pause running --url LOSES_ORDERS",
+    "GET /api/task?name=flow/signal",
+    "GET /api/task?name=held",
+    "GET /api/tasks?key=customer/8&rest=awake&since_unix_ms=1&until_unix_ms=99999999999999&sort=time",
+    "GET /api/tasks?prefix=flow/&folded=true",
+    "GET /api/task/data?name=finished as DATA_TOKEN",
+    "GET /api/task/data?name=finished as READ_TOKEN",
+    "GET /api/controls",
+    "GET /api/trends?window=hour",
+    "GET /api/schedules",
+    "GET /api/tasks/retry?kind=scripted",
+    "GET /api/tasks/cancel?prefix=later",
+    "GET /api/tasks/pause?prefix=running",
+    "GET /api/tasks/resume?prefix=paused",
+    "POST /api/task/signal?name=finished&signal=note",
+    "POST /api/controls/rate?key=geocoder&rate=fast",
+    "POST /api/schedule/run?name=unknown",
+    "handover show flow/signal",
+    "handover tasks --state waiting --key customer/8 --since 1d --sort time",
+    "handover data paused --token-file DATA_TOKEN_FILE",
+    "handover data paused --token-file READ_TOKEN_FILE",
+    "handover kinds scripted --day",
+    "handover rate",
+    "handover schedules",
+    "handover schedule run unknown",
+    "handover retry --all --dry-run",
+    "!POST /api/task/signal?name=flow/signal&signal=other&key=event",
+    "!handover signal flow/signal other 7 --key second",
+    "!POST /api/controls/pause?kind=tick&reason=outage",
+    "!POST /api/controls/resume?kind=tick",
+    "!POST /api/controls/rate?key=geocoder&rate=10/s",
+    "!handover rate geocoder off",
+    "!handover pause-kind tick --reason outage",
+    "!handover resume-kind tick",
+    "!handover pause-key customer/9 --reason migration",
+    "!handover resume-key customer/9",
+    "!POST /api/schedule/run?name=tick",
+    "!handover schedule run tick",
+    "!POST /api/tasks/pause?prefix=flow/sleep&cursor=",
+    "GET /api/task?name=flow/sleep",
+    "!handover resume --prefix flow/sleep --yes",
+    "GET /api/task?name=flow/sleep",
+    "!POST /api/tasks/resume?prefix=unknown&cursor=",
+    "!POST /api/tasks/retry?prefix=unknown&cursor=",
+    "!POST /api/tasks/cancel?prefix=flow/sleep&cursor=",
     "!POST /api/task/pause?name=running",
     "GET /api/task?name=running",
     "!POST /api/task/resume?name=running",
@@ -147,21 +192,37 @@ async fn router_that_loses_orders() -> String {
 }
 
 impl Session {
-    async fn start(worker: &Build, program: &Path) -> Self {
-        let workers = Workers::new(None);
-        let mut first = workers.start("n1", worker, &[], &["--metrics"]).await;
-        workers.fill(&mut first).await;
-        first.ask(Work::Run("retrying".into(), Script::Retrying)).await.unwrap();
+    async fn start(release: &'static str, worker: &Build, program: &Path) -> Self {
+        let workers = Workers::new(release, None);
+        let mut options = vec!["--metrics"];
+        options.extend(workers.has_third().then_some("--schedule"));
+        let mut first = workers.start("n1", worker, &[], &options).await;
+        workers.fill_second(&mut first).await;
         let address = first.ask(Work::Admin).await.unwrap();
+        if workers.has_third() {
+            third::fill_idle(&mut first).await;
+            workers.next_effect("tick").await;
+            // A schedule that is behind has no note yet, and the recording has one.
+            let request = format!("GET /api/task?name={SCHEDULE}");
+            until("the schedule has a note", async || {
+                let text = receive(send(&address, &request, CHANGE_TOKEN).await).await;
+                json_lines(text.lines())[0]["activity"]["progress"].is_object()
+            })
+            .await;
+            // Further ticks would keep the listings from settling.
+            first.ask(Work::Pause(SCHEDULE.into())).await.unwrap();
+        }
+        first.ask(Work::Run("retrying".into(), Script::Retrying)).await.unwrap();
         let events = send(&address, "GET /api/events", CHANGE_TOKEN).await;
         // The first byte of the response shows that the stream is subscribed.
         events.peek(&mut [0]).await.unwrap();
         let second = workers.start("n2", worker, &[&first], &[]).await;
 
-        let (directory, token) =
-            ["recorded", "token"].map(|it| workers.place.path().join(it)).into();
-        fixtures::unpack_directory(&format!("{SECOND}/directory"), &directory);
+        let (directory, token, data_token) =
+            ["recorded", "token", "data-token"].map(|it| workers.place.path().join(it)).into();
+        fixtures::unpack_directory(&format!("{release}/directory"), &directory);
         std::fs::write(&token, READ_TOKEN).unwrap();
+        std::fs::write(&data_token, DATA_TOKEN).unwrap();
         // Bound, so that no other test gets the port, and not listening.
         let closed = TcpSocket::new_v4().unwrap();
         closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
@@ -169,6 +230,8 @@ impl Session {
             ("DIRECTORY", directory.display().to_string()),
             ("READ_TOKEN", READ_TOKEN.to_owned()),
             ("READ_TOKEN_FILE", token.display().to_string()),
+            ("DATA_TOKEN", DATA_TOKEN.to_owned()),
+            ("DATA_TOKEN_FILE", data_token.display().to_string()),
             ("CLOSED_PORT", closed.local_addr().unwrap().to_string()),
             ("LOSES_ORDERS", router_that_loses_orders().await),
         ];
@@ -199,8 +262,13 @@ impl Session {
             }
             [method, path, token @ ..] => {
                 let token = token.last().unwrap_or(&CHANGE_TOKEN);
-                let text =
-                    receive(send(&self.address, &format!("{method} {path}"), token).await).await;
+                let mut request = format!("{method} {path}");
+                if let Some(dry_run) = path.strip_suffix("&cursor=") {
+                    let text =
+                        receive(send(&self.address, &format!("GET {dry_run}"), token).await).await;
+                    request += json_lines(text.lines())[0]["cursor"].as_str().unwrap();
+                }
+                let text = receive(send(&self.address, &request, token).await).await;
                 (text.split(' ').nth(1).unwrap().parse().unwrap(), text)
             }
             _ => panic!("{step} is neither a command nor a request"),
@@ -227,7 +295,8 @@ impl Session {
         let text = String::from_utf8_lossy(&self.streamed);
         let frames = text.split("event: ").skip(1).filter_map(|frame| {
             let (name, data) = frame.split_once("\ndata: ")?;
-            Some(serde_json::json!({ name: data.trim().parse::<Value>().ok()? }))
+            // A keep-alive comment may follow the data.
+            Some(serde_json::json!({ name: data.lines().next()?.parse::<Value>().ok()? }))
         });
         frames.collect()
     }
@@ -238,7 +307,7 @@ fn lines<T: Serialize>(values: impl IntoIterator<Item = T>) -> String {
 }
 
 pub async fn record(worker: Build, program: PathBuf, name: &str) {
-    let mut session = Session::start(&worker, &program).await;
+    let mut session = Session::start(worker.revision, &worker, &program).await;
     let (mut exchanges, mut is_settled) = (Vec::new(), false);
     for step in STEPS {
         if !is_settled {
@@ -281,9 +350,9 @@ fn with_histograms(metrics: &str) -> String {
     })
 }
 
-pub async fn replay(worker: Build, program: PathBuf) {
-    let recorded = |file| fixtures::read(&format!("{SECOND}/operating/{file}"));
-    let mut session = Session::start(&worker, &program).await;
+pub async fn replay(release: &'static str, worker: Build, program: PathBuf) {
+    let recorded = |file| fixtures::read(&format!("{release}/operating/{file}"));
+    let mut session = Session::start(release, &worker, &program).await;
     for line in recorded("session.jsonl").lines() {
         let released: Exchange = serde_json::from_str(line).unwrap();
         let compare = async |how: Match| {

@@ -8,11 +8,12 @@ use std::sync::OnceLock;
 
 use anyhow::{Context, Result, anyhow, ensure};
 
+use crate::fixtures::{SECOND, THIRD};
 use crate::support::{Build, example};
 
 /// All releases, the oldest first.
-pub static RELEASES: [Release; 2] =
-    [Release::new("97261d2", false), Release::new(crate::fixtures::SECOND, true)];
+pub static RELEASES: [Release; 3] =
+    [Release::new("97261d2", false), Release::new(SECOND, true), Release::new(THIRD, true)];
 
 pub struct Release {
     pub commit: &'static str,
@@ -109,7 +110,8 @@ impl Release {
             }
         }
         cargo.env("CARGO_INCREMENTAL", "0").current_dir(checkout());
-        cargo.args(what).arg("--manifest-path").arg(self.folder()?.join("programs/Cargo.toml"));
+        cargo.args(what).arg("--all-features");
+        cargo.arg("--manifest-path").arg(self.folder()?.join("programs/Cargo.toml"));
         run(cargo.arg("--target-dir").arg(target()?))
     }
 

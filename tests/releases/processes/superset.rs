@@ -13,8 +13,10 @@ pub enum Match {
 
 impl Match {
     fn is_word(self, field: &str) -> bool {
-        const SETTLED: [&str; 9] =
-            ["at_start", "cause", "ended", "kind", "order", "reason", "state", "stop", "verdict"];
+        const SETTLED: [&str; 10] = [
+            "at_start", "cause", "ended", "kind", "order", "reason", "rest", "state", "stop",
+            "verdict",
+        ];
         ["error", "event"].contains(&field)
             || matches!(self, Self::Settled) && SETTLED.contains(&field)
     }

@@ -2,12 +2,13 @@
 
 use std::fs;
 
+use crate::fixtures::SECOND;
 use crate::orders::{Script, Wait, Work};
 use crate::postgres::{Server, until};
 use crate::release::Builds;
 use crate::support::Build;
 use crate::talk::{Place, Talker};
-use crate::{assert_understood, written};
+use crate::{assert_understood, third, written};
 
 pub const SCHEDULE: &str = "schedule/tick";
 
@@ -16,11 +17,18 @@ pub struct Workers {
     pub place: Place,
     /// None: the nodes keep a queue, and have data directories.
     pub database: Option<Server>,
+    /// The oldest release that takes part. It decides which features the tasks use.
+    pub release: &'static str,
 }
 
 impl Workers {
-    pub fn new(database: Option<Server>) -> Self {
-        Self { place: Place::new(), database }
+    pub fn new(release: &'static str, database: Option<Server>) -> Self {
+        Self { place: Place::new(), database, release }
+    }
+
+    /// Whether all nodes have the features of [`third`].
+    pub fn has_third(&self) -> bool {
+        self.release != SECOND
     }
 
     pub async fn start(
@@ -67,6 +75,22 @@ impl Workers {
 
     /// Leaves a task in each stage that lasts while the gate is closed.
     pub async fn fill(&self, node: &mut Talker) {
+        self.fill_second(node).await;
+        if self.has_third() {
+            third::fill(self, node).await;
+        }
+    }
+
+    /// The tasks of [`Self::fill`] are in their stages.
+    pub async fn assert_filled(&self, node: &mut Talker) {
+        assert_second_filled(node).await;
+        if self.has_third() {
+            third::assert_filled(node).await;
+        }
+    }
+
+    /// As [`Self::fill`], with only the stages of 466079c.
+    pub async fn fill_second(&self, node: &mut Talker) {
         let (limited, century) = (
             Wait { limited: true, ..Wait::default() },
             Wait { seconds: 100 * 365 * 24 * 3600, ..Wait::default() },
@@ -96,7 +120,7 @@ impl Workers {
         for name in ["cancelled", "withdrawn"] {
             node.ask(Work::Cancel(name.into())).await.unwrap();
         }
-        assert_filled(node).await;
+        assert_second_filled(node).await;
     }
 
     /// Opens the gate, and checks that the tasks of [`Self::fill`] end with the state that `began`
@@ -114,11 +138,13 @@ impl Workers {
         assert_output(node, "finished", &format!("{began} to {began}")).await;
         assert_output(node, "blocked", &format!("{ends} to {ends}")).await;
         node.until(Work::State("later".into()), "waits_for_time").await;
+        if self.has_third() {
+            third::finish(node, began, ends).await;
+        }
     }
 }
 
-/// The tasks of [`Workers::fill`] are in their stages.
-pub async fn assert_filled(node: &mut Talker) {
+async fn assert_second_filled(node: &mut Talker) {
     for (name, state) in [
         ("running", "running"),
         ("parent", "running"),
@@ -161,7 +187,7 @@ pub async fn deploys(workers: Workers, Builds { old, today }: Builds) {
             let wait = Wait { in_transaction, ..Wait::default() };
             node.ask(Work::Enqueue(name.clone(), Script::Quick, wait)).await.unwrap();
             node.ask(Work::Output(name)).await.unwrap();
-            assert_filled(node).await;
+            workers.assert_filled(node).await;
         }
         for task in COUNTERS.into_iter().chain(["tick"]) {
             workers.next_effect(task).await;
@@ -186,7 +212,7 @@ pub async fn takeover(workers: Workers, dies: Build, stays: Build) {
     let mut dying = workers.start("n1", &dies, &[], &["--schedule"]).await;
     workers.fill(&mut dying).await;
     let mut staying = workers.start("n2", &stays, &[&dying], &["--schedule"]).await;
-    assert_filled(&mut staying).await;
+    workers.assert_filled(&mut staying).await;
     dying.until(Work::OnlyHere, "0").await;
     written().await;
     dying.kill().await;
@@ -194,13 +220,13 @@ pub async fn takeover(workers: Workers, dies: Build, stays: Build) {
     until("the step is repeated", async || workers.effects_of("running").len() > 1).await;
     let keys = workers.effects_of("running");
     assert!(keys.iter().all(|key| *key == keys[0]), "{keys:?}");
-    assert_filled(&mut staying).await;
+    workers.assert_filled(&mut staying).await;
     workers.next_effect("tick").await;
     workers.finish(&mut staying, &dies, &stays).await;
     assert_understood(&workers.place.logged("n2"));
 }
 
-/// Tasks that only today's build creates: a sleeper that is a row alone, and one with large args.
+/// Tasks that 466079c does not create: a sleeper that is a row alone, and one with large args.
 pub async fn rollback_of_new_stages(workers: Workers, Builds { old, today }: Builds) {
     let large = |name: &str| {
         Work::Enqueue(name.into(), Script::Padded("x".repeat(100_000)), Wait::default())

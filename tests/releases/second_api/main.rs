@@ -17,6 +17,9 @@ mod crates;
 mod inspect;
 mod store;
 mod tasks;
+#[cfg(feature = "third")]
+#[path = "../third_api/mod.rs"]
+mod third_api;
 
 use std::time::Duration;
 

@@ -1,5 +1,6 @@
 //! A node with a queue or Postgres, a schedule and the admin router. `tests/releases` builds this
-//! program with today's crates and with those of 466079c: use nothing that came later.
+//! program with today's crates and with those of 466079c: use nothing that came later, except
+//! behind the feature `third`.
 
 #![allow(unreachable_pub, reason = "a program has no callers")]
 
@@ -10,6 +11,8 @@ mod protocol;
 #[path = "../talker/rejected.rs"]
 mod rejected;
 mod tasks;
+#[cfg(feature = "third")]
+mod third;
 #[path = "../../../examples/ledger_node/timing.rs"]
 mod timing;
 
@@ -98,6 +101,8 @@ async fn main() -> anyhow::Result<ExitCode> {
     if let Some(render) = render {
         admin = admin.metrics(render);
     }
+    #[cfg(feature = "third")]
+    let admin = admin.data_token(orders::DATA_TOKEN).show_data(|_| {});
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let worker =
         Worker { node: node.clone(), database: options.database, admin: listener.local_addr()? };
@@ -135,11 +140,13 @@ async fn start(options: &Options, schedules: &Schedules) -> anyhow::Result<Node>
         .timing(timing::timing(Mode::Available, None, None, None))
         .accept_delay(Duration::ZERO)
         .task(Tick(shared.clone()))
-        .task(Scripted { shared, revision, database })
+        .task(Scripted { shared: shared.clone(), revision, database })
         .task(schedules.clone());
     if let Some(unix_ms) = options.clock {
         node = node.clock(Arc::new(ClockFrom(unix_ms, Instant::now())));
     }
+    #[cfg(feature = "third")]
+    let node = node.task(third::ScriptedFlow { shared, revision: options.revision.clone() });
     let node = match &options.database {
         Some(url) => node.store(Postgres::connect(url).await?),
         None => node.queue().data_dir(&options.data_dir),
@@ -180,6 +187,8 @@ impl Worker {
             Work::Output(name) => return Ok(node.get::<Scripted>(&name).output().await?),
             Work::OnlyHere => return Ok(node.rehearse_stop(id).await?.only_here.len().to_string()),
             Work::Admin => return Ok(self.admin.to_string()),
+            #[cfg(feature = "third")]
+            Work::Third(work) => return self.obey_third(work).await,
         }
         Ok(String::new())
     }

@@ -57,9 +57,52 @@ pub enum Work {
     OnlyHere,
     /// Returns the address of the admin router.
     Admin,
+    #[cfg(feature = "third")]
+    Third(ThirdWork),
+}
+
+/// A command that needs 5d8bce0 or later.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum ThirdWork {
+    /// Starts a flow.
+    Run(String, WaitsIn),
+    /// Waits for a flow's output.
+    Output(String),
+    /// Returns the name of a flow's latest call.
+    LastStep(String),
+    /// The value is also the signal's key.
+    Signal { task: String, signal: String, value: String },
+    /// Asks for a quick run after the current one.
+    FollowUp(String),
+    /// Pauses a kind and a key, sets a rate, and enqueues a quick task with that key.
+    Hold(String),
+    /// Resumes the key of `Hold`.
+    ResumeKey,
+    /// Returns all pauses and rates.
+    Controls,
+    /// Finishes so many tasks that all earlier ends become tombstones.
+    DisplaceEnds,
+    /// Returns whether this node has only a tombstone of the task.
+    IsTombstone(String),
+    /// Marks a task in the store as a poison task.
+    Quarantine(String),
+}
+
+/// The args of a flow: the call in which it waits.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum WaitsIn {
+    Step,
+    All,
+    Repeat,
+    Children,
+    Sleep,
+    Signal,
 }
 
 /// The admin router's token with all rights.
 pub const CHANGE_TOKEN: &str = "the-token-that-may-change";
 /// The admin router's token that may only read.
 pub const READ_TOKEN: &str = "the-token-that-may-read";
+/// The admin router's token that may see the data of tasks.
+pub const DATA_TOKEN: &str = "the-token-that-may-see-data";

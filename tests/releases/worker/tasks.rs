@@ -13,19 +13,20 @@ use tokio::time::sleep;
 
 use crate::orders::Script;
 
-const PAUSE: Duration = Duration::from_millis(50);
+pub const PAUSE: Duration = Duration::from_millis(50);
 const HOUR: Duration = Duration::from_secs(3600);
+pub const CENTURY: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
 /// The directory that all workers of a cluster share.
 #[derive(Clone)]
 pub struct Shared(pub PathBuf);
 
 impl Shared {
-    fn is_open(&self) -> bool {
+    pub fn is_open(&self) -> bool {
         self.0.join("open").exists()
     }
 
-    fn log(&self, task: &str, effect: impl Display) -> io::Result<()> {
+    pub fn log(&self, task: &str, effect: impl Display) -> io::Result<()> {
         let mut file = File::options().create(true).append(true).open(self.0.join("effects"))?;
         file.write_all(format!("{task} {effect}\n").as_bytes())
     }
@@ -66,7 +67,9 @@ impl Task for Scripted {
                 cx.progress(1, 2);
                 #[allow(deprecated, reason = "tasks in flight depend on the values of this key")]
                 self.shared.log(cx.name(), cx.idempotency_key("effect"))?;
-                while !self.shared.is_open() {
+                for polls in (2..).take_while(|_| !self.shared.is_open()) {
+                    // Without progress, a slow test would see the step reported as hanging.
+                    cx.progress(polls, polls + 1);
                     tokio::select! {
                         () = cx.leaving() => return Ok(Step::More),
                         () = sleep(PAUSE) => {}
@@ -103,7 +106,7 @@ impl Task for Scripted {
 
     /// Recorded results must not expire.
     fn retention(&self) -> Option<Duration> {
-        Some(100 * 365 * 24 * HOUR)
+        Some(CENTURY)
     }
 }
 
