@@ -13,6 +13,7 @@ use handover::{Clock, Time};
 
 use rustix::time::ClockId;
 
+use crate::cpu::{self, Work};
 use crate::fabric::Nanos;
 use crate::machine::{self, Clocks};
 
@@ -81,6 +82,8 @@ impl Clock for SimClock {
     }
 
     fn wall_ms(&self) -> u64 {
+        // A node reads the wall clock once for each event and each encoded state, so it needs no other hook.
+        cpu::spend(Work::Event);
         let Clocks { now, wall_off_ms, .. } = shown();
         wall_ms(now, wall_off_ms)
     }

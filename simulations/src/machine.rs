@@ -11,6 +11,7 @@ use tokio::runtime::{Builder, RngSeed, Runtime};
 use tokio::time::{Instant, advance, sleep};
 
 use crate::clock;
+use crate::cpu::{self, Work};
 use crate::disk::{self, Disk};
 use crate::fabric::{Nanos, nanos};
 
@@ -21,6 +22,10 @@ pub(crate) struct Machine {
     rng: SmallRng,
     /// Whether the order of a `select!` follows from the seed: only a test has it otherwise.
     is_seeded: bool,
+    /// Whether a turn can end after any poll, as a CPU limit requires. That slows the simulation.
+    is_preemptive: bool,
+    /// Its CPU limit.
+    pub(crate) millicores: Option<u32>,
     /// What its boot clock has counted since the world began.
     boot: Nanos,
     /// How much faster than the world's time its clocks run, as a factor.
@@ -80,9 +85,11 @@ impl Machine {
         let mut rng = SmallRng::seed_from_u64(seed);
         Self {
             name: name.to_owned(),
-            runtime: runtime(&mut rng, true),
+            runtime: runtime(&mut rng, true, false),
             rng,
             is_seeded: true,
+            is_preemptive: false,
+            millicores: None,
             boot: now,
             rate: 1.0,
             owed: 0.0,
@@ -95,7 +102,13 @@ impl Machine {
     /// The order of a `select!` follows from what the program did before.
     pub(crate) fn forget_seed(&mut self) {
         self.is_seeded = false;
-        self.runtime = runtime(&mut self.rng, false);
+        self.kill();
+    }
+
+    /// Prepares for a CPU limit. Call it before a process starts.
+    pub(crate) fn make_preemptive(&mut self) {
+        self.is_preemptive = true;
+        self.kill();
     }
 
     /// Starts a process.
@@ -105,13 +118,17 @@ impl Machine {
 
     /// Ends its process: everything that it had is dropped.
     pub(crate) fn kill(&mut self) {
-        self.runtime = runtime(&mut self.rng, self.is_seeded);
+        self.runtime = runtime(&mut self.rng, self.is_seeded, self.is_preemptive);
         self.jump = Duration::ZERO;
     }
 
     /// Lets it run for a while, from the world's time `now` on.
     pub(crate) fn turn(&mut self, now: Nanos, length: Duration) {
         self.owed += nanos(length) as f64 * self.rate;
+        if self.owed <= 0.0 {
+            // The work of an earlier turn is still going on.
+            return;
+        }
         // Timers go by whole milliseconds.
         let whole = Duration::from_millis(self.owed as u64 / 1_000_000);
         let begin = Clocks { now, boot: self.boot, wall_off_ms: self.wall_off_ms };
@@ -126,7 +143,9 @@ impl Machine {
             }
             let since = Instant::now();
             TURN.set(Some(Turn { begin, since, rate, length }));
+            cpu::limit(self.millicores);
             sleep(whole).await;
+            cpu::limit(None);
             nanos(since.elapsed())
         });
         TURN.set(None);
@@ -154,9 +173,12 @@ impl Machine {
 }
 
 /// A runtime whose time passes only when nothing is left to do.
-fn runtime(rng: &mut SmallRng, is_seeded: bool) -> Runtime {
+fn runtime(rng: &mut SmallRng, is_seeded: bool, is_preemptive: bool) -> Runtime {
     let mut builder = Builder::new_current_thread();
     builder.enable_time().start_paused(true);
+    if is_preemptive {
+        builder.event_interval(1).on_before_task_poll(|_| cpu::spend(Work::Poll));
+    }
     let seed = RngSeed::from_bytes(&rng.random::<[u8; 32]>());
     if is_seeded {
         builder.rng_seed(seed);
@@ -212,6 +234,27 @@ mod tests {
             (Stall::Frozen, &[(1300, 300), (1400, 400), (1500, 500)]),
         ] {
             assert_eq!(stood(how), [&before, after].concat(), "{how:?}");
+        }
+    }
+
+    #[test]
+    fn a_throttled_machine_does_as_much_work_as_its_limit_allows() {
+        for (millicores, expected) in [(11, 200), (110, 2000)] {
+            let done = Arc::new(Mutex::new(0_u32));
+            let mut machine = Machine::new("m", 1, 0);
+            machine.make_preemptive();
+            machine.millicores = Some(millicores);
+            let counted = done.clone();
+            machine.run(async move {
+                for _ in 0..10_000 {
+                    cpu::spend(Work::Event);
+                    *counted.lock().unwrap() += 1;
+                    tokio::task::yield_now().await;
+                }
+            });
+            (0..1000).step_by(5).for_each(|ms| machine.turn(ms * 1_000_000, TURN));
+            let done = *done.lock().unwrap();
+            assert!(done.abs_diff(expected) <= 3, "{done} events with {millicores} millicores");
         }
     }
 

@@ -8,6 +8,7 @@ compile_error!(
 
 mod calls;
 mod clock;
+mod cpu;
 mod disk;
 mod entropy;
 mod fabric;

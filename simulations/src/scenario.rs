@@ -497,6 +497,8 @@ mod tests {
             "[[fault]]\nkind = 'clock'\nat = 1\nnode = 'n1'",
             "[[fault]]\nkind = 'clock'\nat = 1\nnode = 'n1'\nclock = { drift = 2.0 }",
             "[[fault]]\nkind = 'deploy'\nat = 1",
+            "[[fault]]\nkind = 'throttle'\nat = 1",
+            "[[fault]]\nkind = 'throttle'\nat = 1\nmillicores = 0",
             "[[fault]]\nkind = 'replay'\nat = 1\nlasts = 1",
             "[[fault]]\nkind = 'forge'\nat = 1\nlasts = 1\nrate = 10",
         ] {

@@ -16,6 +16,7 @@ mod l4;
 mod l5;
 mod l7;
 mod n1;
+mod overload;
 mod r7;
 mod reach;
 mod s2;
@@ -372,6 +373,7 @@ pub(crate) fn judge(
         v3::judge(&mut verdict, record, spans, circumstances);
     }
     l5::judge(&mut verdict, circumstances);
+    overload::judge(&mut verdict, circumstances);
     f6::judge(&mut verdict, circumstances);
     if circumstances.mode == Mode::Available {
         s2::judge(&mut verdict, circumstances);

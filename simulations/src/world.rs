@@ -148,6 +148,8 @@ struct World<'a> {
     /// The machines on which a process runs.
     up: BTreeSet<String>,
     stalled: BTreeMap<String, Stalled>,
+    /// CPU limits by host, in millicores.
+    limits: BTreeMap<String, u32>,
     /// The machines of other clusters.
     strangers: BTreeSet<String>,
     attacks: Vec<Attack>,
@@ -198,6 +200,7 @@ impl<'a> World<'a> {
             machines: BTreeMap::new(),
             up: BTreeSet::new(),
             stalled: BTreeMap::new(),
+            limits: BTreeMap::new(),
             strangers: scenario.strangers(),
             attacks: Vec::new(),
             agenda: BTreeMap::new(),
@@ -294,6 +297,7 @@ impl<'a> World<'a> {
         self.attack();
         for host in self.up.iter().filter(|host| !self.stalled.contains_key(*host)) {
             if let Some(machine) = self.machines.get_mut(host) {
+                machine.millicores = self.limits.get(host).copied();
                 machine.turn(now, tick);
             }
         }

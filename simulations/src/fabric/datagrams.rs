@@ -12,6 +12,7 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use super::{Fabric, Nanos, State, host_of, is_nowhere};
+use crate::cpu::{self, Work};
 
 /// What a socket's buffer holds, in bytes; the rest is lost.
 const BUFFER: usize = 4 << 20;
@@ -91,6 +92,7 @@ impl Datagrams for Socket {
         if bytes.len() > LONGEST {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "message too long"));
         }
+        cpu::spend(Work::Datagram(bytes.len()));
         let now = self.fabric.now();
         let (source, target) = (host_of(self.address).octets(), host_of(to).octets());
         self.fabric.fingerprint.add("datagram", now, &[&source, &target, bytes]);
@@ -135,6 +137,7 @@ impl Datagrams for Socket {
                         if let Some((to, bytes)) = buffer.get_mut(..len).zip(bytes.get(..len)) {
                             to.copy_from_slice(bytes);
                         }
+                        cpu::spend(Work::Datagram(len));
                         return Ok((len, from));
                     }
                     Some(first) => Some(Duration::from_nanos(first.key().0 - now)),

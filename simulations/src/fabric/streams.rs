@@ -16,6 +16,7 @@ use tokio::sync::Notify;
 use tokio::time::{Sleep, sleep};
 
 use super::{Fabric, Nanos, RETRANSMISSION, State, host_of, nanos};
+use crate::cpu::{self, Work};
 
 /// What one direction holds before the writer waits, in bytes.
 const WINDOW: usize = 256 << 10;
@@ -371,6 +372,7 @@ impl AsyncRead for SimStream {
                     }
                 }
                 if buf.filled().len() > before {
+                    cpu::spend(Work::Segment(buf.filled().len() - before));
                     if let Some(writer) = pipe.writer.take() {
                         writer.wake();
                     }
@@ -431,6 +433,7 @@ impl AsyncWrite for SimStream {
         state.traffic.bytes += part.len() as u64;
         drop(state);
         self.fabric.fingerprint.add("segment", now, &[&from.octets(), &to.octets(), part]);
+        cpu::spend(Work::Segment(part.len()));
         Poll::Ready(Ok(part.len()))
     }
 

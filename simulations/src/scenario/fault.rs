@@ -41,6 +41,8 @@ pub(crate) struct Fault {
     pub(crate) ago: Option<f64>,
     /// How many forgeries arrive in a second.
     pub(crate) rate: Option<f64>,
+    /// The CPU limit, in thousandths of a core.
+    pub(crate) millicores: Option<u32>,
 }
 
 /// How a machine's clocks go wrong.
@@ -83,6 +85,8 @@ pub(crate) enum FaultKind {
     Suspend,
     /// A virtual machine stands still, with all its clocks.
     Freeze,
+    /// One machine gets a CPU limit, or each machine does, including those that start later.
+    Throttle,
     /// A machine's clocks go wrong.
     Clock,
     /// Processes are started with something else from now on.
@@ -121,6 +125,7 @@ impl FaultKind {
             Self::Pause => "pause",
             Self::Suspend => "suspend",
             Self::Freeze => "freeze",
+            Self::Throttle => "throttle",
             Self::Clock => "clock",
             Self::Deploy => "deploy",
             Self::DiskFull => "disk-full",
@@ -147,7 +152,7 @@ impl FaultKind {
         match self {
             Self::Cut | Self::CutOneWay | Self::Reject | Self::Heal | Self::Weather => Some(false),
             Self::Failover => Some(false),
-            Self::Deploy | Self::Replay | Self::StoreAway => None,
+            Self::Deploy | Self::Replay | Self::StoreAway | Self::Throttle => None,
             _ => Some(true),
         }
     }
@@ -170,6 +175,7 @@ impl Fault {
             clock: Clock::default(),
             ago: None,
             rate: None,
+            millicores: None,
         }
     }
 
@@ -199,6 +205,11 @@ impl Fault {
             (self.clock != Clock::default(), FaultKind::Clock, "`clock` says how it goes wrong"),
             (self.ago.is_some(), FaultKind::Replay, "`ago` says what is replayed"),
             (self.rate.is_some(), FaultKind::Forge, "`rate` says how much is forged"),
+            (
+                self.millicores.is_some(),
+                FaultKind::Throttle,
+                "`millicores` is the limit of a throttle",
+            ),
         ] {
             ensure!(given == (self.kind == of), "{kind}: {text}");
         }
@@ -209,6 +220,10 @@ impl Fault {
         ensure!(
             self.rate.is_none_or(|rate| (0.0..=100_000.0).contains(&rate)),
             "{kind}: a rate of 0 to 100,000 a second"
+        );
+        ensure!(
+            self.millicores != Some(0),
+            "{kind}: at least 1 millicore; `pause` stops a process"
         );
         let cut = matches!(self.kind, FaultKind::Cut | FaultKind::CutOneWay | FaultKind::Reject);
         ensure!(cut != self.a.is_empty(), "{kind}: `a` says which side is cut off");

@@ -26,6 +26,8 @@ pub(super) enum Act {
     Heal(Vec<(String, String)>),
     GoOn(String),
     Clear,
+    /// The CPU limits of these hosts end.
+    Unthrottle(Vec<String>),
     /// Connections between these are let through.
     Admit(Vec<(String, String)>),
     /// A disk works again.
@@ -44,6 +46,7 @@ impl World<'_> {
             Act::Heal(pairs) => self.heal(&pairs),
             Act::GoOn(host) => self.go_on(&host),
             Act::Clear => self.weather(self.scenario.network.clone()),
+            Act::Unthrottle(hosts) => self.limits.retain(|host, _| !hosts.contains(host)),
             Act::Admit(pairs) => self.reject(&pairs, false),
             Act::Work(host) => self.disk(&host, Disk::Works),
             Act::Answer(host) => self.site.database.come_back(host.as_ref()),
@@ -125,6 +128,13 @@ impl World<'_> {
                     return;
                 }
                 self.undo(fault.lasts, Act::GoOn(host));
+            }
+            (FaultKind::Throttle, host) => {
+                let Some(millicores) = fault.millicores else { return };
+                tracing::info!(target: "simulations", host, millicores, "throttle");
+                let hosts = host.map_or_else(|| self.scenario.names(), |host| vec![host]);
+                self.limits.extend(hosts.iter().map(|host| (host.clone(), millicores)));
+                self.undo(fault.lasts, Act::Unthrottle(hosts));
             }
             (FaultKind::Clock, Some(host)) => {
                 tracing::info!(target: "simulations", host, clock = ?fault.clock, "clock");
@@ -356,6 +366,9 @@ impl World<'_> {
         if self.scenario.plants(Planted::UnseededOrder) {
             machine.forget_seed();
         }
+        if self.scenario.faults.iter().any(|fault| fault.kind == FaultKind::Throttle) {
+            machine.make_preemptive();
+        }
         machine.run(process(self.site.clone(), host.to_owned(), address));
     }
 
@@ -396,6 +409,7 @@ impl World<'_> {
         self.weather(self.scenario.network.clone());
         self.all_go_on();
         self.machines.values_mut().for_each(|machine| machine.disk = Disk::Works);
+        self.limits.clear();
         self.attacks.clear();
         self.heal_all();
         // Nodes that were replaced stay away.
