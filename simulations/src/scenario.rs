@@ -111,8 +111,10 @@ pub(crate) struct Tasks {
     pub(crate) arrive_s: u64,
     /// How many nodes are asked to start each of them, at once.
     pub(crate) callers: usize,
-    /// How long the state of each is, in bytes.
-    pub(crate) state_bytes: usize,
+    /// The sizes of the states, in bytes, given to the tasks in turn.
+    pub(crate) state_bytes: Vec<usize>,
+    /// Every tenth step first waits this long, in milliseconds: for a message or for a timer, in turn.
+    pub(crate) quiet_ms: Option<u64>,
     /// Some steps take longer than the grace for stopping, some panic, and all that are dropped do.
     pub(crate) unruly: bool,
     pub(crate) killers: Killers,
@@ -140,7 +142,8 @@ impl Default for Tasks {
             steps: [300, 1200],
             arrive_s: 60,
             callers: 1,
-            state_bytes: 0,
+            state_bytes: Vec::new(),
+            quiet_ms: None,
             unruly: false,
             killers: Killers::default(),
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use handover::{Cx, Error, Mode, Result, Step, Task};
 use serde::{Deserialize, Serialize};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::host::Site;
 use crate::observer::Life;
@@ -32,6 +32,9 @@ pub(crate) struct Errand {
     pub(crate) pieces: u32,
     /// How long the state is, in bytes.
     pub(crate) state_bytes: usize,
+    /// How long every tenth step waits first.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) quiet_ms: Option<u64>,
     /// How long every fiftieth step takes, if the task has no manners.
     pub(crate) unruly_ms: Option<u64>,
     /// In which step it ends its process, until a person has mended it.
@@ -55,6 +58,11 @@ impl Task for Count {
     async fn step(&self, cx: &mut Cx, errand: &Errand, counted: &mut Counted) -> Result<Step<u64>> {
         let planted = self.site.planted;
         let under_way = self.site.observer.enter(cx.name(), &self.life, cx.fence().epoch.0);
+        match (errand.quiet_ms.map(Duration::from_millis), counted.steps % 20) {
+            (Some(quiet), 9) => drop(timeout(quiet, cx.receive::<()>()).await),
+            (Some(quiet), 19) => sleep(quiet).await,
+            _ => {}
+        }
         match errand.unruly_ms {
             Some(long_ms) => misbehave(errand, long_ms, counted.steps, cx.attempt()).await,
             None => {

@@ -515,9 +515,11 @@ fn gaps(record: &Record, spans: &[Span]) -> Vec<Gap> {
 }
 
 /// How much of a task's work is not saved yet when its process dies, at most.
-fn unsaved(pace: &Pace) -> Nanos {
-    const THROTTLE: Duration = Duration::from_secs(1);
-    nanos(THROTTLE + pace.step * 2 + pace.delay * 8)
+fn unsaved(task: &str, around: &Circumstances<'_>) -> Nanos {
+    let bytes = around.errands.get(task).map_or(0, |(_, errand)| errand.state_bytes);
+    // One second for each mebibyte that the state has begun.
+    let interval = Duration::from_secs(1 + (bytes as u64 >> 20));
+    nanos(interval + around.pace.step * 2 + around.pace.delay * 8)
 }
 
 pub(crate) fn seconds(at: Nanos) -> String {

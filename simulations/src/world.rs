@@ -237,13 +237,15 @@ impl<'a> World<'a> {
     fn plan(&mut self) {
         let tasks = &self.scenario.tasks;
         let Killers { count: killers, steps: [first, last], .. } = tasks.killers;
+        let mut sizes = tasks.state_bytes.iter().copied().cycle();
         for number in 0..tasks.count {
             let [least, most] = tasks.steps;
             let errand = Errand {
                 steps: self.rng.random_range(least..=most),
                 step_ms: tasks.step_ms,
                 pieces: tasks.pieces,
-                state_bytes: tasks.state_bytes,
+                state_bytes: sizes.next().unwrap_or_default(),
+                quiet_ms: tasks.quiet_ms,
                 unruly_ms: self.scenario.unruly_step().map(|step| step.as_millis() as u64),
                 kills_in: (number + killers >= tasks.count)
                     .then(|| self.rng.random_range(first..=last)),

@@ -236,6 +236,7 @@ impl Invariant {
             // Most others are about the tasks that count, and a workload has none.
             _ if has_workload => false,
             Self::F6 => scenario.mode == Mode::External && (losses || moves || cuts),
+            Self::V3 if scenario.tasks.quiet_ms.is_some() => losses,
             Self::S3 => scenario.nobody_missed,
             // In `lonely` who is cut off by itself may stop in time.
             Self::L7 if scenario.mode == Mode::Lonely => {

@@ -30,13 +30,12 @@ pub(super) fn judge(
         Some([pair.one, pair.other].map(|copy| (copy, healed, met, met + sent)))
     });
     let branches = branches.flatten();
-    let unsaved = unsaved(pace);
     let killed = spans.iter().filter_map(|span| {
         let end = around.ended(&span.life).filter(|end| *end == span.stop)?;
         // Who keeps it may be lost as well, or out of reach, if that was not all that happened.
         let soon = nanos(around.timing.gap_of_silence(pace));
         let faults = around.timeline.between(end.saturating_sub(soon), end + soon).count();
-        (faults == 1).then_some((span, end, end.saturating_sub(unsaved), end))
+        (faults == 1).then_some((span, end, end.saturating_sub(unsaved(&span.task, around)), end))
     });
     for (span, since, saved, from) in branches.chain(killed) {
         let done = record.steps(span).iter().rfind(|(at, _)| *at <= saved);
@@ -67,7 +66,6 @@ fn judge_restarts(
     around: &Circumstances<'_>,
 ) {
     let Circumstances { timeline, pace, timing, .. } = around;
-    let unsaved = unsaved(pace);
     for span in spans.iter().filter(|_| around.disks) {
         let Some(end) = around.ended(&span.life).filter(|end| *end == span.stop) else { continue };
         let at_once = |at: Nanos| at.abs_diff(end) <= nanos(pace.delay);
@@ -89,7 +87,8 @@ fn judge_restarts(
         }
         let next = timeline.happenings.iter().map(|fault| fault.from).filter(|from| from > last);
         let until = next.min().unwrap_or(Nanos::MAX);
-        let done = record.steps(span).iter().rfind(|(at, _)| *at + unsaved <= end);
+        let done =
+            record.steps(span).iter().rfind(|(at, _)| *at + unsaved(&span.task, around) <= end);
         let later = spans.iter().flat_map(|span| record.steps(span));
         let later = later.filter(|(at, _)| (end + 1..until).contains(at));
         let Some((done, lowest)) = done.zip(later.min_by_key(|(_, step)| *step)) else { continue };

@@ -48,7 +48,8 @@ pub(super) fn judge(verdict: &mut Verdict, record: &Record, around: &Circumstanc
 fn judge_work(verdict: &mut Verdict, record: &Record, spans: &[Span], around: &Circumstances<'_>) {
     for span in spans {
         let died = around.ended(&span.life) == Some(span.stop);
-        let saved = if died { span.stop.saturating_sub(unsaved(&around.pace)) } else { span.stop };
+        let saved =
+            if died { span.stop.saturating_sub(unsaved(&span.task, around)) } else { span.stop };
         let done = record.steps(span).iter().rfind(|(at, _)| *at <= saved);
         let later = spans.iter().flat_map(|span| record.steps(span));
         let lowest = later.filter(|(at, _)| *at > span.stop).min_by_key(|(_, step)| *step);
