@@ -46,6 +46,10 @@ impl<F: Flow> AnyKind for FlowKind<F> {
         self.0.mode()
     }
 
+    fn lazy_encoding(&self) -> bool {
+        Flow::lazy_encoding(&*self.0)
+    }
+
     fn pin(&self) -> bool {
         false
     }

@@ -133,6 +133,12 @@ pub trait Flow: Send + Sync + 'static {
         None
     }
 
+    /// See [`Task::lazy_encoding`]. It affects only the checkpoints for which the flow does not
+    /// wait, such as those of [`StepCx::checkpoint`].
+    fn lazy_encoding(&self) -> bool {
+        false
+    }
+
     /// See [`Task::mode`].
     fn mode(&self) -> Option<Mode> {
         None

@@ -290,8 +290,9 @@ impl Cx {
     /// - A step tries the effect and returns `Wait` or `More`, and the next step tries again.
     ///   Return an error instead, such as [`Error::retry_after`].
     /// - The task resumes from an earlier state, and reaches the effect in more or fewer steps than
-    ///   before, as a polling task does. That can happen after a crash or a network partition. If
-    ///   the state is larger than 4 KiB, it can also happen after an error or an interrupted step.
+    ///   before, as a polling task does. That can happen after a crash or a network partition. With
+    ///   [lazy encoding](crate::Task::lazy_encoding), it can also happen after an error or an
+    ///   interrupted step.
     ///   Calling [`Cx::checkpoint_now`] in the step before the effect prevents it after an error or
     ///   a crash.
     /// - [`Task::reconcile`](crate::Task::reconcile) merges two states, which counts as a step.

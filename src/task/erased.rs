@@ -70,6 +70,7 @@ pub(crate) trait AnyKind: Send + Sync {
     fn max_running(&self) -> Option<usize>;
     fn mode(&self) -> Option<Mode>;
     fn pin(&self) -> bool;
+    fn lazy_encoding(&self) -> bool;
 
     /// Makes a task ready to run from a state (of a version), or from the initial one.
     fn open(
@@ -253,6 +254,10 @@ impl<T: Task> AnyKind for Stepped<T> {
 
     fn mode(&self) -> Option<Mode> {
         self.0.mode()
+    }
+
+    fn lazy_encoding(&self) -> bool {
+        self.0.lazy_encoding()
     }
 
     fn pin(&self) -> bool {

@@ -62,6 +62,7 @@ pub(crate) struct Registered {
     /// The version that states are written in, if the code can.
     pub(crate) writes: Arc<AtomicU32>,
     pub(crate) mode: Option<Mode>,
+    pub(crate) lazy_encoding: bool,
     pub(super) max_running: Option<usize>,
     pub(super) meter: Arc<KindMeter>,
     pin: bool,
@@ -86,6 +87,7 @@ impl Kinds {
             max_running: erased.max_running(),
             mode: erased.mode(),
             meter: Arc::default(),
+            lazy_encoding: erased.lazy_encoding(),
             pin: erased.pin(),
             erased,
         };

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::overdue::Depositor;
 use crate::rules::branch::{Ancestor, Header, Position, Progress, RunStart, Trail, Wait};
 use crate::rules::claim::Spec;
 use crate::rules::inbox::Marks;
@@ -27,8 +28,16 @@ impl Default for Throttle {
     }
 }
 
-/// A state this short is kept after every step: encoding it costs about nothing.
-const SMALL: usize = 4 << 10;
+impl Throttle {
+    /// The time between two commits of a state of `len` bytes.
+    pub(crate) fn interval_for(&self, len: usize) -> Duration {
+        let intervals = len.div_ceil(self.bytes.max(1)).max(1);
+        self.interval.saturating_mul(u32::try_from(intervals).unwrap_or(u32::MAX))
+    }
+}
+
+/// A state this short is kept after every step even with `Task::lazy_encoding`: that costs about nothing.
+pub(crate) const SMALL: usize = 4 << 10;
 
 /// The states of one task, from the one it started with to its newest. A state becomes *kept* when
 /// it is encoded (a failure falls back to it), and *committed* when it is sent out.
@@ -55,16 +64,18 @@ pub(crate) struct Line {
     closely_until: Time,
     /// From then on the throttle lets the first commit through.
     proof_at: Time,
+    depositor: Depositor,
 }
 
 impl Line {
-    pub(crate) fn new(
+    pub(super) fn new(
         spec: Spec,
         lease: Lease,
         from: Origin,
         lineage: Vec<Ancestor>,
         seq: u64,
         (revision, throttle): (String, Throttle),
+        depositor: Depositor,
     ) -> Self {
         let kept = match from {
             Origin::Initial => None,
@@ -85,6 +96,7 @@ impl Line {
             committed_at: None,
             closely_until: Time::ZERO,
             proof_at: Time::ZERO,
+            depositor,
         }
     }
 
@@ -261,9 +273,7 @@ impl Line {
         let Some(last) = self.committed_at.filter(|last| *last >= self.closely_until) else {
             return Time::ZERO;
         };
-        let intervals = self.kept_len().div_ceil(self.throttle.bytes.max(1)).max(1);
-        let intervals = u32::try_from(intervals).unwrap_or(u32::MAX);
-        let due = last + self.throttle.interval.saturating_mul(intervals);
+        let due = last + self.throttle.interval_for(self.kept_len());
         if last < self.proof_at { due.min(self.proof_at) } else { due }
     }
 
@@ -272,8 +282,26 @@ impl Line {
         self.committed
     }
 
+    /// Lets the control loop commit the kept state, in case the task loop cannot run when that is due.
+    pub(super) fn deposit(&mut self, now: Time) {
+        self.withdraw();
+        if let Some(kept) = self.kept.as_ref().filter(|_| self.is_uncommitted()) {
+            self.depositor.deposit(kept, self.due_at(), now);
+        }
+    }
+
+    /// Undoes [`Line::deposit`]. Returns whether the control loop has made the commit.
+    pub(super) fn withdraw(&mut self) -> bool {
+        let Some((position, at)) = self.depositor.withdraw() else { return false };
+        (self.committed, self.committed_at) = (Some(position), Some(at));
+        true
+    }
+
     /// Marks the kept state as committed and returns it, with the age of the commit before.
     pub(crate) fn commit(&mut self, now: Time) -> Option<(Header, Bytes, Option<Duration>)> {
+        if self.withdraw() && !self.is_uncommitted() {
+            return None;
+        }
         let (header, state) = self.kept.clone()?;
         let age = self.committed_at.map(|last| now.since(last));
         self.committed = Some(header.position);
@@ -286,6 +314,7 @@ impl Line {
         if lease.epoch <= self.lease.epoch {
             return;
         }
+        self.withdraw();
         // A stretch of which nothing was committed is known to nobody.
         if let Some(last) = self.committed.filter(|last| last.epoch == self.lease.epoch) {
             self.lineage.push(Ancestor {
@@ -318,10 +347,20 @@ mod tests {
     use super::super::tests::{lease, spec};
     use super::*;
     use crate::rules::lease::Epoch;
+    use crate::rules::mode::Mode;
+    use crate::task::overdue::Overdue;
 
     fn line(epoch: u64, from: Origin, lineage: Vec<Ancestor>, seq: u64) -> Line {
         let writing = ("r1".into(), Throttle::default());
-        Line::new(spec("script", "a"), lease(epoch), from, lineage, seq, writing)
+        Line::new(
+            spec("script", "a"),
+            lease(epoch),
+            from,
+            lineage,
+            seq,
+            writing,
+            Overdue::default().depositor(Mode::Available),
+        )
     }
 
     /// One that has committed its first state.

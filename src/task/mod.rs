@@ -21,6 +21,7 @@ mod last;
 mod line;
 mod meter;
 mod orders;
+mod overdue;
 mod polls;
 mod pulse;
 mod reconcile;
@@ -49,6 +50,8 @@ pub(crate) use self::hold::Arrival;
 pub(crate) use self::kinds::Kinds;
 pub use self::kinds::RegisterError;
 pub(crate) use self::last::unpack as unpack_last;
+#[cfg(any(test, feature = "testing"))]
+pub(crate) use self::line::SMALL;
 pub(crate) use self::line::Throttle;
 pub(crate) use self::orders::{Permit, changed};
 pub use self::reconcile::{Branch, Reconciled};
@@ -72,9 +75,8 @@ pub(crate) use self::task_loop::idle::Woken;
 /// repeated or after a crash. Make each effect idempotent, with a position such as a file offset or
 /// with [`Cx::effect_key`], and fence it with [`Cx::fence`].
 ///
-/// A state of up to 4 KiB is kept after every step, so a failure repeats only the failed step. A
-/// larger state is kept when a commit is due, and after every step once a step has failed. With a
-/// large state, a failure therefore repeats at most the steps of one commit interval.
+/// The state is encoded after every step, so a failure repeats only the failed step. A kind with
+/// very short steps and a large state can opt out with [`Task::lazy_encoding`].
 ///
 /// ```
 /// use handover::{Cx, Result, Step, Task};
@@ -153,8 +155,7 @@ pub trait Task: Send + Sync + 'static {
     /// The run fails after a fatal error, or when the attempts that [`Task::retry`] allows are used
     /// up. The state from before the failed step is kept for
     /// [`Timing::retention`](crate::Timing::retention), and [`Handle::retry`](crate::Handle::retry)
-    /// resumes from that state. If the state is larger than 4 KiB, the kept state may be the older
-    /// one of the last commit.
+    /// resumes from that state.
     fn step(
         &self,
         cx: &mut Cx,
@@ -354,6 +355,18 @@ pub trait Task: Send + Sync + 'static {
     /// Like every node with voters, it then uses the default timing of that mode.
     fn mode(&self) -> Option<Mode> {
         None
+    }
+
+    /// Whether a state over 4 KiB is encoded only when a checkpoint is due, instead of after every
+    /// step. Default: `false`. Use it if encoding takes longer than a step, and all steps are short.
+    ///
+    /// The risk: the library cannot encode the state while a step runs. So the steps since the last
+    /// checkpoint, up to one [interval](crate::NodeBuilder::checkpoint_every) of work, stay unsaved
+    /// for as long as the next step runs or waits, for example in [`Cx::receive`]. A crash loses
+    /// them however old they are, and so does an error, a panic or an interruption of that step.
+    /// Call [`Cx::checkpoint_now`] in the step before a long one. [`Step::Wait`] is safe.
+    fn lazy_encoding(&self) -> bool {
+        false
     }
 
     /// Lets a flow be a task, although the library runs it in another way.

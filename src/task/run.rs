@@ -300,6 +300,11 @@ impl<R: Run> AnyKind for RunKind<R> {
         self.0.mode()
     }
 
+    /// `RunCx::checkpoint` has encoded the state already.
+    fn lazy_encoding(&self) -> bool {
+        false
+    }
+
     fn pin(&self) -> bool {
         self.0.pin()
     }

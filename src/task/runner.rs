@@ -28,6 +28,7 @@ use super::hold::{Arrival, Hold};
 use super::kinds::Kinds;
 use super::line::{Line, Throttle};
 use super::orders::{Gate, Halt, Orders, Permit, Wires};
+use super::overdue::Overdue;
 use super::polls::Polls;
 use super::pulse::Pulse;
 use super::reconcile;
@@ -93,6 +94,7 @@ pub(crate) struct Runner {
     permit: watch::Sender<Permit>,
     drain: watch::Sender<Option<Time>>,
     slots: Slots,
+    overdue: Overdue,
     capacity: Arc<Capacity>,
     /// The past of the task that starts next.
     expected: Option<(Name, Past)>,
@@ -159,6 +161,7 @@ impl Runner {
             slots: Slots::new(config.slots, config.handle.clone()),
             capacity: Capacity::new(config.max_running),
             pulse: Pulse::new(&config.handle),
+            overdue: Overdue::default(),
             still: 0,
             config,
             events,
@@ -281,7 +284,8 @@ impl Runner {
         crate::trace::adopt(&span, spec.trace());
         let cx = Cx::new(Arc::clone(&shared), lease.clone(), seq);
         let writing = (self.config.revision.clone(), self.config.throttle);
-        let mut line = Line::new(spec.clone(), lease, from, lineage, seq, writing);
+        let depositor = self.overdue.depositor(mode);
+        let mut line = Line::new(spec.clone(), lease, from, lineage, seq, writing, depositor);
         line.begin(now);
         line.commit_closely(now + past.closely, now + past.proof);
         let manners = Manners {
@@ -426,6 +430,11 @@ impl Runner {
         for entry in self.tasks.values() {
             entry.orders.send_modify(|orders| orders.commits += 1);
         }
+    }
+
+    /// Commits the states whose task loops are late. Call it at each turn of the control loop.
+    pub(crate) fn commit_overdue(&self, now: Time) {
+        self.overdue.commit(now, *self.permit.borrow(), &self.events);
     }
 
     /// From the next time on, states of a kind are written in this version, where its code can.

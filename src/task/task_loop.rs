@@ -81,6 +81,7 @@ pub(crate) struct TaskLoop {
     spec: Spec,
     kind: Arc<dyn AnyKind>,
     writing: Writing,
+    lazy_encoding: bool,
     cx: Cx,
     line: Line,
     wires: Wires,
@@ -167,6 +168,7 @@ impl TaskLoop {
         Box::new(Self {
             spec,
             writing: Writing { limits: manners.limits, version: kind.writes },
+            lazy_encoding: kind.lazy_encoding,
             kind: kind.erased,
             cx,
             line,
@@ -425,11 +427,14 @@ impl TaskLoop {
             self.has_yielded = false;
             self.failures.careful &=
                 self.failures.in_a_row > 0 || self.line.seq() <= self.failures.at;
-        } else if self.line.is_small()
+        } else if !self.lazy_encoding
+            || self.line.is_small()
             || self.failures.careful
             || self.scrutiny.keeps(self.line.seq())
         {
+            // The next step borrows the state, and may wait, block or fail.
             self.keep()?;
+            self.line.deposit(self.wires.now());
         }
         if self.failures.in_a_row > 0 && self.line.seq() > self.failures.at {
             self.failures.in_a_row = 0;
@@ -569,6 +574,7 @@ fn obey(wires: &mut Wires, line: &mut Line, awaited: &mut Option<Position>) -> (
     let orders = wires.orders.borrow_and_update();
     if orders.lease.epoch > line.lease().epoch {
         line.reepoch(&orders.lease);
+        line.deposit(wires.clock.boot());
         Span::current().record("epoch", orders.lease.epoch.0);
     }
     if *awaited <= orders.acknowledged {

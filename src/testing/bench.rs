@@ -66,6 +66,7 @@ pub(super) struct BenchTask {
     /// The build and the runner of the newest copy, until that has stopped.
     pub(super) copy: Option<(Build, Runner)>,
     pub(super) commits: Vec<Commit>,
+    pub(super) lazy_encoding: bool,
     /// The output, or why there is none.
     pub(super) end: Option<(TaskState, Result<Bytes, String>)>,
     /// Keeps the step from continuing while it is being dropped.
@@ -259,6 +260,7 @@ impl Bench {
         {
             task.commits.truncate(last + 1);
         }
+        task.lazy_encoding = kinds.get(kind).is_some_and(|kind| kind.lazy_encoding);
         task.epoch.0 += 1;
         let ((host, office), probe) = (self.node.host(), Arc::clone(&self.probe));
         let config = RunnerConfig {
@@ -453,8 +455,15 @@ impl Cluster for Bench {
         let run = run_id(&name, known.map_or(1, |known| known.spec.run.number + 1));
         let epoch = known.map_or(Epoch(0), |known| known.epoch);
         spec.run = run;
-        let task =
-            BenchTask { spec, epoch, copy: None, commits: Vec::new(), end: None, dropping: None };
+        let task = BenchTask {
+            spec,
+            epoch,
+            copy: None,
+            commits: Vec::new(),
+            lazy_encoding: false,
+            end: None,
+            dropping: None,
+        };
         self.tasks.insert(name.clone(), task);
         self.start_copy(&name, Past::default());
         Ok(run)

@@ -20,7 +20,9 @@ pub enum Fault {
     /// The step is dropped at its `await`, and another node repeats it.
     DroppedStep,
     /// The node crashes, and this many checkpoints are lost with it. A crash can lose the
-    /// checkpoints of the last second, but none from before a forced checkpoint.
+    /// checkpoints of the last second, or of one second for each MiB of state, but none from before
+    /// a forced checkpoint. With [lazy encoding](crate::Task::lazy_encoding), that time counts back
+    /// from the start of the present step.
     Crash(usize),
     /// An effect happens, but its call returns an error.
     LostAnswer,

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::bench::{Bench, Build, runtime};
+use super::bench::{Bench, BenchTask, Build, runtime};
 use super::effects::World;
 use super::probe::Moment;
 use super::trial::Setup;
@@ -16,7 +16,7 @@ use super::{Fault, Trial, required};
 use crate::codec;
 use crate::inspect::words::count;
 use crate::registry::TaskState;
-use crate::task::{Job, Throttle};
+use crate::task::{Job, SMALL, Throttle};
 
 /// An undisturbed run with more points than this counts as endless.
 const MAX_POINTS: usize = 100_000;
@@ -156,9 +156,20 @@ impl Played {
             faults.extend([Fault::Deploy, Fault::DeployInStep]);
             faults.extend(ROLLBACKS.map(Fault::Rollback));
         }
-        let commits = &self.bench.tasks[&point.task].commits;
+        let BenchTask { commits, lazy_encoding, .. } = &self.bench.tasks[&point.task];
         let commits = &commits[..commits.partition_point(|it| it.after_point < number)];
-        let old = commits.partition_point(|it| it.at + Throttle::default().interval < point.at);
+        let len = commits.last().map_or(0, |it| it.checkpoint.1.len());
+        let mut last_chance = point.at;
+        if *lazy_encoding && len > SMALL {
+            // Such a state cannot be committed while a step runs.
+            let log = self.bench.probe.lock();
+            let start = log.points[..number]
+                .iter()
+                .rfind(|it| it.task == point.task && it.moment == Moment::Start);
+            last_chance = start.map_or(point.at, |start| start.at);
+        }
+        let interval = Throttle::default().interval_for(len);
+        let old = commits.partition_point(|it| it.at + interval < last_chance);
         (faults, Some(commits.len() - old.max(commits.last().map_or(0, |it| it.forced))))
     }
 

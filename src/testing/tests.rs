@@ -288,3 +288,50 @@ fn missing_kind_of_a_child_is_named() {
 async fn trial_inside_a_runtime_says_what_to_do() {
     loan(Mistake::None).assert_survives();
 }
+
+/// Takes two quick steps, and then waits in the third. The args are the state's size and the wait.
+struct Quiet {
+    is_lazy: bool,
+}
+
+impl Task for Quiet {
+    const KIND: &'static str = "quiet";
+    type Args = (usize, u64);
+    type State = (u64, String);
+    type Output = ();
+
+    async fn step(
+        &self,
+        _: &mut Cx,
+        &(bytes, ms): &Self::Args,
+        state: &mut Self::State,
+    ) -> Result<Step<()>> {
+        *state = (state.0 + 1, "x".repeat(bytes));
+        if state.0 < 3 {
+            return Ok(Step::More);
+        }
+        sleep(Duration::from_millis(ms)).await;
+        Ok(Step::Done(()))
+    }
+
+    fn lazy_encoding(&self) -> bool {
+        self.is_lazy
+    }
+}
+
+#[test]
+fn crashes_lose_as_many_steps_as_the_size_and_the_encoding_of_a_state_allow() {
+    let cases =
+        |is_lazy, args| Trial::new(move |_| Quiet { is_lazy }, args).assert_survives().cases;
+    let without_loss = cases(false, (0, 1500));
+    for (is_lazy, args, lost_after_wait) in [
+        (false, (4200, 1500), 0),
+        (false, (1_048_000, 1500), 0),
+        (false, (1_049_000, 1500), 2),
+        (false, (1_049_000, 2500), 0),
+        (true, (4000, 9000), 0),
+        (true, (4200, 9000), 2),
+    ] {
+        assert_eq!(cases(is_lazy, args) - without_loss, lost_after_wait, "{is_lazy} {args:?}");
+    }
+}

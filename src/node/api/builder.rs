@@ -438,7 +438,7 @@ impl NodeBuilder {
 
     /// Sets how often a task's state is saved. Default: 1 s and 1 MiB.
     ///
-    /// A checkpoint is taken after a step if `interval` has passed since the task's last
+    /// The state of the last completed step is saved once `interval` has passed since the task's last
     /// checkpoint. `bytes` limits how much of a task's state is written per interval. For example,
     /// a state of three times `bytes` is saved every three intervals.
     pub fn checkpoint_every(mut self, interval: Duration, bytes: usize) -> Self {

@@ -269,6 +269,7 @@ impl Control {
             self.feed(Event::Tick);
         }
         self.queries.expire(now);
+        self.runner.commit_overdue(now);
         for name in self.telemetry.tally.expire(now) {
             self.on_overlap(name, None);
         }

@@ -113,3 +113,36 @@ async fn a_node_whose_runtime_is_blocked_is_not_ready_and_ends_its_process_where
     };
     tokio::join!(case(false, 1), case(true, 0), case(true, 1));
 }
+
+/// Takes three quick steps, and then does as [`Computes`].
+struct ComputesLater(Computes);
+
+impl Task for ComputesLater {
+    const KIND: &'static str = "computes-later";
+    type Args = ();
+    type State = u64;
+    type Output = ();
+
+    async fn step(&self, cx: &mut Cx, (): &(), steps: &mut u64) -> crate::error::Result<Step<()>> {
+        *steps += 1;
+        cx.progress(*steps, 4);
+        if *steps < 4 { Ok(Step::More) } else { self.0.step(cx, &(), &mut ()).await }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn steps_before_a_step_that_blocks_the_runtime_are_committed() {
+    let release = Release(Arc::default());
+    let kind = ComputesLater(Computes(release.0.clone()));
+    let (runtime, node, _) = start_on(1, |node| node.task(kind)).await;
+    let task = node.run::<ComputesLater>("t", ()).await.unwrap();
+    let committed = async {
+        while task.progress().await.ok().map(|progress| progress.done) != Some(3) {
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(SOON, committed).await.expect("the third step is committed");
+    drop(release);
+    node.close().await;
+    runtime.shutdown_background();
+}

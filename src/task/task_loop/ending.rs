@@ -136,6 +136,8 @@ impl TaskLoop {
             Box::pin(self.wires.send(unstoppable)).await;
             self.cx.join().await;
         }
+        // A store must get no checkpoint after the end or the sleep that follows.
+        self.line.withdraw();
     }
 
     /// Lets a run whose checkpoint is pending return, for no longer than a step could go on.

@@ -94,7 +94,7 @@ async fn a_task_that_waits_for_room_among_the_events_takes_no_further_step() {
 
 #[tokio::test(start_paused = true)]
 async fn commit_all_commits_at_the_next_boundary_whatever_the_throttle_says() {
-    let mut world = World::new(stepping());
+    let mut world = World::new(stepping().lazy());
     world.start("9000");
     world.commit().await;
     tokio::time::sleep(ms(105)).await;

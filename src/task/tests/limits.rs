@@ -29,6 +29,7 @@ fn growing(steps: Log<u64>) -> Script {
             Ok(Step::More)
         })
     })
+    .lazy()
 }
 
 struct Grows;
@@ -93,13 +94,16 @@ async fn a_state_that_outgrows_its_limit_after_a_move_parks_the_task_at_that_ste
 #[tokio::test(start_paused = true)]
 async fn a_state_that_grows_fast_is_told_of_at_half_of_its_limit_as_well() {
     for steps in [4, 10, 25] {
-        let mut world = with_limit(Script::new(move |_, _, at| {
-            Box::pin(async move {
-                tokio::time::sleep(ms(1)).await;
-                at.ballast.push_str(&"x".repeat(LIMIT / steps));
-                Ok(Step::More)
+        let mut world = with_limit(
+            Script::new(move |_, _, at| {
+                Box::pin(async move {
+                    tokio::time::sleep(ms(1)).await;
+                    at.ballast.push_str(&"x".repeat(LIMIT / steps));
+                    Ok(Step::More)
+                })
             })
-        }));
+            .lazy(),
+        );
         world.start("a");
         let text = notice(&mut world).await;
         let told: usize = text.split(' ').find_map(|word| word.parse().ok()).unwrap();

@@ -8,6 +8,7 @@ mod fencing;
 mod keys;
 mod ledger;
 mod limits;
+mod quiet;
 mod reconcile;
 mod retry_after;
 mod run_timeout;
@@ -83,6 +84,7 @@ struct Script {
     max_running: Option<usize>,
     timeout: Option<Duration>,
     run_timeout: Option<Duration>,
+    lazy_encoding: bool,
 }
 
 impl Script {
@@ -99,7 +101,12 @@ impl Script {
             max_running: None,
             timeout: None,
             run_timeout: None,
+            lazy_encoding: false,
         }
+    }
+
+    fn lazy(self) -> Self {
+        Self { lazy_encoding: true, ..self }
     }
 }
 
@@ -111,6 +118,10 @@ impl Task for Script {
 
     async fn step(&self, cx: &mut Cx, args: &String, state: &mut Count) -> Result<Step<u64>> {
         (self.step)(cx, args, state).await
+    }
+
+    fn lazy_encoding(&self) -> bool {
+        self.lazy_encoding
     }
 
     fn retry(&self) -> Retry {

@@ -60,21 +60,24 @@ async fn run_timeout_ends_retry_after() {
     }
 }
 
-/// A large state is not kept after every step, so the first `retry_after` repeats earlier steps.
+/// A lazily encoded state is not kept after every step, so the first `retry_after` repeats earlier steps.
 #[tokio::test(start_paused = true)]
-async fn retry_after_with_a_large_state_repeats_earlier_steps_only_once() {
+async fn retry_after_with_a_lazy_state_repeats_earlier_steps_only_once() {
     let steps = Log::new();
     let log = steps.clone();
-    let mut world = World::new(Script::new(move |_, _, at| {
-        log.push(at.n);
-        (at.n, at.ballast) = (at.n + 1, "x".repeat(8 << 10));
-        let result = match (at.n, log.len()) {
-            (..5, _) => Ok(Step::More),
-            (_, ..12) => Err(Error::retry_after(ms(5000))),
-            _ => Ok(Step::Done(0)),
-        };
-        Box::pin(async move { result })
-    }));
+    let mut world = World::new(
+        Script::new(move |_, _, at| {
+            log.push(at.n);
+            (at.n, at.ballast) = (at.n + 1, "x".repeat(8 << 10));
+            let result = match (at.n, log.len()) {
+                (..5, _) => Ok(Step::More),
+                (_, ..12) => Err(Error::retry_after(ms(5000))),
+                _ => Ok(Step::Done(0)),
+            };
+            Box::pin(async move { result })
+        })
+        .lazy(),
+    );
     world.start("x");
     world.outcome().await;
     assert_eq!(steps.all(), [0, 1, 2, 3, 4, 1, 2, 3, 4, 4, 4, 4]);

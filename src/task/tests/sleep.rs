@@ -37,10 +37,10 @@ fn assert_about(time: Duration, expected: Duration) {
 
 #[tokio::test(start_paused = true)]
 async fn wait_keeps_its_length_through_moves() {
-    // A large state is encoded only when it is committed, or when the task stops.
+    // A lazy state is encoded only when it is committed, or when the task stops.
     for (length, ballast) in [(ms(60_000), 0), (ms(60_000), 100_000), (ms(1_500), 100_000)] {
         let (script, steps) = sleeper(length, ballast);
-        let mut world = World::new(script);
+        let mut world = World::new(script.lazy());
         world.start("a");
         for epoch in 2..5 {
             let (header, state) = stopped_after(&mut world, ms(300)).await;

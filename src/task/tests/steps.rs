@@ -121,13 +121,13 @@ async fn a_step_that_keeps_failing_spends_its_budget_although_earlier_steps_are_
             Ok(Step::More)
         })
     });
-    let mut world = World::new(script);
+    let mut world = World::new(script.lazy());
     world.start("a");
     assert_eq!(failed(world.outcome().await), "gave up after attempt 30: poison");
 }
 
 #[tokio::test(start_paused = true)]
-async fn large_states_fall_back_to_the_last_commit_once_and_then_step_by_step() {
+async fn lazy_states_fall_back_to_the_last_commit_once_and_then_step_by_step() {
     let seen = Log::new();
     let script = {
         let seen = seen.clone();
@@ -146,7 +146,7 @@ async fn large_states_fall_back_to_the_last_commit_once_and_then_step_by_step() 
             })
         })
     };
-    let mut world = World::new(script);
+    let mut world = World::new(script.lazy());
     world.start("a");
     world.outcome().await;
     assert_eq!(

@@ -27,7 +27,7 @@ async fn a_stop_waits_for_the_boundary_and_seals_the_newest_state() {
             Ok(Step::More)
         })
     });
-    let mut world = World::new(script);
+    let mut world = World::new(script.lazy());
     world.start("a");
     world.commit().await;
     tokio::time::sleep(ms(350)).await;

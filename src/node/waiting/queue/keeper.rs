@@ -81,6 +81,12 @@ impl Task for Keeper {
     type State = Kept;
     type Output = ();
 
+    /// A long queue takes milliseconds to encode. It forces a checkpoint before it confirms a
+    /// request, and an audit finds all other changes again.
+    fn lazy_encoding(&self) -> bool {
+        true
+    }
+
     async fn step(&self, cx: &mut Cx, (): &(), kept: &mut Kept) -> Result<Step<()>> {
         kept.answer_saved(&cx.node()?).await;
         // The node ends with its last handle, so none is held while the step waits.
