@@ -1,6 +1,7 @@
 //! Scenarios: what a cluster is, what it does, and what happens to it.
 
 mod fault;
+mod promise;
 mod setup;
 
 use std::collections::BTreeSet;
@@ -13,6 +14,7 @@ use handover::{Mode, Pace, Timing};
 use serde::Deserialize;
 
 pub(crate) use self::fault::{ANY, Fault, FaultKind, OLDEST};
+pub(crate) use self::promise::{Promise, Share};
 pub(crate) use self::setup::{Setup, Symbols};
 use crate::fabric::{Nanos, nanos};
 use crate::names::Holding;
@@ -70,6 +72,9 @@ pub(crate) struct Scenario {
     pub(crate) timing: Symbols,
     #[serde(default, rename = "fault")]
     pub(crate) faults: Vec<Fault>,
+    /// The file stands for one scenario in each mode that these name.
+    #[serde(default, rename = "promise")]
+    pub(crate) promises: Vec<Promise>,
     /// Its faults give no node a reason to miss one that runs: no copy may run beside another.
     #[serde(default)]
     pub(crate) nobody_missed: bool,
@@ -238,6 +243,27 @@ impl Scenario {
         name.clone_into(&mut scenario.found_as);
         scenario.check()?;
         Ok(scenario)
+    }
+
+    /// One scenario for each mode that has a promise, named `file:mode`. Without promises, the scenario itself.
+    fn by_mode(self) -> Result<Vec<Self>> {
+        let modes: BTreeSet<Mode> = self.promises.iter().flat_map(|it| it.modes.clone()).collect();
+        if modes.is_empty() {
+            return Ok(vec![self]);
+        }
+        let in_mode = |mode| {
+            let mut scenario = Self {
+                name: format!("{}:{mode}", self.name),
+                found_as: format!("{}:{mode}", self.found_as),
+                mode,
+                voters: if mode == Mode::Quorum { self.voters } else { 0 },
+                ..self.clone()
+            };
+            scenario.promises.retain(|promise| promise.modes.contains(&mode));
+            scenario.check().with_context(|| format!("in {}", scenario.name))?;
+            Ok(scenario)
+        };
+        modes.into_iter().map(in_mode).collect()
     }
 
     fn check(&self) -> Result<()> {
@@ -427,6 +453,7 @@ pub(crate) fn folder() -> PathBuf {
 
 /// The given scenarios, by name or by path; all that come with the program if none is given.
 pub(crate) fn find(wanted: &[String]) -> Result<Vec<Scenario>> {
+    let mut found = Vec::new();
     if wanted.is_empty() {
         let mut paths: Vec<PathBuf> = fs::read_dir(folder())
             .with_context(|| format!("cannot read {}", folder().display()))?
@@ -434,22 +461,31 @@ pub(crate) fn find(wanted: &[String]) -> Result<Vec<Scenario>> {
             .filter(|path| path.extension().is_some_and(|extension| extension == "toml"))
             .collect();
         paths.sort();
-        return paths.iter().map(|path| Scenario::read(path)).collect();
+        for path in paths {
+            found.extend(Scenario::read(&path)?.by_mode()?);
+        }
     }
-    wanted
-        .iter()
-        .map(|name| match Path::new(name).extension() {
-            Some(_) => Scenario::read(Path::new(name)),
-            None => {
-                let path = folder().join(format!("{name}.toml"));
-                ensure!(
-                    path.exists(),
-                    "there is no scenario {name}: `list` names all; a file ends with .toml"
-                );
-                Scenario::read(&path)
-            }
-        })
-        .collect()
+    for name in wanted {
+        let with_mode = name.rsplit_once(':').filter(|_| !name.ends_with(".toml"));
+        let (file, mode) =
+            with_mode.map_or((name.as_str(), None), |(file, mode)| (file, Some(mode)));
+        let mut path = PathBuf::from(file);
+        if path.extension().is_none() {
+            path = folder().join(format!("{file}.toml"));
+            ensure!(
+                path.exists(),
+                "there is no scenario {name}: `list` names all; a file ends with .toml"
+            );
+        }
+        let mut scenarios = Scenario::read(&path)?.by_mode()?;
+        scenarios.retain(|it| mode.is_none_or(|mode| it.mode.to_string() == mode));
+        ensure!(
+            !scenarios.is_empty(),
+            "there is no scenario {name}: `list` names the modes of {file}"
+        );
+        found.extend(scenarios);
+    }
+    Ok(found)
 }
 
 #[cfg(test)]

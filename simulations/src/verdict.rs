@@ -4,6 +4,7 @@ mod f1;
 mod f2;
 mod f4;
 mod f6;
+mod g1;
 mod h1;
 mod h2;
 mod h3;
@@ -47,7 +48,7 @@ pub(crate) use self::reach::{Reach, Window};
 use crate::fabric::{Nanos, Nobody, nanos};
 use crate::host::Told;
 use crate::observer::{Life, Record, Span};
-use crate::scenario::FaultKind;
+use crate::scenario::{FaultKind, Promise};
 use crate::task::Errand;
 use crate::timeline::{Happening, Timeline};
 
@@ -91,6 +92,8 @@ pub(crate) struct Circumstances<'a> {
     pub(crate) arrived: u64,
     /// The latest time that a wall clock showed, in seconds of Unix time.
     pub(crate) latest_clock: u64,
+    /// The cells of the guarantees that the scenario checks.
+    pub(crate) promises: &'a [Promise],
     /// What panicked in the nodes' code.
     pub(crate) panics: &'a [String],
 }
@@ -378,6 +381,7 @@ pub(crate) fn judge(
     if circumstances.mode == Mode::Available {
         s2::judge(&mut verdict, circumstances);
     }
+    g1::judge(&mut verdict, record, circumstances);
     r7::judge(&mut verdict, record, circumstances);
     v1::judge(&mut verdict, record, circumstances);
     n1::judge(&mut verdict, circumstances);

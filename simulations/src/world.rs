@@ -424,6 +424,7 @@ impl<'a> World<'a> {
                 running: &running,
                 arrived: traffic.datagrams - traffic.datagrams_lost + traffic.segments,
                 latest_clock: clock::wall_ms(self.now, self.ahead_ms) / 1_000,
+                promises: &self.scenario.promises,
                 panics: &panics::unexpected(),
             },
         );

@@ -105,8 +105,8 @@ fn violated(text: &str, planted: Option<Planted>) -> Vec<Invariant> {
 #[ignore = "slow unless optimised: cargo test --profile checked --bin simulations -- --ignored"]
 fn every_invariant_notices_the_fault_that_breaks_it() {
     use Invariant::{
-        F6, H3, H4Repeats, H4Skips, L4, L7, N1, R7, S3, S4, V1End, V1Output, V1Start, V2, V5Drain,
-        V5Start, X4, X5, X7,
+        F6, G1, H3, H4Repeats, H4Skips, L4, L7, N1, R7, S3, S4, V1End, V1Output, V1Start, V2,
+        V5Drain, V5Start, X4, X5, X7,
     };
     let with = |faults: &str| format!("{BASE}{faults}");
     // A copy that is still at work when the cut ends.
@@ -131,6 +131,7 @@ fn every_invariant_notices_the_fault_that_breaks_it() {
         (with(""), Some(Planted::DeafNodes), vec![V1Start]),
         (with(""), Some(Planted::SharedAddress), vec![V5Start]),
         (apart, Some(Planted::UnfencedWrites), vec![F6]),
+        (with(CUT) + "[[promise]]\nmodes = []\ncells = {}\nduplicate_s = [0, 0]", None, vec![G1]),
         (nobody, None, vec![V5Drain]),
         (with(NEIGHBOUR), Some(Planted::OneCluster), vec![X4]),
         (with(""), Some(Planted::SilentPanic), vec![X5]),

@@ -10,6 +10,7 @@ pub(super) fn judge(verdict: &mut Verdict, around: &Circumstances<'_>) {
     let of_nodes = [
         FaultKind::Cut,
         FaultKind::CutOneWay,
+        FaultKind::Reject,
         FaultKind::Crash,
         FaultKind::PowerOff,
         FaultKind::Drain,

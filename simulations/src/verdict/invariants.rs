@@ -38,6 +38,8 @@ pub(crate) enum Invariant {
     F4,
     /// The store accepts no older owner after a newer one.
     F6,
+    /// A cell of the tables of guarantees is true.
+    G1,
     /// What is handed over has stopped.
     H1,
     /// Who has handed a task over runs it no more.
@@ -101,7 +103,7 @@ pub(crate) enum Invariant {
 }
 
 impl Invariant {
-    pub(crate) const ALL: [Self; 43] = [
+    pub(crate) const ALL: [Self; 44] = [
         Self::L2,
         Self::L3,
         Self::L4,
@@ -115,6 +117,7 @@ impl Invariant {
         Self::F2,
         Self::F4,
         Self::F6,
+        Self::G1,
         Self::H1,
         Self::H2,
         Self::H3,
@@ -162,6 +165,7 @@ impl Invariant {
             Self::F2 => "F2 a node without a majority stops",
             Self::F4 => "F4 a self-fenced node is silent",
             Self::F6 => "F6 the store accepts no older owner",
+            Self::G1 => "G1 the documented guarantee holds",
             Self::H1 => "H1 a task stops before its handover",
             Self::H2 => "H2 the source never resumes a handover",
             Self::H3 => "H3 a lease starts once",
@@ -233,6 +237,9 @@ impl Invariant {
             }
             Self::W6 => has_workload && scenario.mode == Mode::External,
             Self::L4 | Self::V5Start | Self::X5 => true,
+            Self::G1 => !scenario.promises.is_empty(),
+            // A promise states what its scenario must exercise.
+            _ if !scenario.promises.is_empty() => false,
             // Most others are about the tasks that count, and a workload has none.
             _ if has_workload => false,
             Self::F6 => scenario.mode == Mode::External && (losses || moves || cuts),

@@ -89,6 +89,7 @@ fn judged_amid(
         running: &running,
         arrived: 0,
         latest_clock: 100 * S,
+        promises: &[],
         panics: &[],
     };
     let mut record = Record::default();
@@ -291,6 +292,7 @@ fn judged_told(
         running: &BTreeSet::from(["a".to_owned()]),
         arrived: 0,
         latest_clock: 100 * S,
+        promises: &[],
         panics: &[],
     };
     judge(record, holders, &around).violations
