@@ -125,7 +125,6 @@ impl Task for ComputesLater {
 
     async fn step(&self, cx: &mut Cx, (): &(), steps: &mut u64) -> crate::error::Result<Step<()>> {
         *steps += 1;
-        cx.progress(*steps, 4);
         if *steps < 4 { Ok(Step::More) } else { self.0.step(cx, &(), &mut ()).await }
     }
 }
@@ -135,9 +134,9 @@ async fn steps_before_a_step_that_blocks_the_runtime_are_committed() {
     let release = Release(Arc::default());
     let kind = ComputesLater(Computes(release.0.clone()));
     let (runtime, node, _) = start_on(1, |node| node.task(kind)).await;
-    let task = node.run::<ComputesLater>("t", ()).await.unwrap();
+    node.run::<ComputesLater>("t", ()).await.unwrap();
     let committed = async {
-        while task.progress().await.ok().map(|progress| progress.done) != Some(3) {
+        while node.task("t").data().await.ok().and_then(|data| data.state) != Some(3.into()) {
             sleep(Duration::from_millis(20)).await;
         }
     };
