@@ -154,7 +154,9 @@ impl Circumstances<'_> {
             // It cannot know, and goes on until its peers tell it.
             (FaultKind::Freeze, _) => self.timing.overlap_after_heal(&self.pace),
             // It ends the step that it was in, and begins none before it has heard what others know (Rule 17).
-            (_, Mode::Available) => self.timing.stop_within(&self.pace) + self.pace.delay,
+            (_, Mode::Available | Mode::External) => {
+                self.timing.stop_within(&self.pace) + self.pace.delay
+            }
             (_, Mode::Lonely) => DROPPED,
             _ => Duration::ZERO,
         })

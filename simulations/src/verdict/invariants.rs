@@ -236,7 +236,8 @@ impl Invariant {
                 has_workload
             }
             Self::W6 => has_workload && scenario.mode == Mode::External,
-            Self::L4 | Self::V5Start | Self::X5 => true,
+            Self::L4 | Self::V5Start => true,
+            Self::X5 => scenario.nodes > 1,
             Self::G1 => !scenario.promises.is_empty(),
             // A promise states what its scenario must exercise.
             _ if !scenario.promises.is_empty() => false,
