@@ -10,6 +10,7 @@ use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use uuid::Uuid;
 
+use super::heartbeats::Heartbeats;
 use super::pace::Pace;
 use super::{
     Action, Answer, Applied, Assigned, Change, Checkpoint, Command, ControlChange, Count, End,
@@ -49,6 +50,7 @@ pub(crate) fn session_text(session: &SessionId) -> String {
 pub(crate) struct Client {
     store: Arc<dyn Store>,
     pub(crate) session: String,
+    pub(crate) heartbeats: Heartbeats,
     clock: SharedClock,
     /// Tasks run on for so long without the store.
     grace: Duration,
@@ -121,8 +123,8 @@ impl Client {
         clock: SharedClock,
         grace: Duration,
     ) -> Self {
-        let (queue, queued, sight) = Default::default();
-        Self { store, session: session_text(me), clock, grace, queue, queued, sight }
+        let (queue, queued, sight, heartbeats) = Default::default();
+        Self { store, session: session_text(me), heartbeats, clock, grace, queue, queued, sight }
     }
 
     /// Writes, and waits for as long as the store is away. Dropped, the write is made or not.

@@ -27,6 +27,8 @@ pub(crate) struct Arrival {
     pub(crate) client: Arc<Client>,
     /// A session that has handed it over, or has died.
     pub(crate) over: Option<SessionId>,
+    /// The only evidence that `over` has died is that its port refuses connections.
+    pub(crate) follows_refusal: bool,
     /// The cluster did not know the run.
     pub(crate) fresh: bool,
     /// Gossip has no other session's claim of the task.

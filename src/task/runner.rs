@@ -356,6 +356,11 @@ impl Runner {
         }
     }
 
+    /// Whether an external store decides about any task that has not stopped.
+    pub(crate) fn has_holds(&self) -> bool {
+        self.tasks.values().any(|entry| entry.hold.is_some() && !entry.is_over())
+    }
+
     /// Asks the external store whether it still accepts each task.
     pub(crate) fn check_holds(&self) {
         self.tasks.values().filter_map(|entry| entry.hold.as_ref()).for_each(Hold::recheck);

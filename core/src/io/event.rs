@@ -231,6 +231,11 @@ pub enum Event {
         /// Whether it waits.
         waits: bool,
     },
+    /// The store has granted a task that has a crash against it. No code of the task ran here before.
+    Granted {
+        /// The task.
+        name: Name,
+    },
     /// A task has failed so often in a row that another node should try it.
     Failing {
         /// The task.

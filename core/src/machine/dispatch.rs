@@ -98,6 +98,7 @@ impl Machine {
             Event::Failing { name, epoch, times } => {
                 self.on(&name, |task, env| task.on_failing(env, epoch, times));
             }
+            Event::Granted { name } => self.on(&name, |task, env| task.on_granted(env)),
             Event::Idle(idle) => self.env.on_idle(idle),
             Event::Waiting { name, epoch, waits } => {
                 self.on(&name, |task, env| task.on_waiting(env, epoch, waits));

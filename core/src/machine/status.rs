@@ -91,6 +91,12 @@ impl<'a> Own<'a> {
         })
     }
 
+    /// Whether it was taken over from a session whose port refuses connections, as a firewall also can.
+    pub fn follows_refusal(self) -> bool {
+        let gone = self.stopped_predecessor().and_then(|from| self.env.members.get(from)?.gone);
+        self.cause() == Some(Cause::Crash) && matches!(gone, Some((Gone::Dead, _)))
+    }
+
     /// The mode in which a session has claimed it.
     pub fn mode_of(self, session: &SessionId) -> Option<Mode> {
         Some(self.task.claims.get(session)?.terms.mode)

@@ -25,10 +25,11 @@ use crate::rules::machine::Own;
 use crate::rules::mode::Mode;
 use crate::rules::time::Time;
 use crate::store::client::{self, Client, session_text};
+use crate::store::heartbeats::QUICK_BEAT;
 use crate::store::{Admitted, Assigned, End, MAX_WOKEN, Poll, Work, Write};
 use crate::task::changed;
 
-/// Between two beats; also the longest that work waits if no notification tells of it.
+/// Between two regular beats; also the longest that work waits if no notification tells of it.
 const BEAT: Duration = Duration::from_secs(1);
 /// Runs on their way from the store to a node, at most.
 const AT_ONCE: usize = 256;
@@ -105,6 +106,9 @@ impl Placing {
 struct Beats {
     absences: Absences,
     until_review: u32,
+    /// Peers would take this node for dead if a firewall refused in its name.
+    may_seem_dead: bool,
+    has_tasks: bool,
     /// The last beat that was answered: when it was sent, and the store's generation.
     last: Option<(Time, u64)>,
 }
@@ -123,18 +127,19 @@ impl Feeder {
         let mut has_more = true;
         // The store may have a cancellation for this node, and when the node may ask next.
         let (mut has_news, mut next_news) = (false, Instant::now());
-        let mut has_failed = false;
+        let (mut has_failed, mut next_quick) = (false, Instant::now());
         loop {
             while let Some(placed) = placing.tasks.try_join_next() {
                 placing.finish(placed.ok()?, &mut poll);
             }
-            poll.beat = Instant::now() >= next_beat;
+            let is_regular = Instant::now() >= next_beat;
             let lacks_kinds = self.ask_for_work(&placing, &mut poll).await?;
+            poll.beat = is_regular || (self.beats_quickly(&beats) && Instant::now() >= next_quick);
             let is_due = (poll.room > 0 && has_more) || (has_news && Instant::now() >= next_news);
             if poll.beat || (is_due && self.client.trouble().is_none()) {
                 (has_news, next_news) = (false, Instant::now() + WHILE_FULL);
                 let sent = self.clock.boot();
-                next_beat = if poll.beat { Instant::now() + BEAT } else { next_beat };
+                next_beat = if is_regular { Instant::now() + BEAT } else { next_beat };
                 wakes.mark_unchanged();
                 match self.client.poll(&poll).await {
                     Ok(Assigned {
@@ -146,6 +151,10 @@ impl Feeder {
                         admitted,
                         controls_version,
                     }) => {
+                        if poll.beat {
+                            self.client.heartbeats.record(&polled.beats, sent, self.clock.boot());
+                            next_quick = Instant::now() + QUICK_BEAT;
+                        }
                         if controls_version != self.board.controls.version() {
                             // After a failure, the next poll finds the same difference.
                             let _ = self.board.controls.refresh(&self.client).await;
@@ -183,7 +192,7 @@ impl Feeder {
                             };
                             self.begin(&mut placing, (name, run, work), key, (origin, sent));
                         }
-                        if poll.beat {
+                        if is_regular {
                             let heard = (sent, polled.generation);
                             self.beat(&mut beats, polled.beats, heard, &mut poll).await?;
                         }
@@ -198,6 +207,10 @@ impl Feeder {
             tokio::select! {
                 biased;
                 () = sleep_until(next_beat) => {}
+                () = sleep_until(next_quick), if self.beats_quickly(&beats) => {}
+                () = self.client.heartbeats.task_starts.notified(), if !beats.has_tasks => {
+                    beats.has_tasks = true;
+                }
                 () = changed(&mut wakes) => (has_more, has_news) = (true, self.client.has_ledger()),
                 () = sleep_until(next_news), if has_news && next_news > Instant::now() => {}
                 () = sleep_until(next_work.unwrap_or(next_beat)), if next_work.is_some() => {
@@ -210,6 +223,11 @@ impl Feeder {
                 () = changed(&mut views), if has_more && poll.room == 0 => {}
             }
         }
+    }
+
+    /// Whether the node also beats between its regular beats, so that a firewall cannot cost it its tasks.
+    fn beats_quickly(&self, beats: &Beats) -> bool {
+        beats.may_seem_dead && beats.has_tasks && self.client.trouble().is_none()
     }
 
     /// Notes in a poll how many runs this node could take, of all kinds and of each. Returns whether
@@ -254,9 +272,11 @@ impl Feeder {
     ) -> Option<()> {
         let view = |it: &mut Control| {
             it.runner.note_sole_claims(|name| it.machine.own(name).is_some_and(Own::is_sole));
-            (it.heard(), it.silence_floor, it.machine.older_node())
+            let (known_dead, has_tasks) = (it.machine.config().known_dead, it.runner.has_holds());
+            (it.heard(), it.silence_floor, it.machine.older_node(), known_dead, has_tasks)
         };
-        let (heard, silence_floor, older) = self.read(view).await?;
+        let (heard, silence_floor, older, known_dead, has_tasks) = self.read(view).await?;
+        (state.may_seem_dead, state.has_tasks) = (known_dead && heard.len() > 1, has_tasks);
         let patience = u32::try_from(silence_floor.as_secs()).unwrap_or(u32::MAX).max(2);
         let of = |session: &str| heard.get(session).copied().unwrap_or(Heard::Missed);
         let roll = state.absences.look(beats, patience, of);

@@ -100,6 +100,7 @@ impl Control {
         Some(Arrival {
             client: stored.client.clone(),
             over: own.and_then(|own| own.stopped_predecessor().cloned()),
+            follows_refusal: own.is_some_and(Own::follows_refusal),
             fresh: own.is_some_and(|own| own.cause() == Some(Cause::Start)),
             is_sole: own.is_some_and(Own::is_sole),
             foreign: wrote.is_some_and(|mode| mode != Mode::External),

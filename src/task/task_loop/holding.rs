@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::time::sleep;
 
-use super::TaskLoop;
+use super::{Past, TaskLoop};
 use crate::checkpoint::envelope;
 use crate::error::one_line;
 use crate::rules::branch::{Header, RunStart};
@@ -34,6 +34,16 @@ impl TaskLoop {
         let (mut owner, mut heard_since) = (None, None);
         self.show(Some(Held::Store));
         let len = self.line.kept_len();
+        let heartbeats = &hold.client().heartbeats;
+        heartbeats.task_starts.notify_one();
+        if let Some(suspect) = over.take_if(|_| hold.arrival.follows_refusal) {
+            let has_stopped = tokio::select! {
+                biased;
+                () = must_go(&mut self.wires, &self.spec.name, len) => return Err(Unclaimed::Stop),
+                has_stopped = heartbeats.has_stopped(&suspect) => has_stopped,
+            };
+            over = has_stopped.then_some(suspect);
+        }
         loop {
             let has = self.line.kept().map(|(header, _)| header);
             let answer = tokio::select! {
@@ -109,6 +119,12 @@ impl TaskLoop {
         }
         if self.spec.args.is_empty() {
             self.read_args(&hold).await?;
+        }
+        let Past { closely, proof, .. } = self.manners.past;
+        if !proof.is_zero() {
+            self.wires.send(Event::Granted { name: self.spec.name.clone() }).await;
+            let now = self.wires.now();
+            self.line.commit_closely(now + closely, now + proof);
         }
         self.failures.at = self.line.seq();
         self.fall_back();

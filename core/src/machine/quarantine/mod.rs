@@ -71,6 +71,11 @@ impl Task {
         env.tell(Notice::Quarantined { name: self.name.clone(), why });
     }
 
+    /// The time for which a task waited for the store does not show that the task is harmless.
+    pub(super) fn on_granted(&mut self, env: &Env) {
+        self.edit(|local| local.steps.since = env.now.at);
+    }
+
     /// Ends an isolated retry that has passed, and retries a quarantined task on a new revision.
     pub(super) fn look_quarantine(&mut self, env: &mut Env) {
         self.look_trial(env);

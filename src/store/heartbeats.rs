@@ -1,0 +1,64 @@
+//! Tells a killed process from one behind a rejecting firewall: only the second still beats in the store (Rule 30).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::sync::{Notify, watch};
+
+use crate::rules::time::Time;
+
+/// The pause between two beats of a node that has tasks.
+pub(crate) const QUICK_BEAT: Duration = Duration::from_millis(150);
+/// A session whose counter stands still for this long has stopped.
+const STOPPED_AFTER: Duration = QUICK_BEAT.saturating_mul(2);
+/// A session lives if its counter changes this often. A dead process may have left one beat that
+/// this node had not read, and one in flight.
+const SIGNS_OF_LIFE: u32 = 3;
+
+/// The sessions' heartbeat counters, as of this node's last beat.
+#[derive(Debug, Default)]
+pub(crate) struct Heartbeats {
+    counters: watch::Sender<BTreeMap<String, Counter>>,
+    /// A task starts on this node, which must therefore beat quickly.
+    pub(crate) task_starts: Notify,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Counter {
+    value: u64,
+    first_read: Time,
+    /// How long it has certainly had this value. None if only one poll has read the value.
+    unchanged_for: Option<Duration>,
+}
+
+impl Heartbeats {
+    /// Records the answer to a beat.
+    pub(crate) fn record(&self, beats: &[(String, u64)], sent: Time, answered: Time) {
+        self.counters.send_modify(|counters| {
+            let read = |(session, value): &(String, u64)| {
+                let counter = match counters.get(session).filter(|old| old.value == *value) {
+                    Some(old) => {
+                        Counter { unchanged_for: Some(sent.since(old.first_read)), ..*old }
+                    }
+                    None => Counter { value: *value, first_read: answered, unchanged_for: None },
+                };
+                (session.clone(), counter)
+            };
+            *counters = beats.iter().map(read).collect();
+        });
+    }
+
+    /// Watches a session's counter until it is clear whether the session has stopped. Cancel-safe.
+    pub(crate) async fn has_stopped(&self, session: &str) -> bool {
+        let (mut counters, mut changes) = (self.counters.subscribe(), 0);
+        while changes < SIGNS_OF_LIFE && counters.changed().await.is_ok() {
+            // A session without a counter has been evicted.
+            let Some(counter) = counters.borrow().get(session).copied() else { return true };
+            if counter.unchanged_for >= Some(STOPPED_AFTER) {
+                return true;
+            }
+            changes += u32::from(counter.unchanged_for.is_none());
+        }
+        false
+    }
+}
