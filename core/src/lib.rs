@@ -11,6 +11,7 @@ pub mod archive;
 pub mod branch;
 pub mod claim;
 pub mod claims;
+pub mod compat;
 pub mod controls;
 pub mod family;
 pub mod ids;

@@ -131,11 +131,10 @@ pub struct NodeRecord {
     /// The retention of the kinds that have one of their own.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub retention: BTreeMap<Kind, Duration>,
-    /// It answers the questions of `inspect`, and keeps the history.
+    /// Announces inspection. Read it with [`NodeRecord::supports`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub inspects: bool,
-    /// It drops ended and sleeping tasks from gossip, obeys pauses and rates, and reads the
-    /// messages that go with both.
+    /// Announces the features that 0.2.0 added. Read it with [`NodeRecord::supports`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub retires: bool,
 }

@@ -10,6 +10,7 @@ use super::Node;
 use super::control::Control;
 use super::control::queries::Asker;
 use super::wire::{Answer, Query};
+use crate::rules::compat::Feature;
 use crate::rules::ids::{Kind, Name, RunId};
 use crate::rules::{limits, placement};
 
@@ -64,7 +65,8 @@ impl Control {
     fn ask_witness(&mut self, query: Query, asker: Asker) {
         let Some(name) = query.name() else { return };
         let peers = self.machine.members().iter();
-        let peers = peers.filter(|(_, peer)| peer.is_live() && peer.linked && peer.retires());
+        let peers = peers
+            .filter(|(_, peer)| peer.is_live() && peer.linked && peer.supports(Feature::Witnesses));
         let order = placement::rendezvous(name, peers.map(|(session, _)| session));
         if let Some(witness) = order.first().copied().cloned() {
             self.ask_of(&witness, query, asker);

@@ -48,7 +48,8 @@ use task::Task;
 use tasks::Tasks;
 
 use super::claim::Spec;
-use super::ids::{Kind, Name, SessionId};
+use super::compat::Feature;
+use super::ids::{Kind, Name, NodeId, SessionId};
 use super::io::{Action, Event, Fences, Gone, Notice, Now};
 use super::message::Message;
 use super::mode::Mode;
@@ -147,6 +148,11 @@ impl Machine {
             .into_iter()
             .flatten()
             .fold(tick, Time::min)
+    }
+
+    /// A live node whose release lacks a feature, if there is one.
+    pub fn older_node(&self, feature: Feature) -> Option<NodeId> {
+        self.env.members.lacking(feature).map(|session| session.node.clone())
     }
 
     /// What a session said came by way of that one: the answer goes back as it came.

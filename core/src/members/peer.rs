@@ -162,11 +162,6 @@ impl Peer {
         self.announced && self.gone.is_none()
     }
 
-    /// Whether its record says that it reads the messages of Rule 32.
-    pub fn retires(&self) -> bool {
-        self.record.as_ref().is_some_and(|record| record.retires)
-    }
-
     /// May be given tasks.
     pub fn is_up(&self) -> bool {
         self.is_live() && self.state == NodeState::Up

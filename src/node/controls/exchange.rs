@@ -11,6 +11,7 @@ use crate::node::control::Control;
 use crate::node::control::queries::Asker;
 use crate::node::inspect::Question;
 use crate::node::wire::Query;
+use crate::rules::compat::Feature;
 use crate::rules::controls::{ControlChange, Settings};
 use crate::rules::ids::{Kind, Name, SessionId};
 use crate::rules::rates::{Pacer, Permits, Rate, TOLERANCE};
@@ -60,7 +61,7 @@ impl Control {
 
     /// Call this when a peer's link or record arrives, so that the settings precede every task.
     pub(in crate::node) fn send_settings(&mut self, to: &SessionId) {
-        if !self.controls.settings.is_empty() && self.is_current(to) {
+        if !self.controls.settings.is_empty() && self.reaches_with(to, Feature::Controls) {
             let question = Question::Settings(self.controls.settings.clone());
             self.ask_of(
                 to,
@@ -76,8 +77,8 @@ impl Control {
         self.report_steps(now);
         if now.since(self.controls.repaired.1) >= REPAIR {
             let last = self.controls.repaired.0.as_ref();
-            let next = self.current_peers().find(|peer| Some(*peer) > last);
-            let next = next.or_else(|| self.current_peers().next()).cloned();
+            let next = self.peers_with(Feature::Controls).find(|peer| Some(*peer) > last);
+            let next = next.or_else(|| self.peers_with(Feature::Controls).next()).cloned();
             next.iter().for_each(|peer| self.send_settings(peer));
             self.controls.repaired = (next, now);
         }
@@ -112,14 +113,14 @@ impl Control {
         }
         if has_changed {
             self.apply_settings();
-            let peers: Vec<SessionId> = self.current_peers().cloned().collect();
+            let peers: Vec<SessionId> = self.peers_with(Feature::Controls).cloned().collect();
             peers.iter().for_each(|peer| self.send_settings(peer));
         }
     }
 
     /// The node that gives out the turns in a cluster without a ledger: the oldest reachable one.
     pub(super) fn pacing_node(&self) -> &SessionId {
-        self.current_peers().next().map_or(&self.me, |oldest| oldest.min(&self.me))
+        self.peers_with(Feature::Controls).next().map_or(&self.me, |oldest| oldest.min(&self.me))
     }
 
     fn paces_for(&mut self, now: Time) -> Option<Duration> {
@@ -131,7 +132,7 @@ impl Control {
     pub(in crate::node) fn reserve(&mut self, key: &Name, rate: Rate, wanted: u32) -> Permits {
         let now = self.clock.boot();
         // Each node may still hold one batch of turns from this node's predecessor.
-        let quiet = TOLERANCE * (self.current_peers().take(9).count() as u32 + 2);
+        let quiet = TOLERANCE * (self.peers_with(Feature::Controls).take(9).count() as u32 + 2);
         match self.paces_for(now) {
             Some(age) if age >= quiet => self.controls.pacer.reserve(key, rate, wanted, now),
             age => Permits::new(age.map_or(TOLERANCE / 2, |age| quiet - age), 0),

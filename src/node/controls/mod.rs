@@ -15,6 +15,7 @@ use super::inspect::Question;
 use super::{Node, NodeClosed};
 use crate::error::one_line;
 use crate::inspect::Happened;
+use crate::rules::compat::Feature;
 use crate::rules::controls::{ControlChange, Controls, Target};
 use crate::rules::ids::{InvalidName, Kind, Name, NodeId};
 use crate::rules::limits;
@@ -160,7 +161,7 @@ impl Node {
     async fn control(&self, order: String, change: ControlChange) -> Result<(), ControlError> {
         let is_removal =
             matches!(change, ControlChange::Resume(_) | ControlChange::SetRate(_, None));
-        if let Some(node) = self.older_node().await?.filter(|_| !is_removal) {
+        if let Some(node) = self.older_node(Feature::Controls).await?.filter(|_| !is_removal) {
             return Err(ControlError::OlderNode(node));
         }
         if !self.0.board.controls.get().has_capacity_for(&change) {
@@ -172,7 +173,7 @@ impl Node {
         } else {
             let (settings, saving) =
                 self.read(move |control| control.change_controls(&change)).await?;
-            self.inquire_current(Question::Settings(settings)).await?;
+            self.inquire_with(Feature::Controls, Question::Settings(settings)).await?;
             if let Some(saving) = saving {
                 // A failure is logged, and the peers have the change.
                 let _ = saving.await;

@@ -19,6 +19,7 @@ use crate::node::wire::{Answer, Query};
 use crate::registry::{Entry, TaskState};
 use crate::rules::absence::{Absences, Heard};
 use crate::rules::claim::{Spec, Want};
+use crate::rules::compat::Feature;
 use crate::rules::ids::{Kind, Name};
 use crate::rules::io::Gone;
 use crate::rules::machine::Own;
@@ -273,7 +274,13 @@ impl Feeder {
         let view = |it: &mut Control| {
             it.runner.note_sole_claims(|name| it.machine.own(name).is_some_and(Own::is_sole));
             let (known_dead, has_tasks) = (it.machine.config().known_dead, it.runner.has_holds());
-            (it.heard(), it.silence_floor, it.machine.older_node(), known_dead, has_tasks)
+            (
+                it.heard(),
+                it.silence_floor,
+                it.machine.older_node(Feature::LargePayloads),
+                known_dead,
+                has_tasks,
+            )
         };
         let (heard, silence_floor, older, known_dead, has_tasks) = self.read(view).await?;
         (state.may_seem_dead, state.has_tasks) = (known_dead && heard.len() > 1, has_tasks);

@@ -13,6 +13,7 @@ use crate::inspect::{
 };
 use crate::node::{Handle, HandleError, Node, RunError};
 use crate::registry::Entry;
+use crate::rules::compat::Feature;
 use crate::rules::ids::Name;
 use crate::store::client::retention;
 use crate::store::{Action, Applied, Filter};
@@ -113,7 +114,7 @@ impl Node {
         // An older node would take the failure in its memory for the newer fact, and store it again.
         if command == BulkCommand::Retry
             && self.ledger().is_some()
-            && let Some(node) = self.older_node().await?
+            && let Some(node) = self.older_node(Feature::StoreRetries).await?
         {
             return Err(RunError::OlderNode { feature: "a retry by filter", node });
         }

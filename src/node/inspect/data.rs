@@ -9,6 +9,7 @@ use crate::inspect::{TaskData, TaskInfo};
 use crate::node::HandleError;
 use crate::node::wire::{Answer, Query};
 use crate::registry::TaskState;
+use crate::rules::compat::Feature;
 use crate::store::{End, MAX_PAYLOAD, Record, Stage};
 
 impl AnyTask {
@@ -90,7 +91,7 @@ impl AnyTask {
             None if info.state == TaskState::Failed => {
                 self.fetch(Query::Output { name, run }).await?
             }
-            None if self.node.older_node().await?.is_some() => None,
+            None if self.node.older_node(Feature::Reports).await?.is_some() => None,
             None => return self.fetch(Query::State { name, run }).await,
         };
         Ok(checkpoint.and_then(|bytes| envelope::decode(&bytes).ok()).map(|(_, state)| state))

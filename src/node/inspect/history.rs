@@ -18,6 +18,7 @@ use crate::node::telemetry::tally::Measured;
 use crate::node::wire::Wire;
 use crate::node::{Node, NodeClosed};
 use crate::rules::claim::Claim;
+use crate::rules::compat::Feature;
 use crate::rules::ids::{Name, SessionId};
 use crate::rules::io::Gone;
 use crate::rules::limits;
@@ -152,7 +153,7 @@ impl Control {
 
     /// Whether a session is known to record nothing, so that others have to.
     pub(in crate::node) fn records_nothing(&self, session: &SessionId) -> bool {
-        self.machine.record_of(session).is_some_and(|record| !record.inspects)
+        self.machine.record_of(session).is_some_and(|record| !record.supports(Feature::Inspection))
     }
 
     /// Sends, fetches and forgets, as far as that is due.

@@ -12,6 +12,7 @@ use crate::node::control::Control;
 use crate::node::telemetry::samples::minute_of;
 use crate::node::{Node, RunError};
 use crate::registry::TaskState;
+use crate::rules::compat::Feature;
 use crate::rules::ids::Kind;
 use crate::rules::later;
 use crate::store::{Count, Sample, State, Stats};
@@ -98,7 +99,10 @@ impl Node {
         match self.ledger() {
             Some(client) => samples = client.samples(first, minutes).await?,
             None => {
-                for reply in self.inquire_current(Question::Samples { first, minutes }).await? {
+                for reply in self
+                    .inquire_with(Feature::Reports, Question::Samples { first, minutes })
+                    .await?
+                {
                     if let Reply::Samples(theirs) = reply {
                         samples.extend(theirs);
                     }

@@ -21,6 +21,7 @@ use crate::node::control::command::Command;
 use crate::node::control::queries::Asker;
 use crate::node::wire::{Answer, Query};
 use crate::node::{Node, NodeClosed};
+use crate::rules::compat::Feature;
 use crate::rules::controls::Settings;
 use crate::rules::ids::{Name, NodeId, SessionId};
 use crate::rules::later::{self, grows};
@@ -53,11 +54,12 @@ pub(crate) enum Question {
     Withdraw { ticket: u64 },
     /// Do this.
     Order(NodeOrder),
-    // The following questions go only to the nodes of `Control::current_peers`.
+    // The following questions go only to nodes with `Feature::Controls`.
     /// Merge these settings.
     Settings(Settings),
     /// Reserve turns under a rate.
     Reserve { key: Name, rate: Rate, wanted: u32 },
+    // The following questions go only to nodes with `Feature::Reports`.
     /// Which of your tasks are not awake?
     Resting,
     /// When did the runs end whose ends you publish in gossip?
@@ -205,13 +207,15 @@ impl Node {
         join_all(asked).await.into_iter().collect()
     }
 
-    /// Asks this node and its [current peers](Control::current_peers). Omits those that do not answer.
-    pub(in crate::node) async fn inquire_current(
+    /// Asks this node and the peers that have a feature. Omits those that do not answer.
+    pub(in crate::node) async fn inquire_with(
         &self,
+        feature: Feature,
         question: Question,
     ) -> Result<Vec<Reply>, NodeClosed> {
-        let all =
-            self.read(|it| Vec::from_iter(it.current_peers().chain([&it.me]).cloned())).await?;
+        let all = self
+            .read(move |it| Vec::from_iter(it.peers_with(feature).chain([&it.me]).cloned()))
+            .await?;
         let questions: Vec<_> = all.into_iter().map(|to| (to, question.clone())).collect();
         Ok(self.inquire_all(questions).await?.into_iter().flatten().collect())
     }
@@ -230,20 +234,21 @@ impl Node {
 }
 
 impl Control {
-    /// The reachable peers whose release has pauses, rates and charts, the oldest first.
-    pub(in crate::node) fn current_peers(&self) -> impl Iterator<Item = &SessionId> {
-        self.peers.sessions().filter(|session| self.is_current(session))
+    /// The reachable peers whose release has a feature, the oldest first.
+    pub(in crate::node) fn peers_with(&self, feature: Feature) -> impl Iterator<Item = &SessionId> {
+        self.peers.sessions().filter(move |session| self.reaches_with(session, feature))
     }
 
-    pub(in crate::node) fn is_current(&self, peer: &SessionId) -> bool {
-        self.reaches(peer).is_ok() && self.machine.record_of(peer).is_some_and(|it| it.retires)
+    pub(in crate::node) fn reaches_with(&self, peer: &SessionId, feature: Feature) -> bool {
+        self.reaches(peer).is_ok()
+            && self.machine.record_of(peer).is_some_and(|it| it.supports(feature))
     }
 
     /// Whether another session can be asked.
     pub(super) fn reaches(&self, session: &SessionId) -> Result<(), Unanswered> {
         let peer = self.machine.members().get(session).filter(|peer| peer.gone.is_none());
         match &peer.ok_or(Unanswered::Gone)?.record {
-            Some(record) if !record.inspects => Err(Unanswered::OldRelease),
+            Some(record) if !record.supports(Feature::Inspection) => Err(Unanswered::OldRelease),
             Some(_) if self.peers.is_linked(session) => Ok(()),
             _ => Err(Unanswered::NoLink),
         }

@@ -11,6 +11,7 @@ use crate::node::control::Control;
 use crate::node::{Node, NodeClosed};
 use crate::registry::{Entry, TaskState};
 use crate::rules::claim::{Spec, Want};
+use crate::rules::compat::Feature;
 use crate::rules::family::Parent;
 use crate::rules::ids::{Kind, Name, NodeId, RunId, SessionId};
 use crate::store::{Filter, Order, State, Summary};
@@ -273,13 +274,18 @@ impl Node {
     /// The times of the ends that are in gossip, which only their publishers know.
     async fn ends(&self) -> Result<BTreeMap<Name, u64>, NodeClosed> {
         let ends = |reply| if let Reply::Ends(ends) = reply { ends } else { Vec::new() };
-        Ok(self.inquire_current(Question::Ends).await?.into_iter().flat_map(ends).collect())
+        Ok(self
+            .inquire_with(Feature::Reports, Question::Ends)
+            .await?
+            .into_iter()
+            .flat_map(ends)
+            .collect())
     }
 
     /// The tasks on nodes that are not awake.
     async fn resting(&self) -> Result<BTreeMap<Name, Rest>, NodeClosed> {
         let mut resting = BTreeMap::new();
-        for reply in self.inquire_current(Question::Resting).await? {
+        for reply in self.inquire_with(Feature::Reports, Question::Resting).await? {
             if let Reply::Resting { sleeping, held } = reply {
                 resting.extend(sleeping.into_iter().map(|name| (name, Rest::Sleeping)));
                 resting.extend(held.into_iter().map(|name| (name, Rest::Held)));

@@ -8,6 +8,7 @@ use crate::inspect::why::code_of;
 use crate::inspect::words::{count, list, ms, span};
 use crate::node::api::event::NodeEvent;
 use crate::node::control::Control;
+use crate::rules::compat::Feature;
 use crate::rules::ids::NodeId;
 use crate::rules::members::Peer;
 use crate::rules::mode::Mode;
@@ -213,7 +214,7 @@ impl Control {
                 "knows {} and has reached `max_names`, so no new task can start",
                 count(names, "task", "tasks")
             );
-            let next = match self.machine.older_node() {
+            let next = match self.machine.older_node(Feature::Retirement) {
                 Some(node) => format!(
                     "raise `max_names`, or upgrade {node}: its release makes ended tasks count"
                 ),

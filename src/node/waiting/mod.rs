@@ -16,6 +16,7 @@ use crate::node::external::ended;
 use crate::node::{Handle, Node};
 use crate::registry::TaskState;
 use crate::rules::claim::{RunContext, Spec};
+use crate::rules::compat::Feature;
 use crate::rules::ids::{Kind, Name, NodeId, RunId};
 use crate::rules::limits;
 use crate::rules::mode::Mode;
@@ -92,9 +93,11 @@ impl Node {
             return Ok(self.place(spec, how.again).await?.uuid);
         }
         let (name, asked) = (spec.name.clone(), spec.kind.clone());
-        let large = (spec.args.len() > limits::ARGS).then_some("a task with args over 4 KiB");
-        if let Some(feature) = how.follow_up.then_some("a follow-up").or(large)
-            && let Some(node) = self.older_node().await?
+        let large = (spec.args.len() > limits::ARGS)
+            .then_some((Feature::LargePayloads, "a task with args over 4 KiB"));
+        if let Some((needed, feature)) =
+            how.follow_up.then_some((Feature::FollowUps, "a follow-up")).or(large)
+            && let Some(node) = self.older_node(needed).await?
         {
             return Err(RunError::OlderNode { feature, node });
         }
@@ -274,13 +277,13 @@ impl Node {
         retention(self.0.kinds.get(kind).and_then(|kind| kind.times.retention))
     }
 
-    /// A live node whose release lacks follow-ups, large args and the commands of a ledger.
-    pub(super) async fn older_node(&self) -> Result<Option<NodeId>, NodeClosed> {
+    /// A live node whose release lacks a feature.
+    pub(super) async fn older_node(&self, feature: Feature) -> Result<Option<NodeId>, NodeClosed> {
         #[cfg(any(test, feature = "testing"))]
         if self.0.detached.is_some() {
             return Ok(None);
         }
-        self.read(|control| control.machine.older_node()).await
+        self.read(move |control| control.machine.older_node(feature)).await
     }
 
     async fn make_record(&self, client: &Client, write: Write) -> Result<(Uuid, Kind), RunError> {

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::claim::Spec;
+use crate::compat::Feature;
 use crate::ids::SessionId;
 use crate::limits;
 use crate::machine::Env;
@@ -96,7 +97,8 @@ impl Env {
             && !may_miss_a_disk()
             && !self.lacks_archive()
             // The handles of older releases do not wait for a name that has just started.
-            && self.may_retire()
+            && self.config.record.supports(Feature::Witnesses)
+            && self.members.all_support(Feature::Witnesses)
             // A witness at its limit of names remembers no claimant.
             && self.has_room_beside(self.known.remembered + self.config.max_names / 10)
     }

@@ -5,6 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 use super::exchange::Exchange;
 use crate::archive::{Archive, Archives, Change, SharedArchives, Tombstone};
 use crate::claim::Phase;
+use crate::compat::Feature;
 use crate::family::{self, Parent};
 use crate::ids::{Kind, Name, RunId, SessionId};
 use crate::io::{Action, Notice};
@@ -133,7 +134,10 @@ impl Env {
         }
         let aged = |(at, tombstone)| Tombstone { age: self.now.at.since(at), ..tombstone };
         let message = Message::Retired { tombstones: unsent.into_iter().map(aged).collect() };
-        let peers = self.members.iter().filter(|(_, peer)| peer.gone.is_none() && peer.retires());
+        let peers = self
+            .members
+            .iter()
+            .filter(|(_, peer)| peer.gone.is_none() && peer.supports(Feature::Retirement));
         let peers: Vec<SessionId> = peers.map(|(session, _)| session.clone()).collect();
         self.send_all(&peers, &message);
     }

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::archive::{BUCKETS, Tombstone};
+use crate::compat::Feature;
 use crate::ids::SessionId;
 use crate::limits;
 use crate::machine::{Env, Machine};
@@ -81,7 +82,7 @@ impl Env {
             if self.owes_archive() { self.config.timing.convergence() } else { OFFER_EVERY };
         let due = self.members.iter().filter(|(session, peer)| {
             let is_due = exchange.offered.get(*session).is_none_or(|at| now.since(*at) >= every);
-            is_due && peer.linked && peer.gone.is_none() && peer.retires()
+            is_due && peer.linked && peer.gone.is_none() && peer.supports(Feature::Retirement)
         });
         for to in due.map(|(session, _)| session.clone()).collect::<Vec<_>>() {
             // An empty archive is offered when it gets its first tombstone.
@@ -96,7 +97,9 @@ impl Env {
     pub(crate) fn owes_archive(&self) -> bool {
         let takers = || {
             let peers = self.members.iter();
-            peers.filter(|(_, peer)| self.may_keep(peer) && peer.linked && peer.retires())
+            peers.filter(|(_, peer)| {
+                self.may_keep(peer) && peer.linked && peer.supports(Feature::Retirement)
+            })
         };
         self.said.state == NodeState::Draining
             && takers().next().is_some()

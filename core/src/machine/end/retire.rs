@@ -6,12 +6,12 @@ use bytes::Bytes;
 
 use crate::archive::{Body, Tombstone};
 use crate::claim::{Claim, Phase};
-use crate::ids::{Name, NodeId, RunId, SessionId};
+use crate::compat::Feature;
+use crate::ids::{Name, RunId};
 use crate::io::Action;
 use crate::limits;
 use crate::machine::task::Task;
 use crate::machine::{Env, Machine, MachineConfig};
-use crate::members::Peer;
 use crate::mode::Mode;
 use crate::record::NodeState;
 use crate::time::Time;
@@ -306,22 +306,22 @@ impl Task {
 impl MachineConfig {
     /// The number of ended names that a node keeps beyond `max_names`, until they are retired.
     pub(crate) fn ended_allowance(&self) -> usize {
-        if self.record.retires { self.max_names.max(KEPT_WHOLE * 16) } else { 0 }
+        if self.record.supports(Feature::Retirement) {
+            self.max_names.max(KEPT_WHOLE * 16)
+        } else {
+            0
+        }
     }
 }
 
 impl Env {
-    /// The peers that are not known to read the messages of Rule 32.
-    fn older_peers(&self) -> impl Iterator<Item = (&SessionId, &Peer)> {
-        let there = self.members.iter().filter(|(_, it)| it.gone.is_none() && !it.is_hearsay());
-        there.filter(|(_, peer)| !peer.retires())
-    }
-
     /// Whether runs may leave gossip now. An older release would resume a run that has left.
     pub(crate) fn may_retire(&self) -> bool {
         let is_member =
             matches!(self.said.state, NodeState::Up | NodeState::Cordoned | NodeState::Draining);
-        self.config.record.retires && is_member && self.older_peers().next().is_none()
+        self.config.record.supports(Feature::Retirement)
+            && is_member
+            && self.members.all_support(Feature::Retirement)
     }
 
     /// How long an end of the ledger stays whole, so that callers get its output from memory.
@@ -343,7 +343,7 @@ impl Env {
 
     /// The ended names that do not count against `max_names`.
     pub(crate) fn uncounted_names(&self) -> usize {
-        let has_older_peer = self.older_peers().any(|(_, peer)| peer.record.is_some());
+        let has_older_peer = self.members.lacking(Feature::Retirement).is_some();
         if has_older_peer { 0 } else { self.known.ended.min(self.config.ended_allowance()) }
     }
 
@@ -356,12 +356,6 @@ impl Env {
 }
 
 impl Machine {
-    /// A live node of a release that does not retire runs, if there is one.
-    pub fn older_node(&self) -> Option<NodeId> {
-        let mut known = self.env.older_peers().filter(|(_, peer)| peer.record.is_some());
-        known.next().map(|(session, _)| session.node.clone())
-    }
-
     /// Takes in the tombstones that a peer has sent.
     pub(crate) fn on_tombstones(&mut self, tombstones: Vec<Tombstone>) {
         let mut known = Vec::new();

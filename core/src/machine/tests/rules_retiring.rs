@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::world::{Disk, MS, Setup, World, name};
 use crate::archive::Tombstone;
 use crate::claim::{Phase, Want};
+use crate::compat::Feature;
 use crate::ids::SessionId;
 use crate::io::{CallError, Event, Notice};
 use crate::message::Message;
@@ -247,7 +248,10 @@ fn nothing_is_retired_beside_an_older_node_and_its_ends_are_retired_after_it() {
     world.run_for(S * 3);
     world.record_messages = true;
     churn(&mut world, &nodes[0], 0..400);
-    assert_eq!(world.nodes[&nodes[0]].machine.older_node(), Some(old.node.clone()));
+    assert_eq!(
+        world.nodes[&nodes[0]].machine.older_node(Feature::Retirement),
+        Some(old.node.clone())
+    );
     assert_eq!((archived(&world, &nodes[0]), world.nodes[&nodes[0]].machine.names()), (0, 400));
     world.crash(&old);
     world.run_for(S);

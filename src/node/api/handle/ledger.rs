@@ -11,6 +11,7 @@ use crate::node::api::error::{HandleError, NodeClosed, OutputError, RunError};
 use crate::node::waiting::LOOK;
 use crate::registry::{Entry, TaskState};
 use crate::rules::claim::Want;
+use crate::rules::compat::Feature;
 use crate::rules::ids::Name;
 use crate::store::client::Client;
 use crate::store::{Action, Answer, Command, End, Record, Stage, State, Status, Summary};
@@ -201,7 +202,7 @@ impl<T> Handle<T> {
     ) -> Result<bool, HandleError> {
         let known = self.node.registry().get(name);
         // An older node would take the failure in its memory for the newer fact, and store it again.
-        if known.is_some() && self.node.older_node().await?.is_some() {
+        if known.is_some() && self.node.older_node(Feature::StoreRetries).await?.is_some() {
             return Ok(false);
         }
         let Some(summary) = self.summary(client, name).await? else { return Ok(false) };

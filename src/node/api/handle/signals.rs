@@ -9,6 +9,7 @@ use uuid::Uuid;
 
 use super::{Handle, RETRY};
 use crate::node::api::error::{HandleError, NodeClosed, RunError};
+use crate::rules::compat::Feature;
 use crate::rules::ids::{Name, NodeId};
 use crate::rules::inbox::{MAX_INBOX_BYTES, MAX_SIGNALS, StoredSignal};
 use crate::store::client::Client;
@@ -103,7 +104,7 @@ impl<T: 'static> IntoFuture for Sending<T> {
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
             let signal = self.signal?;
-            if let Some(node) = self.to.node.older_node().await? {
+            if let Some(node) = self.to.node.older_node(Feature::Signals).await? {
                 return Err(SignalError::OlderNode(node));
             }
             let to = match self.start {

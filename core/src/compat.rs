@@ -1,0 +1,73 @@
+//! Which features a node's release has. Only this file reads the flags of a [`NodeRecord`].
+//!
+//! A new feature on the wire gets a variant of [`Feature`], and a flag of its own in the record.
+//! Never map it to a released flag: older nodes set that flag without having the feature.
+
+use crate::ids::SessionId;
+use crate::members::{Members, Peer};
+use crate::record::NodeRecord;
+
+/// A capability that some releases lack.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Feature {
+    /// Answers the questions of `inspect`, and keeps the history.
+    Inspection,
+    /// Drops ended and sleeping runs from gossip, and exchanges tombstones (Rule 32).
+    Retirement,
+    /// Asks a witness about a name that has just started, and answers as one (Rule 13).
+    Witnesses,
+    /// Delivers signals to its tasks (Rule 33).
+    Signals,
+    /// Obeys and exchanges pauses and rates (Rule 34).
+    Controls,
+    /// Starts the follow-up of a run.
+    FollowUps,
+    /// Reads args and outputs that only the store holds.
+    LargePayloads,
+    /// Accepts that the store has retried a run which gossip shows as failed.
+    StoreRetries,
+    /// Reports samples for charts, sleeping tasks, end times and the state of a running task.
+    Reports,
+}
+
+impl NodeRecord {
+    /// Whether the node's release has a feature.
+    pub const fn supports(&self, feature: Feature) -> bool {
+        match feature {
+            Feature::Inspection => self.inspects,
+            // 0.2.0 announces all of these with one flag.
+            Feature::Retirement
+            | Feature::Witnesses
+            | Feature::Signals
+            | Feature::Controls
+            | Feature::FollowUps
+            | Feature::LargePayloads
+            | Feature::StoreRetries
+            | Feature::Reports => self.retires,
+        }
+    }
+}
+
+impl Peer {
+    /// Whether the peer's release has a feature. False until its record has arrived.
+    pub fn supports(&self, feature: Feature) -> bool {
+        self.record.as_ref().is_some_and(|record| record.supports(feature))
+    }
+}
+
+impl Members {
+    /// Whether every peer that is not gone is known to have a feature.
+    pub fn all_support(&self, feature: Feature) -> bool {
+        self.without(feature).next().is_none()
+    }
+
+    /// A peer that is not gone, and whose record shows that it lacks a feature.
+    pub fn lacking(&self, feature: Feature) -> Option<&SessionId> {
+        self.without(feature).find(|(_, peer)| peer.record.is_some()).map(|(session, _)| session)
+    }
+
+    fn without(&self, feature: Feature) -> impl Iterator<Item = (&SessionId, &Peer)> {
+        let present = self.iter().filter(|(_, peer)| peer.gone.is_none() && !peer.is_hearsay());
+        present.filter(move |(_, peer)| !peer.supports(feature))
+    }
+}
