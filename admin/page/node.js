@@ -120,6 +120,8 @@ function factsOf(info) {
     ['Tasks', [number(info.tasks), info.max_running != null && ` of ${number(info.max_running)} at most`]],
     ['Ready', report && (report.ready ? 'yes' : 'no')],
     ['Longest step', report && (step ? [duration(step.step_ms), ' in ', taskLink(step.task)] : 'none')],
+    ['Zone', info.zone && h('bdi', info.zone)],
+    ['Host', info.host && h('bdi', info.host)],
     ['Labels', info.labels.length > 0 && joined(info.labels.map((label) => h('bdi', label)))],
   ]);
 }

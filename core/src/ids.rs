@@ -220,6 +220,18 @@ macro_rules! short_id {
     };
 }
 
+short_id!(
+    /// A group of machines that can fail together.
+    Zone,
+    "zone",
+    255
+);
+short_id!(
+    /// The name of a machine.
+    HostName,
+    "host name",
+    255
+);
 short_id! {
     /// The id of a node, which stays the same across restarts. Examples are a host name and the
     /// name of a StatefulSet's pod.

@@ -22,6 +22,7 @@ pub mod later;
 mod laws;
 pub mod lease;
 pub mod limits;
+pub mod location;
 pub mod machine;
 pub mod members;
 pub mod message;

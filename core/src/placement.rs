@@ -110,7 +110,7 @@ impl Placed {
 
 /// A node's weight for a name (highest random weight; Thaler and Ravishankar, 1996). Stable across
 /// builds and machines: nodes of different revisions must agree.
-fn weight(name: &Name, node: &NodeId) -> u64 {
+pub(crate) fn weight(name: &Name, node: &NodeId) -> u64 {
     let seed = xxh3_64_with_seed(node.as_str().as_bytes(), 0x68_61_6e_64_6f_76_65_72);
     xxh3_64_with_seed(name.as_str().as_bytes(), seed)
 }
@@ -247,6 +247,7 @@ mod tests {
             durable: None,
             voters: None,
             labels: Vec::new(),
+            location: Default::default(),
             retention: BTreeMap::new(),
             inspects: false,
             retires: false,

@@ -12,6 +12,7 @@ use uuid::Uuid;
 use super::ids::{Kind, Label};
 use super::later;
 use super::limits;
+use super::location::Location;
 
 /// Where a session stands in its life; carried by the header of every datagram (Rule 2).
 #[derive(
@@ -128,6 +129,9 @@ pub struct NodeRecord {
         deserialize_with = "limits::list::<_, _, { limits::OF_ONE }>"
     )]
     pub labels: Vec<Label>,
+    /// Its zone and host.
+    #[serde(default, skip_serializing_if = "Location::is_unknown")]
+    pub location: Location,
     /// The retention of the kinds that have one of their own.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub retention: BTreeMap<Kind, Duration>,

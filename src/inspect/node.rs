@@ -89,6 +89,12 @@ pub struct NodeInfo {
     pub gone: Option<Gone>,
     /// The node's labels.
     pub labels: Vec<Label>,
+    /// The node's [zone](crate::NodeBuilder::zone), if it names one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub zone: Option<String>,
+    /// The node's [host](crate::NodeBuilder::host), if it names one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host: Option<String>,
     /// The number of unfinished tasks that the node holds.
     pub tasks: usize,
     /// The node's capacity: the maximum number of tasks that it runs.

@@ -52,8 +52,15 @@ fn draw(page: Page, overview: &Overview) -> Page {
     controls::draw(&mut page, overview);
 
     page.blank();
-    let head = ["NODE", "REV", "STATE", "TASKS", "LONGEST STEP", "STOP IT NOW?"];
-    page.table(&head, overview.nodes.iter().map(node).collect());
+    let mut head = vec!["NODE", "REV", "STATE", "TASKS", "LONGEST STEP", "STOP IT NOW?"];
+    let mut rows: Vec<_> = overview.nodes.iter().map(node).collect();
+    if overview.nodes.iter().any(|info| info.zone.is_some()) {
+        head.insert(1, "ZONE");
+        for (row, info) in rows.iter_mut().zip(&overview.nodes) {
+            row.insert(1, plain(info.zone.as_deref().unwrap_or("-")));
+        }
+    }
+    page.table(&head, rows);
     page.blank();
     page.labelled(Tone::Strong.of("LAST HOUR "), plain(&overview.last_hour.text));
     page

@@ -7,10 +7,9 @@ use litemap::LiteMap;
 
 use super::Env;
 use crate::branch::Position;
-use crate::ids::{Name, SessionId};
+use crate::ids::SessionId;
 use crate::lease::Epoch;
 use crate::members::Peer;
-use crate::placement;
 use crate::time::Time;
 
 /// The position of an end: it comes after every checkpoint of its run.
@@ -84,17 +83,9 @@ impl Copies {
 }
 
 impl Env {
-    /// The peers that pass a test, in the order in which they get copies of a name: its rendezvous order, and last those that a
-    /// draining node has doubts about.
-    pub(crate) fn keepers_for(
-        &self,
-        name: &Name,
-        may: impl Fn(&SessionId, &Peer) -> bool,
-    ) -> Vec<&SessionId> {
-        let able = self.members.iter().filter(|(session, peer)| may(session, peer));
-        let mut order = placement::rendezvous(name, able.map(|(session, _)| session));
-        order.sort_by_key(|session| self.is_doubted(session));
-        order
+    /// Whether a peer has a data directory, if its record tells.
+    pub(crate) fn has_disk(&self, session: &SessionId) -> Option<bool> {
+        self.members.get(session)?.record.as_ref()?.durable
     }
 
     /// Whether a peer is there to stay: one that drains takes its copies with it.

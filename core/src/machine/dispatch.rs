@@ -15,6 +15,7 @@ impl Machine {
         }
         match event {
             Event::Heard { from, state, version, watermark, released, echoed } => {
+                self.env.note_response(&from);
                 self.on_heard(&from, (state, version), watermark, &released, echoed);
             }
             Event::Heartbeat { of } => {
@@ -147,6 +148,7 @@ impl Machine {
     }
 
     fn on_message(&mut self, from: &SessionId, message: Message) {
+        self.env.note_response(from);
         // Else two that hold each other for silent step over each other's claims without end.
         if self.env.members.frame(self.env.now.at, from) {
             self.on_back(from);

@@ -142,8 +142,12 @@ pub(crate) struct Settling {
     pub waiting: BTreeSet<SessionId>,
     /// One of them has answered, and so knows the spec.
     pub answered: bool,
+    /// An answer has shown another claimant, past or present.
+    pub has_rival: bool,
     /// The past, as far as the peers that have answered can tell it (Rule 14).
     pub past: Past,
+    /// When the claim was made.
+    pub since: Time,
     pub until: Time,
 }
 

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::config::MachineConfig;
 use super::local::Local;
+use super::unresponsive::Unresponsive;
 use super::{
     agenda, begin::boot, begin::voting, end::archiving, fence, fence::standstill,
     handover::balance, handover::burst, handover::drain, holding, knowledge, publish, quarantine,
@@ -22,6 +23,7 @@ pub(crate) struct Env {
     pub config: MachineConfig,
     pub now: Now,
     pub members: Members,
+    pub unresponsive: Unresponsive,
     /// The dead whose claims are void.
     pub graves: takeover::Graves,
     /// Signs of other nodes, and their absence.
@@ -85,6 +87,7 @@ impl Env {
         Self {
             now,
             members,
+            unresponsive: Unresponsive::default(),
             graves: takeover::Graves::new(now.at),
             evidence: evidence::Evidence::default(),
             said: publish::Said::new(config.record.since_ms),

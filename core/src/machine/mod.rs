@@ -16,9 +16,11 @@ mod local;
 mod phases;
 mod publish;
 mod slots;
+mod spread;
 mod status;
 mod task;
 mod tasks;
+mod unresponsive;
 
 // The rules, by what happens to a task. Each folder adds methods to `Machine`, `Task` and `Env`.
 mod begin;
@@ -182,6 +184,7 @@ impl Machine {
         self.env.known.crowded &= self.names() >= self.env.config.max_names / 10 * 9;
         self.tick_join();
         self.env.tick_stability();
+        self.tick_unresponsive();
         self.tick_boot();
         self.tick_drain();
         self.env.tick_burst();
@@ -233,6 +236,16 @@ impl Env {
 
     /// Sends over the link, or by one hop where the link is cut (Rule 13).
     fn send(&mut self, to: &SessionId, message: Message) {
+        if matches!(
+            message,
+            Message::Start { .. }
+                | Message::Ask { .. }
+                | Message::Offer { .. }
+                | Message::Checkpoint { .. }
+                | Message::Ended { .. }
+        ) {
+            self.unresponsive.watch(to, self.now.at);
+        }
         let via = match self.is_linked(to) || !message.may_be_relayed() {
             true => None,
             // Who is known to have a link to it, or else anybody.

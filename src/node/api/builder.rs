@@ -65,6 +65,8 @@ pub(crate) struct Settings {
     pub(crate) event_backlog: usize,
     pub(crate) on_lost_state: OnLostState,
     pub(crate) labels: Vec<String>,
+    pub(crate) zone: Option<String>,
+    pub(crate) host: Option<String>,
     pub(crate) strategy: Strategy,
     pub(crate) rebalancing: Option<Rebalancing>,
     pub(crate) network_limits: NetworkLimits,
@@ -123,6 +125,8 @@ impl NodeBuilder {
             event_backlog: 4096,
             on_lost_state: OnLostState::default(),
             labels: Vec::new(),
+            zone: None,
+            host: None,
             strategy: Strategy::default(),
             rebalancing: None,
             network_limits: NetworkLimits::default(),
@@ -142,12 +146,35 @@ impl NodeBuilder {
         self
     }
 
-    /// Sets labels that describe this node, such as its zone or hardware. [`Node::run_on`] selects
+    /// Sets labels that describe this node, such as its role or hardware. [`Node::run_on`] selects
     /// nodes by label.
     ///
     /// A node has at most 64 labels. Each label has at most 64 bytes and no control characters.
     pub fn labels<L: Into<String>>(mut self, labels: impl IntoIterator<Item = L>) -> Self {
         self.0.labels = labels.into_iter().map(Into::into).collect();
+        self
+    }
+
+    /// Names the node's zone: a group of machines that can fail together, such as an availability
+    /// zone or a rack. Default: the environment variable `HANDOVER_ZONE`, or else no zone.
+    ///
+    /// Each task's copies are spread over the zones, so that the task survives the loss of one
+    /// zone. A forced checkpoint waits for a replica in another zone.
+    ///
+    /// The name has at most 255 bytes and no control characters. Surrounding whitespace is removed,
+    /// and an empty name leaves the default.
+    pub fn zone(mut self, zone: impl Into<String>) -> Self {
+        self.0.zone = Some(zone.into());
+        self
+    }
+
+    /// Names the machine on which the node runs, so that copies go to other machines. Default: the
+    /// environment variable `HANDOVER_HOST`. The name follows the rules of [`Self::zone`].
+    ///
+    /// Nodes without this name count as one machine if they share a Linux kernel, or on other
+    /// systems an IP address. So only virtual machines and sandboxed containers need the name.
+    pub fn host(mut self, host: impl Into<String>) -> Self {
+        self.0.host = Some(host.into());
         self
     }
 
@@ -383,6 +410,10 @@ impl NodeBuilder {
     ///
     /// A smaller cluster keeps as many copies as it can. With 0, only this node has the
     /// checkpoints, in memory or in its data directory.
+    ///
+    /// Nodes that can run the task are preferred, then nodes with a data directory, then other
+    /// [zones](Self::zone) and [hosts](Self::host). A further node gets a copy if it adds a kind of
+    /// protection that those replicas lack, for example as the only node in another zone.
     pub fn replicas(mut self, replicas: usize) -> Self {
         self.0.replicas = replicas;
         self

@@ -17,7 +17,7 @@ use crate::task::{EncodeError, RegisterError};
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
-    /// The cluster name, a node id or a label is invalid.
+    /// The cluster name, a node id, a label, the zone or the host name is invalid.
     #[error(transparent)]
     InvalidName(#[from] InvalidName),
     /// The node has more labels than its peers accept.

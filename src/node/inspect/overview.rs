@@ -190,6 +190,8 @@ impl Control {
                 state,
                 gone,
                 labels: record.map(|record| record.labels.clone()).unwrap_or_default(),
+                zone: record.and_then(|record| record.location.zone.clone()).map(String::from),
+                host: record.and_then(|record| record.location.host.clone()).map(String::from),
                 tasks: 0,
                 max_running: record.map(|record| record.max_running),
                 stop: Verdict::Unknown,

@@ -186,6 +186,7 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
         Some(rollout) => Some(rollout),
         None => revision::rollout()?,
     };
+    let location = super::location::detect(settings)?;
     let new_client = |store| Arc::new(Client::new(store, &me, clock.clone(), settings.store_grace));
     let client = settings.store.clone().map(new_client);
     if let Some(client) = &client {
@@ -243,6 +244,7 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
         durable: Some(disk.keep.is_durable()),
         voters: config.voters.digest(),
         labels: config.labels.clone(),
+        location,
         retention: kinds.retentions(),
         inspects: true,
         retires: true,

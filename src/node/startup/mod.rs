@@ -3,5 +3,6 @@
 pub(super) mod boot;
 pub(super) mod discovery;
 pub(super) mod disk;
+mod location;
 pub(super) mod revision;
 pub(super) mod seeds;

@@ -43,6 +43,17 @@ async fn a_task_runs_where_its_labels_are_and_moves_to_where_it_is_wanted() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_overview_shows_the_zone_and_host_of_a_peer() {
+    let a = start("a", None).await;
+    let b = builder("b", a.address().into(), Arc::default()).zone("eu-1").host("rack-7");
+    let _b = b.start().await.unwrap();
+    timeout(SOON, a.wait_for(2)).await.unwrap().unwrap();
+    let nodes = a.overview().await.unwrap().nodes;
+    let shown: Vec<_> = nodes.iter().map(|it| (it.zone.as_deref(), it.host.as_deref())).collect();
+    assert_eq!(shown, [(None, None), (Some("eu-1"), Some("rack-7"))]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn every_node_of_a_large_cluster_can_use_a_task_as_soon_as_run_has_returned() {
     let mut nodes = Vec::new();
     for number in 0..9 {

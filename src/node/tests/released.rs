@@ -188,6 +188,7 @@ fn records_of_the_first_release_are_read_and_written_alike() {
         durable: None,
         voters: None,
         labels: Vec::new(),
+        location: Default::default(),
         retention: BTreeMap::new(),
         inspects: false,
         retires: false,

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use crate::branch::{Branches, Header};
 use crate::claim::{Claim, Phase};
-use crate::ids::SessionId;
+use crate::ids::{RunId, SessionId};
+use crate::io::Action;
 use crate::limits;
 use crate::machine::doing::Doing;
 use crate::machine::task::Task;
@@ -44,11 +45,34 @@ impl Task {
         self.learn(env, spec);
         // Kept as if gossiped; the asker is remembered until its claim is visible, which it now is
         // here, but not to those I answer: so it stays among the askers.
+        let (asker, run) = (claim.session.clone(), claim.run);
         self.merge(env, claim);
+        self.record_for_diskless_owner(env, &asker, run);
         if let Some(winner) = step_back {
             self.withdraw(env, winner);
         }
         answer
+    }
+
+    /// Stores a run that has no checkpoint yet, so that it survives a restart of all nodes (Rule 35).
+    fn record_for_diskless_owner(&mut self, env: &mut Env, asker: &SessionId, run: RunId) {
+        let is_unsaved = |owner: &Claim| {
+            (&owner.session, owner.run) == (asker, run)
+                && (owner.phase == Phase::Running || owner.phase.is_kept())
+                && !owner.checkpointed
+                && self.kept_end(env, owner).is_none()
+        };
+        if env.config.durable
+            && env.has_disk(asker) == Some(false)
+            && !self.held.contains_key(&run)
+            && self.claims.owner().is_some_and(is_unsaved)
+            && let Some(spec) = self.spec_of(run).cloned()
+        {
+            // It is cleaned away like the checkpoints that follow.
+            self.held.entry(run).or_default();
+            let desired = self.desired_of(run).cloned();
+            env.push(Action::StoreRun { spec, desired, deaths: Default::default() });
+        }
     }
 
     /// Remembers who asked about a name, and names the others who have.

@@ -74,8 +74,16 @@ impl Task {
         let until = env.now.at + env.patience(env.config.timing.convergence());
         let (asked, waiting, past) = (BTreeSet::new(), BTreeSet::new(), Past::Unknown);
         let ask_all_at = witnesses.is_some().then(|| until.min(env.now.at + witnesses::PATIENCE));
-        let doing =
-            Doing::Settling(Settling { ask_all_at, asked, waiting, answered: false, past, until });
+        let doing = Doing::Settling(Settling {
+            ask_all_at,
+            asked,
+            waiting,
+            answered: false,
+            has_rival: false,
+            since: env.now.at,
+            past,
+            until,
+        });
         self.set_spec(spec.clone());
         self.replace_local(env, Local { prior, ..Local::new(draft, spec, doing, arrival) });
         let mut ask = witnesses.unwrap_or_else(|| env.members.asked().cloned().collect());
@@ -244,7 +252,8 @@ impl Task {
     }
 
     pub(crate) fn on_answer(&mut self, env: &mut Env, from: &SessionId, answer: Answer) {
-        if !answer.knows_no_rival() {
+        let has_rival = !answer.knows_no_rival();
+        if has_rival {
             self.ask_beyond_witnesses(env);
         }
         let name = answer.name;
@@ -281,6 +290,7 @@ impl Task {
             // It started unanswered; now a peer knows the spec.
             return self.answer_callers(env, Ok(run));
         };
+        settling.has_rival |= has_rival;
         match &answer.verdict {
             Verdict::Held(claim) if claim.name != name => return,
             // A run before mine had ended where mine was numbered: whoever still runs it steps back.
@@ -400,10 +410,15 @@ impl Task {
                 true => env.alarm(&self.name, at),
                 false => self.ask_beyond_witnesses(env),
             }
-        } else if unanswered && env.now.at < until {
+        } else if unanswered
+            && env.now.at < until
+            && !self.may_skip_unresponsive(env, local, settling)
+        {
             env.alarm(&self.name, until);
         } else if unanswered && (env.is_unheard(local) || may_have_ended) {
             self.wait_to_be_heard(env);
+        } else if env.expects_late_answer(settling) {
+            self.ask_late_peers(env);
         } else if self.may_be_on_a_disk(env, local, settling.past) {
             // Whoever has come meanwhile is asked too.
             let come: Vec<SessionId> = env.members.asked().cloned().collect();
@@ -416,6 +431,22 @@ impl Task {
         }
     }
 
+    /// Whether a new run may start without the missing answers (Rule 36). A majority must have
+    /// answered, so that at most one side of a partition skips the wait.
+    fn may_skip_unresponsive(&self, env: &Env, local: &Local, settling: &Settling) -> bool {
+        let is_bystander = |peer: &SessionId| {
+            env.unresponsive.contains(peer)
+                && !self.askers.contains(peer)
+                && self.claims.get(peer).is_none()
+        };
+        let answered = settling.asked.difference(&settling.waiting);
+        local.arrival.cause == Cause::Start
+            && !settling.has_rival
+            && settling.waiting.iter().all(is_bystander)
+            && answered.filter(|peer| !env.members.is_gone(peer)).count() >= settling.waiting.len()
+            && !env.may_miss_a_disk()
+    }
+
     /// After a restart of all nodes a name that nobody knows can be on the disk of one that is not back yet (Rule 14).
     fn may_be_on_a_disk(&self, env: &Env, local: &Local, told: Past) -> bool {
         let past = env.boot.past(env.now.at, env.config.timing.boot_wait).max(told);
@@ -425,6 +456,16 @@ impl Task {
             && local.arrival.cause != Cause::Boot
             && !local.prior.checkpointed
             && !self.claims.iter().any(begun)
+    }
+
+    /// Repeats the open questions, which a full link may have dropped, and doubles the wait.
+    fn ask_late_peers(&mut self, env: &mut Env) {
+        let Some(local) = &mut self.local else { return };
+        let Doing::Settling(settling) = &mut local.doing else { return };
+        let waited = env.now.at.since(settling.since);
+        settling.until = settling.since + (waited * 2).min(env.config.timing.alone_after);
+        env.alarm(&self.name, settling.until);
+        settling.waiting.clone().into_iter().for_each(|to| env.out.ask(to, local));
     }
 
     /// Waits for answers as long again.
@@ -520,6 +561,17 @@ impl Env {
         let number = self.numbers.next;
         self.numbers.next += 1;
         number
+    }
+
+    /// Whether a peer that has not answered is alive and linked. Its answer is then only late, and
+    /// may say that it runs the task. A draining node has no time to wait.
+    fn expects_late_answer(&self, settling: &Settling) -> bool {
+        let (now, timing) = (self.now.at, &self.config.timing);
+        let awaited = settling.waiting.iter().filter(|peer| !self.unresponsive.contains(peer));
+        let mut peers = awaited.filter_map(|peer| self.members.get(peer));
+        self.drain.is_none()
+            && now.since(settling.since) < timing.alone_after
+            && peers.any(|peer| peer.linked && now.since(peer.direct) <= timing.unheard_after())
     }
 
     /// Whether a name that others have had is not to be taken on for lack of answers: nobody hears this node, which

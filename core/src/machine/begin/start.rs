@@ -286,6 +286,26 @@ impl Task {
         }
     }
 
+    /// Sends a start to another node if its target is unresponsive (Rule 36).
+    fn redirect_start(&mut self, env: &mut Env, id: u64) {
+        let Some(placing) = self.calls.as_ref().and_then(|calls| calls.placing.get(&id)) else {
+            return;
+        };
+        let Some(target) = placing.target.clone().filter(|it| env.unresponsive.contains(it)) else {
+            return;
+        };
+        let others = self.candidates(env, &placing.spec, None, &placing.tried);
+        if others.iter().any(|node| env.responds(node))
+            && let Some(mut placing) =
+                self.calls.as_mut().and_then(|calls| calls.placing.remove(&id))
+        {
+            env.agenda.starts.remove(&id);
+            // The target may yet start the run, so it is asked again if all others refuse.
+            placing.tried.remove(&target);
+            self.place_next(env, id, placing);
+        }
+    }
+
     /// Whether a sleeper from the store may wait for a slot here, as one in memory would.
     fn may_wake_here(&self, env: &Env, spec: &Spec, callers: &[Caller]) -> bool {
         callers.iter().any(|caller| matches!(caller, Caller::Waking(_)))
@@ -310,7 +330,11 @@ impl Task {
         state_version: Option<u32>,
         tried: &BTreeSet<SessionId>,
     ) -> Option<SessionId> {
-        let candidates = self.candidates(env, spec, state_version, tried);
+        let mut candidates = self.candidates(env, spec, state_version, tried);
+        // If only unresponsive nodes qualify, waiting for one is better than failing.
+        if candidates.iter().any(|node| env.responds(node)) {
+            candidates.retain(|node| env.responds(node));
+        }
         let chosen = env.config.strategy.choose(spec, &candidates)?.clone();
         let (now, late) = (env.now.at, env.config.timing.convergence());
         match env.members.entry(&chosen, now) {
@@ -383,7 +407,8 @@ impl Task {
         // The node that placed the run did not have the tombstone.
         let retired = self.last_tombstone(env).filter(|it| it.run.number >= spec.run.number);
         if let Some(retired) = retired {
-            if !retired.in_ledger && !retired.is_expired() {
+            // A late `Start` must not repeat its own run, which another node has finished meanwhile.
+            if !retired.in_ledger && (!retired.is_expired() || retired.run == spec.run) {
                 let result = same_kind(&spec.kind, &retired.kind).map(|()| retired.run);
                 // That node learns of the end from gossip.
                 self.thaw(env, &retired);
@@ -450,6 +475,9 @@ impl Machine {
     pub(crate) fn starts_tick(&mut self) {
         let now = self.env.now.at;
         self.give_up_starts(|placing| now >= placing.until);
+        for (id, name) in self.env.agenda.starts.clone() {
+            self.on(&name, |task, env| task.redirect_start(env, id));
+        }
     }
 
     fn give_up_starts(&mut self, is_lost: impl Fn(&Placing) -> bool) {
@@ -460,6 +488,10 @@ impl Machine {
 }
 
 impl Env {
+    fn responds(&self, node: &Candidate<'_>) -> bool {
+        !self.unresponsive.contains(node.session)
+    }
+
     /// Why there is no node to start a task on.
     pub(crate) fn why_nobody(&self, spec: &Spec, version: Option<u32>) -> Refusal {
         let suits = |session, record| {

@@ -46,7 +46,11 @@ impl Task {
         };
         // The first taker needs the spec, in case this node dies before its next push.
         let taker = order.iter().find(could_take_over);
-        Some(order.iter().take(WITNESSES).chain(taker).map(|session| (*session).clone()).collect())
+        let asked: Vec<&SessionId> = order.iter().take(WITNESSES).chain(taker).copied().collect();
+        // The spec must also survive the loss of this node's zone.
+        let judge = |session: &SessionId, peer: &Peer| peer.keeps().then(|| env.doubts(session));
+        let further = self.spread(env).with_spec(spec).choose(&asked, 0, judge);
+        Some(asked.into_iter().cloned().chain(further).collect())
     }
 }
 
@@ -80,21 +84,19 @@ impl Env {
             && self.members.iter().all(|(_, peer)| peer.gone.is_some() || is_reached(peer))
     }
 
+    /// After a restart of all nodes, any peer's disk may list a member that has not returned (Rule 14).
+    pub(super) fn may_miss_a_disk(&self) -> bool {
+        self.boot.past(self.now.at, self.config.timing.boot_wait) != Past::Known
+            && self.members.iter().any(|(session, _)| self.has_disk(session) == Some(true))
+    }
+
     /// Whether gossip has had the time to deliver every claim about which today's witnesses were not asked.
     fn is_stable(&self) -> bool {
         let (now, timing) = (self.now.at, &self.config.timing);
-        let has_disk = |(_, peer): (_, &Peer)| {
-            peer.record.as_ref().is_some_and(|record| record.durable == Some(true))
-        };
-        // After a restart of all nodes, any peer's disk may list a member that has not returned (Rule 14).
-        let may_miss_a_disk = || {
-            self.boot.past(now, timing.boot_wait) != Past::Known
-                && self.members.iter().any(has_disk)
-        };
         self.members.live().count() > limits::ALWAYS_ASKED
             && now.since(self.evidence.stable_since) >= timing.convergence() * 2
             && self.reaches_all_peers()
-            && !may_miss_a_disk()
+            && !self.may_miss_a_disk()
             && !self.lacks_archive()
             // The handles of older releases do not wait for a name that has just started.
             && self.config.record.supports(Feature::Witnesses)

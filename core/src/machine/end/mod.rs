@@ -252,7 +252,10 @@ impl Task {
         let Doing::Ending { copies, widened, .. } = &local.doing else { return };
         let stored = self.end.as_deref().is_some_and(|end| end.stored);
         let until = copies.sent + env.config.timing.convergence();
-        if !(stored && copies.is_complete()) && env.now.at < until {
+        let is_dispensable = |to: &SessionId| {
+            env.unresponsive.contains(to) && self.spread(env).covers(copies.holders(END), to)
+        };
+        if !(stored && copies.silent().all(is_dispensable)) && env.now.at < until {
             return env.alarm(&self.name, until);
         }
         let (copies, widened) = (copies.clone(), *widened);

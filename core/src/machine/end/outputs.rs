@@ -90,12 +90,19 @@ impl Task {
 
     /// The peers that are to get a copy.
     fn lacking(&self, env: &Env) -> Vec<SessionId> {
-        let mut lacking: Vec<SessionId> = self.unaware(env).into_iter().collect();
-        if let Some(copies) = self.end_copies() {
-            let others = env.keepers_for(&self.name, |s, peer| peer.keeps() && !copies.has(s, END));
-            lacking.extend(others.into_iter().take(env.missing_copies(copies)).cloned());
-        }
-        lacking
+        self.unaware(env).into_iter().chain(self.new_end_holders(env)).collect()
+    }
+
+    /// The further peers that should hold an end that this node publishes. A node that drains wants one more, and counts only
+    /// peers that it knows to live: it will not be there when the others turn out to be dead.
+    fn new_end_holders(&self, env: &Env) -> Vec<SessionId> {
+        let Some(copies) = self.end_copies() else { return Vec::new() };
+        let staying = copies.holders(END).filter(|peer| env.stays(peer) && !env.is_doubted(peer));
+        let staying: Vec<&SessionId> = staying.collect();
+        let wanted = env.config.replicas + usize::from(env.said.state == NodeState::Draining);
+        self.spread(env).choose(&staying, wanted.saturating_sub(staying.len()), |session, peer| {
+            (peer.keeps() && !copies.has(session, END)).then(|| env.doubts(session))
+        })
     }
 
     /// The one that publishes the end that is held here, and does not know of this copy: it may only
@@ -146,8 +153,7 @@ impl Task {
 impl Machine {
     /// Somebody may be there now who can hold what too few do.
     pub(crate) fn review_copies(&mut self) {
-        let is_short = |copies: &Copies| self.env.missing_copies(copies) > 0;
-        let few = self.tasks.iter().filter(|task| task.end_copies().is_some_and(is_short));
+        let few = self.tasks.iter().filter(|task| !task.new_end_holders(&self.env).is_empty());
         let few: Vec<Name> = few.map(|task| task.name.clone()).collect();
         self.env.agenda.copies_due.extend(few);
     }
@@ -166,15 +172,6 @@ impl Machine {
 }
 
 impl Env {
-    /// How many more peers are to hold an end that this node publishes. A node that drains wants one more, and counts only
-    /// peers that it knows to live: it will not be there when the others turn out to be dead.
-    fn missing_copies(&self, copies: &Copies) -> usize {
-        let replicas = self.config.replicas;
-        let goes = replicas > 0 && self.said.state == NodeState::Draining;
-        let staying = copies.holders(END).filter(|peer| self.stays(peer) && !self.is_doubted(peer));
-        (replicas + usize::from(goes)).saturating_sub(staying.count())
-    }
-
     /// Gives a peer an end with what it brought. The last state of a failed run can be longer than an output, which
     /// nobody may send: it has a field of its own.
     pub(crate) fn send_end(

@@ -66,6 +66,8 @@ impl Task {
             return self.copy_here(owner).is_some_and(|best| {
                 env.staying_copies(owner) + self.given(env, owner, best).count()
                     < (replicas + 1).min(keepers)
+                    // The copy here may be the only one on a disk, or outside the owner's zone.
+                    || (owner.replicas.contains(&env.config.me.node) && !self.relief_targets(env, owner, best, 0).is_empty())
             });
         }
         owner.phase == Phase::Released
@@ -131,16 +133,11 @@ impl Task {
     /// Sends the copy held here to as many peers as its owner lacks, if anybody is there to take it.
     fn give_copy(&mut self, env: &mut Env) {
         let Some(owner) = self.claims.owner() else { return };
-        let (Some(drain), Some(best)) = (&env.drain, self.copy_here(owner)) else { return };
+        let Some(best) = self.copy_here(owner) else { return };
         let given: BTreeSet<&SessionId> = self.given(env, owner, best).collect();
         let wanted =
             (env.config.replicas + 1).saturating_sub(env.staying_copies(owner) + given.len());
-        let lacks = |session: &SessionId, peer: &Peer| {
-            env.may_add_copy(owner, session, peer)
-                && !given.contains(session)
-                && !drain.relief.refused.contains(session)
-        };
-        let to = env.keepers_for(&self.name, lacks).into_iter().take(wanted).cloned();
+        let to = self.relief_targets(env, owner, best, wanted);
         let mut gift = Gift::new(best.clone(), to, env.now.at);
         given.into_iter().for_each(|holder| gift.copies.acknowledge(holder, best.position));
         if let Some(drain) = env.drain.as_mut().filter(|_| !gift.copies.is_complete()) {
@@ -148,6 +145,25 @@ impl Task {
             env.push(Action::Load { header: gift.header.clone() });
             self.relief = Some(Box::new(gift));
         }
+    }
+
+    /// At least `wanted` peers to which this draining node should send its copy (Rule 35).
+    fn relief_targets(
+        &self,
+        env: &Env,
+        owner: &Claim,
+        best: &Header,
+        wanted: usize,
+    ) -> Vec<SessionId> {
+        let Some(drain) = &env.drain else { return Vec::new() };
+        let named = owner.replicas.iter().filter_map(|node| env.members.session_of(node));
+        let holders: Vec<_> =
+            named.filter(|it| env.stays(it)).chain(self.given(env, owner, best)).collect();
+        self.spread(env).around(&owner.session).choose(&holders, wanted, |session, peer| {
+            let may =
+                env.may_add_copy(owner, session, peer) && !drain.relief.refused.contains(session);
+            may.then(|| env.doubts(session))
+        })
     }
 
     /// The peers that stay and have acknowledged this copy from here.

@@ -16,9 +16,14 @@ use crate::machine::begin::recover::transfer_time;
 use crate::machine::copies::Copies;
 use crate::machine::doing::Doing;
 use crate::machine::local::Local;
+use crate::machine::spread::Doubts;
 use crate::machine::task::Task;
-use crate::members::Peer;
 use crate::message::{Message, Rejection};
+use crate::mode::Mode;
+use crate::time::Time;
+
+/// The number of failure timeouts after which a failed replica is tried again, if no other covers it.
+const RETRY_AFTER: u32 = 6;
 
 /// The replicas of a task that is here.
 #[derive(Clone, Debug, Default)]
@@ -29,6 +34,12 @@ pub(crate) struct Replicas {
     refused: BTreeSet<SessionId>,
     /// They have left a commit unanswered for long.
     slow: BTreeSet<SessionId>,
+    /// When a replica last refused a commit, or was found slow.
+    failed_at: Time,
+    /// The newest commit that some replicas have, while a better placed replica lacks it.
+    withheld: Option<Position>,
+    /// The replicas that were asked to store the run before its first commit.
+    recorded: Vec<SessionId>,
     /// A forced commit that waits for its acknowledgement.
     pub forced: Option<Position>,
     /// The task has just begun from a state that others wrote. Its copies are seen to once nothing is more urgent: after a
@@ -40,6 +51,27 @@ impl Replicas {
     /// Replicas that take what they are given: one that keeps nothing cannot be waited for.
     pub(crate) fn willing(&self) -> usize {
         self.copies.to.iter().filter(|to| !self.refused.contains(*to)).count()
+    }
+
+    /// Whether the task waits for a better placed replica than those that have its commit.
+    pub(crate) fn delays_forced_commit(&self) -> bool {
+        self.forced.is_some() && self.withheld >= self.forced
+    }
+
+    fn has_failed(&self, peer: &SessionId) -> bool {
+        self.refused.contains(peer) || self.slow.contains(peer)
+    }
+
+    /// Adds this task's experience with a peer to the general doubts.
+    fn doubts(&self, peer: &SessionId, general: Doubts) -> Doubts {
+        // Moving all copies at each short stall would add load to an overloaded cluster.
+        let may_replace = || self.delays_forced_commit() || !self.copies.to.contains(peer);
+        Doubts {
+            refused: self.refused.contains(peer),
+            slow: self.slow.contains(peer),
+            unresponsive: general.unresponsive && may_replace(),
+            ..general
+        }
     }
 
     /// A replica that was passed over has stored a commit after all: it takes the place of one that has not.
@@ -122,21 +154,14 @@ impl Task {
         env.alarm_in(&self.name, env.config.timing.silence_floor);
     }
 
-    /// The next `replicas` nodes of the name's rendezvous order. Cordoned ones, which may be the next to
-    /// go, come after those that are up, then for a draining node those that are joining, and those that may be
-    /// dead for all that it has heard, and before these those that do not answer. Whose store has failed comes last.
+    /// The peers that should hold the task's commits (Rule 35).
     pub(crate) fn replica_targets(&self, env: &Env) -> Vec<SessionId> {
         let outlasts = env.outlasting();
-        let mut order = env.keepers_for(&self.name, |_, peer| outlasts(peer));
-        let local = self.local.as_deref();
-        order.sort_by_key(|session| {
-            let peer = env.members.get(session);
-            let (up, keeps) = (peer.is_some_and(Peer::is_up), peer.is_some_and(Peer::keeps));
-            let refused = local.is_some_and(|local| local.replicas.refused.contains(*session));
-            let slow = local.is_some_and(|local| local.replicas.slow.contains(*session));
-            (refused, env.is_doubted(session), slow, !up, !keeps)
-        });
-        order.into_iter().take(env.config.replicas).cloned().collect()
+        let replicas = self.local.as_deref().map(|local| &local.replicas);
+        self.spread(env).choose(&[], env.config.replicas, |session, peer| {
+            let doubts = outlasts(peer).then(|| env.doubts(session))?;
+            Some(replicas.map_or(doubts, |replicas| replicas.doubts(session, doubts)))
+        })
     }
 
     pub(crate) fn on_checkpoint_reply(
@@ -178,6 +203,7 @@ impl Task {
             }
             Err(Rejection::Unavailable(why)) => {
                 local.replicas.refused.insert(from.clone());
+                local.replicas.failed_at = env.now.at;
                 let text = format!("{from} keeps no checkpoint of {}: {why}", self.name);
                 env.tell(Notice::Unstored { text, elsewhere: true });
                 self.seal_refused(env, from);
@@ -227,11 +253,31 @@ impl Task {
         local.latest.as_ref().or_else(held)
     }
 
+    /// A replica that lacks a commit, and that none of the commit's holders covers.
+    fn awaited_replica(&self, env: &Env, position: Position) -> Option<&SessionId> {
+        let (replicas, spread) = (&self.local.as_deref()?.replicas, self.spread(env));
+        let holders = || replicas.copies.to.iter().filter(|to| replicas.copies.has(to, position));
+        holders().next()?;
+        let mut lacking = replicas.copies.lacking(position);
+        lacking.find(|to| !replicas.has_failed(to) && !spread.covers(holders(), to))
+    }
+
     /// A commit has reached a replica (or there is none to reach): the claim says so before the
     /// task is told.
     fn replicated(&mut self, env: &mut Env, position: Position) {
         let durable = env.config.durable;
+        let awaited = self.awaited_replica(env, position).cloned();
         let Some(local) = &mut self.local else { return };
+        if let Some(awaited) = awaited {
+            if local.replicas.withheld < Some(position) {
+                local.replicas.withheld = Some(position);
+                if env.unresponsive.contains(&awaited) {
+                    env.agenda.dirty.insert(self.name.clone());
+                }
+            }
+            return;
+        }
+        local.replicas.withheld.take_if(|withheld| *withheld <= position);
         let copies = &local.replicas.copies;
         let holders = copies.to.iter().filter(|to| copies.has(to, position));
         let holders: Vec<SessionId> = holders.cloned().collect();
@@ -324,8 +370,54 @@ impl Task {
         }
     }
 
-    /// Membership changed: commits go to other nodes from now on, the newest at once.
+    /// Follows changes of the members, and failures of replicas.
     pub(crate) fn look_replicas(&mut self, env: &mut Env) {
+        self.retry_failed_replicas(env);
+        self.renew_replicas(env);
+        // The awaited replica may have failed or gone.
+        if let Some(position) = self.local.as_deref().and_then(|local| local.replicas.withheld) {
+            self.replicated(env, position);
+        }
+    }
+
+    /// One failure must not cost a task its only other zone, or its only disk, for ever.
+    fn retry_failed_replicas(&mut self, env: &mut Env) {
+        let Some(Local { replicas, .. }) = self.local.as_deref() else { return };
+        let spread = self.spread(env);
+        let working = || replicas.copies.to.iter().filter(|to| !replicas.has_failed(to));
+        let failed = replicas.slow.union(&replicas.refused);
+        let missed: Vec<_> = failed.filter(|it| !spread.covers(working(), it)).cloned().collect();
+        // Without a working replica, `look_unacknowledged` tries all peers in turn.
+        if missed.is_empty() || working().next().is_none() {
+            return;
+        }
+        let due = replicas.failed_at + env.config.timing.silence_floor * RETRY_AFTER;
+        if env.now.at < due {
+            return env.alarm(&self.name, due);
+        }
+        self.edit(|local| {
+            local.replicas.slow.retain(|peer| !missed.contains(peer));
+            local.replicas.refused.retain(|peer| !missed.contains(peer));
+        });
+        env.alarm_in(&self.name, env.config.timing.silence_floor);
+    }
+
+    /// Before its first commit, a run on a diskless node is on no disk. A replica with a disk stores
+    /// the run when it is asked about the settled claim.
+    fn record_on_disks(&mut self, env: &mut Env, mut targets: Vec<SessionId>) {
+        let Some(local) = &mut self.local else { return };
+        if env.config.durable || local.draft.terms.mode == Mode::External {
+            return;
+        }
+        targets.retain(|to| env.has_disk(to) == Some(true));
+        for to in targets.iter().filter(|to| !local.replicas.recorded.contains(to)) {
+            env.out.ask(to.clone(), local);
+        }
+        local.replicas.recorded = targets;
+    }
+
+    /// Membership changed: commits go to other nodes from now on, the newest at once.
+    fn renew_replicas(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         if !matches!(local.doing, Doing::Running | Doing::Kept(_) | Doing::Stopping(_)) {
             return;
@@ -340,7 +432,7 @@ impl Task {
         if local.replicas.copies.to == targets && local.latest.is_some() {
             return self.look_unacknowledged(env);
         }
-        let Some(latest) = local.latest.clone() else { return };
+        let Some(latest) = local.latest.clone() else { return self.record_on_disks(env, targets) };
         let missing = targets.iter().any(|new| !local.replicas.copies.has(new, latest.position));
         if std::mem::take(&mut local.replicas.fresh) && missing {
             env.agenda.later.insert(self.name.clone());
@@ -379,6 +471,7 @@ impl Task {
         if silent.is_empty() && local.bytes.is_none() {
             return env.alarm_in(&self.name, patience);
         }
+        local.replicas.failed_at = now;
         local.replicas.slow.append(&mut local.replicas.refused);
         local.replicas.slow.extend(silent.iter().cloned());
         let mut targets = self.replica_targets(env);

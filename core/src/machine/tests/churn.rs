@@ -65,6 +65,7 @@ fn sizes(machine: &Machine) -> Vec<(&'static str, usize)> {
         burst: _,
         // See `rules_retiring`.
         retired: _,
+        unresponsive,
     } = env;
     let [by_session, released] = claims.sizes();
     let count = |has: fn(&&Task) -> bool| tasks.iter().filter(has).count();
@@ -74,6 +75,7 @@ fn sizes(machine: &Machine) -> Vec<(&'static str, usize)> {
         ("sessions with claims", by_session),
         ("sessions' releases", released),
         ("members", members.iter().count()),
+        ("watched peers", unresponsive.len()),
         ("rivalries", rivalries.len()),
         ("starts", starts.len()),
         ("orders", orders.len()),

@@ -145,6 +145,7 @@ fn record(voters: &Voters) -> NodeRecord {
         durable: None,
         voters: voters.digest(),
         labels: Vec::new(),
+        location: Default::default(),
         retention: BTreeMap::new(),
         inspects: false,
         retires: false,

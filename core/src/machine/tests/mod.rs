@@ -49,8 +49,10 @@ mod second_crash;
 mod settling_exhaustive;
 mod slow;
 mod spine;
+mod spread;
 mod takeover_order;
 mod true_causes;
+mod unresponsive;
 mod witnesses;
 mod world;
 

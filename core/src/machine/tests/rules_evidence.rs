@@ -161,10 +161,14 @@ fn a_taker_that_is_cut_off_goes_on_looking_for_the_state() {
     let owner = nodes[0].clone();
     let other = Setup { kinds: vec![("other", 1)], ..Setup::default() };
     let keeper = world.boot("n1", other, Disk::default());
-    let taker = world.boot("n2", Setup::default(), Disk::default());
     world.run_for(S * 2);
     world.goal = 100_000;
     (0..9).for_each(|i| _ = world.start(&owner, &format!("t{i}")));
+    world.run_for(S * 2);
+    // The new node would replace the keeper as the replica.
+    world.blocked =
+        Some(|_, to, m| to.node.as_str() == "n2" && matches!(m, Message::Checkpoint { .. }));
+    let taker = world.boot("n2", Setup::default(), Disk::default());
     world.run_for(S * 2);
     let kept = |task: &&String| {
         let claim = world.claim_of(&owner, task);

@@ -570,6 +570,10 @@ fn an_old_copy_is_not_gone_on_from_while_the_replica_is_slow_to_answer() {
     for seed in 0..12 {
         let (mut world, owner, replica) = World::with_a_keeper(seed);
         world.commit_every = 1;
+        world.run_for(S);
+        // The new node would replace the keeper as the replica.
+        world.blocked =
+            Some(|_, to, m| to.node.as_str() == "n2" && matches!(m, Message::Checkpoint { .. }));
         let third = world.boot("n2", Setup::default(), Disk::default());
         world.run_for(S * 3);
         let is_replica = world.claim_of(&owner, "a").unwrap().replicas == [replica.node.clone()];

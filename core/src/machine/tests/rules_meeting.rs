@@ -480,6 +480,7 @@ fn after_a_winners_death_the_task_goes_on_from_the_losers_branch_if_that_is_the_
             held.map(|(header, _)| header.position.seq).max()
         };
         assert!(best(third) < Some(lost) && best(&new) < Some(lost), "the loser's is the best");
+        world.await_no_late_answers();
         world.crash(&new);
         world.steps.clear();
         let died = world.now;

@@ -293,6 +293,7 @@ fn a_zombie_of_an_older_run_ends_no_newer_one() {
     let ended = world.owner(&nodes[0], "a").unwrap().clone();
     assert_eq!(ended.phase, Phase::Finished);
     world.goal = 100_000;
+    world.await_no_late_answers();
     // Nobody answers for a while.
     world.blocked = Some(|_, _, message| matches!(message, Message::Answers { .. }));
     let call = world.start_kind(&nodes[0], "a", "count", true);

@@ -77,7 +77,7 @@ fn a_late_start_returns_the_holders_run() {
     world.assert_no_overlap();
 }
 
-/// Where answers are lost, R_eta lets two start: Rule 21 ends that.
+/// Where answers are lost, two may start in the end: Rule 21 ends that.
 #[test]
 fn lost_answers_delay_a_start_and_a_double_start_ends() {
     let setup = Setup { kinds: vec![("count", 1)], ..Setup::default() };
@@ -88,9 +88,9 @@ fn lost_answers_delay_a_start_and_a_double_start_ends() {
         let began = world.now;
         world.start(&nodes[0], "a");
         world.start(&nodes[1], "a");
-        world.run_for(S * 15);
+        world.run_for(S * 75);
         let first = world.stretches.iter().find(|s| s.name == name("a")).unwrap();
-        assert!(first.start.since(began) >= S * 2, "not before R_eta");
+        assert!(first.start.since(began) >= setup.timing.alone_after, "the peers live");
         assert_eq!(world.running("a").len(), 1, "seed {seed}");
         let longest = world.overlaps().into_iter().map(|(.., by)| by).max().unwrap_or_default();
         assert!(longest < S * 4, "{longest:?}");
@@ -195,7 +195,7 @@ fn a_joining_node_is_asked_and_answers() {
     assert!(world.sent.iter().any(|(_, _, to, m)| *to == joining && asked(m)));
 }
 
-/// One that joins and does not answer holds nobody up for longer than R_eta.
+/// One that joins and does not answer delays a start only until it is found unresponsive (Rule 36).
 #[test]
 fn a_joining_node_that_does_not_answer_is_not_waited_for() {
     let (mut world, nodes) = World::cluster(5, 2);
@@ -207,7 +207,7 @@ fn a_joining_node_that_does_not_answer_is_not_waited_for() {
     world.start(&nodes[0], "a");
     world.run_until(S * 3, "it runs", |world| !world.running("a").is_empty());
     let waited = world.now.since(began);
-    assert!((S * 2..MS * 2_200).contains(&waited), "{waited:?}");
+    assert!((MS * 500..S).contains(&waited), "{waited:?}");
 }
 
 /// Nodes that have just become up, and have not heard that of each other, start no second copy, and
@@ -337,6 +337,7 @@ fn a_run_that_stepped_back_never_starts() {
 fn an_answer_to_an_earlier_claim_does_not_settle_a_later_one() {
     let (mut world, nodes) = World::cluster(8, 2);
     world.goal = 100_000;
+    world.await_no_late_answers();
     world.blocked = Some(|_, _, m| matches!(m, Message::Answers { .. }));
     world.start(&nodes[0], "a");
     world.run_for(MS);
@@ -442,6 +443,7 @@ fn a_claimant_asks_whoever_has_asked_it() {
 fn run_does_not_return_before_a_peer_knows_the_spec() {
     let (mut world, nodes) = World::cluster(9, 3);
     world.goal = 100_000;
+    world.await_no_late_answers();
     world.blocked = Some(|_, _, m| matches!(m, Message::Answers { .. }));
     let call = world.start(&nodes[0], "a");
     world.run_until(S * 4, "it runs unanswered", |w| !w.running("a").is_empty());

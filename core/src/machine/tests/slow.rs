@@ -239,6 +239,7 @@ fn a_paused_task_stays_paused_when_only_its_keeper_is_left_of_those_who_knew() {
 fn callers_are_answered_although_the_task_moves_on() {
     let (mut world, nodes) = World::cluster(8, 3);
     world.goal = 100_000;
+    world.await_no_late_answers();
     world.blocked = Some(|_, _, m| matches!(m, Message::Answers { .. }));
     let call = world.start(&nodes[0], "a");
     world.run_until(S * 10, "it runs unanswered", |w| !w.running("a").is_empty());

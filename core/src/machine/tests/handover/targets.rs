@@ -86,6 +86,7 @@ fn a_receiver_that_cannot_run_it_after_all_refuses_before_the_task_stops() {
         durable: None,
         voters: None,
         labels: Vec::new(),
+        location: Default::default(),
         retention: Default::default(),
         inspects: false,
     };

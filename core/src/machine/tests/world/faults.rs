@@ -75,6 +75,14 @@ impl World {
         }
     }
 
+    /// Lets claims settle after R_eta even if live peers have not answered, instead of a minute later (Rule 36).
+    pub(in super::super) fn await_no_late_answers(&mut self) {
+        for node in self.nodes.values_mut() {
+            let timing = &mut node.machine.env.config.timing;
+            timing.alone_after = timing.convergence();
+        }
+    }
+
     /// Cuts one node off from all others.
     pub(in super::super) fn isolate(&mut self, node: &SessionId) {
         for other in self.nodes.keys().cloned().collect::<Vec<_>>() {

@@ -16,6 +16,7 @@ use crate::branch::Header;
 use crate::claim::{Desired, Spec};
 use crate::ids::{Kind, Label, Name, NodeId, RunId, SessionId};
 use crate::io::{Event, Fences};
+use crate::location::Location;
 use crate::machine::{Machine, MachineConfig, OnLostState};
 use crate::mode::{Mode, Voters};
 use crate::placement::Rebalancing;
@@ -56,6 +57,9 @@ pub(in super::super) struct Setup {
     /// Of "count", where it has one of its own.
     pub kind_mode: Option<Mode>,
     pub voters: Vec<&'static str>,
+    pub location: Location,
+    /// The last byte of its address.
+    pub ip: u8,
     pub labels: Vec<&'static str>,
     pub rebalancing: Option<Rebalancing>,
 }
@@ -85,6 +89,8 @@ impl Default for Setup {
             mode: Mode::Available,
             kind_mode: None,
             voters: Vec::new(),
+            location: Location::default(),
+            ip: 1,
             labels: Vec::new(),
             rebalancing: None,
         }
@@ -130,7 +136,8 @@ impl World {
         let finish_here = finish_here.map(|(kind, _)| Kind::new(kind).unwrap()).collect();
         let voters: Voters = setup.voters.iter().map(|node| NodeId::new(node).unwrap()).collect();
         let record = NodeRecord {
-            address: "127.0.0.1:1".parse().unwrap(),
+            address: ([127, 0, 0, setup.ip], 1).into(),
+            location: setup.location.clone(),
             revision: setup.revision.to_owned(),
             since_ms: setup.since_ms,
             rollout: setup.rollout,

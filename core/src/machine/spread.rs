@@ -1,0 +1,193 @@
+//! Which peers get the copies of a task, and whose acknowledgements suffice (Rule 35).
+
+use std::cmp::Reverse;
+
+use super::Env;
+use super::task::Task;
+use crate::claim::Spec;
+use crate::ids::{Name, SessionId};
+use crate::limits;
+use crate::location::Distance;
+use crate::members::Peer;
+use crate::placement::{self, Candidate};
+use crate::record::NodeRecord;
+
+/// Compares peers as holders of one task's copies.
+pub(crate) struct Spread<'a> {
+    env: &'a Env,
+    name: &'a Name,
+    spec: Option<&'a Spec>,
+    owner: &'a NodeRecord,
+}
+
+/// The reasons to avoid a peer, the weightiest first.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Doubts {
+    /// Its checkpoint store has failed.
+    pub refused: bool,
+    /// This node drains, and cannot tell that the peer lives.
+    pub may_be_dead: bool,
+    /// It has left a commit unanswered for the failure timeout.
+    pub slow: bool,
+    /// See Rule 36.
+    pub unresponsive: bool,
+}
+
+impl Doubts {
+    /// A short silence is no reason to give up the only other zone, or the only disk.
+    const fn are_grave(self) -> bool {
+        self.refused || self.may_be_dead || self.slow
+    }
+}
+
+/// The value of a copy on one peer.
+#[derive(Clone, Copy, Debug, Default)]
+struct Protection {
+    can_run: bool,
+    has_disk: bool,
+    /// From the task's owner.
+    distance: Distance,
+}
+
+impl Protection {
+    fn covers(self, other: Self) -> bool {
+        (self.can_run || !other.can_run)
+            && (self.has_disk || !other.has_disk)
+            && self.distance >= other.distance
+    }
+}
+
+/// A peer that may get a copy.
+struct Choice<'a> {
+    session: &'a SessionId,
+    peer: &'a Peer,
+    doubts: Doubts,
+    protection: Protection,
+    neighbours: Neighbours,
+    /// A holder protects the task at least as well as this peer would.
+    is_covered: bool,
+    weight: u64,
+}
+
+/// The numbers of copies, including the owner's, that could fail together with a peer.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Neighbours {
+    in_zone: u32,
+    perhaps_in_zone: u32,
+    on_host: u32,
+}
+
+impl Neighbours {
+    fn add(mut self, distance: Distance) -> Self {
+        self.in_zone += u32::from(distance <= Distance::SameZone);
+        self.perhaps_in_zone += u32::from(distance == Distance::UnknownZone);
+        self.on_host += u32::from(distance == Distance::SameHost);
+        self
+    }
+}
+
+impl Choice<'_> {
+    /// The lowest rank gets the next copy.
+    fn rank(&self) -> impl Ord {
+        let Protection { can_run, has_disk, distance } = self.protection;
+        let tie = (distance, self.peer.is_up(), self.peer.keeps(), self.weight, self.session);
+        (self.doubts, !can_run, !has_disk, self.neighbours, Reverse(tie))
+    }
+
+    fn note_holder(&mut self, holder: &Peer, protection: Protection) {
+        self.is_covered |= protection.covers(self.protection);
+        let records = self.peer.record.as_ref().zip(holder.record.as_ref());
+        let distance = records.map(|(own, holder)| own.distance_to(holder));
+        self.neighbours = self.neighbours.add(distance.unwrap_or_default());
+    }
+}
+
+impl Task {
+    /// The spread around this node, for the run that it has or else for the newest run.
+    pub(crate) fn spread<'a>(&'a self, env: &'a Env) -> Spread<'a> {
+        let spec = self.local.as_deref().map(|local| &local.spec).or(self.spec.as_ref());
+        Spread { env, name: &self.name, spec, owner: &env.config.record }
+    }
+}
+
+impl<'a> Spread<'a> {
+    pub(crate) const fn with_spec(self, spec: &'a Spec) -> Self {
+        Self { spec: Some(spec), ..self }
+    }
+
+    /// The spread around a peer that owns the task.
+    pub(crate) fn around(self, owner: &SessionId) -> Self {
+        let owner = self.env.members.get(owner).and_then(|peer| peer.record.as_ref());
+        Self { owner: owner.unwrap_or(self.owner), ..self }
+    }
+
+    /// Chooses `wanted` peers beside `holders`, and then each further peer that no holder covers.
+    /// `judge` returns `None` for a peer that must not be chosen.
+    pub(crate) fn choose(
+        &self,
+        holders: &[&SessionId],
+        wanted: usize,
+        judge: impl Fn(&SessionId, &Peer) -> Option<Doubts>,
+    ) -> Vec<SessionId> {
+        if self.env.config.replicas == 0 {
+            return Vec::new();
+        }
+        let others = self.env.members.iter().filter(|(session, _)| !holders.contains(session));
+        let mut choices: Vec<Choice<'_>> = others
+            .filter_map(|(session, peer)| Some(self.choice(session, peer, judge(session, peer)?)))
+            .collect();
+        for holder in holders {
+            let Some(peer) = self.env.members.get(holder) else { continue };
+            let protection = self.protection(holder, peer);
+            choices.iter_mut().for_each(|choice| choice.note_holder(peer, protection));
+        }
+        let mut chosen = Vec::new();
+        while chosen.len() < limits::OF_ONE {
+            if chosen.len() >= wanted {
+                choices.retain(|choice| !choice.is_covered && !choice.doubts.are_grave());
+            }
+            let Some(best) = (0..choices.len()).min_by_key(|at| choices[*at].rank()) else { break };
+            let best = choices.swap_remove(best);
+            choices.iter_mut().for_each(|choice| choice.note_holder(best.peer, best.protection));
+            chosen.push(best.session.clone());
+        }
+        chosen
+    }
+
+    /// Whether a copy on one of `holders` protects the task at least as well as a copy on `peer`.
+    pub(crate) fn covers<'s>(
+        &self,
+        holders: impl Iterator<Item = &'s SessionId>,
+        peer: &SessionId,
+    ) -> bool {
+        let of = |it: &SessionId| Some(self.protection(it, self.env.members.get(it)?));
+        let needed = of(peer).unwrap_or_default();
+        holders.filter_map(of).any(|given| given.covers(needed))
+    }
+
+    fn choice(&self, session: &'a SessionId, peer: &'a Peer, doubts: Doubts) -> Choice<'a> {
+        let protection = self.protection(session, peer);
+        let neighbours = Neighbours::default().add(protection.distance);
+        let weight = placement::weight(self.name, &session.node);
+        Choice { session, peer, doubts, protection, neighbours, is_covered: false, weight }
+    }
+
+    /// Ignores load and state versions, which change too often to move copies for them.
+    fn protection(&self, session: &SessionId, peer: &Peer) -> Protection {
+        let Some(record) = &peer.record else { return Protection::default() };
+        let node = Candidate { session, record, load: peer.load };
+        Protection {
+            can_run: record.max_running > 0 && self.spec.is_some_and(|spec| node.suits(spec)),
+            has_disk: record.durable == Some(true),
+            distance: self.owner.distance_to(record),
+        }
+    }
+}
+
+impl Env {
+    /// The doubts about a peer that apply to all tasks.
+    pub(crate) fn doubts(&self, peer: &SessionId) -> Doubts {
+        let (may_be_dead, unresponsive) = (self.is_doubted(peer), self.unresponsive.contains(peer));
+        Doubts { may_be_dead, unresponsive, ..Doubts::default() }
+    }
+}

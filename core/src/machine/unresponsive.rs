@@ -1,0 +1,92 @@
+//! Finds the peers that have stopped answering, long before they are declared dead (Rule 36).
+//!
+//! Starts and new copies avoid such a peer. It keeps its tasks.
+
+use std::collections::BTreeMap;
+
+use super::doing::Doing;
+use super::local::Local;
+use super::{Env, Machine};
+use crate::ids::SessionId;
+use crate::io::Action;
+use crate::time::Time;
+
+/// One probe goes out per tick, so a stall of this node does not count against a peer.
+const PROBES: u8 = 3;
+
+/// The peers from which this node expects a sign of life.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Unresponsive(BTreeMap<SessionId, Watch>);
+
+#[derive(Clone, Debug)]
+struct Watch {
+    since: Time,
+    probes: u8,
+    is_unresponsive: bool,
+}
+
+impl Unresponsive {
+    pub(crate) fn contains(&self, peer: &SessionId) -> bool {
+        self.0.get(peer).is_some_and(|watch| watch.is_unresponsive)
+    }
+
+    #[cfg(test)]
+    pub(crate) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Expects a sign of life, for example because the peer was sent a request.
+    pub(crate) fn watch(&mut self, peer: &SessionId, now: Time) {
+        if !self.0.contains_key(peer) {
+            self.0.insert(peer.clone(), Watch { since: now, probes: 0, is_unresponsive: false });
+        }
+    }
+}
+
+impl Env {
+    /// A datagram or a message of a peer has arrived.
+    pub(crate) fn note_response(&mut self, from: &SessionId) {
+        if self.unresponsive.0.remove(from).is_some_and(|watch| watch.is_unresponsive) {
+            self.review_later();
+        }
+    }
+
+    /// Returns whether a peer has just become unresponsive.
+    fn probe_watched(&mut self) -> bool {
+        let (now, round) = (self.now.at, self.config.timing.gossip_interval);
+        for unheard in self.members.live().filter(|peer| !self.members.is_heard(now, peer)) {
+            self.unresponsive.watch(unheard, now);
+        }
+        let mut has_found = false;
+        self.unresponsive.0.retain(|session, watch| {
+            let Some(peer) = self.members.get(session).filter(|peer| peer.gone.is_none()) else {
+                return false;
+            };
+            // Other nodes relay a last heartbeat for a while, so that kind of silence begins later.
+            let is_unresponsive = watch.probes == PROBES
+                && now.since(watch.since) >= round / 2
+                && now.since(peer.direct) >= round * 3 / 2
+                && now.since(peer.news) >= round;
+            has_found |= is_unresponsive && !watch.is_unresponsive;
+            watch.is_unresponsive = is_unresponsive;
+            if watch.probes < PROBES && now.since(peer.news) >= round / 2 {
+                watch.probes += 1;
+                self.out.actions.push_back(Action::Probe(session.clone()));
+            }
+            true
+        });
+        has_found
+    }
+}
+
+impl Machine {
+    pub(crate) fn tick_unresponsive(&mut self) {
+        if self.env.probe_watched() {
+            let waits = |local: &Local| {
+                matches!(local.doing, Doing::Settling(_) | Doing::Ending { .. })
+                    || local.replicas.delays_forced_commit()
+            };
+            self.env.agenda.dirty.extend(self.tasks.local_names(waits));
+        }
+    }
+}
