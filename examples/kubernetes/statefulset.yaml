@@ -36,15 +36,29 @@ spec:
       labels: {app: sheep}
     spec:
       terminationGracePeriodSeconds: 60
+      topologySpreadConstraints:   # copies can only spread over zones and hosts that have pods
+      - topologyKey: topology.kubernetes.io/zone
+        maxSkew: 1
+        whenUnsatisfiable: ScheduleAnyway
+        labelSelector: {matchLabels: {app: sheep}}
+      - topologyKey: kubernetes.io/hostname
+        maxSkew: 1
+        whenUnsatisfiable: ScheduleAnyway
+        labelSelector: {matchLabels: {app: sheep}}
       containers:
       - name: sheep
         image: sheep:1
+        resources:
+          requests: {cpu: "1", memory: 256Mi}   # adjust both to your tasks
         env:
         - {name: HTTP, value: "0.0.0.0:8080"}
         - {name: GOSSIP, value: "0.0.0.0:7946"}
         - {name: SEED, value: "sheep-nodes:7946"}
         - {name: VOTERS, value: "sheep-0,sheep-1,sheep-2"}
         - {name: NODE, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+        - {name: HANDOVER_HOST, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+        - name: HANDOVER_ZONE   # Kubernetes 1.35 and later copy this label from the pod's host
+          valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
         - {name: CLUSTER_KEY, valueFrom: {secretKeyRef: {name: sheep, key: cluster-key}}}
         ports:
         - {name: http, containerPort: 8080}
