@@ -26,7 +26,7 @@ use crate::names::{self, Holding, Seen};
 use crate::observer::{Life, Observer};
 use crate::planted::Planted;
 use crate::releases::{Added, Aliased, Fields, Renamed, Reshaped};
-use crate::scenario::{Scenario, Setup};
+use crate::scenario::{Layout, Scenario, Setup};
 use crate::store::{Connection, Database};
 use crate::task::{Count, Errand, Newer};
 use crate::timeline::{Fenced, Missed};
@@ -133,6 +133,7 @@ pub(crate) struct Site {
     /// Where the machines have their disks, if they have any.
     disks: Option<PathBuf>,
     /// The machines whose nodes nobody of ours may know.
+    layout: Layout,
     strangers: BTreeSet<String>,
     pub(crate) planted: Option<Planted>,
     /// How processes differ that are started from now on: all, and those of one machine.
@@ -184,6 +185,7 @@ impl Site {
             known_dead: scenario.known_dead,
             seeds,
             disks,
+            layout: scenario.layout.clone(),
             strangers: scenario.strangers(),
             planted: scenario.planted,
             setups: Mutex::default(),
@@ -321,6 +323,7 @@ async fn start(site: &Arc<Site>, life: &Life, address: Ipv4Addr) -> Result<Node,
     let count = Count { site: site.clone(), life: life.clone() };
     let node = Node::builder(setup.cluster.as_deref().unwrap_or("simulated"));
     let node = match (setup.state_version, setup.fields.unwrap_or_default()) {
+        _ if site.layout.web.contains(&life.host) => node,
         (Some(2..), _) => node.task(Newer(count)),
         (_, Fields::First) => node.task(count),
         (_, Fields::Added) => node.task(Reshaped::<Added>::new(count)),
@@ -331,7 +334,7 @@ async fn start(site: &Arc<Site>, life: &Life, address: Ipv4Addr) -> Result<Node,
         Some(workload) => workload.equip(node, life),
         None => node,
     };
-    let node = match &site.disks {
+    let node = match site.disks.as_ref().filter(|_| !site.layout.diskless.contains(&life.host)) {
         Some(disks) => node.data_dir(disks.join(&life.host)),
         None => node,
     };
@@ -350,6 +353,7 @@ async fn start(site: &Arc<Site>, life: &Life, address: Ipv4Addr) -> Result<Node,
         .mode(site.mode)
         .voters(site.voters.clone())
         .replicas(site.replicas)
+        .zone(site.layout.zone_of(&life.host))
         .known_dead(site.known_dead)
         .last_resort({
             let (site, life) = (site.clone(), life.clone());

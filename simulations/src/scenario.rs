@@ -1,6 +1,7 @@
 //! Scenarios: what a cluster is, what it does, and what happens to it.
 
 mod fault;
+mod layout;
 mod promise;
 mod setup;
 
@@ -14,6 +15,7 @@ use handover::{Mode, Pace, Timing};
 use serde::Deserialize;
 
 pub(crate) use self::fault::{ANY, Fault, FaultKind, OLDEST};
+pub(crate) use self::layout::Layout;
 pub(crate) use self::promise::{Promise, Share};
 pub(crate) use self::setup::{Setup, Symbols};
 use crate::fabric::{Nanos, nanos};
@@ -57,6 +59,8 @@ pub(crate) struct Scenario {
     /// Every machine has a disk: what its node keeps there outlives the process.
     #[serde(default)]
     pub(crate) disks: bool,
+    #[serde(default)]
+    pub(crate) layout: Layout,
     #[serde(default)]
     pub(crate) tasks: Tasks,
     /// Jobs that use all features together, in the place of `tasks`.
@@ -322,6 +326,9 @@ impl Scenario {
         );
         self.workload.map_or(Ok(()), |workload| workload.check(self))?;
         let known = self.names();
+        for machine in self.layout.machines() {
+            ensure!(known.contains(machine), "layout: there is no node {machine}");
+        }
         for fault in &self.faults {
             fault.check(&known)?;
             let kind = fault.kind.label();

@@ -409,7 +409,10 @@ impl<'a> World<'a> {
                 fenced_within: self.scenario.slowest(Timing::fenced_within),
                 missed_within: self.scenario.slowest(Timing::gap_of_silence),
                 voters: &self.site.voters,
-                replicas: self.scenario.replicas,
+                replicas: match self.scenario.layout.loses_no_state {
+                    true => usize::MAX,
+                    false => self.scenario.replicas,
+                },
                 known_dead: self.scenario.known_dead,
                 nobody_missed: self.scenario.nobody_missed,
                 disks: self.scenario.disks,
