@@ -301,7 +301,9 @@ impl<T> Handle<T> {
                 break;
             }
             let query = Query::Output { name: name.clone(), run };
-            match self.ask(query, attempt).await? {
+            // This node's own disk may be slow. A question to a peer expires sooner.
+            let patience = if attempt < ATTEMPTS / 2 { ASK_DEADLINE } else { STATE_DEADLINE };
+            match self.ask_for(patience, query, attempt).await? {
                 // An output that is too large for the links is in the store alone.
                 Some(Answer::Output(bytes)) if bytes.is_empty() => break,
                 Some(Answer::Output(bytes)) => {
