@@ -96,7 +96,10 @@ fn the_manifests_fit_the_service() {
         for line in manifest.lines().filter_map(|line| line.trim().strip_prefix("- {name: ")) {
             let name = line.split(',').next().unwrap();
             let is_variable = name.chars().all(|c| c.is_ascii_uppercase() || c == '_');
-            assert!(!is_variable || SERVICE.contains(&format!("(\"{name}\")")), "{name}");
+            let library = include_str!("../src/node/startup/location.rs");
+            let is_read = SERVICE.contains(&format!("(\"{name}\")"))
+                || library.contains(&format!("\"{name}\""));
+            assert!(!is_variable || is_read, "{name}");
         }
         let probe = value("httpGet: {path");
         assert!(SERVICE.contains(&format!(".route(\"{probe}\", ")), "{probe}");

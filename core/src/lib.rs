@@ -29,6 +29,7 @@ pub mod message;
 pub mod mode;
 pub mod names;
 pub mod nodes;
+pub mod overload;
 pub mod placement;
 pub mod planted;
 pub mod published;

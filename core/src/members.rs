@@ -43,6 +43,8 @@ pub struct Members {
     gap: Option<Time>,
     /// When what others have published since is here, for all that can be known.
     informed: Time,
+    /// See [`Members::lag`].
+    lag: Duration,
 }
 
 /// What a look at the clock has shown.
@@ -91,7 +93,31 @@ impl Members {
             last_tick: now,
             gap: None,
             informed: Time::ZERO,
+            lag: Duration::ZERO,
         }
+    }
+
+    /// How late this node handles its events while it is overloaded. That much of a peer's silence
+    /// may be this node's own fault (Rule 37).
+    pub const fn lag(&self) -> Duration {
+        self.lag
+    }
+
+    /// Whether an overload of this node or of the peer explains that the peer's answers are late.
+    pub fn is_slow(&self, peer: &SessionId) -> bool {
+        let is_slow = |peer: &Peer| peer.is_overloaded || !self.lag.is_zero();
+        self.peers.get(peer).is_some_and(|peer| peer.gone.is_none() && is_slow(peer))
+    }
+
+    /// The extra time that a peer gets for an answer. Repeating a request would only add to an overload.
+    pub fn slack(&self, peer: &SessionId) -> Duration {
+        let is_linked = self.peers.get(peer).is_some_and(|peer| peer.linked);
+        if is_linked && self.is_slow(peer) { self.timing.silence_floor } else { self.lag }
+    }
+
+    /// Sets [`Members::lag`], to at most T.
+    pub fn set_lag(&mut self, lag: Duration) {
+        self.lag = lag.min(self.timing.silence_floor);
     }
 
     /// One session.
@@ -337,7 +363,7 @@ impl Members {
 
     /// Whether there has been news of a session of late.
     pub fn is_heard(&self, now: Time, session: &SessionId) -> bool {
-        let lately = self.timing.unheard_after();
+        let lately = self.timing.unheard_after() + self.lag;
         let heard = |peer: &Peer| peer.gone.is_none() && now.since(peer.news) <= lately;
         self.peers.get(session).is_some_and(heard)
     }
@@ -511,7 +537,7 @@ impl Members {
             self.alone_since = now;
         }
         let alone_for = now.since(self.alone_since);
-        let (connected, patience) = (self.is_connected(now), self.patience());
+        let (connected, patience) = (self.is_connected(now), self.patience() + self.lag);
         for (session, peer) in &mut self.peers {
             if peer.gone.is_some() {
                 continue;
@@ -521,7 +547,8 @@ impl Members {
                 let since = if counts { peer.news.max(self.spell) } else { peer.news };
                 // No failure detector speaks of who is not gossiped.
                 (peer.suspected || !peer.gossiped)
-                    && (now.since(since) >= self.timing.silence_floor || planted(Bug::PhiAlone))
+                    && (now.since(since + self.lag) >= self.timing.silence_floor
+                        || planted(Bug::PhiAlone))
             } else {
                 alone_for >= patience && now.since(peer.news) >= patience
             };

@@ -58,6 +58,9 @@ pub enum Message {
             deserialize_with = "limits::list::<_, _, { limits::LISTED }>"
         )]
         blocking: Vec<Name>,
+        /// The sender is overloaded, and answers late (Rule 37). Releases before 0.3.0 ignore this.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        overloaded: bool,
     },
     /// "I do not hear these: what do they say?" (Rule 2)
     Unheard {
@@ -204,6 +207,14 @@ pub enum Message {
         epoch: Epoch,
         /// The sealed checkpoint, none if the task never committed.
         sealed: Option<Header>,
+        /// The other replicas that have that checkpoint. Releases before 0.3.0 ignore the list, and
+        /// send it to them again.
+        #[serde(
+            default,
+            skip_serializing_if = "Vec::is_empty",
+            deserialize_with = "limits::list::<_, _, { limits::OF_ONE }>"
+        )]
+        holders: Vec<SessionId>,
     },
     /// "It runs here now": the source may forget it.
     Taken {

@@ -13,6 +13,9 @@ pub const BYTES: usize = 16 << 20;
 /// but make tasks queue whose steps end at the same moment.
 pub const SLOTS: usize = 16;
 
+/// The same in a congested drain. Between nodes with CPU limits, a round trip takes hundreds of milliseconds.
+pub const WIDE_SLOTS: usize = 128;
+
 /// The transfers under way, by their bytes.
 ///
 /// Whether a transfer may begin does not depend on its own size. So small states cannot starve a
@@ -29,6 +32,11 @@ impl TransferWindow {
     /// A window that holds `slots` small states.
     pub fn new(slots: usize) -> Self {
         Self { overhead: BYTES.div_ceil(slots.max(1)), charged: BTreeMap::new(), used: 0 }
+    }
+
+    /// Lets at least [`WIDE_SLOTS`] small states be in transfer from now on.
+    pub fn widen(&mut self) {
+        self.overhead = self.overhead.min(BYTES / WIDE_SLOTS);
     }
 
     /// Whether the other transfers leave capacity for this task's.

@@ -409,6 +409,11 @@ impl Gossip {
         });
     }
 
+    /// An overloaded node gathers changes for longer, so that it writes each page less often.
+    pub(crate) fn set_lag(&self, lag: std::time::Duration) {
+        *shared::lock(&self.shared.lag) = lag;
+    }
+
     /// Publishes a record, or removes it. The change is pushed to all peers within 100 ms.
     ///
     /// # Errors

@@ -27,9 +27,11 @@ const SET: u8 = 0;
 const BLOCK: usize = 16 << 10;
 /// A shorter block fits into one datagram without compression.
 const WORTH_COMPRESSING: usize = 700;
-/// The limits of a push. Exchanges carry the rest.
+/// The limits of one message, and the most messages in a push. Exchanges carry the rest, at a higher
+/// cost: chitchat scans all keys of a session for each of them.
 const MAX_BYTES: usize = 65_000;
 const MAX_BLOCKS: usize = 64;
+const MAX_MESSAGES: usize = 8;
 /// The limits of one push to all peers together. Rounds serve the remaining peers.
 const MAX_TOTAL_BYTES: usize = 1 << 20;
 const MAX_PEERS: usize = 200;
@@ -65,7 +67,8 @@ pub(super) fn max_receivers(len: usize) -> usize {
 }
 
 pub(super) struct Push {
-    pub(super) message: Bytes,
+    /// Each message continues at the version at which the previous one ends.
+    pub(super) messages: Vec<Bytes>,
     /// False if the newest changes did not fit.
     pub(super) is_whole: bool,
 }
@@ -74,16 +77,27 @@ pub(super) struct Push {
 /// must name all keys that have changed. Returns `None` if none has.
 pub(super) fn encode<'a>(
     state: &NodeState,
-    from: u64,
+    mut from: u64,
+    peers: usize,
     keys: impl Iterator<Item = &'a str>,
 ) -> Option<Push> {
     let values = keys.filter_map(|key| Some((key, state.get_versioned(key)?)));
     let mut changes: Vec<(&str, &VersionedValue)> =
         values.filter(|(_, value)| value.version > from).collect();
     changes.sort_unstable_by_key(|(_, value)| value.version);
-    let mut changes = changes.into_iter().peekable();
-    changes.peek()?;
+    let max = (MAX_TOTAL_BYTES / MAX_BYTES / peers.max(1)).clamp(1, MAX_MESSAGES);
+    let (mut messages, mut rest) = (Vec::new(), changes.as_slice());
+    while !rest.is_empty() && messages.len() < max {
+        let (message, count) = encode_message(state, from, rest);
+        messages.push(message);
+        from = rest[..count].last().map_or(from, |(_, value)| value.version);
+        rest = &rest[count..];
+    }
+    (!messages.is_empty()).then_some(Push { messages, is_whole: rest.is_empty() })
+}
 
+/// Returns a message with as many of the first changes as fit, and their number.
+fn encode_message(state: &NodeState, from: u64, all: &[(&str, &VersionedValue)]) -> (Bytes, usize) {
     // In a block of its own, so that a receiver can read it without decompressing.
     let mut block = vec![NODE];
     state.chitchat_id().serialize(&mut block);
@@ -92,7 +106,7 @@ pub(super) fn encode<'a>(
     let mut message = ACK.to_vec();
     append(&mut message, &block);
 
-    let mut is_whole = false;
+    let (mut changes, mut count) = (all.iter().peekable(), 0);
     for _ in 0..MAX_BLOCKS {
         block.clear();
         while let Some((key, value)) = changes.next_if(|_| block.len() < BLOCK) {
@@ -102,13 +116,13 @@ pub(super) fn encode<'a>(
             value.version.serialize(&mut block);
             block.push(SET);
         }
-        is_whole = block.is_empty();
-        if is_whole || !append(&mut message, &block) {
+        if block.is_empty() || !append(&mut message, &block) {
             break;
         }
+        count = all.len() - changes.len();
     }
     message.push(END);
-    Some(Push { message: message.into(), is_whole })
+    (message.into(), count)
 }
 
 /// Returns false if the message has no room for the block.

@@ -277,8 +277,9 @@ impl Runner {
                 }),
                 () = shared.renew.notified() => handle.abort(),
                 () = shared.changed.notified(), if push_at.is_none() => {
-                    push_at = Some(pacer.earliest.max(Instant::now() + COALESCE));
-                    flood_until = Instant::now() + COALESCE_FLOOD;
+                    let begins = Instant::now() + lock(&shared.lag).min(self.config.timing.gossip_interval / 2);
+                    push_at = Some(pacer.earliest.max(begins + COALESCE));
+                    flood_until = begins + COALESCE_FLOOD;
                 }
                 () = tokio::time::sleep_until(push_at.unwrap_or_else(Instant::now)),
                     if push_at.is_some() =>
@@ -345,7 +346,9 @@ impl Runner {
             state.set(key, self.pages.value(page));
         }
         let from = std::mem::replace(&mut self.expected_version, state.max_version());
-        push::encode(state, from, keys.iter().map(String::as_str).chain([view::RECORD, view::LOAD]))
+        let keys = keys.iter().map(String::as_str).chain([view::RECORD, view::LOAD]);
+        let peers = lock(&self.shared.peers).alive(self.shared.clock.boot()).len();
+        push::encode(state, from, peers, keys)
     }
 
     /// Whether somebody else's delta has written this node's state: every write raises its version.
@@ -385,10 +388,13 @@ impl Runner {
     }
 
     /// Returns the number of live peers. A peer that misses a push catches up after the next push, or in a round.
-    fn push(&self, handle: &ChitchatHandle, Push { message, is_whole }: Push) -> usize {
+    fn push(&self, handle: &ChitchatHandle, Push { messages, is_whole }: Push) -> usize {
         let peers = lock(&self.shared.peers).alive(self.shared.clock.boot());
-        for to in peers.choose_multiple(&mut rand::rng(), push::max_receivers(message.len())) {
-            Outbound { to: *to, message: message.clone() }.queue(&self.transport.outbound);
+        let len = messages.iter().map(|message| message.len()).sum();
+        for to in peers.choose_multiple(&mut rand::rng(), push::max_receivers(len)) {
+            for message in &messages {
+                Outbound { to: *to, message: message.clone() }.queue(&self.transport.outbound);
+            }
         }
         if !is_whole {
             peers
@@ -439,7 +445,7 @@ impl Runner {
                 for event in self.view.shown(&message.session, &message.shown, now) {
                     self.tell(event).await;
                 }
-            } else if message.step == Step::Ack && message.len > LARGE {
+            } else if message.step == Step::Ack && message.len > LARGE && message.pushed.is_none() {
                 self.catch_up.has_more(message.from);
             }
         }

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::Notify;
@@ -25,6 +26,8 @@ pub(super) struct Shared {
     pub(super) peers: Mutex<Peers>,
     pub(super) screen: Mutex<Screen>,
     pub(super) exchanges: Mutex<Exchanges>,
+    /// How late the node handles its events, while it is overloaded.
+    pub(super) lag: Mutex<Duration>,
     /// Something is pending.
     pub(super) changed: Notify,
     /// Somebody is to be probed.
@@ -75,6 +78,7 @@ impl Shared {
             peers: Mutex::new(peers),
             screen: Mutex::new(screen),
             exchanges: Mutex::new(exchanges),
+            lag: Mutex::default(),
             changed: Notify::new(),
             nudge: Notify::new(),
             renew: Notify::new(),

@@ -5,6 +5,7 @@
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -13,6 +14,7 @@ use chitchat::{ChitchatId, ChitchatMessage, Deserializable, Serializable};
 use tokio::sync::mpsc;
 
 use crate::rules::ids::SessionId;
+use crate::rules::time::Time;
 
 use super::declined::decline;
 use super::digest::{Shown, Step, step};
@@ -71,6 +73,9 @@ pub(super) struct Processed {
 /// A message over this length probably leaves something behind.
 pub(super) const LARGE: usize = 32 << 10;
 
+/// An overloaded node begins fewer exchanges, but one in each round (Rule 37).
+const MAX_PAUSE: Duration = Duration::from_millis(250);
+
 /// Where the pump delivers: replaced when the engine starts afresh.
 pub(super) type Inbox = Arc<Mutex<Option<mpsc::Sender<Inbound>>>>;
 
@@ -96,6 +101,7 @@ impl Transport for ChannelTransport {
             inbound,
             notes: self.notes.clone(),
             processing: None,
+            asked: Time::ZERO,
         }))
     }
 }
@@ -107,6 +113,8 @@ struct ChannelSocket {
     notes: mpsc::Sender<Note>,
     /// What the engine is taking in: it answers before it asks for the next message.
     processing: Option<Processed>,
+    /// When this node last began an exchange.
+    asked: Time,
 }
 
 impl ChannelSocket {
@@ -130,10 +138,15 @@ impl Socket for ChannelSocket {
         };
         let now = self.shared.clock.boot();
         if matches!(message, ChitchatMessage::Syn { .. }) {
+            // Each digest of a node that is behind draws the same large delta again.
+            if now.since(self.asked) < MAX_PAUSE.min(*lock(&self.shared.lag) / 2) {
+                return Ok(());
+            }
             let ask = lock(&self.shared.exchanges).may_ask(to, now);
             if ask == Ask::NotNow {
                 return Ok(());
             }
+            self.asked = now;
             // A process that is gone answers nothing either.
             if ask == Ask::InVain && lock(&self.shared.peers).reachable(now).contains(&to) {
                 let _ = self.notes.try_send(Note::Unanswered(to));

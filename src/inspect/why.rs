@@ -323,6 +323,7 @@ impl Facts<'_> {
             (Some(Held::Replica), _) => Why::calm("unreplicated", text)
                 .advise("check the connections to the other nodes, and the disks of those nodes")
                 .urgent_if(is_long),
+            (Some(Held::Overload), _) => Why::calm("overloaded", text).advise("check the node's CPU limit and the load of its machine"),
             (Some(Held::Permit), _) => {
                 Why::calm("unheard", text).advise("check the node's network")
             }
@@ -553,6 +554,7 @@ pub(crate) fn waits_for(account: &Account) -> Option<String> {
     };
     Some(match (&account.held, account.children.first()) {
         (Some(Held::Replica), _) => "another node to acknowledge its forced checkpoint".to_owned(),
+        (Some(Held::Overload), _) => "its node to catch up with more urgent work".to_owned(),
         (Some(Held::Permit), _) => "peers to acknowledge its node's heartbeats again".to_owned(),
         (Some(Held::Paused(target)), _) => format!("{target} to be resumed"),
         (Some(Held::Store), _) => "its store to answer".to_owned(),

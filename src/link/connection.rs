@@ -18,7 +18,7 @@ use super::report::Reports;
 use super::room::Room;
 use super::seal::{MAX_SEALED, Opener, SealError, Sealer};
 use super::transmitter::Transmitter;
-use super::{Class, LinkEvent, LinkLimits, Payload, Receive};
+use super::{Class, LinkEvent, Payload, Receive, Shared};
 use crate::net::Stream;
 use crate::rules::ids::SessionId;
 
@@ -70,16 +70,16 @@ fn ping_every(patience: Duration) -> Duration {
 }
 
 impl Connection {
-    /// Carries messages until it breaks. `rooms` are the peer's own for what comes, and that of all.
+    /// Carries messages until it breaks. `own` bounds the peer's messages that wait for the node.
     pub(super) async fn run(
         self,
         session: &SessionId,
         outbox: &Outbox,
         reports: &mut Reports,
-        rooms: (&Room, &Room),
-        mail: &dyn Receive,
-        limits: &LinkLimits,
+        own: &Room,
+        shared: &Shared,
     ) -> Broken {
+        let (rooms, mail, limits) = ((own, &shared.room), &*shared.mail, &shared.limits);
         let pulse = Pulse::default();
         let (reader, writer) = tokio::io::split(self.stream);
         let assembler = Assembler::new(limits.max_control, limits.max_message);
@@ -105,7 +105,7 @@ impl Connection {
                 }
                 broken => broken,
             },
-            () = pulse.stops(limits.dead_after) => Broken::Silent,
+            () = pulse.stops(limits.dead_after, || !shared.lag().is_zero()) => Broken::Silent,
         }
     }
 }
@@ -127,13 +127,14 @@ struct Pulse {
 impl Pulse {
     /// Returns when nothing was heard for `dead_after`, or up to a fifth less. Counts its own ticks
     /// rather than reading a clock: while this process does not run, its peers are not silent.
-    async fn stops(&self, dead_after: Duration) {
+    /// An overloaded node waits twice as long, because a new link would cost it more (Rule 37).
+    async fn stops(&self, dead_after: Duration, is_overloaded: impl Fn() -> bool) {
         const TICKS: u32 = 10;
         let mut tick = interval((dead_after / TICKS).max(Duration::from_millis(1)));
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut silent = 0;
         // What was heard right after a tick is seen a tick late.
-        while silent < TICKS - 1 {
+        while silent < if is_overloaded() { TICKS * 2 } else { TICKS } - 1 {
             tick.tick().await;
             let heard = self.heard.swap(false, Ordering::Relaxed);
             if heard || self.delivering.load(Ordering::Relaxed) {
@@ -221,6 +222,7 @@ mod tests {
 
     use super::*;
     use crate::key::Key;
+    use crate::link::LinkLimits;
     use crate::link::seal::{Role, handshake, split};
 
     /// Both ends of one direction.

@@ -105,7 +105,7 @@ impl Door {
         let shared = self.shared.clone();
         let handshake = self.handshakes.spawn(async move {
             let answer = handshake::answer(stream, &shared.local);
-            match timeout(shared.limits.handshake, answer).await {
+            match timeout(shared.handshake_timeout(), answer).await {
                 Ok(Ok(mut candidate)) => {
                     candidate.locate(from, &shared.within);
                     shared.deliver(candidate);

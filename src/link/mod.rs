@@ -248,12 +248,23 @@ struct Shared {
     room: Room,
     /// Numbers this process's dials.
     dials: AtomicU64,
+    /// See [`Links::set_lag`].
+    lag_ms: AtomicU64,
     peers: Mutex<Peers>,
 }
 
 impl Shared {
     fn peers(&self) -> MutexGuard<'_, Peers> {
         self.peers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Each of a handshake's four messages can wait for an overloaded node.
+    fn handshake_timeout(&self) -> Duration {
+        self.limits.handshake + self.lag() * 4
+    }
+
+    fn lag(&self) -> Duration {
+        Duration::from_millis(self.lag_ms.load(Ordering::Relaxed))
     }
 
     fn next_dial(&self) -> u64 {
@@ -385,6 +396,7 @@ impl Links {
             events,
             runtime: runtime.clone(),
             room,
+            lag_ms: AtomicU64::new(0),
             dials: AtomicU64::new(0),
             peers: Mutex::new(Peers { open: true, map: BTreeMap::new() }),
         });
@@ -428,6 +440,12 @@ impl Links {
         let forgotten = self.shared.peers().map.remove(session);
         drop(forgotten);
         self.shared.mail.lost(session, true);
+    }
+
+    /// Gives handshakes and silent links more time while the node is overloaded (Rule 37).
+    pub(crate) fn set_lag(&self, lag: Duration) {
+        let lag = lag.min(self.shared.limits.handshake);
+        self.shared.lag_ms.store(lag.as_millis() as u64, Ordering::Relaxed);
     }
 
     /// For whoever sends mail.

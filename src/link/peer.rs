@@ -264,7 +264,7 @@ impl Keeper {
         let shared = self.shared.clone();
         let session = self.session.clone();
         let number = shared.next_dial();
-        let limit = shared.limits.handshake;
+        let limit = shared.handshake_timeout();
         let dial = pin!(timeout(limit, async {
             let stream = shared.network.connect(address).await?;
             handshake::dial(stream, &shared.local, &session).await
@@ -330,9 +330,8 @@ impl Keeper {
                 &self.session,
                 &self.outbox,
                 &mut self.reports,
-                (&self.room, &self.shared.room),
-                &*self.shared.mail,
-                &self.shared.limits,
+                &self.room,
+                &self.shared,
             ));
             let mut cut = pin!(self.cut.notified());
             loop {

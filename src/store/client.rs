@@ -174,11 +174,6 @@ impl Client {
         self.lock().writes.contains_key(name)
     }
 
-    /// How many names have writes that are not answered yet.
-    pub(crate) fn pending(&self) -> usize {
-        self.lock().writes.len()
-    }
-
     /// Whether all writes are answered.
     pub(crate) fn is_idle(&self) -> bool {
         self.lock().writes.is_empty()

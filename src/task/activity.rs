@@ -104,6 +104,8 @@ pub(crate) enum Held {
     Replica,
     /// The node has no permit (Rule 17).
     Permit,
+    /// The node delays steps to catch up (Rule 37).
+    Overload,
     /// The external store has not answered.
     Store,
     /// The external store says that this session holds the task.

@@ -81,6 +81,8 @@ pub(crate) struct Shared {
     pub(crate) yielded: AtomicU32,
     /// The task has forced a checkpoint on this node.
     pub(super) has_forced: std::sync::atomic::AtomicBool,
+    /// The task has called [`Cx::idempotency_key`], so each of its steps must count.
+    pub(super) uses_step_number: std::sync::atomic::AtomicBool,
 }
 
 impl Shared {
@@ -302,6 +304,7 @@ impl Cx {
     /// This method and `effect_key` never return the same key. When you switch to `effect_key`,
     /// keep using this method for any effect that a running task may already have tried.
     pub fn idempotency_key(&self, label: &str) -> String {
+        self.shared.uses_step_number.store(true, std::sync::atomic::Ordering::Relaxed);
         self.key(self.turn.seq, label)
     }
 

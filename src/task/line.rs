@@ -176,6 +176,20 @@ impl Line {
         self.kept_seq = self.seq;
     }
 
+    /// Returns to the state before the last step, if the kept state differs only in who wrote it and when.
+    pub(crate) fn undo_if_unchanged(&mut self, (before, state): (Header, Bytes)) {
+        let Header { position, writer, lineage, revision, wall_ms, .. } = before.clone();
+        let is_same = self.kept().is_some_and(|(header, kept)| {
+            let undone = Header { position, writer, lineage, revision, wall_ms, ..header.clone() };
+            // A wait counts from its header's time.
+            undone == before && *kept == state && header.wait.is_none()
+        });
+        if is_same {
+            (self.seq, self.kept_seq) = (position.seq, position.seq);
+            self.kept = Some((before, state));
+        }
+    }
+
     /// Completes the header of the state that has just been kept.
     pub(crate) fn annotate(&mut self, signals: Option<Arc<Marks>>, trail: Option<Arc<Trail>>) {
         if let Some((header, _)) = &mut self.kept {

@@ -33,6 +33,7 @@ mod runner;
 mod scrutiny;
 pub(crate) mod signals;
 mod slots;
+mod step_gate;
 mod task_loop;
 #[cfg(test)]
 mod tests;

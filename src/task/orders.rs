@@ -10,6 +10,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::hold::Hold;
 use super::slots::Slots;
+use super::step_gate::StepGate;
 use crate::clock::SharedClock;
 use crate::rules::branch::Position;
 use crate::rules::io::{Event, Fences};
@@ -123,6 +124,7 @@ pub(crate) async fn gated<F: Future>(gate: Option<Gate>, code: F) -> F::Output {
 pub(crate) struct Wires {
     pub(crate) orders: watch::Receiver<Orders>,
     pub(crate) permit: watch::Receiver<Permit>,
+    pub(crate) step_gate: Arc<StepGate>,
     /// None where the task's mode does not fence.
     pub(crate) gate: Option<Gate>,
     /// None unless the task's mode is `external`.

@@ -34,6 +34,7 @@ use super::pulse::Pulse;
 use super::reconcile;
 use super::signals::{Inboxes, Reader};
 use super::slots::Slots;
+use super::step_gate::StepGate;
 use super::task_loop::{Manners, Past, TaskLoop};
 use super::timeouts::Timeouts;
 use crate::clock::SharedClock;
@@ -92,6 +93,7 @@ pub(crate) struct Runner {
     /// How many entries the last sweep left.
     swept: usize,
     permit: watch::Sender<Permit>,
+    step_gate: Arc<StepGate>,
     drain: watch::Sender<Option<Time>>,
     slots: Slots,
     overdue: Overdue,
@@ -173,6 +175,7 @@ impl Runner {
                 until: Time::ZERO,
                 fences: Fences { lonely: Time::ZERO, quorum: Time::ZERO },
             }),
+            step_gate: Arc::default(),
             drain: watch::Sender::new(None),
         }
     }
@@ -261,6 +264,7 @@ impl Runner {
             controls: self.config.controls.clone(),
             yielded: 0.into(),
             has_forced: false.into(),
+            uses_step_number: false.into(),
         });
         let hold = arrival.map(|arrival| {
             Hold::new(arrival, spec.clone(), orders.clone(), shared.stopping.clone())
@@ -269,6 +273,7 @@ impl Runner {
             hold: hold.clone(),
             orders: ordered,
             permit: self.permit.subscribe(),
+            step_gate: Arc::clone(&self.step_gate),
             gate,
             events: self.events.clone(),
             slots: self.slots.clone(),
@@ -462,9 +467,13 @@ impl Runner {
         }
     }
 
-    /// While transfers are paused, only tasks that cannot work on get a slot.
-    pub(crate) fn pause_transfers(&self, is_paused: bool) {
-        self.slots.pause(is_paused);
+    /// Lets more tasks move at once.
+    pub(crate) fn widen_transfers(&self) {
+        self.slots.widen();
+    }
+
+    pub(crate) fn step_gate(&self) -> &StepGate {
+        &self.step_gate
     }
 
     /// A commit of this task is held by `replicas` of the `wanted` replicas. One is enough for a

@@ -23,7 +23,7 @@ const STORE: Duration = Duration::from_millis(50);
 pub(crate) enum Urgency {
     /// The task may begin no further step, so the wait is part of its gap.
     Stalled,
-    /// The task works on or sleeps meanwhile. It gets no slot while transfers are paused.
+    /// The task works on or sleeps meanwhile.
     Unhurried,
 }
 
@@ -41,7 +41,6 @@ type Ticket = (Urgency, u64);
 #[derive(Debug)]
 struct State {
     window: TransferWindow,
-    is_paused: bool,
     /// Slots in the window whose tasks have not stopped yet.
     reserved: BTreeMap<Name, Ticket>,
     queue: BTreeMap<Ticket, Waiter>,
@@ -62,7 +61,6 @@ impl Slots {
     pub(crate) fn new(slots: usize, runtime: Handle) -> Self {
         let state = State {
             window: TransferWindow::new(slots),
-            is_paused: false,
             reserved: BTreeMap::new(),
             queue: BTreeMap::new(),
             tickets: 0,
@@ -71,12 +69,12 @@ impl Slots {
     }
 
     /// Takes the task's reserved slot, or a free one, for a state of `len` bytes.
-    pub(crate) fn try_take(&self, name: &Name, len: usize, urgency: Urgency) -> bool {
+    pub(crate) fn try_take(&self, name: &Name, len: usize) -> bool {
         self.change(|state| {
-            let was_reserved = state.reserved.remove(name).is_some();
+            state.reserved.remove(name);
             // A step that waits does not know the size of its state, so its reservation may have
             // been too small. The window is checked again.
-            let takes = state.window.admits(name) && (was_reserved || state.serves(urgency));
+            let takes = state.window.admits(name);
             match takes {
                 true => state.window.charge(name, len),
                 false => state.window.free(name),
@@ -107,8 +105,8 @@ impl Slots {
         });
     }
 
-    pub(crate) fn pause(&self, is_paused: bool) {
-        self.change(|state| state.is_paused = is_paused);
+    pub(crate) fn widen(&self) {
+        self.change(|state| state.window.widen());
     }
 
     pub(crate) fn free(&self, name: &Name) {
@@ -164,14 +162,10 @@ impl Slots {
 }
 
 impl State {
-    fn serves(&self, urgency: Urgency) -> bool {
-        urgency == Urgency::Stalled || !self.is_paused
-    }
-
     /// Reserves a slot for the first task in the queue, if one is free.
     fn serve_next(&mut self) -> Option<(Ticket, Waiter)> {
-        let ((urgency, _), first) = self.queue.first_key_value()?;
-        if !self.serves(*urgency) || !self.window.admits(&first.name) {
+        let (_, first) = self.queue.first_key_value()?;
+        if !self.window.admits(&first.name) {
             return None;
         }
         let (ticket, waiter) = self.queue.pop_first()?;

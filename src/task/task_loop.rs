@@ -421,7 +421,9 @@ impl TaskLoop {
         self.cx.shared().account.lock().stepped(self.wires.now());
         self.unkept += self.pace.last;
         let forced = self.cx.takes_force() | self.has_read_signal();
-        if forced || self.wires.now() >= self.line.due_at() {
+        if !forced && self.cx.shared().leaves.is_cancelled() {
+            self.keep_last_step()?;
+        } else if forced || self.wires.now() >= self.line.due_at() {
             self.commit(forced).await?;
             // The control loop may share this thread, and is to have the commit before the next step.
             self.has_yielded = false;

@@ -110,8 +110,8 @@ pub enum Action {
         /// It still has a crash against it, and is to report its next wait as well.
         is_blamed: bool,
     },
-    /// Whether tasks that can work on are to get no transfer slot for now: their targets are busy.
-    PauseTransfers(bool),
+    /// The drain's congestion has changed.
+    Congestion(Congestion),
     /// A commit of this task has reached this many replicas.
     Replicated {
         /// The task.
@@ -311,4 +311,16 @@ impl Fences {
             _ => Time::from_micros(u64::MAX),
         }
     }
+}
+
+/// Whether the targets of a drain keep up with its handovers (Rule 18).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Congestion {
+    /// They keep up.
+    #[default]
+    None,
+    /// Handovers queue, so more tasks move at once.
+    Queued,
+    /// Handovers queue in the second half of the budget, so no step may begin.
+    ShortOfTime,
 }

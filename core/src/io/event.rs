@@ -37,6 +37,17 @@ pub enum Event {
         /// When I sent the newest datagram it echoes.
         echoed: Option<Time>,
     },
+    /// The releases of an [`Event::Heard`] that has gone ahead without them (Rule 37).
+    Releases {
+        /// The datagram's sender.
+        of: SessionId,
+        /// Claims numbered at most this have stopped.
+        watermark: u64,
+        /// Later claims that have stopped too.
+        released: Vec<u64>,
+    },
+    /// This node is overloaded, and handles events this late. Zero ends the overload (Rule 37).
+    Lag(Duration),
     /// Gossip brought a newer heartbeat of a session, by whatever path.
     Heartbeat {
         /// Whose.

@@ -15,7 +15,7 @@ use crate::message::Message;
 use crate::time::Time;
 
 /// Names of [`Agenda::vacant`] or [`Agenda::later`] that are looked at in one `handle`.
-const PORTION: usize = 64;
+pub(super) const PORTION: usize = 64;
 
 /// Names and times only: the work to be done follows from the task itself.
 #[derive(Clone, Debug, Default)]
@@ -210,11 +210,13 @@ impl Machine {
         }
     }
 
-    pub(crate) fn ring(&mut self) {
+    /// Takes at most `max` of the alarms that are due.
+    pub(crate) fn ring(&mut self, max: usize) {
         if let Some((at, latest)) = self.env.agenda.review {
             self.review(at, latest);
         }
-        while let Some((at, name)) = self.env.agenda.alarms.first().cloned() {
+        for _ in 0..max {
+            let Some((at, name)) = self.env.agenda.alarms.first().cloned() else { break };
             if at > self.env.now.at {
                 break;
             }
@@ -230,7 +232,8 @@ impl Machine {
             return;
         }
         let starting = self.tasks.locals().any(|task| task.is_starting());
-        self.env.agenda.review = (starting && now < latest).then(|| (now + TICK, latest));
+        self.env.agenda.review =
+            (starting && now < latest).then(|| (now + TICK + self.env.members.lag(), latest));
         if self.env.agenda.review.is_none() {
             self.touch_kept();
             self.review_copies();
@@ -271,8 +274,9 @@ impl Env {
         }
     }
 
+    /// An overloaded node polls and repeats less often (Rule 37).
     pub(crate) fn alarm_in(&mut self, name: &Name, after: Duration) {
-        self.alarm(name, self.now.at + after);
+        self.alarm(name, self.now.at + after + self.members.lag());
     }
 
     /// Who is there has changed. What runs or is kept here is not in a hurry, and there is much of it:

@@ -18,6 +18,11 @@ impl Machine {
                 self.env.note_response(&from);
                 self.on_heard(&from, (state, version), watermark, &released, echoed);
             }
+            Event::Releases { of, watermark, released } => self.released(&of, watermark, &released),
+            Event::Lag(lag) => {
+                self.env.said.due |= self.env.members.lag().is_zero() != lag.is_zero();
+                self.env.members.set_lag(lag);
+            }
             Event::Heartbeat { of } => {
                 if self.env.members.heartbeat(self.env.now.at, &of) {
                     self.on_back(&of);
@@ -170,10 +175,11 @@ impl Machine {
                     });
                 }
             }
-            Message::State { state, version, unstoppable, blocking } => {
+            Message::State { state, version, unstoppable, blocking, overloaded } => {
                 if let Some(peer) = self.env.members.entry(from, self.env.now.at) {
                     peer.states(self.env.now.at, state, version);
                     (peer.unstoppable, peer.blocking) = (unstoppable, blocking);
+                    peer.is_overloaded = overloaded;
                 }
                 self.env.on_state(from);
             }
@@ -227,14 +233,18 @@ impl Machine {
                 self.on(&name, |task, env| {
                     task.on_checkpoint_reply(env, from, run, position, result);
                 });
+                self.env.backpressure.answered(self.env.now.at, from, &name, position);
+                self.send_waiting_checkpoints(from);
                 // There may be room for what else a drain gives away.
                 self.give_on();
             }
             Message::Obsolete { header } => {
                 self.on(&header.name.clone(), |task, env| task.on_obsolete(env, &header));
             }
-            Message::Transferred { name, run, epoch, sealed } => {
-                self.on(&name, |task, env| task.on_transferred(env, from, run, epoch, sealed));
+            Message::Transferred { name, run, epoch, sealed, holders } => {
+                self.on(&name, |task, env| {
+                    task.on_transferred(env, from, run, epoch, sealed, &holders);
+                });
             }
             Message::Taken { name, epoch } => {
                 self.on(&name, |task, env| task.on_taken(env, from, epoch));
@@ -313,6 +323,7 @@ impl Env {
         match event {
             Event::Heard { from, echoed: None, .. } => self.is_buried(from),
             Event::Heartbeat { of }
+            | Event::Releases { of, .. }
             | Event::Suspicion { of, .. }
             | Event::Record { of, .. }
             | Event::Load { of, .. }

@@ -7,7 +7,7 @@ use super::local::Local;
 use super::unresponsive::Unresponsive;
 use super::{
     agenda, begin::boot, begin::voting, end::archiving, fence, fence::standstill,
-    handover::balance, handover::burst, handover::drain, holding, knowledge, publish, quarantine,
+    handover::balance, handover::drain, holding, knowledge, publish, quarantine, run::backpressure,
     run::children, run::versions, takeover, takeover::evidence,
 };
 use crate::ids::{RunId, SessionId};
@@ -40,7 +40,7 @@ pub(crate) struct Env {
     pub retired: archiving::Retired,
     pub trials: quarantine::Trials,
     pub balance: balance::Balance,
-    pub burst: burst::Burst,
+    pub backpressure: backpressure::Backpressure,
     pub ballots: voting::Ballots,
     pub fencing: fence::Fencing,
     pub drain: Option<drain::Drain>,
@@ -99,7 +99,7 @@ impl Env {
             retired: archiving::Retired::new(now.at, &mut config),
             trials: quarantine::Trials::default(),
             balance: balance::Balance::default(),
-            burst: burst::Burst::default(),
+            backpressure: backpressure::Backpressure::default(),
             ballots: voting::Ballots::new(now.at, config.timing.silence_floor, votes),
             fencing: fence::Fencing::new(modes),
             drain: None,

@@ -117,17 +117,22 @@ impl Machine {
     /// Takes one event in.
     pub fn handle(&mut self, now: Now, event: Event) {
         self.env.now = now;
-        if now.at.since(self.env.pulse.ticked) >= TICK {
+        if now.at >= self.env.next_tick() {
             self.tick();
         }
-        if matches!(event, Event::Tick) {
+        let is_tick = matches!(event, Event::Tick);
+        if is_tick {
             self.env.touch_some();
         }
         self.dispatch(event);
         for session in self.env.members.take_displaced() {
             self.forget_session(&session);
         }
-        self.ring();
+        // On an overloaded node, timeouts take turns with the answers that they wait for.
+        self.ring(match self.env.members.lag().is_zero() {
+            true => usize::MAX,
+            false => usize::from(is_tick) * agenda::PORTION,
+        });
         self.finish();
     }
 
@@ -143,7 +148,7 @@ impl Machine {
         if !self.env.agenda.vacant.is_empty() || has_later && !self.is_taking_over() {
             return self.env.now.at;
         }
-        let tick = self.env.pulse.ticked + TICK;
+        let tick = self.env.next_tick();
         let alarm = self.env.agenda.alarms.first().map(|(at, _)| *at);
         let later = has_later.then_some(self.env.agenda.takeover_until);
         [alarm, later, self.env.agenda.review.map(|(at, _)| at)]
@@ -187,7 +192,8 @@ impl Machine {
         self.tick_unresponsive();
         self.tick_boot();
         self.tick_drain();
-        self.env.tick_burst();
+        self.env.tick_pacing();
+        self.tick_backpressure();
         self.tick_balance();
         self.tick_relief();
         self.tick_copies();
@@ -219,6 +225,13 @@ impl Machine {
 }
 
 impl Env {
+    /// An overloaded node ticks less often, or its ticks could take all of its time (Rule 37).
+    fn next_tick(&self) -> Time {
+        let may_slow = self.now.at >= self.pulse.punctual_until;
+        let lag = if may_slow { self.members.lag() } else { Duration::ZERO };
+        self.pulse.ticked + lag.min(self.config.timing.gossip_interval).max(TICK)
+    }
+
     /// Who is linked to this node and, as it has said (Rule 2), to a session that no link leads to from here.
     pub(crate) fn relay_to(&self, session: &SessionId) -> Option<&SessionId> {
         let peer = self.members.get(session).filter(|peer| !peer.linked)?;

@@ -10,14 +10,17 @@ use super::{Env, Machine};
 use crate::claim::{Claim, Phase};
 use crate::ids::SessionId;
 use crate::io::{Action, Notice};
+use crate::lease::Epoch;
 use crate::limits;
-use crate::message::Message;
+use crate::message::{Answer, Message};
 use crate::placement::Placed;
 use crate::record::{Load, NodeState};
 use crate::votes::Votes;
 
 /// Bound on the list of single releases in the header.
 const MAX_RELEASED: usize = 32;
+/// A message of this many claims is small, so later messages do not overtake it.
+const CLAIMS_PER_MESSAGE: usize = 12;
 
 /// See the module.
 #[derive(Clone, Debug, Default)]
@@ -156,7 +159,8 @@ impl Machine {
         let unstoppable = unstoppable.take(limits::LISTED).collect();
         let blocking = self.env.pulse.blocked_by.iter().flatten().take(limits::LISTED);
         let blocking = blocking.cloned().collect();
-        let message = Message::State { state, version, unstoppable, blocking };
+        let overloaded = !self.env.members.lag().is_zero();
+        let message = Message::State { state, version, unstoppable, blocking, overloaded };
         self.env.push(Action::Send { to, message });
     }
 
@@ -173,6 +177,24 @@ impl Machine {
 }
 
 impl Env {
+    /// Sends claims over the link, where gossip would be too late.
+    pub(crate) fn send_claims<'a>(
+        &mut self,
+        to: &SessionId,
+        claims: impl IntoIterator<Item = &'a Claim>,
+    ) {
+        // Epoch 0 answers no question.
+        let wrap = |claim: &Claim| Answer {
+            known: vec![claim.clone()],
+            ..Answer::ok(claim.name.clone(), Epoch(0))
+        };
+        let mut answers = claims.into_iter().map(wrap).peekable();
+        while answers.peek().is_some() {
+            let answers = answers.by_ref().take(CLAIMS_PER_MESSAGE).collect();
+            self.send(to, Message::Answers { answers });
+        }
+    }
+
     /// The header says so until its watermark does: what was said of the claim before may arrive late.
     pub(crate) fn note_released(&mut self, number: u64) {
         self.numbers.released.push_back(number);

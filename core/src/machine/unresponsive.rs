@@ -53,7 +53,8 @@ impl Env {
 
     /// Returns whether a peer has just become unresponsive.
     fn probe_watched(&mut self) -> bool {
-        let (now, round) = (self.now.at, self.config.timing.gossip_interval);
+        let (now, round) =
+            (self.now.at, self.config.timing.gossip_interval + self.members.lag() * 2);
         for unheard in self.members.live().filter(|peer| !self.members.is_heard(now, peer)) {
             self.unresponsive.watch(unheard, now);
         }

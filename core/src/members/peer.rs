@@ -63,6 +63,8 @@ pub struct Peer {
     pub unstoppable: Vec<(Name, Epoch)>,
     /// Tasks that keep all others there from running.
     pub blocking: Vec<Name>,
+    /// It has said that it is overloaded.
+    pub is_overloaded: bool,
     /// Observers that saw its link break and its address refuse (Rule 5).
     pub(super) dead_to: BTreeSet<SessionId>,
 }
@@ -95,6 +97,7 @@ impl Peer {
             drains: None,
             unstoppable: Vec::new(),
             blocking: Vec::new(),
+            is_overloaded: false,
             dead_to: BTreeSet::new(),
         }
     }

@@ -34,7 +34,8 @@ pub(super) fn judge(
     for gap in gaps(record, spans).into_iter().chain(never_again) {
         let next = spans.iter().find(|span| span.start == gap.stop).unwrap_or(last);
         let (since, until) = quiet(&gap, spans, around);
-        let bound = bound(&gap, next, spans, around).max(store_bound(since, around));
+        let bound = bound(&gap, next, spans, around).max(store_bound(since, around))
+            + throttled(since, until, around);
         let is_in_time = until - since <= bound;
         let is_lost = around.told.lost.contains(&gap.task);
         if !is_in_time && is_lost && without(since, until, &gap, next, around) > around.replicas {
@@ -134,6 +135,15 @@ fn bound(gap: &Gap, next: &Span, spans: &[Span], around: &Circumstances<'_>) -> 
             + brake
             + timing.takeover_delay * around.running.len() as u32,
     )
+}
+
+/// The part of a time that passed under a CPU limit. An overloaded node delays steps on purpose (Rule 37).
+fn throttled(from: Nanos, until: Nanos, around: &Circumstances<'_>) -> Nanos {
+    let limits =
+        around.timeline.happenings.iter().filter(|fault| fault.kind == FaultKind::Throttle);
+    let overlaps = limits
+        .map(|it| it.until.map_or(until, |end| end.min(until)).saturating_sub(it.from.max(from)));
+    overlaps.max().unwrap_or(0)
 }
 
 /// How long a task may stand by if the store has only just come back at `since`, and else zero: a call from before runs into

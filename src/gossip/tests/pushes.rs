@@ -47,8 +47,18 @@ async fn a_peer_that_has_missed_a_push_catches_up_after_the_next() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn push_of_several_messages_needs_no_answer() {
+    let nodes = between_rounds(2).await;
+    let answers = || nodes[1].faults.sent.load(Ordering::Relaxed);
+    (0..400).for_each(|number| nodes[0].put(&name(number), Some(&noise(500))));
+    let before = answers();
+    nodes[1].until("all are here", |told| told.records.len() == 400).await;
+    assert_eq!(answers(), before);
+}
+
+#[tokio::test(start_paused = true)]
 async fn exchanges_carry_the_changes_that_do_not_fit_into_a_push() {
-    let kinds: [fn() -> String; 2] = [|| noise(500), || "x".repeat(2000)];
+    let kinds: [fn() -> String; 2] = [|| noise(1000), || "x".repeat(2000)];
     for record in kinds {
         let nodes = between_rounds(2).await;
         let began = Instant::now();
@@ -84,10 +94,13 @@ proptest! {
         let mut state = chitchat::NodeState::for_test();
         let keys: Vec<String> = (0..lens.len()).map(|key| key.to_string()).collect();
         keys.iter().zip(lens).for_each(|(key, len)| state.set(key, noise(len)));
-        let message = push::encode(&state, 0, keys.iter().map(String::as_str)).unwrap().message;
-        prop_assert!(message.len() <= 65_507);
-        prop_assert!(chitchat::ChitchatMessage::deserialize(&mut &message[..]).is_ok());
-        prop_assert_eq!(&push::Base::of(&message).unwrap().id, state.chitchat_id());
-        prop_assert!(push::Base::of(&message[..cut]).is_none());
+        let push = push::encode(&state, 0, 1, keys.iter().map(String::as_str)).unwrap();
+        prop_assert!(push.is_whole);
+        for message in push.messages {
+            prop_assert!(message.len() <= 65_507);
+            prop_assert!(chitchat::ChitchatMessage::deserialize(&mut &message[..]).is_ok());
+            prop_assert_eq!(&push::Base::of(&message).unwrap().id, state.chitchat_id());
+            prop_assert!(push::Base::of(&message[..cut]).is_none());
+        }
     }
 }

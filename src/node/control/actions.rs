@@ -81,7 +81,7 @@ impl Control {
             Action::CommitAll => self.runner.commit_all(),
             Action::FreeSlot(name) => self.runner.free_slot(&name),
             Action::Wake { name, is_blamed } => self.runner.wake(&name, is_blamed),
-            Action::PauseTransfers(is_paused) => self.pause_transfers(is_paused),
+            Action::Congestion(congestion) => self.on_congestion(congestion),
             Action::Replicated { name, position, replicas, wanted } => {
                 self.runner.replicated(&name, position, replicas, wanted);
             }

@@ -32,6 +32,8 @@ enum Fate {
 /// Who keeps what a drained node had.
 #[derive(Clone, Debug)]
 pub(crate) struct Keepers {
+    /// The released names whose last state no other node has received.
+    pub(crate) unsaved: BTreeSet<Name>,
     /// The names whose last commit its own disk has.
     pub(crate) stored: BTreeSet<Name>,
     /// The names that need no node to keep them, as those whose last commit an external store has.
@@ -183,7 +185,7 @@ impl Draining {
         &mut self,
         now: Time,
         own: &BTreeMap<Name, Claim>,
-        Keepers { stored, in_store, linked, elsewhere, unrunnable }: &Keepers,
+        Keepers { unsaved, stored, in_store, linked, elsewhere, unrunnable }: &Keepers,
         abort: Option<Signal>,
     ) -> &DrainReport {
         let mut report = DrainReport {
@@ -208,19 +210,30 @@ impl Draining {
                 Fate::Released { replicas: 1.. } => report.released += 1,
                 // Taken by now, or never checkpointed: then its spec, which peers have, is all of it.
                 Fate::Released { .. }
-                    if own
-                        .get(name)
-                        .is_none_or(|claim| !linked.is_empty() && !claim.checkpointed) =>
+                    if !unsaved.contains(name)
+                        && own
+                            .get(name)
+                            .is_none_or(|claim| !linked.is_empty() && !claim.checkpointed) =>
                 {
                     report.released += 1;
                 }
                 Fate::Released { .. } if in_store.contains(name) => report.parked += 1,
+                // The peers did not get the state in time, and resume without this node's disk.
+                Fate::Released { .. }
+                    if self.hurried && !linked.is_empty() && unsaved.contains(name) =>
+                {
+                    abandoned.insert(name.clone());
+                }
                 Fate::Released { .. } if stored.contains(name) => {
                     report.parked += 1;
                     report.only_on_disk += 1;
                 }
                 // The node that has it had its state from here.
-                Fate::Released { .. } if elsewhere.contains_key(name) => report.released += 1,
+                Fate::Released { .. }
+                    if elsewhere.contains_key(name) && !unsaved.contains(name) =>
+                {
+                    report.released += 1;
+                }
                 Fate::Released { .. } => drop(abandoned.insert(name.clone())),
                 Fate::Ended => report.ended += 1,
                 Fate::Unstoppable => report.unstoppable.push(name.clone()),
@@ -267,6 +280,7 @@ mod tests {
         let stored = on_disk.then(|| name("t")).into_iter().collect();
         let (elsewhere, unrunnable) = (BTreeMap::new(), BTreeSet::new());
         Keepers {
+            unsaved: BTreeSet::new(),
             stored,
             in_store: BTreeSet::new(),
             linked: nodes(linked).collect(),
@@ -351,6 +365,34 @@ mod tests {
         draining.released(&name("t"), 0);
         let report = report(&mut draining, &own(Phase::Released, &[]), &keepers);
         assert_eq!((report.released, report.abandoned.len()), (1, 0));
+    }
+
+    #[test]
+    fn released_task_whose_last_state_no_peer_has_is_abandoned() {
+        let unsaved = Keepers { unsaved: BTreeSet::from([name("t")]), ..kept(false, &["b"]) };
+        let taken = Keepers { elsewhere: BTreeMap::from([(name("t"), false)]), ..unsaved.clone() };
+        let mut unacknowledged = own(Phase::Released, &[]);
+        unacknowledged.values_mut().for_each(|claim| claim.checkpointed = false);
+        for (own, keepers) in [
+            (unacknowledged, &unsaved),
+            (own(Phase::Released, &["b"]), &taken),
+            (BTreeMap::new(), &taken),
+        ] {
+            let mut draining = draining();
+            draining.released(&name("t"), 0);
+            assert_eq!(report(&mut draining, &own, keepers).abandoned, [name("t")], "{own:?}");
+        }
+    }
+
+    #[test]
+    fn disk_does_not_save_a_state_that_remaining_peers_have_missed() {
+        for (peers, code) in [(&["b"][..], 75), (&[], 0)] {
+            let keepers = Keepers { unsaved: BTreeSet::from([name("t")]), ..kept(true, peers) };
+            let mut draining = draining();
+            assert!(draining.is_overdue(draining.deadline()));
+            draining.released(&name("t"), 0);
+            assert_eq!(report(&mut draining, &own(Phase::Released, &[]), &keepers).code(), code);
+        }
     }
 
     #[test]

@@ -17,6 +17,7 @@ use crate::rules::branch::Header;
 use crate::rules::ids::{Name, SessionId};
 use crate::rules::io::{Event, Gone};
 use crate::rules::machine::Own;
+use crate::rules::message::Message;
 use crate::rules::names;
 
 impl Control {
@@ -69,7 +70,7 @@ impl Control {
             GossipEvent::Static { of, record } => {
                 self.peers.advertised(&of, record.address);
                 self.feed(Event::Record { of: of.clone(), record });
-self.send_settings(&of);
+                self.send_settings(&of);
                 self.want(&of);
             }
             GossipEvent::Load { of, load } => self.feed(Event::Load { of, load }),
@@ -193,6 +194,9 @@ self.send_settings(&of);
         self.peers.lives(&from, self.clock.boot());
         match self.read_frame(&from, bytes) {
             Some(Wire::Core(message)) => {
+                if matches!(*message, Message::Offer { .. } | Message::Transferred { .. }) {
+                    self.shedding.overload.note_handover(self.clock.boot());
+                }
                 self.peers.rerouted |= message.may_reroute();
                 self.feed(Event::Message { from, message: *message });
             }

@@ -10,13 +10,16 @@ mod capacity;
 pub(super) mod checkpoints;
 pub(super) mod command;
 pub(super) mod draining;
+mod inputs;
 mod intake;
 pub(super) mod peers;
 pub(super) mod pending;
 pub(super) mod queries;
 mod requests;
+mod shedding;
+mod task_events;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::sync::Arc;
@@ -31,15 +34,18 @@ use self::blocking::Runtime;
 use self::board::Board;
 use self::calls::Calls;
 use self::checkpoints::Checkpoints;
-use self::command::{Command, Farewell};
+use self::command::Farewell;
 use self::draining::Draining;
+pub(super) use self::inputs::Inputs;
+use self::inputs::{ANSWERS, Input, Turns, ready};
 use self::peers::Peers;
 use self::pending::Pending;
 use self::queries::Queries;
+use self::shedding::Shedding;
 use crate::checkpoint::Answer;
 use crate::clock::{self, SharedClock};
-use crate::gossip::{Gossip, GossipEvent};
-use crate::link::{LinkEvent, Links};
+use crate::gossip::Gossip;
+use crate::link::Links;
 use crate::node::api::builder::LastResort;
 use crate::node::api::event::NodeEvent;
 use crate::node::controls::Exchange;
@@ -58,10 +64,6 @@ use crate::rules::record::NodeState;
 use crate::rules::time::Time;
 use crate::task::Runner;
 
-/// Events taken from one source before the others have their turn.
-const BATCH: usize = 1024;
-/// The same for routine events, while tasks wait for their takeover.
-const BATCH_IN_TAKEOVER: usize = 8;
 /// After this much work the loop yields. Links and gossip share its thread, and send nothing meanwhile.
 const SLICE: Duration = Duration::from_micros(300);
 /// The clock is looked at that often, whatever the timers say: they may stand still in suspend.
@@ -70,36 +72,6 @@ const LOOK: Duration = Duration::from_millis(50);
 pub(super) const FLUSH: Duration = Duration::from_secs(5);
 /// How often the gauges are set, the tasks' runtime is looked at, and the address book is saved if it has changed.
 pub(super) const GAUGES: Duration = Duration::from_secs(1);
-
-/// Where events come from.
-#[derive(Debug)]
-pub(super) struct Inputs {
-    pub(super) commands: mpsc::Receiver<Command>,
-    pub(super) gossip: mpsc::Receiver<GossipEvent>,
-    pub(super) links: mpsc::Receiver<LinkEvent>,
-    pub(super) runner: mpsc::Receiver<Event>,
-    pub(super) store: mpsc::Receiver<Answer<Pending>>,
-    /// What the seeds' name stands for now.
-    pub(super) seeds: mpsc::Receiver<Vec<SocketAddr>>,
-}
-
-/// One event, from wherever.
-#[derive(Debug)]
-enum Input {
-    Command(Command),
-    Gossip(GossipEvent),
-    /// No gossip is left that could say anything.
-    Mute,
-    Link(LinkEvent),
-    Runner(Box<Event>),
-    Store(Box<Answer<Pending>>),
-    Seeds(Vec<SocketAddr>),
-    /// All handles are gone.
-    Deserted,
-    /// The runtime is gone that tasks ran on.
-    Lost,
-    Time,
-}
 
 /// The state of a running node. The control loop alone owns it; each folder of `node` adds the
 /// methods for its own part.
@@ -131,6 +103,7 @@ pub(super) struct Control {
     pub(super) calls: Calls,
     pub(super) queries: Queries,
     pub(super) runtime: Runtime,
+    pub(super) shedding: Shedding,
     pub(super) shutdown: Shutdown,
     /// Modes whose tasks this node has stopped, because too few peers receive its heartbeats.
     pub(super) fenced: BTreeSet<Mode>,
@@ -188,44 +161,54 @@ impl Control {
     async fn work(&mut self, inputs: &mut Inputs) {
         self.report_damage(self.checkpoints.disk.store.take_damage());
         self.act();
-        let mut worked = Duration::ZERO;
+        let (mut worked, mut turns) = (Duration::ZERO, Turns::default());
+        let mut ended = self.clock.boot();
         while self.shutdown.ending.is_none() {
+            let has_work = turns.has_backlog() || self.shedding.has_due_starts();
+            let timeout =
+                if has_work { ended } else { self.next_timeout().clamp(ended, ended + LOOK) };
+            let mut yielded = Duration::ZERO;
             if worked >= SLICE {
                 worked = Duration::ZERO;
                 yield_now().await;
+                yielded = self.clock.boot().since(ended);
             }
-            let first = self.next(inputs).await;
-            let began = Instant::now();
+            let first = self.next(inputs, timeout, turns.has_backlog()).await;
+            let (began, due) = (Instant::now(), self.clock.boot().back(yielded).min(timeout));
             self.count_idle();
-            self.take(first);
             // What is ready is taken together, so that the machine can answer it together.
-            for input in ready(inputs, self.machine.is_taking_over()) {
+            for input in turns.take(first, inputs, due, self.machine.is_taking_over()) {
                 self.take(input);
             }
             self.keep_time();
             self.ask_waiting();
             self.act();
             // A store in memory has answered already, and its acknowledgements can share a packet.
-            for answer in std::iter::from_fn(|| inputs.store.try_recv().ok()).take(BATCH) {
+            for answer in ready(&mut inputs.store, ANSWERS) {
                 self.on_store(answer);
             }
             self.act();
             self.act_on_names();
+            ended = self.clock.boot();
+            self.shed_work(ended, turns.finish(ended));
             worked += began.elapsed();
         }
     }
 
-    async fn next(&self, inputs: &mut Inputs) -> Input {
-        let (now, next) = (self.clock.boot(), self.machine.next_timeout());
-        let next = self.names.next_turn().map_or(next, |turn| turn.min(next));
-        let (wait, is_full) = (next.since(now).min(LOOK), self.machine.limits_reached() > 0);
+    fn next_timeout(&self) -> Time {
+        let next = self.machine.next_timeout();
+        self.names.next_turn().map_or(next, |turn| turn.min(next))
+    }
+
+    async fn next(&self, inputs: &mut Inputs, timeout: Time, has_backlog: bool) -> Input {
+        let (wait, is_full) = (timeout.since(self.clock.boot()), self.machine.limits_reached() > 0);
         tokio::select! {
             biased;
             command = inputs.commands.recv() => command.map_or(Input::Deserted, Input::Command),
             Some(event) = inputs.links.recv() => Input::Link(event),
             Some(answer) = inputs.store.recv() => Input::Store(Box::new(answer)),
-            Some(event) = inputs.runner.recv() => Input::Runner(Box::new(event)),
-            event = inputs.gossip.recv(), if !self.mute => {
+            Some(event) = inputs.runner.recv(), if !has_backlog => Input::Runner(Box::new(event)),
+            event = inputs.gossip.recv(), if !self.mute && !has_backlog => {
                 event.map_or(Input::Mute, Input::Gossip)
             }
             Some(addresses) = inputs.seeds.recv() => Input::Seeds(addresses),
@@ -243,6 +226,7 @@ impl Control {
         match input {
             Input::Command(command) => self.on_command(command),
             Input::Gossip(event) => self.on_gossip(event),
+            Input::Releases(event) => self.feed(*event),
             Input::Mute => self.on_gossip_ended("all tasks of this node have ended".into(), false),
             Input::Link(event) => self.on_link(event),
             Input::Runner(event) => self.on_runner(*event),
@@ -277,7 +261,6 @@ impl Control {
         self.tell_conflicts(now);
         self.keep_history(now);
         self.show_drain(now);
-        self.resume_transfers(now);
         if self.shutdown.draining.as_mut().is_some_and(|draining| draining.is_overdue(now)) {
             tracing::warn!(target: "handover::drain", "the drain budget is spent: running steps are dropped, and the remaining tasks are released");
             self.feed(Event::DrainNow);
@@ -312,11 +295,15 @@ impl Control {
         }
         if now.since(self.telemetry.gauged) >= GAUGES {
             self.telemetry.gauged = now;
-            self.set_gauges();
+            metrics::overload(&self.shedding.overload);
             self.count_failed_attempts();
             self.keep_controls(now);
-            self.look_at_runtime();
-            self.mark_waiting(capacity::MARKS);
+            // These pass over all tasks.
+            if self.shedding.may_scan() {
+                self.set_gauges();
+                self.look_at_runtime();
+                self.mark_waiting(capacity::MARKS);
+            }
             self.report_unlinked(now);
             self.checkpoints.disk.save_members(
                 self.gossip.address_book(),
@@ -450,19 +437,4 @@ impl Drop for Closing {
     fn drop(&mut self) {
         self.0.close();
     }
-}
-
-/// Takes what is there already, from every source in turn: first what tasks wait for that do not run.
-fn ready(inputs: &mut Inputs, is_taking_over: bool) -> VecDeque<Input> {
-    fn drain<T>(from: &mut mpsc::Receiver<T>, max: usize) -> impl Iterator<Item = T> {
-        std::iter::from_fn(|| from.try_recv().ok()).take(max)
-    }
-    let routine = if is_taking_over { BATCH_IN_TAKEOVER } else { BATCH };
-    let mut ready = VecDeque::new();
-    ready.extend(drain(&mut inputs.commands, BATCH).map(Input::Command));
-    ready.extend(drain(&mut inputs.links, BATCH).map(Input::Link));
-    ready.extend(drain(&mut inputs.store, BATCH).map(|answer| Input::Store(Box::new(answer))));
-    ready.extend(drain(&mut inputs.runner, routine).map(|event| Input::Runner(Box::new(event))));
-    ready.extend(drain(&mut inputs.gossip, routine).map(Input::Gossip));
-    ready
 }

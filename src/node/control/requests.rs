@@ -9,6 +9,7 @@ use super::command::Command;
 use super::draining::{Draining, Keepers};
 use super::pending::{Pending, Whom};
 use super::queries::{Asker, Handle};
+use super::shedding::Start;
 use crate::checkpoint::Request;
 use crate::inspect::Happened;
 use crate::inspect::words::ms;
@@ -33,10 +34,7 @@ const AFTER_LOSS: Duration = Duration::from_secs(5);
 impl Control {
     pub(crate) fn on_command(&mut self, command: Command) {
         match command {
-            Command::Run { spec, again, reply } => {
-                let call = self.calls.add(reply);
-                self.feed(Event::Run { call, spec, again });
-            }
+            Command::Run { spec, again, reply } => self.start_in_turn(Start { spec, again, reply }),
             Command::Wake { spec, reply } => {
                 let call = self.calls.add(reply);
                 self.feed(Event::Wake { call, spec });
@@ -284,7 +282,8 @@ impl Control {
         let own = self.machine.all_own().map(|own| (name(own), own.claim().clone())).collect();
         let in_store = self.machine.all_own().filter(|own| self.needs_no_keeper(own.claim()));
         let in_store = in_store.map(name).collect();
-        let keepers = Keepers { stored, in_store, linked, elsewhere, unrunnable };
+        let unsaved = self.machine.unsaved().cloned().collect();
+        let keepers = Keepers { unsaved, stored, in_store, linked, elsewhere, unrunnable };
         let Some(draining) = self.shutdown.draining.as_mut() else {
             return;
         };

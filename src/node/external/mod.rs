@@ -22,16 +22,12 @@ use crate::rules::ids::{Kind, Name};
 use crate::rules::io::{Cause, Event, Origin, Stop};
 use crate::rules::machine::{MachineConfig, Own};
 use crate::rules::mode::Mode;
-use crate::rules::time::Time;
 use crate::store::client::{self, Client};
 use crate::store::{self, Action, Change, End, Poll, Write};
 use crate::task::Arrival;
 
 /// A node that leaves waits so long for the store to take its tasks from it. Else other nodes do that later.
 const FAREWELL: Duration = Duration::from_millis(500);
-
-/// Transfers stay paused until the store has at most this many writes to answer, or for this long.
-const CATCH_UP: (usize, Duration) = (32, Duration::from_secs(1));
 
 /// See the module.
 #[derive(Debug)]
@@ -41,8 +37,6 @@ pub(super) struct Stored {
     freed: Arc<Notify>,
     /// The drain has nothing left to move, and waits until the store has the last states.
     pub(super) ends_drain: bool,
-    /// Transfers are paused for the store alone, until this time at the latest.
-    catches_up: Option<Time>,
     feeder: AbortOnDropHandle<()>,
     _writer: AbortOnDropHandle<()>,
 }
@@ -62,7 +56,6 @@ impl Stored {
             client,
             freed,
             ends_drain: false,
-            catches_up: None,
             feeder: AbortOnDropHandle::new(tokio::spawn(feeder.run())),
             _writer: AbortOnDropHandle::new(tokio::spawn(writer)),
         }
@@ -151,23 +144,6 @@ impl Control {
             let (run, want) = (Some(entry.run), Want::Cancel);
             self.feed(Event::Want { call: 0, name: name.clone(), run, want });
             self.runner.stop(&name, Stop::Boundary { grace: Duration::ZERO });
-        }
-    }
-
-    /// The commits with which a drain begins keep the store as busy as the peers, so a pause lasts
-    /// until the store has caught up too (Rule 18).
-    pub(super) fn pause_transfers(&mut self, is_paused: bool) {
-        if let Some(stored) = &mut self.external {
-            stored.catches_up = (!is_paused).then(|| self.clock.boot() + CATCH_UP.1);
-        }
-        self.runner.pause_transfers(is_paused || self.external.is_some());
-    }
-
-    /// Ends a pause that only the store has prolonged.
-    pub(super) fn resume_transfers(&mut self, now: Time) {
-        let Some(Stored { client, catches_up, .. }) = &mut self.external else { return };
-        if catches_up.take_if(|until| now >= *until || client.pending() <= CATCH_UP.0).is_some() {
-            self.runner.pause_transfers(false);
         }
     }
 

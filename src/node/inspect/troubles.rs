@@ -93,7 +93,15 @@ impl Control {
         let mute = self.mute.then(|| {
             Why::urgent("gossip_ended", "has stopped gossiping, and will be declared dead", restart)
         });
-        vec![blocked, lost, mute]
+        let overloaded = self.shedding.overload.lasting_lag().map(|lag| {
+            let lag = span(ms(lag));
+            Why::urgent(
+                "overloaded",
+                format!("is overloaded: it handles its own events up to {lag} late"),
+                "check its CPU limit and the load of its machine, or lower `max_running`",
+            )
+        });
+        vec![blocked, lost, mute, overloaded]
     }
 
     fn of_network(&self) -> Vec<Option<Why>> {

@@ -357,6 +357,7 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
         abort: settings.last_resort.clone(),
         silence_floor: config.timing.silence_floor,
         mute: false,
+        shedding: Default::default(),
     };
     control.merge_settings(control.checkpoints.disk.settings());
     let inputs = Inputs {

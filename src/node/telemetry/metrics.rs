@@ -14,6 +14,7 @@ use crate::rules::ids::Kind;
 use crate::rules::io::Cause;
 use crate::rules::machine::Needs;
 use crate::rules::mode::Mode;
+use crate::rules::overload::Overload;
 use crate::rules::reason::StartReason;
 use crate::store::Stats;
 
@@ -55,6 +56,16 @@ pub(crate) fn describe() {
         "handover_runtime_blocked",
         Unit::Count,
         "1 while the runtime that this node's tasks share is blocked"
+    );
+    describe_gauge!(
+        "handover_overloaded",
+        Unit::Count,
+        "1 while this node handles its own events late most of the time"
+    );
+    describe_gauge!(
+        "handover_lag_seconds",
+        Unit::Seconds,
+        "Longest time that an event of this node waited to be handled, in the last two seconds"
     );
     describe_gauge!(
         "handover_names",
@@ -371,4 +382,9 @@ pub(crate) fn unstored(elsewhere: bool) {
 
 pub(crate) fn message_dropped() {
     counter!("handover_messages_dropped_total").increment(1);
+}
+
+pub(crate) fn overload(overload: &Overload) {
+    gauge!("handover_overloaded").set(u8::from(overload.lasting_lag().is_some()));
+    gauge!("handover_lag_seconds").set(overload.lag());
 }

@@ -86,7 +86,13 @@ fn an_unknown_variant_costs_no_message() {
     let gone =
         |why| Message::Gone { sessions: vec![(session("a"), why), (session("b"), Gone::Left)] };
     reads_as(gone(Gone::Superseded), &Gone::Superseded, gone(Gone::Silent));
-    let state = |state| Message::State { state, version: 1, unstoppable: vec![], blocking: vec![] };
+    let state = |state| Message::State {
+        state,
+        version: 1,
+        unstoppable: vec![],
+        blocking: vec![],
+        overloaded: false,
+    };
     reads_as(state(NodeState::Fenced), &NodeState::Fenced, state(NodeState::Cordoned));
     let offer = |cause| Message::Offer {
         claim: claim("t", 1, Phase::Running),

@@ -39,6 +39,7 @@ mod logging;
 mod manifests;
 mod many;
 mod names;
+mod overload;
 mod placing;
 mod queue;
 mod reborn;

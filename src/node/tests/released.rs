@@ -130,6 +130,7 @@ fn fields_that_came_later_are_read_and_written_alike() {
         version: 2,
         unstoppable: vec![(name("t"), Epoch(3))],
         blocking: vec![name("u")],
+        overloaded: false,
     };
     let checkpoint = Message::Checkpoint {
         claim: claim("t", 3, Phase::Running),
@@ -301,6 +302,7 @@ fn messages_of_the_first_release_are_read_and_written_alike() {
                     version: 2,
                     unstoppable: vec![],
                     blocking: vec![],
+                    overloaded: false,
                 },
             ),
             ("unheard", Message::Unheard { sessions: vec![session("a")] }),
@@ -357,6 +359,7 @@ fn messages_of_the_first_release_are_read_and_written_alike() {
                     run: run(1),
                     epoch: Epoch(4),
                     sealed: Some(full_header()),
+                    holders: Vec::new(),
                 },
             ),
             ("taken", Message::Taken { name: name("t"), epoch: Epoch(4) }),

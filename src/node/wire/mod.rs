@@ -250,6 +250,7 @@ mod tests {
                 version: 2,
                 unstoppable: Vec::new(),
                 blocking: Vec::new(),
+                overloaded: true,
             })),
             Wire::Query { id: 7, query: question("t") },
             Wire::Answer { id: 7, answer: Some(Answer::Output(Bytes::from_static(b"x"))) },

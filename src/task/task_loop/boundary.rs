@@ -1,5 +1,6 @@
 //! The time between two steps: commits, sleeps, pauses, and the wait for a slot.
 
+use futures_util::future::{BoxFuture, OptionFuture};
 use tokio::time::{sleep, timeout};
 
 use super::sleep::Sleep;
@@ -19,6 +20,8 @@ impl TaskLoop {
             return Ok(Next::Step);
         }
         self.cx.shared().seat.take_turns();
+        // The task keeps its place at the gate through the rounds of this loop.
+        let (mut has_entered, mut delay) = (false, None);
         loop {
             let resume_at = asleep.map(|sleep| sleep.until);
             let (halt, ordered) = self.obey();
@@ -34,9 +37,14 @@ impl TaskLoop {
                 Some(Halt::WithSlot(until)) => self.may_step_on(until),
                 None => true,
             };
+            if !is_idle && !std::mem::replace(&mut has_entered, true) {
+                delay = self.enter_gate();
+            }
+            let is_delayed = !is_idle && delay.is_some();
+            let steps_on = steps_on && !is_delayed;
             let leaving = halt.is_some();
             let urgency = if steps_on || is_idle { Urgency::Unhurried } else { Urgency::Stalled };
-            if leaving && self.takes_slot(urgency) {
+            if leaving && self.takes_slot() {
                 return Ok(Next::Stop);
             }
             if let Some(sleep) = asleep.as_mut().filter(|_| sleeps && !leaving)
@@ -50,7 +58,7 @@ impl TaskLoop {
             let held = held_by.is_some();
             let is_ready = !is_idle && !held && steps_on;
             let is_queued = is_ready && !self.takes_step_slot();
-            if self.commits < ordered || ((is_idle || is_queued) && due) {
+            if self.commits < ordered || ((is_idle || is_queued || !steps_on) && due) {
                 if pending {
                     self.commit(false).await?;
                 }
@@ -85,14 +93,21 @@ impl TaskLoop {
                 true => self.manners.timeouts.run_ends(),
                 false => resume_at.filter(|_| sleeps),
             };
-            let commit_at = (pending && (is_idle || is_queued)).then(|| self.line.due_at());
+            let commit_at =
+                (pending && (is_idle || is_queued || !steps_on)).then(|| self.line.due_at());
             let timer = timer.into_iter().chain(commit_at).min();
             let store_at = asleep.and_then(|sleep| sleep.store_at).filter(|_| sleeps && !leaving);
             let wait = timer.into_iter().chain(store_at).min().map(|at| self.wires.until(at));
             {
                 let mut account = self.cx.shared().account.lock();
-                (account.next, account.held) =
-                    (resume_at.filter(|_| sleeps), pause.clone().map(Held::Paused).or(held_by));
+                (account.next, account.held) = (
+                    resume_at.filter(|_| sleeps),
+                    pause
+                        .clone()
+                        .map(Held::Paused)
+                        .or(held_by)
+                        .or(is_delayed.then_some(Held::Overload)),
+                );
             }
             let listens = sleeps && asleep.is_some_and(|sleep| sleep.ends_on_call);
             let awaits_signal = sleeps && asleep.is_some_and(|sleep| sleep.ends_on_signal);
@@ -100,6 +115,7 @@ impl TaskLoop {
                 biased;
                 () = changed(&mut self.wires.orders) => {}
                 () = changed(&mut self.wires.permit), if held => {}
+                Some(()) = OptionFuture::from(delay.as_mut()) => delay = None,
                 () = self.wires.slots.reserve(&self.spec.name, len, urgency), if leaving => {}
                 () = sleep(wait.unwrap_or_default()), if wait.is_some() => {}
                 () = self.cx.shared().pause_changed(pause.as_ref()), if pause.is_some() => {}
@@ -108,6 +124,13 @@ impl TaskLoop {
                 () = signals::arrival(self.cx.shared()), if awaits_signal => asleep = None,
             }
         }
+    }
+
+    /// Returns a future if an overload delays the next step. Tasks that others wait for are not
+    /// delayed, nor is the step with which a task resumes.
+    fn enter_gate(&self) -> Option<BoxFuture<'static, ()>> {
+        let is_urgent = || !self.pace.has_stepped() || self.cx.shared().inbox.was_read();
+        (!self.spec.kind.is_internal()).then(|| self.wires.step_gate.enter(is_urgent))?
     }
 
     /// Takes a slot for the next step, or queues for one. A run whose time is over needs none to fail.

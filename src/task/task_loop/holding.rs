@@ -232,7 +232,7 @@ pub(super) async fn must_go(wires: &mut Wires, name: &Name, len: usize) {
             biased;
             () = async {}, if matches!(halt, Some(Halt::By(_))) => return,
             () = wires.slots.reserve(name, len, Urgency::Stalled), if halt.is_some() => {
-                if wires.slots.try_take(name, len, Urgency::Stalled) {
+                if wires.slots.try_take(name, len) {
                     return;
                 }
             }

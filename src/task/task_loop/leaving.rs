@@ -1,11 +1,12 @@
 //! A task that has a target, and waits for a transfer slot: whether it steps on meanwhile (Rule 18).
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::TaskLoop;
+use crate::error::Result;
 use crate::rules::time::Time;
 use crate::task::orders::Halt;
-use crate::task::slots::Urgency;
 
 /// A task whose steps are all shorter than this steps on however late it is: its step ends within
 /// the grace that a drain gives after its budget.
@@ -61,7 +62,21 @@ impl TaskLoop {
             && self.held_by().is_none()
     }
 
-    pub(super) fn takes_slot(&self, urgency: Urgency) -> bool {
-        self.wires.slots.try_take(&self.spec.name, self.line.kept_len(), urgency)
+    /// Encodes the state of a step that has ended because it is the task's turn to move. If the step
+    /// has changed nothing, it does not count, so the replicas need no new checkpoint.
+    pub(super) fn keep_last_step(&mut self) -> Result<()> {
+        let is_counted = self.cx.shared().uses_step_number.load(Ordering::Relaxed);
+        let before = self.line.stepped().filter(|_| !is_counted && self.line.ahead() == 1);
+        let before = before.map(|(header, state)| (header.clone(), state.clone()));
+        self.keep()?;
+        if let Some(before) = before {
+            self.line.undo_if_unchanged(before);
+        }
+        self.line.deposit(self.wires.now());
+        Ok(())
+    }
+
+    pub(super) fn takes_slot(&self) -> bool {
+        self.wires.slots.try_take(&self.spec.name, self.line.kept_len())
     }
 }

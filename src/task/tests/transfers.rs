@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::error::Error;
+use crate::rules::overload::Admission;
 use crate::rules::window;
 
 /// When each step ended, by task.
@@ -202,15 +203,49 @@ async fn large_states_among_small_ones_are_bounded_by_bytes_and_do_not_starve() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn paused_transfers_take_only_tasks_that_cannot_step_on() {
-    let (mut world, _) = world(window::SLOTS);
-    world.runner.pause_transfers(true);
-    let tasks = ["works-13000-0", "works-100-0", "receives-3600000-0", "sleeps-3600000-0"];
-    world.drain_after(ms(12_950), &tasks).await;
+async fn delayed_steps_wait_and_their_tasks_still_commit_and_move() {
+    let (mut world, ends) = world(window::SLOTS);
+    let tasks = ["works-100-0", "works-100-8000"];
+    tasks.iter().for_each(|task| world.start(task));
+    world.pass(ms(450)).await;
+    world.runner.step_gate().admit(Admission::None);
+    for _ in tasks {
+        let event = timeout(ms(1_000), world.events.recv()).await.unwrap().unwrap();
+        assert!(matches!(event, Event::Committed { header, .. } if header.position.seq == 5));
+    }
+    world.runner.stop(&name(tasks[0]), Stop::WithSlot);
     assert_eq!(world.stopped().await.as_str(), tasks[0]);
-    world.pass(ms(1_000)).await;
-    world.runner.pause_transfers(false);
-    for _ in 0..3 {
-        timeout(ms(101), world.stopped()).await.unwrap();
+    assert_eq!(tasks.map(|task| steps(&ends, task)), [5, 5]);
+    for (admission, done) in [(Admission::Steps(2), 7), (Admission::All, 11)] {
+        world.runner.step_gate().admit(admission);
+        world.pass(ms(450)).await;
+        assert_eq!(steps(&ends, tasks[1]), done);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn step_that_only_ends_its_wait_for_a_move_makes_no_checkpoint() {
+    for (how, seq) in [("waits", 1), ("writes", 2), ("reports", 2), ("keys", 2), ("forces", 2)] {
+        let script = Script::new(move |cx, _, at| {
+            Box::pin(async move {
+                if std::mem::replace(&mut at.n, 1) == 1 {
+                    cx.leaving().await;
+                    match how {
+                        "writes" => at.n = 2,
+                        "reports" => cx.progress(1, 2),
+                        "keys" => drop(cx.idempotency_key("mail")),
+                        "forces" => cx.checkpoint_now(),
+                        _ => {}
+                    }
+                }
+                Ok(Step::More)
+            })
+        });
+        let mut world = World::with(script, |_| {});
+        world.drain_after(ms(5_000), &[how]).await;
+        let Event::Stopped { sealed: Some((header, _)), .. } = world.last().await else {
+            panic!("{how}")
+        };
+        assert_eq!(header.position.seq, seq, "{how}");
     }
 }

@@ -120,6 +120,9 @@ impl Task {
         if !finding.waiting.is_empty() && env.is_unheard(local) {
             return self.wait_to_be_heard(env);
         }
+        // In an overload, the missing answers are probably in a queue (Rule 37).
+        let is_unread = finding.waiting.iter().any(|peer| env.members.is_slow(peer));
+        let give_up = finding.give_up + env.config.timing.alone_after * u32::from(is_unread);
         let (floor, run) = (local.prior.floor.clone(), local.draft.run);
         let mut branches = self.held.get(&run).cloned().unwrap_or_default();
         for (_, header) in &finding.found {
@@ -129,7 +132,7 @@ impl Task {
             let (best, kind, older) =
                 (best.clone(), local.spec.kind.clone(), local.arrival.purpose == Purpose::Older);
             if env.is_newer_awaited(local, finding, &best) {
-                if now < finding.give_up {
+                if now < give_up {
                     return self.ask_silent(env);
                 }
                 let text = format!(
@@ -169,7 +172,7 @@ impl Task {
         if now < finding.until {
             return env.alarm(&self.name, finding.until);
         }
-        if now < finding.give_up {
+        if now < give_up {
             return self.ask_everyone(env);
         }
         let kind = &local.spec.kind;
@@ -192,7 +195,7 @@ impl Task {
     /// Asks those that have not answered. The claim is as before: nothing is known to be lost, and an owner that is back
     /// goes on.
     fn ask_silent(&mut self, env: &mut Env) {
-        let until = env.now.at + ASK_AGAIN;
+        let until = env.now.at + ASK_AGAIN + env.members.lag() * 4;
         let Some(local) = &mut self.local else { return };
         let Doing::Finding(finding) = &mut local.doing else { return };
         finding.until = until;
@@ -264,7 +267,9 @@ impl Task {
         };
         let from = if here { None } else { from };
         // The store answers in any case, however long its disk takes.
-        let patience = from.as_ref().map_or(Timing::LONGEST, |_| transfer_time(header.len));
+        let patience = from
+            .as_ref()
+            .map_or(Timing::LONGEST, |from| transfer_time(header.len) + env.members.slack(from));
         let until = env.now.at + patience;
         local.doing = Doing::Fetching {
             phase,
@@ -333,6 +338,9 @@ impl Task {
         for reader in self.take_readers(&header) {
             let message = Message::StateData { header: header.clone(), state: state.clone() };
             env.send(&reader, message);
+            if state.is_some() {
+                env.note_saved(&reader, &self.name, header.position);
+            }
         }
         self.branch_loaded(env, &header, state.as_ref());
         if state.is_none()

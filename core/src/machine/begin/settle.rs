@@ -417,7 +417,7 @@ impl Task {
             env.alarm(&self.name, until);
         } else if unanswered && (env.is_unheard(local) || may_have_ended) {
             self.wait_to_be_heard(env);
-        } else if env.expects_late_answer(settling) {
+        } else if env.expects_late_answer(settling, &local.arrival) {
             self.ask_late_peers(env);
         } else if self.may_be_on_a_disk(env, local, settling.past) {
             // Whoever has come meanwhile is asked too.
@@ -465,7 +465,11 @@ impl Task {
         let waited = env.now.at.since(settling.since);
         settling.until = settling.since + (waited * 2).min(env.config.timing.alone_after);
         env.alarm(&self.name, settling.until);
-        settling.waiting.clone().into_iter().for_each(|to| env.out.ask(to, local));
+        let waited = env.now.at.since(settling.since);
+        let late = settling.waiting.iter().filter(|peer| waited >= env.members.slack(peer));
+        for to in late.cloned().collect::<Vec<_>>() {
+            env.out.ask(to, local);
+        }
     }
 
     /// Waits for answers as long again.
@@ -547,7 +551,8 @@ impl Machine {
     /// This node stood still, and answers lie unread: whoever was asked has as long again.
     pub(crate) fn wait_anew(&mut self) {
         self.env.note_instability();
-        self.each(|task, env| {
+        let is_claiming = |task: &Task| task.local.as_deref().is_some_and(Local::is_claiming);
+        self.tasks.each_of(&mut self.env, is_claiming, |task, env| {
             let waiting = task.local.as_deref_mut().and_then(Local::waiting);
             if waiting.is_some_and(|waiting| !waiting.is_empty()) {
                 task.wait_to_be_heard(env);
@@ -563,15 +568,26 @@ impl Env {
         number
     }
 
-    /// Whether a peer that has not answered is alive and linked. Its answer is then only late, and
-    /// may say that it runs the task. A draining node has no time to wait.
-    fn expects_late_answer(&self, settling: &Settling) -> bool {
+    /// Whether a missing answer is probably only late. It may say that the peer runs the task.
+    fn expects_late_answer(&self, settling: &Settling, arrival: &Arrival) -> bool {
         let (now, timing) = (self.now.at, &self.config.timing);
-        let awaited = settling.waiting.iter().filter(|peer| !self.unresponsive.contains(peer));
-        let mut peers = awaited.filter_map(|peer| self.members.get(peer));
-        self.drain.is_none()
+        // Starts and crashes have documented delays. Otherwise a link that stands is proof enough.
+        let trusts_links = match arrival.cause {
+            Cause::Start => settling.has_rival,
+            cause => matches!(cause, Cause::Released | Cause::Drain | Cause::Rollback),
+        };
+        let is_late = |session: &SessionId| {
+            self.members.get(session).is_some_and(|peer| {
+                let responds = !self.unresponsive.contains(session)
+                    && now.since(peer.direct) <= timing.unheard_after();
+                (peer.linked && (trusts_links || responds))
+                    || (self.members.is_slow(session) && now >= settling.until)
+            })
+        };
+        // A drain that only takes custody runs nothing, and has no time to wait.
+        (self.drain.is_none() || arrival.purpose != Purpose::Custody)
             && now.since(settling.since) < timing.alone_after
-            && peers.any(|peer| peer.linked && now.since(peer.direct) <= timing.unheard_after())
+            && settling.waiting.iter().any(is_late)
     }
 
     /// Whether a name that others have had is not to be taken on for lack of answers: nobody hears this node, which

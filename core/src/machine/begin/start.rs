@@ -474,7 +474,9 @@ impl Machine {
 
     pub(crate) fn starts_tick(&mut self) {
         let now = self.env.now.at;
-        self.give_up_starts(|placing| now >= placing.until);
+        // A start takes four messages, and each can wait in an overloaded cluster (Rule 37).
+        let slack = self.env.members.lag() * 4;
+        self.give_up_starts(|placing| now >= placing.until + slack);
         for (id, name) in self.env.agenda.starts.clone() {
             self.on(&name, |task, env| task.redirect_start(env, id));
         }

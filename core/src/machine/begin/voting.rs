@@ -251,10 +251,9 @@ impl Machine {
         self.env.ballots.voter.sweep(now, |of| news(members, me, now, of));
         let voters = self.env.voters();
         let every = self.env.config.timing.gossip_interval;
-        self.each(|task, env| {
-            if task.local.as_deref().is_some_and(is_defended) {
-                task.ask_voters(env, &voters, every);
-            }
+        let defends = |task: &Task| task.local.as_deref().is_some_and(is_defended);
+        self.tasks.each_of(&mut self.env, defends, |task, env| {
+            task.ask_voters(env, &voters, every);
         });
     }
 

@@ -266,6 +266,10 @@ impl Task {
                     || other.phase == Phase::Superseded
                     || other.has_won()
             });
+        let is_for_goodbye = env.drain.as_ref().is_some_and(|drain| {
+            let has_moved = matches!(local.phase(), Phase::Transferred { .. });
+            !drain.is_over() && (has_moved || drain.unsaved.contains_key(&self.name))
+        });
         let (above, dominated) = (above.is_some() || heard, *dominated);
         let Doing::Over { dominated: since, .. } = &mut local.doing else { return };
         match (above, dominated) {
@@ -279,6 +283,8 @@ impl Task {
                 }
             }
             (true, Some(at)) if now.since(at) < patience => env.alarm(&self.name, at + patience),
+            // The drain's report and the goodbye need this claim.
+            (true, Some(_)) if is_for_goodbye => env.alarm_in(&self.name, patience),
             // Its output is to be where the end is published.
             (true, Some(_)) if self.unaware(env).is_some() => env.alarm_in(&self.name, patience),
             (true, Some(_)) => {

@@ -51,7 +51,9 @@ impl Env {
         let stood_still = now.since(last) >= window / 2;
         if idle || stood_still || could.peek().is_none() {
             self.evidence.isolation.excused = now;
-        } else if now.since(heard.max(self.evidence.isolation.excused)) >= window {
+        } else if now.since(heard.max(self.evidence.isolation.excused))
+            >= window + self.members.lag() * 2
+        {
             self.evidence.isolation.missed = could.map(|(session, _)| session.clone()).collect();
             let missed = self.evidence.isolation.missed.iter().map(|session| session.node.clone());
             self.tell(Notice::CutOff { missed: missed.collect() });

@@ -214,9 +214,9 @@ impl Machine {
         let (now, window) = (self.env.now.at, self.env.config.timing.fence_after);
         // At the last tick its evidence was fresh: a voter can cease to count from one moment to the next.
         let fresh = last.back(window);
-        self.each(|task, env| {
-            let local = task.local.as_deref().filter(|local| is_defended(local));
-            let heard = local.map(|local| env.claim_evidence(local));
+        let defends = |task: &Task| task.local.as_deref().is_some_and(is_defended);
+        self.tasks.each_of(&mut self.env, defends, |task, env| {
+            let heard = task.local.as_deref().map(|local| env.claim_evidence(local));
             if let Some(heard) = heard.filter(|heard| now.since(*heard) >= window) {
                 task.fence_task(env, heard.max(fresh));
             }
@@ -231,9 +231,12 @@ impl Machine {
         }
         // The other half is for those who carry it out.
         let is_late = |by: Time| self.env.now.at >= by + Timing::LAG / 2;
-        let running = self
-            .tasks
-            .local_names(|local| local.runs() && local.steps.stop_by.is_some_and(is_late));
+        let mut running = Vec::new();
+        for local in self.tasks.locals().filter(|local| local.runs()) {
+            let Some(by) = local.steps.stop_by else { continue };
+            self.env.pulse.punctual_until = self.env.now.at + Timing::LAG;
+            running.extend(is_late(by).then(|| local.draft.name.clone()));
+        }
         if !running.is_empty() {
             self.each(|task, _| task.edit(|local| local.steps.stop_by = None));
             self.env.push(Action::EndProcess { running });

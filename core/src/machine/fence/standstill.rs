@@ -15,6 +15,8 @@ pub(crate) struct Pulse {
     pub started: Time,
     /// When the clock was last looked at.
     pub ticked: Time,
+    /// Until then no overload slows the ticks, because one may have to end the process (Rule 15).
+    pub punctual_until: Time,
     /// The tasks whose code does not return, so that all others here would stand still.
     pub blocked_by: Option<Vec<Name>>,
     pub standstill: Option<Standstill>,
@@ -22,7 +24,7 @@ pub(crate) struct Pulse {
 
 impl Pulse {
     pub(crate) const fn new(now: Time) -> Self {
-        Self { started: now, ticked: now, blocked_by: None, standstill: None }
+        Self { started: now, ticked: now, punctual_until: now, blocked_by: None, standstill: None }
     }
 }
 

@@ -3,14 +3,10 @@
 use std::time::Duration;
 
 use crate::claim::Cut;
-use crate::ids::{RunId, SessionId};
+use crate::ids::RunId;
 use crate::io::{CutStep, Notice};
-use crate::lease::Epoch;
-use crate::limits;
-use crate::machine::local::Local;
+use crate::machine::Env;
 use crate::machine::task::Task;
-use crate::machine::{Env, Machine};
-use crate::message::{Answer, Message};
 
 impl Task {
     /// A step was dropped, and so much work with it. Its claim says so before anybody else can have the task.
@@ -44,24 +40,5 @@ impl Task {
         }
         self.edit(|local| local.draft.cut = known);
         self.publish(env);
-    }
-}
-
-impl Machine {
-    /// Claims that say which steps this node has cut off, for peers that gossip has not reached yet: it ends with the goodbye.
-    pub(crate) fn tell_cut_steps(&mut self, to: &SessionId) {
-        let cut = self
-            .tasks
-            .locals()
-            .filter(|local| local.draft.cut.is_some() && local.phase().is_free());
-        // Nobody has asked: epoch 0 answers no claim.
-        let tell = |local: &Local| Answer {
-            known: vec![local.claim()],
-            ..Answer::ok(local.draft.name.clone(), Epoch(0))
-        };
-        let told: Vec<Answer> = cut.map(tell).collect();
-        for answers in told.chunks(limits::LISTED) {
-            self.env.send(to, Message::Answers { answers: answers.to_vec() });
-        }
     }
 }

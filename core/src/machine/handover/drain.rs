@@ -1,10 +1,12 @@
 //! Cordon, drain, goodbye: the tasks leave while the process still has time, and the goodbye is last.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::pacing::Pacing;
 use super::relief::Relief;
+use crate::branch::Position;
+use crate::claim::Phase;
 use crate::deaths::STOPPED;
 use crate::ids::{Name, SessionId};
 use crate::io::{Action, Gone, Notice};
@@ -35,8 +37,10 @@ pub(crate) struct Drain {
     relied_on: Option<Name>,
     /// When a node of another revision has last taken a task from here.
     pub(crate) tried_by_others: Option<Time>,
-    /// Peers that have answered since it began.
-    answered: BTreeSet<SessionId>,
+    /// The peers that have answered a checkpoint since it began, and the time of their last answer.
+    pub(crate) answered: BTreeMap<SessionId, Time>,
+    /// See [`Machine::unsaved`].
+    pub(crate) unsaved: BTreeMap<Name, Position>,
     /// Have not answered in time: they may be dead without being known to be.
     pub(crate) silent: BTreeSet<SessionId>,
     pub(crate) relief: Relief,
@@ -64,6 +68,15 @@ impl Drain {
     /// Whether a step that is told to stop later still has its time to end.
     pub(crate) fn has_time(&self, now: Time) -> bool {
         !self.is_hurried() && now < self.finish_until
+    }
+
+    pub(crate) fn is_half_spent(&self, now: Time) -> bool {
+        self.lasts(now) >= self.deadline.since(now)
+    }
+
+    /// Whether its end has been reported.
+    pub(crate) const fn is_over(&self) -> bool {
+        self.told
     }
 
     /// How long it has lasted.
@@ -203,7 +216,8 @@ impl Machine {
             left: None,
             relied_on: None,
             tried_by_others: None,
-            answered: BTreeSet::new(),
+            answered: BTreeMap::new(),
+            unsaved: BTreeMap::new(),
             silent: BTreeSet::new(),
             relief: Relief::default(),
             pacing: Pacing::default(),
@@ -219,7 +233,6 @@ impl Machine {
         self.env.boot.cut_short(self.env.now.at);
         // The gate first: what lands here while peers are told would have to move again.
         self.set_state(NodeState::Draining);
-        self.env.push(Action::CommitAll);
         self.review_copies();
         self.env.hand_archive_on();
         self.each(|task, env| {
@@ -232,6 +245,7 @@ impl Machine {
             }
             task.drain_one(env);
         });
+        self.env.commit_for_drain();
     }
 
     /// Stops waiting for step boundaries: what runs is told to stop now, what has stopped is
@@ -252,11 +266,8 @@ impl Machine {
             && !std::mem::replace(&mut drain.spares, true)
         {
             // If this process is ended now, the next one is not to blame what runs.
-            self.each(|task, env| {
-                if task.local.as_deref().is_some_and(Local::runs) {
-                    task.keep_run(env);
-                }
-            });
+            let runs = |task: &Task| task.local.as_deref().is_some_and(Local::runs);
+            self.tasks.each_of(&mut self.env, runs, Task::keep_run);
         }
         if self
             .env
@@ -281,7 +292,12 @@ impl Machine {
             return;
         }
         // A decision that a target which is there has not acknowledged is safe: it has the state.
-        let late = drain.hurried.is_some_and(|at| self.env.now.at.since(at) >= GOODBYE);
+        // Replicas that still acknowledge last states get more time, which the node bounds.
+        let active = drain.hurried.map(|at| drain.answered.values().copied().fold(at, Time::max));
+        let members = &self.env.members;
+        let is_slow = || members.live().any(|peer| members.is_slow(peer));
+        let late = active
+            .is_some_and(|at| self.env.now.at.since(at) >= GOODBYE * if is_slow() { 3 } else { 1 });
         let is_left = |task: &Task| task.is_left(&self.env, late);
         if !late && (self.has_finds() || self.env.expects_leavings() || self.env.owes_archive()) {
             return;
@@ -308,6 +324,9 @@ impl Machine {
             )));
         }
         if let Some(drain) = &mut self.env.drain {
+            if drain.relied_on.is_some() && drain.relied_on != relied_on {
+                drain.postpone_relief(self.env.now.at);
+            }
             (drain.told, drain.left, drain.relied_on) = (told, None, relied_on.clone());
         }
         match relied_on {
@@ -315,6 +334,23 @@ impl Machine {
             Some(name) => self.on(&name, Task::take_up_released),
             _ => {}
         }
+    }
+
+    /// The goodbye overtakes gossip. Without these claims, a peer would try to take over the tasks
+    /// that other nodes have received, and would not know which steps were interrupted.
+    fn send_last_claims(&mut self, peer: &SessionId) {
+        let me = self.env.config.me.clone();
+        let claims = self.tasks.iter().filter_map(|task| task.claims.get(&me));
+        let needed = claims.filter(|claim| match &claim.phase {
+            Phase::Transferred { to, .. } => to != peer,
+            phase => phase.is_free() && claim.cut.is_some(),
+        });
+        self.env.send_claims(peer, needed);
+    }
+
+    /// The tasks that the drain has released, and whose last state no other node has received.
+    pub fn unsaved(&self) -> impl Iterator<Item = &Name> {
+        self.env.drain.iter().flat_map(|drain| drain.unsaved.keys())
     }
 
     /// Explicit leave, acknowledged: a deploy never enters failure detection.
@@ -341,7 +377,7 @@ impl Machine {
             .collect();
         self.set_state(NodeState::Leaving);
         for peer in &peers {
-            self.tell_cut_steps(peer);
+            self.send_last_claims(peer);
             self.env.send(peer, Message::Leave);
         }
         let until = self.env.now.at + GOODBYE;
@@ -424,10 +460,16 @@ impl Env {
         if hurried { wait.min(LAST_WAIT) } else { wait }
     }
 
+    /// The extra time for a slow peer's answer. A drain keeps the time to ask another peer.
+    pub(crate) fn slack_in_drain(&self, peer: &SessionId) -> Duration {
+        let most = self.drain.as_ref().map(|drain| drain.deadline.since(drain.began) / 5 * 2);
+        self.members.slack(peer).min(most.unwrap_or(Duration::MAX))
+    }
+
     pub(crate) fn drain_answered(&mut self, from: &SessionId) {
         if let Some(drain) = &mut self.drain {
             drain.silent.remove(from);
-            drain.answered.insert(from.clone());
+            drain.answered.insert(from.clone(), self.now.at);
         }
     }
 
@@ -473,7 +515,7 @@ impl Env {
     /// have taken with it. Always, while this node does not drain.
     pub(crate) fn is_answered_by(&self, peer: &SessionId) -> bool {
         self.drain.as_ref().is_none_or(|drain| {
-            drain.answered.contains(peer) || self.members.has_echoed_since(peer, drain.began)
+            drain.answered.contains_key(peer) || self.members.has_echoed_since(peer, drain.began)
         })
     }
 

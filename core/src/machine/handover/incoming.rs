@@ -174,6 +174,7 @@ impl Task {
         run: RunId,
         epoch: Epoch,
         sealed: Option<Header>,
+        holders: &[SessionId],
     ) {
         // Under whatever epoch this node had come to claim it, and also if that has been forgotten since.
         let let_go = |local: &Local| local.draft.run == run && *local.phase() == Phase::Released;
@@ -187,6 +188,11 @@ impl Task {
         match &mut local.doing {
             Doing::Incoming { transferred: transferred @ false, from_runner: true, .. } => {
                 *transferred = true;
+                for (holder, sealed) in holders.iter().zip(sealed.iter().cycle()) {
+                    if env.stays(holder) {
+                        local.replicas.copies.acknowledge(holder, sealed.position);
+                    }
+                }
                 self.take(env, sealed);
             }
             Doing::Incoming { transferred: false, .. } => {
@@ -199,8 +205,12 @@ impl Task {
             | Doing::Finding(_)
             | Doing::Parting { .. } => {}
             _ if planted(Bug::StartedTwice) => self.take(env, sealed),
-            // Told again: the acknowledgement was lost.
-            _ => env.send(from, Message::Taken { name: self.name.clone(), epoch }),
+            // Gossip has not shown this node's claim to the source yet.
+            _ => {
+                env.send(from, Message::Taken { name: self.name.clone(), epoch });
+                let mine = self.claims.get(&env.config.me).filter(|it| it.phase.has_begun());
+                env.send_claims(from, mine);
+            }
         }
     }
 
@@ -240,7 +250,8 @@ impl Task {
             return;
         };
         let Some(source) = local.arrival.from.clone() else { return };
-        let (run, epoch, due) = (local.draft.run, local.draft.epoch, *said + RESEND * 4);
+        let (run, epoch, due) =
+            (local.draft.run, local.draft.epoch, *said + RESEND * 4 + env.members.slack(&source));
         let theirs = self.claims.get(&source);
         // It was offered to nobody after all, and the word of that was lost.
         if theirs.is_some_and(|claim| claim.phase.is_free() && claim.run == run) {

@@ -4,7 +4,6 @@
 //! target's. `rehearsal` is the dry run of a drain.
 
 pub(crate) mod balance;
-pub(crate) mod burst;
 pub(crate) mod cut;
 pub(crate) mod drain;
 pub(crate) mod incoming;

@@ -1,55 +1,84 @@
-//! A node can hold thousands of tasks that wait, and a drain offers only a few of them at a time
-//! (Rule 18). Otherwise a busy target would answer late, and each late offer would be withdrawn and
-//! repeated, which keeps the target busy.
+//! A drain offers its tasks only as fast as the targets answer (Rule 18). Otherwise stopped tasks
+//! would wait behind thousands of offers, and late offers would be withdrawn and repeated.
 
-use std::collections::BTreeSet;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use crate::ids::Name;
+use crate::ids::{Name, SessionId};
+use crate::io::{Action, Congestion};
 use crate::machine::Env;
 use crate::machine::doing::Doing;
 use crate::machine::local::Local;
 use crate::machine::task::Task;
+use crate::time::Time;
+use crate::window::SLOTS;
 
-/// Waiting tasks whose targets may owe an answer at the same time.
-pub(crate) const IN_FLIGHT: usize = 128;
+/// A working task is offered while targets owe fewer answers than this. Each of those answers
+/// lengthens the downtime of the tasks that have stopped.
+pub(crate) const WORKING_IN_FLIGHT: usize = 32;
+/// The same for a task that mostly waits, and for all tasks of a congested drain.
+pub(crate) const IN_FLIGHT: usize = 256;
+/// A drain is congested once its targets have owed answers for this long without a break.
+const CONGESTED_AFTER: Duration = Duration::from_secs(1);
+/// A shorter time without such a debt, as between two batches, is no break.
+const BREAK: Duration = Duration::from_millis(250);
 
-/// The waiting tasks of a draining node that have not left yet.
+/// The offers of a draining node.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Pacing {
-    /// Their targets owe an answer.
+    /// The tasks whose targets owe an answer.
     in_flight: BTreeSet<Name>,
-    /// Not offered yet.
-    deferred: BTreeSet<Name>,
+    deferred: BTreeSet<Deferred>,
+    /// The time of each target's last answer.
+    answered: BTreeMap<SessionId, Time>,
+    /// The targets that have let an offer time out, and have not answered since.
+    pub timed_out: BTreeSet<SessionId>,
+    /// The first and the last tick at which targets have owed answers.
+    busy: Option<(Time, Time)>,
+    congestion: Congestion,
+    has_committed: bool,
+}
+
+/// A task that is not offered yet. Working tasks go first, and then those that were active last.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Deferred {
+    waits: bool,
+    active: Reverse<Time>,
+    name: Name,
+}
+
+impl Pacing {
+    /// False if only a few requests are stuck. Stopping the other tasks would not help those.
+    fn has_queue(&self, since: Time) -> bool {
+        self.in_flight.len() >= SLOTS || self.answered.values().any(|at| *at > since)
+    }
 }
 
 impl Local {
     /// False while the step ends, so that long steps do not delay other tasks.
     fn awaits_target(&self) -> bool {
-        let has_stopped = matches!(self.doing, Doing::Sealing { .. } | Doing::Moving { .. });
-        self.hand.as_ref().is_some_and(|hand| !hand.accepted || has_stopped)
+        let is_sealing = matches!(self.doing, Doing::Sealing { .. });
+        self.hand.as_ref().is_some_and(|hand| !hand.accepted || is_sealing)
     }
 }
 
 impl Task {
-    /// Whether the task mostly waits, on a node that drains.
-    pub(crate) fn is_paced(&self, env: &Env) -> bool {
-        env.drain.is_some() && self.local.as_ref().is_some_and(|local| local.draft.waits)
-    }
-
     /// Defers the task's offer if too many are in flight. Returns whether it did.
     pub(crate) fn defer_offer(&self, env: &mut Env) -> bool {
-        let defers = self.is_paced(env) && !env.may_offer_more();
+        let Some(local) = &self.local else { return false };
+        let (waits, active) = (local.draft.waits || !local.runs(), Reverse(local.steps.went_on));
+        let defers = !env.may_offer(waits);
         if let Some(drain) = env.drain.as_mut().filter(|_| defers) {
-            drain.pacing.deferred.insert(self.name.clone());
+            drain.pacing.deferred.insert(Deferred { waits, active, name: self.name.clone() });
         }
         defers
     }
 
     /// Call it after each change to the task.
     pub(crate) fn count_in_flight(&self, env: &mut Env) {
-        let counts = self.is_paced(env) && self.local.as_deref().is_some_and(Local::awaits_target);
         let Some(drain) = &mut env.drain else { return };
-        if counts {
+        if self.local.as_deref().is_some_and(Local::awaits_target) {
             drain.pacing.in_flight.insert(self.name.clone());
         } else {
             drain.pacing.in_flight.remove(&self.name);
@@ -58,16 +87,72 @@ impl Task {
 }
 
 impl Env {
-    fn may_offer_more(&self) -> bool {
-        let is_full = self.drain.as_ref().is_some_and(|it| it.pacing.in_flight.len() >= IN_FLIGHT);
-        !is_full || !self.has_time_to_drain()
+    fn may_offer(&self, waits: bool) -> bool {
+        let Some(pacing) = self.drain.as_ref().map(|drain| &drain.pacing) else { return true };
+        let is_wide = waits || pacing.congestion != Congestion::None;
+        pacing.in_flight.len() < if is_wide { IN_FLIGHT } else { WORKING_IN_FLIGHT }
+            // No time is left to let one batch after the other time out.
+            || (!pacing.timed_out.is_empty() && !self.has_time_to_drain())
     }
 
     /// Puts one deferred task on the agenda, if it may be offered now. Returns whether it did.
     pub(crate) fn resume_deferred_offer(&mut self) -> bool {
-        let may = self.may_offer_more();
+        let first = self.drain.as_ref().and_then(|drain| drain.pacing.deferred.first());
+        let may = first.is_some_and(|task| self.may_offer(task.waits));
         let next =
             self.drain.as_mut().filter(|_| may).and_then(|it| it.pacing.deferred.pop_first());
-        next.map(|name| self.agenda.dirty.insert(name)).is_some()
+        next.map(|task| self.agenda.dirty.insert(task.name)).is_some()
+    }
+
+    /// A target has answered an offer, or has acknowledged a final checkpoint.
+    pub(crate) fn note_target_answer(&mut self, target: &SessionId) {
+        if let Some(drain) = &mut self.drain {
+            drain.pacing.answered.insert(target.clone(), self.now.at);
+            drain.pacing.timed_out.remove(target);
+        }
+    }
+
+    /// The time from which the timeout of a request counts that was `sent` to a target. A target
+    /// that answers earlier requests is only busy.
+    pub(crate) fn awaited_since(&self, target: &SessionId, sent: Time) -> Time {
+        let answered = self.drain.as_ref().and_then(|drain| drain.pacing.answered.get(target));
+        answered.map_or(sent, |at| sent.max(*at)) + self.slack_in_drain(target)
+    }
+
+    /// Saves the states of a drain's tasks, in case the process is killed. If offers queue, most
+    /// tasks leave within a moment, and their commits would only delay them.
+    pub(crate) fn commit_for_drain(&mut self) {
+        let Some(drain) = &mut self.drain else { return };
+        let lasts = drain.lasts(self.now.at);
+        let is_due =
+            (lasts.is_zero() && drain.pacing.deferred.is_empty()) || lasts >= CONGESTED_AFTER;
+        if is_due && !std::mem::replace(&mut drain.pacing.has_committed, true) {
+            self.push(Action::CommitAll);
+        }
+    }
+
+    pub(crate) fn tick_pacing(&mut self) {
+        self.commit_for_drain();
+        let now = self.now.at;
+        let Some(drain) = &mut self.drain else { return };
+        let is_late = drain.is_half_spent(now);
+        let is_slow = || self.members.live().any(|peer| self.members.is_slow(peer));
+        if drain.pacing.in_flight.len() >= SLOTS || is_slow() {
+            drain.postpone_relief(now);
+        }
+        let pacing = &mut drain.pacing;
+        pacing.busy = match pacing.in_flight.is_empty() {
+            true => pacing.busy.filter(|(_, last)| now.since(*last) < BREAK + self.members.lag()),
+            false => Some((pacing.busy.map_or(now, |(first, _)| first), now)),
+        };
+        let congestion =
+            match pacing.busy.filter(|(first, last)| last.since(*first) >= CONGESTED_AFTER) {
+                None => Congestion::None,
+                Some((first, _)) if is_late && pacing.has_queue(first) => Congestion::ShortOfTime,
+                Some(_) => Congestion::Queued,
+            };
+        if std::mem::replace(&mut pacing.congestion, congestion) != congestion {
+            self.push(Action::Congestion(congestion));
+        }
     }
 }

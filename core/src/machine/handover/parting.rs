@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 
 use super::drain::Drain;
+use crate::branch::Position;
 use crate::ids::{Name, SessionId};
 use crate::io::Cause;
+use crate::limits;
 use crate::machine::Env;
 use crate::machine::begin::recover::transfer_time;
 use crate::machine::doing::Doing;
@@ -35,7 +37,8 @@ impl Task {
         let Some(latest) = latest.cloned() else {
             return self.release(env);
         };
-        if targets.is_empty() || env.holders(local) > 0 {
+        // The replicas that an earlier owner has named may have only older states.
+        if targets.is_empty() || (local.latest.is_some() && env.holders(local) > 0) {
             return self.release(env);
         }
         let lacking = targets.iter().any(|to| !local.replicas.copies.has(to, latest.position));
@@ -79,12 +82,37 @@ impl Task {
         }
     }
 
+    /// No replica accepts the state of such a run, and none needs it.
+    fn has_ended_elsewhere(&self, env: &Env, local: &Local) -> bool {
+        let mine = local.claim();
+        self.kept_end(env, &mine).is_some() || self.claims.iter().any(|other| other.ends(&mine))
+    }
+
     /// Whether another node could have a task now.
     fn has_taker(&self, env: &Env) -> bool {
         let me = BTreeSet::from([env.config.me.clone()]);
         self.local.as_deref().is_some_and(|local| {
             !self.candidates(env, &local.spec, self.state_version(local), &me).is_empty()
         })
+    }
+
+    /// Before a drain releases the task: names only the replicas that have its last state, so that
+    /// a replica that drains next does not count on older copies. Records if there is none.
+    pub(crate) fn note_last_state(&mut self, env: &mut Env) {
+        let Some(local) = self.local.as_deref().filter(|_| env.drain.is_some()) else { return };
+        let Some(position) = self.newest_here(local).map(|header| header.position) else { return };
+        let holders = local.replicas.copies.holders(position).map(|holder| holder.node.clone());
+        let holders: Vec<_> = holders.take(limits::OF_ONE).collect();
+        let is_saved = env.holders(local) > 0 || self.has_ended_elsewhere(env, local);
+        let Some(drain) = &mut env.drain else { return };
+        if !is_saved {
+            drain.unsaved.insert(self.name.clone(), position);
+            return;
+        }
+        drain.unsaved.remove(&self.name);
+        if !holders.is_empty() {
+            self.edit(|local| (local.draft.replicas, local.draft.checkpointed) = (holders, true));
+        }
     }
 
     /// A replica has answered: is the last commit in other hands, or will nobody have it?
@@ -99,25 +127,32 @@ impl Task {
     pub(crate) fn look_parting(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         let Doing::Parting { until, .. } = local.doing else { return };
-        if env.holders(local) > 0 {
+        if env.holders(local) > 0 || self.has_ended_elsewhere(env, local) {
             return self.release(env);
         }
-        let gone = local.replicas.copies.to.iter().all(|session| env.members.is_gone(session));
-        if gone {
+        let asked = local.replicas.copies.to.clone();
+        if !asked.iter().filter_map(|session| env.members.get(session)).any(env.outlasting()) {
             // There may be others.
             return self.part(env);
         }
+        // A replica that answers earlier checkpoints is only busy.
+        let answered = asked.iter().filter_map(|to| env.drain.as_ref()?.answered.get(to)).max();
+        let is_queued = asked.iter().any(|to| env.backpressure.has(to, &self.name));
+        let busy_until = answered.filter(|_| is_queued).map(|at| *at + transfer_time(0));
+        let slack = asked.iter().map(|to| env.slack_in_drain(to)).max().unwrap_or_default();
+        let until = until.max(busy_until.unwrap_or_default()) + slack;
         if env.now.at < until {
             return env.look_at_parting(&self.name, until);
         }
         // They may be dead as well: others are asked, if there are any.
-        let asked = local.replicas.copies.to.clone();
         if let Some(drain) = &mut env.drain {
             drain.silent.extend(asked.iter().cloned());
         }
         let others = self.replica_targets(env);
         let open = |drain: &Drain| others.iter().any(|to| !drain.silent.contains(to));
-        if env.drain.as_ref().is_some_and(open) {
+        // While the budget lasts, a late replica is better than none.
+        let lives = others.iter().any(|to| env.members.is_heard(env.now.at, to));
+        if env.drain.as_ref().is_some_and(|drain| open(drain) || (lives && !drain.is_hurried())) {
             self.part(env);
         } else {
             self.release(env);
@@ -126,8 +161,19 @@ impl Task {
 }
 
 impl Env {
+    /// A peer has acknowledged or fetched a checkpoint, perhaps after the task's release.
+    pub(crate) fn note_saved(&mut self, by: &SessionId, name: &Name, position: Position) {
+        let last = self.drain.as_ref().and_then(|drain| drain.unsaved.get(name));
+        if last.is_some_and(|last| *last <= position)
+            && self.stays(by)
+            && let Some(drain) = &mut self.drain
+        {
+            drain.unsaved.remove(name);
+        }
+    }
+
     fn look_at_parting(&mut self, name: &Name, until: Time) {
-        let soon = self.now.at + self.config.timing.gossip_interval / LOOKS;
+        let soon = self.now.at + self.config.timing.gossip_interval / LOOKS + self.members.lag();
         self.alarm(name, until.min(soon));
     }
 

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::time::Duration;
 
+use super::drain::Drain;
 use crate::branch::{Header, Position};
 use crate::claim::{Claim, Phase};
 use crate::ids::{Name, RunId, SessionId};
@@ -29,6 +30,8 @@ pub(crate) struct Relief {
     since: Option<Time>,
     /// The tasks whose [`Task::relief`] is on its way.
     giving: BTreeSet<Name>,
+    /// The limit of `giving`.
+    at_once: usize,
     refused: BTreeSet<SessionId>,
     /// How far the pass over what is held has come, if one is under way.
     pass: Option<Bound<Name>>,
@@ -38,8 +41,19 @@ pub(crate) struct Relief {
 
 /// Copies on their way at a time: each is read whole.
 const AT_ONCE: usize = 64;
+const AT_ONCE_IN_OVERLOAD: usize = 8;
 /// Between two passes over what is held.
 const PASS: Duration = Duration::from_millis(400);
+
+impl Drain {
+    /// Handovers queue, a node is overloaded, or the owners are replacing this node's copies.
+    /// Sending the copies from here too would add to the load.
+    pub(crate) fn postpone_relief(&mut self, now: Time) {
+        if self.relief.looked.is_none() && self.has_time(now) {
+            self.relief.since = Some(now);
+        }
+    }
+}
 
 impl Task {
     /// Whether too few other nodes would keep a copy without this one.
@@ -182,7 +196,8 @@ impl Task {
     /// Gives up on peers that have not answered in time: they may be dead.
     fn look_relief(&mut self, env: &mut Env) {
         if let Some(Gift { header, copies }) = self.relief.as_deref() {
-            if env.now.at < copies.sent + env.patience(transfer_time(header.len)) {
+            let slack = copies.silent().map(|to| env.slack_in_drain(to)).max().unwrap_or_default();
+            if env.now.at < copies.sent + env.patience(transfer_time(header.len) + slack) {
                 return;
             }
             env.drain.iter_mut().for_each(|drain| drain.silent.extend(copies.silent().cloned()));
@@ -250,7 +265,8 @@ impl Machine {
     /// what runs here has not gone yet, which may take the whole budget.
     pub(crate) fn tick_relief(&mut self) {
         let now = self.env.now.at;
-        let patience = self.env.config.timing.convergence();
+        let lag = self.env.members.lag();
+        let (patience, pause) = (self.env.config.timing.convergence() + lag, PASS + lag * 4);
         let Some(drain) = &mut self.env.drain else { return };
         let hurried = drain.is_hurried();
         let relief = &mut drain.relief;
@@ -258,7 +274,9 @@ impl Machine {
         if !hurried && now.since(since) < patience {
             return;
         }
-        let begins = relief.pass.is_none() && relief.looked.is_none_or(|at| now.since(at) >= PASS);
+        let is_slow = self.env.members.live().any(|peer| self.env.members.is_slow(peer));
+        relief.at_once = if is_slow { AT_ONCE_IN_OVERLOAD } else { AT_ONCE };
+        let begins = relief.pass.is_none() && relief.looked.is_none_or(|at| now.since(at) >= pause);
         if begins {
             (relief.pass, relief.looked) = (Some(Bound::Unbounded), Some(now));
         }
@@ -275,7 +293,7 @@ impl Machine {
     pub(crate) fn give_on(&mut self) {
         while let Some(relief) = self.env.drain.as_ref().map(|drain| &drain.relief)
             && let Some(from) = &relief.pass
-            && relief.giving.len() < AT_ONCE
+            && relief.giving.len() < relief.at_once
         {
             let rest = self.tasks.range((from.as_ref(), Bound::Unbounded));
             let next = rest
@@ -293,9 +311,9 @@ impl Machine {
     /// Gives away ends whose other keepers may be dead, by answering for them from here on.
     fn give_ends(&mut self) {
         let mut room = AT_ONCE;
-        self.each(|task, env| {
-            let is_open = || task.end.is_some() && task.end_copies().is_none();
-            if room > 0 && is_open() && task.is_relied_on(env) {
+        let is_open = |task: &Task| task.end.is_some() && task.end_copies().is_none();
+        self.tasks.each_of(&mut self.env, is_open, |task, env| {
+            if room > 0 && task.is_relied_on(env) {
                 task.answer_for_end(env, Copies::default());
                 room -= 1;
             }

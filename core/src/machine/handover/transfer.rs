@@ -37,7 +37,10 @@ impl Task {
         tried.insert(env.config.me.clone());
         let version = local.version();
         let spec = local.spec.clone();
-        let Some(to) = self.choose(env, &spec, version, &tried) else { return false };
+        let timed_out = env.drain.iter().flat_map(|drain| &drain.pacing.timed_out);
+        let avoided = timed_out.chain(&tried).cloned().collect();
+        let mut choose = |other_than| self.choose(env, &spec, version, other_than);
+        let Some(to) = choose(&avoided).or_else(|| choose(&tried)) else { return false };
         tried.insert(to.clone());
         self.offer_to(env, to, tried)
     }
@@ -79,9 +82,6 @@ impl Task {
         let (claim, spec, idle) = (local.claim(), local.spec.clone(), !local.runs());
         let version = local.version();
         let desired = self.desired_of(spec.run).cloned();
-        if !self.is_paced(env) {
-            env.note_offer();
-        }
         env.send(&to, Message::Offer { claim, epoch, spec, desired, idle, version, cause });
     }
 
@@ -118,9 +118,6 @@ impl Task {
         epoch: Epoch,
         result: Result<(), Refusal>,
     ) {
-        if !self.is_paced(env) {
-            env.note_offer_reply();
-        }
         let is_open = |hand: &Hand| hand.to == *from && hand.epoch == epoch;
         let offered = |local: &&mut Local| local.hand.as_ref().is_some_and(is_open);
         let Some(local) = self.local.as_deref_mut().filter(offered) else {
@@ -131,6 +128,9 @@ impl Task {
             return;
         };
         let Some(hand) = &mut local.hand else { return };
+        if !hand.accepted {
+            env.note_target_answer(from);
+        }
         match result {
             Ok(()) if hand.accepted => {}
             Ok(()) => {
@@ -261,6 +261,7 @@ impl Task {
         let Doing::Sealing { .. } = local.doing else { return };
         let sealed = local.latest.as_ref().is_some_and(|latest| latest.position == position);
         if sealed && local.is_offered_to(from) {
+            env.note_target_answer(from);
             self.decide(env);
         }
     }
@@ -316,7 +317,11 @@ impl Task {
         let Doing::Moving { sent, .. } = &mut local.doing else { return };
         *sent = now;
         let Some(hand) = &local.hand else { return };
+        let copies = &local.replicas.copies;
+        let holders = local.latest.iter().flat_map(|latest| copies.holders(latest.position));
+        let holders = holders.filter(|it| **it != hand.to && copies.to.contains(it));
         let message = Message::Transferred {
+            holders: holders.take(limits::OF_ONE).cloned().collect(),
             name: self.name.clone(),
             run: local.draft.run,
             epoch: hand.epoch,
@@ -356,11 +361,12 @@ impl Task {
         let now = env.now.at;
         let Some(local) = &self.local else { return };
         let Some(hand) = &local.hand else { return };
-        let (to, epoch, accepted, since) = (hand.to.clone(), hand.epoch, hand.accepted, hand.since);
+        let (to, epoch, accepted) = (hand.to.clone(), hand.epoch, hand.accepted);
+        let since = env.awaited_since(&to, hand.since);
         let gone = env.members.is_gone(&to);
         match &local.doing {
             Doing::Moving { sent, .. } => {
-                let sent = *sent;
+                let sent = env.awaited_since(&to, *sent);
                 let theirs = self.claims.get(&to).filter(|c| c.epoch >= epoch);
                 // It let go of it before it heard of the decision: the next one may have it. Headers
                 // cannot tell that from a claim above its own: where only they say so, it is asked.
@@ -392,7 +398,7 @@ impl Task {
             }
             Doing::Sealing { since, .. } => {
                 let len = local.latest.as_ref().map_or(0, |latest| latest.len);
-                let until = *since + transfer_time(len);
+                let until = env.awaited_since(&to, *since) + transfer_time(len);
                 if gone || now >= until {
                     self.drop_target(env);
                 } else {
@@ -402,6 +408,9 @@ impl Task {
             Doing::Running | Doing::Kept(_) | Doing::Stopping(Why::Transfer) => {
                 let late = !accepted && now.since(since) >= RESEND * 2;
                 if gone || (late && !self.is_worth_waiting(env, local, hand)) {
+                    if let Some(drain) = env.drain.as_mut().filter(|_| !gone) {
+                        drain.pacing.timed_out.insert(to);
+                    }
                     self.drop_target(env);
                 } else if late {
                     self.edit(|local| local.hand.iter_mut().for_each(|hand| hand.since = now));
@@ -446,7 +455,8 @@ impl Task {
             local.hand = None;
             local.doing = Doing::over(phase);
             let (number, run) = (local.draft.number, local.draft.run);
-            if env.numbers.holding.remove(number) {
+            // In a drain, the header would overtake gossip, and peers would take the task for free.
+            if env.drain.is_none() && env.numbers.holding.remove(number) {
                 env.note_released(number);
             }
             // Whoever waits for `run` may go on: a peer has the spec.
@@ -481,6 +491,7 @@ impl Task {
         {
             self.keep_run(env);
         }
+        self.note_last_state(env);
         let Some(local) = &mut self.local else { return };
         local.draft.unkept = unkept;
         let callers = std::mem::take(&mut local.callers);

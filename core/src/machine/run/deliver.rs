@@ -56,10 +56,29 @@ impl Task {
 
     /// The same, of bytes that are here.
     pub(crate) fn deliver_loaded(&mut self, env: &mut Env, header: &Header, state: &Bytes) {
+        self.deliver_to(env, header, state, |_| true);
+    }
+
+    /// The same, for the receivers that pass a test.
+    pub(crate) fn deliver_to(
+        &mut self,
+        env: &mut Env,
+        header: &Header,
+        state: &Bytes,
+        test: impl Fn(&SessionId) -> bool,
+    ) {
         let Some(spec) = self.spec_of(header.run).cloned() else { return };
         let runs = self.local.as_deref().filter(|local| local.runs());
         let in_step = runs.map_or(Duration::ZERO, |local| env.now.at.since(local.steps.went_on));
-        for (to, claim) in self.receivers_of(header) {
+        // Handovers and gifts have windows of their own.
+        let may_wait = self.local.as_deref().is_some_and(|local| {
+            local.latest.as_ref() == Some(header)
+                && !matches!(local.doing, Doing::Sealing { .. } | Doing::Over { .. })
+        });
+        for (to, claim) in self.receivers_of(header).into_iter().filter(|(to, _)| test(to)) {
+            if may_wait && !env.backpressure.admit(env.now.at, &to, header, state) {
+                continue;
+            }
             let (spec, header, state) = (spec.clone(), header.clone(), state.clone());
             env.send(&to, Message::Checkpoint { claim, spec, header, state, in_step });
         }

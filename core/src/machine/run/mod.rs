@@ -5,6 +5,7 @@
 //! cannot run.
 
 mod asleep;
+pub(crate) mod backpressure;
 pub(crate) mod children;
 pub(crate) mod deliver;
 pub(crate) mod desire;

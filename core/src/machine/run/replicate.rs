@@ -173,6 +173,9 @@ impl Task {
         result: Result<(), Rejection>,
     ) {
         env.drain_answered(from);
+        if result.is_ok() {
+            env.note_saved(from, &self.name, position);
+        }
         let is_of = |gift: &&mut Gift| (gift.header.run, gift.header.position) == (run, position);
         for gift in self.gifts_mut().filter(is_of).filter(|_| result.is_ok()) {
             gift.copies.acknowledge(from, position);

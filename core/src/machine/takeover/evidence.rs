@@ -143,6 +143,7 @@ impl Machine {
         self.env.leave_again(with);
         self.env.retired.exchange.offer_again(with);
         self.ask_again(with);
+        self.env.backpressure.forget(with);
         self.each(|task, env| {
             task.deliver_again(env, with);
             task.tell_target_again(env, with);
@@ -187,6 +188,7 @@ impl Machine {
         self.env.tell(Notice::PeerGone { session: session.clone(), why, announced });
         self.env.evidence.rivalries.remove(session);
         self.env.note_instability();
+        self.env.backpressure.forget(session);
         self.touch_vacant(session);
         self.tasks.each_of(&mut self.env, Task::depends_on_peers, |task, env| {
             task.peer_gone(env, session);

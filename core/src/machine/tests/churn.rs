@@ -38,7 +38,7 @@ fn sizes(machine: &Machine) -> Vec<(&'static str, usize)> {
         trials,
         ballots,
         fencing: _,
-        pulse: Pulse { standstill, started: _, ticked: _, blocked_by: _ },
+        pulse: Pulse { standstill, started: _, ticked: _, punctual_until: _, blocked_by: _ },
         agenda:
             Agenda {
                 dirty,
@@ -62,7 +62,7 @@ fn sizes(machine: &Machine) -> Vec<(&'static str, usize)> {
         balance: _,
         drain: _,
         leave: _,
-        burst: _,
+        backpressure: _,
         // See `rules_retiring`.
         retired: _,
         unresponsive,

@@ -153,6 +153,7 @@ fn plain() -> impl Strategy<Value = Message> {
                 version,
                 unstoppable: vec![],
                 blocking: vec![],
+                overloaded: false,
             })
             .boxed(),
         prop::collection::vec(session(), 0..4)
@@ -207,6 +208,7 @@ fn plain() -> impl Strategy<Value = Message> {
             .boxed(),
         (name(), run(), epoch(), prop::option::of(header()))
             .prop_map(|(name, run, epoch, sealed)| Message::Transferred {
+                holders: Vec::new(),
                 name,
                 run,
                 epoch,

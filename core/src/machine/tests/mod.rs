@@ -14,6 +14,7 @@ mod isolation;
 mod many_names;
 mod model;
 mod model_check;
+mod overload;
 mod regressions;
 mod rules_asked;
 mod rules_checkpoints;

@@ -1,9 +1,9 @@
-//! A drain of many tasks: none stops while its target still works through the offers.
+//! A drain of many tasks: offers go out as fast as the targets answer.
 
-use super::super::world::{MS, Setup};
+use super::super::world::{Fate, Fault, MS, Setup};
 use super::*;
-use crate::io::Event;
-use crate::machine::handover::pacing::IN_FLIGHT;
+use crate::io::{Congestion, Event};
+use crate::machine::handover::pacing::{IN_FLIGHT, WORKING_IN_FLIGHT};
 
 const TASKS: usize = 300;
 
@@ -24,10 +24,14 @@ fn join(world: &mut World, node: &str, setup: &Setup) -> SessionId {
     world.boot(node, Setup { seeds: true, ..setup.clone() }, Default::default())
 }
 
+fn offers(world: &World) -> impl Iterator<Item = &Message> {
+    world.sent.iter().map(|(.., message)| message).filter(|message| is_offer(message))
+}
+
 fn assert_all_moved(world: &mut World, source: &SessionId, within: Duration) {
     world.run_until(within, "drained", |world| world.nodes[source].drained.is_some());
     world.run_for(S);
-    assert!(!world.nodes[source].pauses_transfers);
+    assert_eq!(world.nodes[source].congestion, Congestion::None);
     world.assert_no_overlap();
     for task in (0..TASKS).map(|task| format!("t{task}")) {
         assert_ne!(world.runner(&task), *source);
@@ -36,30 +40,24 @@ fn assert_all_moved(world: &mut World, source: &SessionId, within: Duration) {
 }
 
 #[test]
-fn drain_of_many_tasks_pauses_transfers_until_the_offers_are_gossiped() {
+fn drain_of_many_tasks_keeps_few_offers_ahead_of_the_stopped_tasks() {
     let (mut world, source, setup) = loaded(1);
     join(&mut world, "b", &setup);
     world.run_for(S * 5);
+    world.record_messages = true;
     world.drain(&source, S * 25);
-    world.run_for(MS * 250);
-    assert!(world.nodes[&source].pauses_transfers);
-    world.run_for(MS * 250);
-    assert!(!world.nodes[&source].pauses_transfers);
+    assert_eq!(offers(&world).count(), WORKING_IN_FLIGHT);
     assert_all_moved(&mut world, &source, S * 2);
 }
 
 #[test]
-fn target_that_does_not_answer_its_offers_pauses_transfers_only_briefly() {
+fn target_that_does_not_answer_its_offers_delays_the_drain_only_once() {
     let (mut world, source, setup) = loaded(2);
     join(&mut world, "b", &setup);
     join(&mut world, "c", &setup);
     world.run_for(S * 5);
     world.blocked = Some(|_, to, message| to.node.as_str() == "c" && is_offer(message));
     world.drain(&source, S * 25);
-    world.run_for(MS * 200);
-    assert!(world.nodes[&source].pauses_transfers);
-    world.run_for(MS * 300);
-    assert!(!world.nodes[&source].pauses_transfers);
     assert_all_moved(&mut world, &source, S * 4);
 }
 
@@ -74,10 +72,38 @@ fn tasks_step_on_until_a_joining_target_is_up() {
 }
 
 #[test]
-fn drain_of_one_task_pauses_no_transfer() {
+fn long_step_is_no_congestion() {
     let (mut world, owner, _) = in_a_long_step(4);
+    world.drain(&owner, S * 5);
+    world.run_for(S * 3);
+    assert_eq!(world.nodes[&owner].congestion, Congestion::None);
+}
+
+#[test]
+fn drain_to_a_slow_target_stops_all_steps_after_half_of_its_budget() {
+    let (mut world, source, setup) = loaded(7);
+    join(&mut world, "b", &setup);
+    world.run_for(S * 5);
+    let late = Fault { hits: is_checkpoint_reply, fate: Fate::Late(MS * 400), times: usize::MAX };
+    world.faults.push(late);
+    world.drain(&source, S * 10);
+    for congestion in [Congestion::Queued, Congestion::ShortOfTime] {
+        world.run_for(S * 3);
+        assert_eq!(world.nodes[&source].congestion, congestion);
+    }
+}
+
+#[test]
+fn task_whose_replicas_have_its_state_moves_without_a_checkpoint() {
+    let (mut world, owner, _) = World::owned(8, 3, &Setup { replicas: 2, ..Setup::default() });
+    (world.step, world.record_messages) = (S, true);
+    world.steps.insert(name("a"), S);
+    world.run_for(S * 2 + MS * 500);
+    world.sent.clear();
     world.drain(&owner, S * 25);
-    assert!(!world.nodes[&owner].pauses_transfers);
+    world.run_until(S * 2, "drained", |world| world.nodes[&owner].drained.is_some());
+    assert_moved(&world);
+    assert!(!world.sent.iter().any(|(.., it)| matches!(it, Message::Checkpoint { .. })));
 }
 
 /// The same node with a peer, after every task but `t0` has reported that it mostly waits.
@@ -100,8 +126,9 @@ fn drain_offers_waiting_tasks_only_as_fast_as_the_target_answers() {
     world.blocked = Some(|_, _, message| matches!(message, Message::OfferReply { .. }));
     world.drain(&source, S * 25);
     world.run_for(MS * 400);
-    let offers = world.sent.iter().filter(|(.., message)| is_offer(message));
-    assert_eq!(offers.count(), IN_FLIGHT + 1, "the task that works is offered at once");
+    assert_eq!(offers(&world).count(), IN_FLIGHT);
+    let works = |it: &Message| matches!(it, Message::Offer { claim, .. } if !claim.waits);
+    assert!(offers(&world).any(works), "the task that works is offered at once");
     world.blocked = None;
     assert_all_moved(&mut world, &source, S * 3);
 }

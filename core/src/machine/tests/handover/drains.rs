@@ -634,11 +634,13 @@ fn unacknowledged(seed: u64) -> (World, SessionId, SessionId) {
     (world, owner, keeper)
 }
 
-/// Rule 18: a release waits for a replica no longer than the state takes to get there, or the budget is gone.
+/// Rule 18: a release waits for a live replica until the budget is spent.
 #[test]
 fn what_no_replica_acknowledges_in_time_is_released() {
     let (mut world, owner, _) = unacknowledged(47);
-    world.run_until(S * 30, "released", |w| {
+    world.run_for(S * 50);
+    assert!(world.claim_of(&owner, "a").unwrap().phase.is_held());
+    world.run_until(S * 11, "released", |w| {
         w.claim_of(&owner, "a").unwrap().phase == Phase::Released
     });
     assert_eq!(world.told(&owner, |n| matches!(n, Notice::Released { replicas: 0, .. })), 1);

@@ -54,7 +54,8 @@ fn offered(seed: u64) -> (World, SessionId, SessionId, SessionId) {
 fn nobody_but_the_source_decides_a_handover() {
     let (mut world, owner, target, third) = offered(52);
     let Claim { run, epoch, .. } = world.claim_of(&target, "a").unwrap().clone();
-    let message = Message::Transferred { name: name("a"), run, epoch, sealed: None };
+    let message =
+        Message::Transferred { name: name("a"), run, epoch, sealed: None, holders: Vec::new() };
     world.give(&target, Event::Message { from: third, message });
     world.run_for(S * 2);
     assert_eq!(world.runner("a"), owner, "its step has not ended");
@@ -113,7 +114,8 @@ fn an_offer_of_the_sources_own_epoch_is_refused() {
         version: None,
         cause: Cause::Drain,
     };
-    let decision = Message::Transferred { name: name("a"), run, epoch, sealed: None };
+    let decision =
+        Message::Transferred { name: name("a"), run, epoch, sealed: None, holders: Vec::new() };
     world.record_messages = true;
     for message in [offer, decision] {
         world.give(&target, Event::Message { from: owner.clone(), message });
@@ -187,7 +189,8 @@ fn a_target_that_drains_tells_its_source() {
     world.record_messages = true;
     world.drain(&target, S * 25);
     assert_eq!(refusals(&world), 1);
-    let message = Message::Transferred { name: name("a"), run, epoch, sealed: None };
+    let message =
+        Message::Transferred { name: name("a"), run, epoch, sealed: None, holders: Vec::new() };
     world.give(&target, Event::Message { from: owner.clone(), message });
     assert_eq!(refusals(&world), 2);
 }
@@ -364,8 +367,10 @@ fn a_header_that_overtakes_a_decision_does_not_undo_it() {
     late.handle(world.clock(), heard);
     let theirs = late.view().get(&name("a"), &target).unwrap();
     assert!(matches!(theirs.phase, Phase::Incoming { .. }), "{:?}", theirs.phase);
-    // Once it is taken, nothing is left of it here.
+    // The header releases it only when gossip has had R_eta to spread the target's claim.
     world.blocked = None;
+    world.run_for(S * 2);
+    assert!(world.nodes[&owner].header.2 < number);
     world.run_for(S * 2);
     assert!(world.nodes[&owner].header.2 >= number);
     assert_moved(&world);
@@ -408,7 +413,8 @@ fn a_decision_that_means_nothing_to_its_target_is_refused() {
     let run = world.claim_of(&owner, "a").unwrap().run;
     let (name, epoch) = (name("forgotten"), Epoch(7));
     world.record_messages = true;
-    let message = Message::Transferred { name: name.clone(), run, epoch, sealed: None };
+    let message =
+        Message::Transferred { name: name.clone(), run, epoch, sealed: None, holders: Vec::new() };
     world.give(&others[0], Event::Message { from: owner.clone(), message });
     let refused = Message::OfferReply { name, epoch, result: Err(Refusal::NotUp) };
     let said = (others[0].clone(), owner, refused);

@@ -209,7 +209,7 @@ impl World {
                 self.at(take, Due::Deliver { to: session.clone(), event });
             }
             Action::FreeSlot(name) => node.slots.free(&name),
-            Action::PauseTransfers(is_paused) => node.pauses_transfers = is_paused,
+            Action::Congestion(congestion) => node.congestion = congestion,
             Action::Wake { name, .. } if self.crash_on_wake.contains(&name) => self.crash(session),
             Action::Wake { name, .. } => *self.wakes.entry(name).or_default() += 1,
             Action::EndProcess { .. } => self.crash(session),

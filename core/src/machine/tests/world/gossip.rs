@@ -172,7 +172,10 @@ impl World {
             }
         }
         for event in events {
-            self.give(to, event);
+            match matches!(event, Event::Claims { .. }) && !self.claims_take.is_zero() {
+                true => self.at(self.claims_take, Due::Deliver { to: to.clone(), event }),
+                false => self.give(to, event),
+            }
         }
     }
 

@@ -163,7 +163,7 @@ impl World {
         let mut stopping = task.stop.is_some();
         // A slot is taken at the boundary, not while waiting for it: without one, another step.
         if task.stop == Some(Stop::WithSlot) && !node.slots.contains(name) {
-            stopping = !node.pauses_transfers && node.slots.admits(name);
+            stopping = node.slots.admits(name);
             if stopping {
                 node.slots.charge(name, self.state_len);
             }

@@ -23,7 +23,7 @@ use rand::rngs::SmallRng;
 use crate::branch::Header;
 use crate::claim::{Claim, Phase};
 use crate::ids::{Kind, Name, NodeId, RunId, SessionId};
-use crate::io::{CallError, Event, Fences, Notice};
+use crate::io::{CallError, Congestion, Event, Fences, Notice};
 use crate::lease::Epoch;
 use crate::machine::Machine;
 use crate::message::Message;
@@ -84,7 +84,7 @@ pub(super) struct Node {
     pub goes_on: BTreeMap<Name, u64>,
     /// Tasks that hold a transfer slot.
     slots: TransferWindow,
-    pub pauses_transfers: bool,
+    pub congestion: Congestion,
     /// The highest epoch published of each name (L2).
     epochs: BTreeMap<Name, Epoch>,
     /// Names whose claim or loop has changed since the last check (L6).
@@ -148,6 +148,8 @@ pub(super) struct World {
     pub blocked: Option<fn(&SessionId, &SessionId, &Message) -> bool>,
     /// How long after a change a node tells others of it by gossip.
     pub pushed: Duration,
+    /// How long gossiped claims wait in their receiver's queue.
+    pub claims_take: Duration,
     /// How long a store takes to read.
     pub reads_take: Duration,
     /// How long it takes to write a checkpoint.
@@ -223,6 +225,7 @@ impl World {
             steps: BTreeMap::new(),
             blocked: None,
             pushed: MS * 2,
+            claims_take: Duration::ZERO,
             reads_take: MS / 10,
             writes_take: MS / 10,
             ends_late: Duration::ZERO,

@@ -227,7 +227,7 @@ impl World {
             paused: None,
             goes_on: BTreeMap::new(),
             slots: TransferWindow::new(SLOTS),
-            pauses_transfers: false,
+            congestion: Default::default(),
             epochs: BTreeMap::new(),
             changed: BTreeSet::new(),
             inbox: VecDeque::new(),

@@ -1,0 +1,145 @@
+//! Flow control for the checkpoints that go to replicas (Rule 37).
+//!
+//! A link delivers in order, so every checkpoint on it delays the handovers and questions behind
+//! it. Checkpoints therefore wait here, where a task's newer checkpoint replaces its older one.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::branch::{Header, Position};
+use crate::ids::{Name, SessionId};
+use crate::machine::Machine;
+use crate::machine::begin::recover::transfer_time;
+use crate::time::Time;
+
+/// The limits of the unacknowledged checkpoints in one lane.
+pub(crate) const WINDOW: usize = 128;
+const WINDOW_BYTES: u64 = 8 << 20;
+/// Each answer that takes longer than this narrows the window by one, and each other answer widens it.
+const SLOW: Duration = Duration::from_millis(500);
+const MIN_WINDOW: usize = 16;
+/// Larger states have a lane of their own, so that they do not delay the small ones.
+const SMALL: u64 = 16 << 10;
+
+/// The lanes of each peer that has unacknowledged checkpoints.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Backpressure(BTreeMap<SessionId, [Lane; 2]>);
+
+#[derive(Clone, Debug, Default)]
+struct Lane {
+    sent: VecDeque<Sent>,
+    sent_bytes: u64,
+    narrowed_by: usize,
+    /// At most one checkpoint of each task, and their order.
+    waiting: BTreeMap<Name, (Header, Bytes)>,
+    order: VecDeque<Name>,
+}
+
+#[derive(Clone, Debug)]
+struct Sent {
+    name: Name,
+    position: Position,
+    len: u64,
+    at: Time,
+    /// A lost checkpoint leaves the window at this time.
+    expires: Time,
+}
+
+impl Lane {
+    fn is_open(&self) -> bool {
+        self.sent.len() + self.narrowed_by < WINDOW && self.sent_bytes < WINDOW_BYTES
+    }
+
+    fn next(&mut self) -> Option<(Header, Bytes)> {
+        let name = self.is_open().then(|| self.order.pop_front())??;
+        self.waiting.remove(&name)
+    }
+
+    /// Takes the first checkpoint that matches out of the window. Returns whether there was one.
+    fn release(&mut self, now: Time, matches: impl Fn(&Sent) -> bool) -> bool {
+        let sent = self.sent.iter().position(matches).and_then(|at| self.sent.remove(at));
+        let Some(sent) = sent else { return false };
+        self.sent_bytes -= sent.len;
+        self.narrowed_by = match now.since(sent.at) > SLOW {
+            true => (self.narrowed_by + 1).min(WINDOW - MIN_WINDOW),
+            false => self.narrowed_by.saturating_sub(1),
+        };
+        true
+    }
+}
+
+impl Backpressure {
+    /// Returns whether the checkpoint may be sent now. Otherwise it waits.
+    pub(crate) fn admit(
+        &mut self,
+        now: Time,
+        to: &SessionId,
+        header: &Header,
+        state: &Bytes,
+    ) -> bool {
+        let lane = &mut self.0.entry(to.clone()).or_default()[usize::from(header.len > SMALL)];
+        let (name, is_open) = (header.name.clone(), lane.is_open());
+        if is_open {
+            lane.sent_bytes += header.len;
+            let expires = now + transfer_time(lane.sent_bytes) * 2;
+            lane.sent.push_back(Sent {
+                name,
+                position: header.position,
+                len: header.len,
+                at: now,
+                expires,
+            });
+        } else if lane.waiting.insert(name.clone(), (header.clone(), state.clone())).is_none() {
+            lane.order.push_back(name);
+        }
+        debug_assert_eq!(lane.order.len(), lane.waiting.len());
+        is_open
+    }
+
+    /// The peer has answered a checkpoint.
+    pub(crate) fn answered(&mut self, now: Time, by: &SessionId, name: &Name, position: Position) {
+        let mut lanes = self.0.get_mut(by).into_iter().flatten();
+        _ = lanes
+            .any(|lane| lane.release(now, |sent| sent.position == position && sent.name == *name));
+    }
+
+    /// Whether a checkpoint of the task waits for the peer, or is on its way there.
+    pub(crate) fn has(&self, to: &SessionId, name: &Name) -> bool {
+        self.0.get(to).into_iter().flatten().any(|lane| {
+            lane.waiting.contains_key(name) || lane.sent.iter().any(|sent| sent.name == *name)
+        })
+    }
+
+    /// The peer is gone, or has a new link, over which all that it lacks is sent again.
+    pub(crate) fn forget(&mut self, peer: &SessionId) {
+        self.0.remove(peer);
+    }
+
+    fn next(&mut self, to: &SessionId) -> Option<(Header, Bytes)> {
+        self.0.get_mut(to)?.iter_mut().find_map(Lane::next)
+    }
+}
+
+impl Machine {
+    /// Sends as many of the waiting checkpoints as the peer's window allows.
+    pub(crate) fn send_waiting_checkpoints(&mut self, to: &SessionId) {
+        while let Some((header, state)) = self.env.backpressure.next(to) {
+            self.on(&header.name, |task, env| task.deliver_to(env, &header, &state, |it| it == to));
+        }
+    }
+
+    pub(crate) fn tick_backpressure(&mut self) {
+        self.env.backpressure.0.retain(|peer, lanes| {
+            let now = self.env.now.at.back(self.env.members.slack(peer));
+            lanes
+                .iter_mut()
+                .for_each(|lane| while lane.release(now, |sent| sent.expires <= now) {});
+            lanes.iter().any(|lane| !lane.sent.is_empty() || !lane.waiting.is_empty())
+        });
+        for peer in self.env.backpressure.0.keys().cloned().collect::<Vec<_>>() {
+            self.send_waiting_checkpoints(&peer);
+        }
+    }
+}

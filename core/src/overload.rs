@@ -1,0 +1,211 @@
+//! Whether a node keeps up with its own work, and when it delays steps to catch up (Rule 37).
+
+use std::time::Duration;
+
+use crate::time::Time;
+
+/// The control loop is late with work that it completes after more than this.
+const LATE: Duration = Duration::from_millis(25);
+/// A period is bad if the loop was late for half of it.
+const PERIOD: Duration = Duration::from_secs(1);
+/// This many bad periods in a row begin an overload. One stall, however long, spoils at most two.
+const BEGINS_AFTER: u8 = 3;
+/// This many good periods in a row end it.
+const ENDS_AFTER: u8 = 5;
+
+/// An overloaded node is behind from this lag on. A CPU limit stops a process for up to 100 ms
+/// even if its control loop keeps up.
+const BEHIND: Duration = Duration::from_millis(250);
+/// It is also behind for this long after a handover, because more will follow.
+const AFTER_HANDOVER: Duration = Duration::from_secs(1);
+
+/// Steps are admitted this often, and their rate is adjusted this often.
+const ADMIT_EVERY: Duration = Duration::from_millis(100);
+const ADJUST_EVERY: Duration = Duration::from_millis(500);
+/// Tasks always advance: at least at this fraction of their earlier rate, and by this many steps a second.
+const SLOWEST: usize = 32;
+const MIN_RATE: usize = 10;
+
+/// The health of one node's control loop, judged by its *lag*: the time from when work is ready
+/// until the loop has done it.
+#[derive(Clone, Debug, Default)]
+pub struct Overload {
+    period: Period,
+    /// The longest lag of the last complete period.
+    longest: Duration,
+    latest: Duration,
+    recorded: Time,
+    is_overloaded: bool,
+    /// Periods in a row that contradict `is_overloaded`.
+    streak: u8,
+    handovers_until: Time,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Period {
+    began: Time,
+    late: Duration,
+    longest: Duration,
+}
+
+impl Overload {
+    /// Takes the lag at the end of one of the loop's turns.
+    pub fn record(&mut self, now: Time, lag: Duration) {
+        self.latest = lag;
+        self.period.longest = self.period.longest.max(lag);
+        if lag > LATE {
+            self.period.late += lag.min(now.since(self.recorded));
+        }
+        self.recorded = now;
+        let length = now.since(self.period.began);
+        if length < PERIOD {
+            return;
+        }
+        let is_bad = self.period.late >= length / 2;
+        self.streak = if is_bad == self.is_overloaded { 0 } else { self.streak + 1 };
+        if self.streak >= if is_bad { BEGINS_AFTER } else { ENDS_AFTER } {
+            (self.is_overloaded, self.streak) = (is_bad, 0);
+        }
+        self.longest = self.period.longest;
+        self.period = Period { began: now, ..Period::default() };
+    }
+
+    /// The longest lag of the last one to two seconds.
+    pub fn lag(&self) -> Duration {
+        self.longest.max(self.period.longest)
+    }
+
+    /// The same if the node is overloaded: its loop has been late for most of the last seconds.
+    pub fn lasting_lag(&self) -> Option<Duration> {
+        self.is_overloaded.then(|| self.lag())
+    }
+
+    /// This node sends or receives tasks.
+    pub fn note_handover(&mut self, now: Time) {
+        self.handovers_until = now + AFTER_HANDOVER;
+    }
+
+    /// Whether steps and starts must yield to other work.
+    pub fn is_behind(&self, now: Time) -> bool {
+        self.is_overloaded && (self.latest >= BEHIND || now < self.handovers_until)
+    }
+}
+
+/// The steps that may begin until the next admission.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Admission {
+    /// There is no limit.
+    All,
+    /// This many, and all urgent steps.
+    Steps(usize),
+    /// Not even urgent steps.
+    None,
+}
+
+/// Halves the rate of steps while the node is behind, and raises it again until the limit is unused.
+#[derive(Clone, Debug, Default)]
+pub struct StepRate {
+    limit: Option<Limit>,
+    admitted: Time,
+    adjusted: Time,
+    /// The steps that have begun since `adjusted`, and whether the node was behind meanwhile.
+    begun: usize,
+    was_behind: bool,
+}
+
+/// In steps a second.
+#[derive(Clone, Copy, Debug)]
+struct Limit {
+    rate: usize,
+    min: usize,
+}
+
+impl StepRate {
+    /// Counts the steps that have `begun` since the last call. Returns an admission when one is due.
+    pub fn admit(&mut self, now: Time, begun: usize, is_behind: bool) -> Option<Admission> {
+        self.begun += begun;
+        self.was_behind |= is_behind;
+        let passed = now.since(self.admitted).min(ADJUST_EVERY);
+        if passed < ADMIT_EVERY {
+            return None;
+        }
+        self.admitted = now;
+        if now.since(self.adjusted) >= ADJUST_EVERY {
+            self.adjust(now);
+        }
+        let steps = |limit: Limit| limit.rate.saturating_mul(passed.as_millis() as usize) / 1000;
+        Some(self.limit.map(steps).map_or(Admission::All, Admission::Steps))
+    }
+
+    fn adjust(&mut self, now: Time) {
+        let millis = now.since(std::mem::replace(&mut self.adjusted, now)).as_millis();
+        let used = (std::mem::take(&mut self.begun) as u128 * 1000 / millis) as usize;
+        self.limit = if std::mem::take(&mut self.was_behind) {
+            let min = self.limit.map_or(MIN_RATE.max(used / SLOWEST), |limit| limit.min);
+            Some(Limit { rate: min.max(used / 2), min })
+        } else {
+            let needed = self.limit.filter(|limit| used >= limit.rate / 4);
+            needed.map(|limit| Limit { rate: limit.rate + limit.rate / 2, ..limit })
+        };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+    /// The steps that the tasks want to begin after each measurement.
+    const WANTED: usize = 320;
+
+    #[derive(Default)]
+    struct Node {
+        overload: Overload,
+        rate: StepRate,
+        now: Time,
+        steps: usize,
+    }
+
+    impl Node {
+        /// Makes `count` measurements, at least 100 ms apart. Returns the last admission.
+        fn run(&mut self, count: usize, lag: Duration) -> Option<Admission> {
+            (0..count).fold(None, |_, _| {
+                self.now = self.now + lag.max(MS * 100);
+                self.overload.record(self.now, lag);
+                let is_behind = self.overload.is_behind(self.now);
+                let admission = self.rate.admit(self.now, self.steps, is_behind);
+                self.steps = match admission {
+                    Some(Admission::Steps(steps)) => steps.min(WANTED),
+                    _ => WANTED,
+                };
+                admission
+            })
+        }
+    }
+
+    #[test]
+    fn one_stall_and_its_backlog_are_no_overload() {
+        let mut node = Node::default();
+        for (count, lag) in [(30, MS), (1, MS * 60_000), (4, MS * 300), (30, MS)] {
+            assert_eq!(node.run(count, lag), Some(Admission::All));
+            assert_eq!(node.overload.lasting_lag(), None);
+        }
+    }
+
+    #[test]
+    fn throttled_node_that_keeps_up_delays_steps_only_for_handovers() {
+        let mut node = Node::default();
+        assert_eq!(node.run(50, MS * 90), Some(Admission::All));
+        assert_eq!(node.overload.lasting_lag(), Some(MS * 90));
+        node.overload.note_handover(node.now);
+        assert_eq!(node.run(5, MS * 90), Some(Admission::Steps(WANTED / 2)));
+    }
+
+    #[test]
+    fn lasting_lag_slows_steps_to_a_minimum_until_the_node_has_caught_up() {
+        let mut node = Node::default();
+        assert_eq!(node.run(100, MS * 500), Some(Admission::Steps(WANTED / SLOWEST)));
+        assert_eq!(node.run(100, MS), Some(Admission::All));
+        assert_eq!(node.overload.lasting_lag(), None);
+    }
+}
