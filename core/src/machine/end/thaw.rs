@@ -34,6 +34,7 @@ impl Task {
 
     /// Prepares the answer to a peer that is about to start a run.
     pub(crate) fn before_answer(&mut self, env: &mut Env, claim: &Claim) {
+        self.drop_unpublished_end(env);
         let Some(tombstone) = self.tombstone_over(env, claim) else { return };
         if (&claim.session, claim.run) == (&tombstone.session, tombstone.run) {
             return;
@@ -43,6 +44,20 @@ impl Task {
             env.unarchive(&self.name);
         } else {
             self.thaw(env, &tombstone);
+        }
+    }
+
+    /// A suspended replica can miss both the claim and the tombstone of an end of the ledger. With
+    /// its copy of that end it would refuse every claim for ever, so it lets the store decide.
+    fn drop_unpublished_end(&mut self, env: &mut Env) {
+        let is_old = |end: &&End| env.now.at.since(end.at) >= env.config.timing.convergence();
+        if let Some(run) = self.end.as_deref().filter(is_old).map(|end| end.claim.run)
+            && self.is_in_ledger(env)
+            && self.mine().is_none()
+            && !self.claims.iter().any(|claim| claim.phase.is_terminal())
+        {
+            self.drop_end(env);
+            self.discard(env, run);
         }
     }
 
