@@ -50,7 +50,7 @@ impl<const LAZY: bool> Task for Empty<LAZY> {
             _ if state.steps > 0 => {}
             Shape::Text => state.text = "x".repeat(bytes),
             Shape::Records => {
-                state.records = vec![Record { id: u32::MAX, text: "x".repeat(48) }; bytes / 64]
+                state.records = vec![Record { id: u32::MAX, text: "x".repeat(48) }; bytes / 64];
             }
         }
         state.steps += 1;

@@ -101,10 +101,7 @@ impl Turns {
         {
             self.sort_gossip(event, &mut heartbeats);
         }
-        for mut heard in heartbeats.into_values() {
-            self.queue_releases(&mut heard);
-            turn.push(Input::Gossip(heard));
-        }
+        heartbeats.values_mut().for_each(|heard| self.queue_releases(heard));
         let free = MAX_WAITING.saturating_sub(self.tasks.len());
         ready(&mut inputs.runner, free).for_each(|event| self.tasks.push(event));
         let left = [inputs.links.len(), self.tasks.len(), self.gossip.len()];
@@ -112,6 +109,8 @@ impl Turns {
 
         turn.extend(ready(&mut inputs.commands, routine).map(Input::Command));
         turn.extend(ready(&mut inputs.links, MESSAGES).map(Input::Link));
+        // A header releases a replaced claim, so it must follow the question about the new claim.
+        turn.extend(heartbeats.into_values().map(Input::Gossip));
         turn.extend(ready(&mut inputs.store, ANSWERS).map(|it| Input::Store(Box::new(it))));
         turn.extend(self.tasks.take(routine).into_iter().map(|it| Input::Runner(Box::new(it))));
         let (mut records, mut gossip) = (0, 0);

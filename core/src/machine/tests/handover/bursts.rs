@@ -86,6 +86,7 @@ fn drain_to_a_slow_target_stops_all_steps_after_half_of_its_budget() {
     world.run_for(S * 5);
     let late = Fault { hits: is_checkpoint_reply, fate: Fate::Late(MS * 400), times: usize::MAX };
     world.faults.push(late);
+    world.run_for(S);
     world.drain(&source, S * 10);
     for congestion in [Congestion::Queued, Congestion::ShortOfTime] {
         world.run_for(S * 3);
