@@ -193,6 +193,9 @@ fn each_rule_of_the_workload_notices_the_fault_that_breaks_it() {
         // Without timeouts, steps that hang would soon hold all slots.
         let slots = if planted == Some(Planted::NoTimeouts) { 10 } else { 1 };
         let text = WORKLOAD.replace("max_running = 1", &format!("max_running = {slots}"));
+        // Priorities matter only in a long queue.
+        let jobs = if planted == Some(Planted::PrioritiesReversed) { 120 } else { 40 };
+        let text = text.replace("jobs = 40", &format!("jobs = {jobs}"));
         let mut scenario = Scenario::parse("planted", &text).unwrap();
         scenario.planted = planted;
         world::run(&scenario, seed).verdict.violations
