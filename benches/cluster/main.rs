@@ -63,13 +63,14 @@ enum Role {
     Node(node::Options),
 }
 
-const EVERYTHING: [&str; 19] = [
+const EVERYTHING: [&str; 20] = [
     "sigkill",
     "sigkill-idle",
     "sigkill-many",
     "sigkill-resident",
     "sigterm",
     "sigterm-steps",
+    "sigterm-idle",
     "sigterm-many",
     "sigterm-64k",
     "checkpoint",
@@ -153,6 +154,7 @@ async fn measure(name: &str, tasks: u64, nodes: &[NonZeroUsize]) -> anyhow::Resu
             }
             Ok(Value::Array(runs))
         }
+        "sigterm-idle" => scenarios::sigterm_idle(20_000).await,
         "sigterm-many" => scenarios::sigterm(10_000, 1000, 0).await,
         "sigterm-64k" => scenarios::sigterm(1000, 10, 64 << 10).await,
         "checkpoint" => scenarios::checkpoint().await,

@@ -107,6 +107,23 @@ pub async fn sigterm(tasks: u64, step_ms: u64, pad: usize) -> anyhow::Result<Val
     }))
 }
 
+/// SIGTERM to one of three nodes that hold `tasks` in all, which wait for an hour.
+pub async fn sigterm_idle(tasks: u64) -> anyhow::Result<Value> {
+    let mut cluster = Cluster::of(3, &[]).await?;
+    let rhythm = Rhythm { wait_ms: 3_600_000, pad: 200, ..Rhythm::default() };
+    cluster.submit(1, "idle", tasks, rhythm).await?;
+    let running = cluster.all_run(tasks).await?;
+    await_checkpoints().await;
+    let (process_took, report) = cluster.stop(1).await?;
+    cluster.all_run(tasks).await?;
+    cluster.finish().await?;
+    Ok(json!({
+        "tasks_on_the_stopped": running.get(&id(1)),
+        "signal_to_exit_ms": millis(process_took),
+        "report": report,
+    }))
+}
+
 /// A checkpoint of 64 KiB that one replica acknowledges: first one task at a time, then many.
 pub async fn checkpoint() -> anyhow::Result<Value> {
     let mut cluster = Cluster::of_four(&["--forces"]).await?;
