@@ -18,6 +18,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use uuid::Uuid;
 
+use crate::fabric::Nanos;
 use crate::machine;
 
 /// A request that its node has given up arrives after so long.
@@ -62,6 +63,8 @@ struct State {
     accepted: BTreeMap<String, Vec<Fence>>,
     /// The requests about each task, and the polls of each host.
     rates: BTreeMap<String, Traffic>,
+    /// The latest time of the world at which it has served a request.
+    served: Nanos,
 }
 
 /// Seconds of the world's time, each with its number of requests.
@@ -73,8 +76,8 @@ struct Traffic {
 
 impl Database {
     pub(crate) fn new(wire: Wire) -> Arc<Self> {
-        let state =
-            State { wire, away: Vec::new(), accepted: BTreeMap::new(), rates: BTreeMap::new() };
+        let (away, accepted, rates, served) = Default::default();
+        let state = State { wire, away, accepted, rates, served };
         Arc::new(Self { records: MemoryStore::default(), state: Mutex::new(state) })
     }
 
@@ -134,6 +137,15 @@ impl Database {
         if present.1 > busiest.1 {
             *busiest = *present;
         }
+    }
+
+    /// Notes that a request is served, and returns the least delay of its answer. Machines run each
+    /// tick one after the other, so the answer can show what another machine does later in the tick.
+    fn serve(&self) -> Duration {
+        let Some(clocks) = machine::clocks() else { return Duration::ZERO };
+        let mut state = self.lock();
+        state.served = state.served.max(clocks.now);
+        Duration::from_nanos(state.served - clocks.now)
     }
 
     async fn write(
@@ -197,11 +209,11 @@ impl Connection {
         request: impl Future<Output = Result<T, StoreError>> + Send + 'static,
     ) -> Result<T, StoreError> {
         let Wire { delay_ms, lost_percent, .. } = self.database.wire();
-        let delay = || sleep(Duration::from_millis(rand::rng().random_range(0..=delay_ms)));
+        let delay = || Duration::from_millis(rand::rng().random_range(0..=delay_ms));
         let loss = rand::rng()
             .random_ratio(lost_percent.min(100), 100)
             .then(|| rand::rng().random_range(0..3));
-        delay().await;
+        sleep(delay()).await;
         if self
             .database
             .lock()
@@ -214,7 +226,7 @@ impl Connection {
         match loss {
             None => {
                 let answer = request.await;
-                delay().await;
+                sleep(delay().max(self.database.serve())).await;
                 return answer;
             }
             Some(0) => {}
