@@ -223,7 +223,7 @@ impl Task {
 
     /// Others hold what I hold, and more.
     pub(crate) fn on_obsolete(&mut self, env: &mut Env, header: &Header) {
-        if self.needs_what_it_holds(header) {
+        if self.needs_what_it_holds(header) || env.takes_last_disk_away() {
             return;
         }
         let Some(branches) = self.held.get_mut(&header.run) else { return };
@@ -249,6 +249,15 @@ impl Task {
             let is_live = !local.is_over();
             is_live && local.draft.run == header.run && local.draft.epoch >= header.position.epoch
         })
+    }
+}
+
+impl Env {
+    /// Whether this node drains, and no node with a disk stays. Its copies are then the only ones
+    /// that survive a stop of all nodes (Rule 35).
+    fn takes_last_disk_away(&self) -> bool {
+        let is_staying_disk = |peer| self.stays(peer) && self.has_disk(peer) == Some(true);
+        self.config.durable && self.drain.is_some() && !self.members.live().any(is_staying_disk)
     }
 }
 

@@ -197,6 +197,18 @@ fn a_draining_replica_forwards_its_copy_outside_the_zone_of_a_silent_owner() {
 }
 
 #[test]
+fn the_last_node_with_a_disk_keeps_its_copies_when_it_drains() {
+    let (mut world, nodes) = busy(&[(2, disk(worker())), (3, worker())]);
+    for node in &nodes[..2] {
+        world.drain(node, S * 25);
+        world.run_until(S * 5, "drained", |world| world.nodes[node].drained.is_some());
+        world.run_for(S);
+        assert_copies(&world, &nodes[1..2], 1);
+        world.crash(node);
+    }
+}
+
+#[test]
 fn another_zone_knows_a_spec_before_gossip_carries_it() {
     let (mut world, nodes) = cluster(&[(8, zone("a")), (1, zone("b"))]);
     world.pushed = MS * 100;
