@@ -240,7 +240,11 @@ impl Draining {
             }
         }
         for (name, claim) in own {
-            let unstoppable = matches!(self.fates.get(name), Some(Fate::Unstoppable));
+            let fate = self.fates.get(name);
+            // The target has the state, but has not confirmed the transfer in time.
+            report.moved +=
+                usize::from(fate.is_none() && matches!(claim.phase, Phase::Transferred { .. }));
+            let unstoppable = matches!(fate, Some(Fate::Unstoppable));
             if !claim.phase.is_held() || unstoppable {
                 continue;
             }
@@ -271,6 +275,7 @@ mod tests {
 
     use super::*;
     use crate::checkpoint::testing::{end, name};
+    use crate::rules::lease::Epoch;
 
     fn nodes(of: &[&str]) -> impl Iterator<Item = NodeId> {
         of.iter().map(|node| NodeId::new(node).unwrap())
@@ -382,6 +387,14 @@ mod tests {
             draining.released(&name("t"), 0);
             assert_eq!(report(&mut draining, &own, keepers).abandoned, [name("t")], "{own:?}");
         }
+    }
+
+    #[test]
+    fn transfer_that_its_target_has_not_confirmed_counts_as_moved() {
+        let to = end("t", 1, Phase::Finished).claim.session;
+        let own = own(Phase::Transferred { to, epoch: Epoch(2) }, &["b"]);
+        let report = report(&mut draining(), &own, &kept(false, &["b"]));
+        assert_eq!((report.moved, report.is_clean()), (1, true));
     }
 
     #[test]
