@@ -128,6 +128,8 @@ pub(crate) struct Site {
     pub(crate) voters: Vec<String>,
     pub(crate) replicas: usize,
     known_dead: bool,
+    drain_budget: Duration,
+    may_abandon: bool,
     /// Addresses of the nodes that are there at the start.
     pub(crate) seeds: Vec<Ipv4Addr>,
     /// Where the machines have their disks, if they have any.
@@ -183,6 +185,8 @@ impl Site {
             voters: scenario.names().into_iter().take(scenario.voters).collect(),
             replicas: scenario.replicas,
             known_dead: scenario.known_dead,
+            drain_budget: Duration::from_secs(scenario.drain_budget_s),
+            may_abandon: scenario.may_abandon,
             seeds,
             disks,
             layout: scenario.layout.clone(),
@@ -355,6 +359,7 @@ async fn start(site: &Arc<Site>, life: &Life, address: Ipv4Addr) -> Result<Node,
         .replicas(site.replicas)
         .zone(site.layout.zone_of(&life.host))
         .known_dead(site.known_dead)
+        .drain_budget(site.drain_budget)
         .last_resort({
             let (site, life) = (site.clone(), life.clone());
             move || {
@@ -404,7 +409,7 @@ async fn chatter(site: Arc<Site>, address: Ipv4Addr) {
 
 async fn drain(site: Arc<Site>, node: Node, life: Life) {
     let report = node.drain().await;
-    if report.is_clean() {
+    if report.is_clean() || (site.may_abandon && report.unstoppable.is_empty()) {
         site.told().clean += 1;
     } else {
         let left = report.abandoned.iter().filter(|_| report.unstoppable.is_empty());

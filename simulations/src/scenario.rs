@@ -56,6 +56,13 @@ pub(crate) struct Scenario {
     /// Whether who refuses connections counts as dead at once (`NodeBuilder::known_dead`).
     #[serde(default = "default_known_dead")]
     pub(crate) known_dead: bool,
+    /// `NodeBuilder::drain_budget`, in seconds.
+    #[serde(default = "default_drain_budget_s")]
+    pub(crate) drain_budget_s: u64,
+    /// The budget is too short on purpose, so V5 accepts a drain that ends before it has released
+    /// all tasks. H4 still requires their last states.
+    #[serde(default)]
+    pub(crate) may_abandon: bool,
     /// Every machine has a disk: what its node keeps there outlives the process.
     #[serde(default)]
     pub(crate) disks: bool,
@@ -94,6 +101,10 @@ pub(crate) struct Scenario {
 
 const fn default_replicas() -> usize {
     1
+}
+
+const fn default_drain_budget_s() -> u64 {
+    25
 }
 
 const fn default_known_dead() -> bool {

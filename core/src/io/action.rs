@@ -321,6 +321,6 @@ pub enum Congestion {
     None,
     /// Handovers queue, so more tasks move at once.
     Queued,
-    /// Handovers queue in the second half of the budget, so no step may begin.
+    /// Handovers queue, and may outlast the budget. No step may begin, and the states are saved first.
     ShortOfTime,
 }

@@ -100,7 +100,7 @@ impl Control {
             self.runner.widen_transfers();
         }
         if congestion == Congestion::ShortOfTime {
-            tracing::warn!(target: "handover::drain", "half of the drain budget is spent, and handovers still queue: no further step begins, so that all states can be saved");
+            tracing::warn!(target: "handover::drain", "the drain may not hand over all tasks within its budget: no further step begins, and the states are saved first");
         }
     }
 

@@ -70,8 +70,9 @@ impl Drain {
         !self.is_hurried() && now < self.finish_until
     }
 
-    pub(crate) fn is_half_spent(&self, now: Time) -> bool {
-        self.lasts(now) >= self.deadline.since(now)
+    /// The rest of its budget.
+    pub(crate) fn time_left(&self, now: Time) -> Duration {
+        self.deadline.since(now)
     }
 
     /// Whether its end has been reported.

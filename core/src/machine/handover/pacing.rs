@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::drain::Drain;
 use crate::ids::{Name, SessionId};
 use crate::io::{Action, Congestion};
 use crate::machine::Env;
@@ -30,6 +31,8 @@ pub(crate) struct Pacing {
     /// The tasks whose targets owe an answer.
     in_flight: BTreeSet<Name>,
     deferred: BTreeSet<Deferred>,
+    /// The greatest length that `deferred` has had.
+    most_deferred: usize,
     /// The time of each target's last answer.
     answered: BTreeMap<SessionId, Time>,
     /// The targets that have let an offer time out, and have not answered since.
@@ -55,6 +58,18 @@ impl Pacing {
     }
 }
 
+impl Drain {
+    /// Whether half of the budget is spent. Half of a short budget may not suffice to save all
+    /// states, so in the last `stop_grace` a drain is also late if its offers are behind schedule.
+    fn is_late(&self, now: Time, stop_grace: Duration) -> bool {
+        let (spent, left) = (self.lasts(now), self.time_left(now));
+        let waiting = self.pacing.deferred.len() as u128;
+        let offered = (self.pacing.most_deferred as u128).saturating_sub(waiting);
+        let is_behind = waiting * spent.as_millis() > offered * left.as_millis();
+        spent >= left || (left <= stop_grace && is_behind)
+    }
+}
+
 impl Local {
     /// False while the step ends, so that long steps do not delay other tasks.
     fn awaits_target(&self) -> bool {
@@ -70,7 +85,9 @@ impl Task {
         let (waits, active) = (local.draft.waits || !local.runs(), Reverse(local.steps.went_on));
         let defers = !env.may_offer(waits);
         if let Some(drain) = env.drain.as_mut().filter(|_| defers) {
-            drain.pacing.deferred.insert(Deferred { waits, active, name: self.name.clone() });
+            let Pacing { deferred, most_deferred, .. } = &mut drain.pacing;
+            deferred.insert(Deferred { waits, active, name: self.name.clone() });
+            *most_deferred = deferred.len().max(*most_deferred);
         }
         defers
     }
@@ -87,8 +104,27 @@ impl Task {
 }
 
 impl Env {
+    /// Whether this node drains, and has stopped its steps in order to save all states.
+    pub(crate) fn is_short_of_time(&self) -> bool {
+        self.drain.as_ref().is_some_and(|drain| drain.pacing.congestion == Congestion::ShortOfTime)
+    }
+
+    /// Whether last states wait for a replica that responds. They go ahead of further offers,
+    /// because a handover takes several times as much work as a checkpoint.
+    fn is_saving_states(&self) -> bool {
+        let Some(drain) = self.drain.as_ref().filter(|_| self.is_short_of_time()) else {
+            return false;
+        };
+        let responds =
+            |peer| drain.answered.contains_key(peer) && !self.unresponsive.contains(peer);
+        self.backpressure.peers_with_backlog().any(responds)
+    }
+
     fn may_offer(&self, waits: bool) -> bool {
         let Some(pacing) = self.drain.as_ref().map(|drain| &drain.pacing) else { return true };
+        if self.is_saving_states() {
+            return false;
+        }
         let is_wide = waits || pacing.congestion != Congestion::None;
         pacing.in_flight.len() < if is_wide { IN_FLIGHT } else { WORKING_IN_FLIGHT }
             // No time is left to let one batch after the other time out.
@@ -133,26 +169,32 @@ impl Env {
 
     pub(crate) fn tick_pacing(&mut self) {
         self.commit_for_drain();
-        let now = self.now.at;
+        let (now, was_short, is_saving) =
+            (self.now.at, self.is_short_of_time(), self.is_saving_states());
         let Some(drain) = &mut self.drain else { return };
-        let is_late = drain.is_half_spent(now);
+        let is_late = was_short || drain.is_late(now, self.config.timing.stop_grace);
         let is_slow = || self.members.live().any(|peer| self.members.is_slow(peer));
         if drain.pacing.in_flight.len() >= SLOTS || is_slow() {
             drain.postpone_relief(now);
         }
         let pacing = &mut drain.pacing;
-        pacing.busy = match pacing.in_flight.is_empty() {
+        pacing.busy = match pacing.in_flight.is_empty() && !is_saving {
             true => pacing.busy.filter(|(_, last)| now.since(*last) < BREAK + self.members.lag()),
             false => Some((pacing.busy.map_or(now, |(first, _)| first), now)),
         };
         let congestion =
             match pacing.busy.filter(|(first, last)| last.since(*first) >= CONGESTED_AFTER) {
                 None => Congestion::None,
-                Some((first, _)) if is_late && pacing.has_queue(first) => Congestion::ShortOfTime,
+                Some((first, _)) if is_saving || (is_late && pacing.has_queue(first)) => {
+                    Congestion::ShortOfTime
+                }
                 Some(_) => Congestion::Queued,
             };
         if std::mem::replace(&mut pacing.congestion, congestion) != congestion {
             self.push(Action::Congestion(congestion));
+            if congestion == Congestion::ShortOfTime {
+                self.push(Action::CommitAll);
+            }
         }
     }
 }

@@ -10,8 +10,9 @@ use bytes::Bytes;
 
 use crate::branch::{Header, Position};
 use crate::ids::{Name, SessionId};
-use crate::machine::Machine;
 use crate::machine::begin::recover::transfer_time;
+use crate::machine::task::Task;
+use crate::machine::{Env, Machine};
 use crate::time::Time;
 
 /// The limits of the unacknowledged checkpoints in one lane.
@@ -112,6 +113,18 @@ impl Backpressure {
         })
     }
 
+    /// Whether this checkpoint is on its way to the peer.
+    fn is_sent(&self, to: &SessionId, header: &Header) -> bool {
+        let mut sent = self.0.get(to).into_iter().flatten().flat_map(|lane| &lane.sent);
+        sent.any(|sent| sent.position == header.position && sent.name == header.name)
+    }
+
+    /// The peers for which checkpoints wait.
+    pub(crate) fn peers_with_backlog(&self) -> impl Iterator<Item = &SessionId> {
+        let has_backlog = |lanes: &[Lane; 2]| lanes.iter().any(|lane| !lane.waiting.is_empty());
+        self.0.iter().filter(move |(_, lanes)| has_backlog(lanes)).map(|(peer, _)| peer)
+    }
+
     /// The peer is gone, or has a new link, over which all that it lacks is sent again.
     pub(crate) fn forget(&mut self, peer: &SessionId) {
         self.0.remove(peer);
@@ -122,20 +135,43 @@ impl Backpressure {
     }
 }
 
+impl Task {
+    /// Whether a replica that covers the peer (Rule 35) has a checkpoint, or is about to get it.
+    fn has_other_copy(&self, env: &Env, header: &Header, peer: &SessionId) -> bool {
+        let Some(local) = &self.local else { return false };
+        let copies = &local.replicas.copies;
+        let holders = copies.to.iter().filter(|to| {
+            copies.has(to, header.position)
+                || (env.backpressure.is_sent(to, header) && !env.unresponsive.contains(to))
+        });
+        self.spread(env).covers(holders, peer)
+    }
+}
+
 impl Machine {
     /// Sends as many of the waiting checkpoints as the peer's window allows.
     pub(crate) fn send_waiting_checkpoints(&mut self, to: &SessionId) {
         while let Some((header, state)) = self.env.backpressure.next(to) {
-            self.on(&header.name, |task, env| task.deliver_to(env, &header, &state, |it| it == to));
+            self.on(&header.name, |task, env| {
+                // One copy of every state is worth more than two copies of half of them.
+                if !(env.is_short_of_time() && task.has_other_copy(env, &header, to)) {
+                    task.deliver_to(env, &header, &state, |it| it == to);
+                }
+            });
         }
     }
 
     pub(crate) fn tick_backpressure(&mut self) {
+        let is_short_of_time = self.env.is_short_of_time();
         self.env.backpressure.0.retain(|peer, lanes| {
             let now = self.env.now.at.back(self.env.members.slack(peer));
-            lanes
-                .iter_mut()
-                .for_each(|lane| while lane.release(now, |sent| sent.expires <= now) {});
+            for lane in lanes.iter_mut() {
+                while lane.release(now, |sent| sent.expires <= now) {}
+                // The window narrows for the sake of offers, which now come second.
+                if is_short_of_time {
+                    lane.narrowed_by = 0;
+                }
+            }
             lanes.iter().any(|lane| !lane.sent.is_empty() || !lane.waiting.is_empty())
         });
         for peer in self.env.backpressure.0.keys().cloned().collect::<Vec<_>>() {
