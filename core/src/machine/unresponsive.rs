@@ -63,14 +63,17 @@ impl Env {
             let Some(peer) = self.members.get(session).filter(|peer| peer.gone.is_none()) else {
                 return false;
             };
-            // Other nodes relay a last heartbeat for a while, so that kind of silence begins later.
+            let is_overdue = now.since(watch.since) >= round / 2;
+            // Other nodes relay a peer's last heartbeats for a while, so at first those prove nothing.
+            let may_be_stale = is_overdue && now.since(peer.direct) < round * 3;
+            let quiet_for = now.since(if may_be_stale { peer.direct } else { peer.news });
             let is_unresponsive = watch.probes == PROBES
-                && now.since(watch.since) >= round / 2
+                && is_overdue
                 && now.since(peer.direct) >= round * 3 / 2
-                && now.since(peer.news) >= round;
+                && quiet_for >= round;
             has_found |= is_unresponsive && !watch.is_unresponsive;
             watch.is_unresponsive = is_unresponsive;
-            if watch.probes < PROBES && now.since(peer.news) >= round / 2 {
+            if watch.probes < PROBES && quiet_for >= round / 2 {
                 watch.probes += 1;
                 self.out.actions.push_back(Action::Probe(session.clone()));
             }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::spread::{cluster, copies, start_at, web, worker};
 use super::world::{Fate, Fault, MS, Setup};
+use crate::io::Event;
 use crate::message::Message;
 
 const S: Duration = Duration::from_secs(1);
@@ -28,6 +29,18 @@ fn a_suspended_node_delays_few_starts_by_a_second() {
         assert!(calls.iter().all(|call| world.nodes[&nodes[0]].replies[call].is_ok()));
         assert!(world.stretches.iter().all(|it| it.session == world.runner(it.name.as_str())));
     }
+}
+
+#[test]
+fn relayed_last_heartbeats_of_a_suspended_node_delay_no_start() {
+    let (mut world, nodes) = cluster(&[(3, worker())]);
+    world.pause(&nodes[2], S * 6);
+    start_at(&mut world, &nodes[0], "a");
+    for _ in 0..9 {
+        world.run_for(MS * 100);
+        world.give(&nodes[0], Event::Heartbeat { of: nodes[2].clone() });
+    }
+    assert_eq!(world.running("a").len(), 1);
 }
 
 #[test]
