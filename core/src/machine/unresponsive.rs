@@ -16,7 +16,11 @@ const PROBES: u8 = 3;
 
 /// The peers from which this node expects a sign of life.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Unresponsive(BTreeMap<SessionId, Watch>);
+pub(crate) struct Unresponsive {
+    watches: BTreeMap<SessionId, Watch>,
+    /// The peers that have resumed answering within the last R_eta, and when they did.
+    woken: BTreeMap<SessionId, Time>,
+}
 
 #[derive(Clone, Debug)]
 struct Watch {
@@ -27,18 +31,24 @@ struct Watch {
 
 impl Unresponsive {
     pub(crate) fn contains(&self, peer: &SessionId) -> bool {
-        self.0.get(peer).is_some_and(|watch| watch.is_unresponsive)
+        self.watches.get(peer).is_some_and(|watch| watch.is_unresponsive)
+    }
+
+    /// Such a peer has a backlog and may stall again, yet its low load would attract all new tasks.
+    pub(crate) fn has_just_woken(&self, peer: &SessionId) -> bool {
+        self.woken.contains_key(peer)
     }
 
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
-        self.0.len()
+        self.watches.len() + self.woken.len()
     }
 
     /// Expects a sign of life, for example because the peer was sent a request.
     pub(crate) fn watch(&mut self, peer: &SessionId, now: Time) {
-        if !self.0.contains_key(peer) {
-            self.0.insert(peer.clone(), Watch { since: now, probes: 0, is_unresponsive: false });
+        if !self.watches.contains_key(peer) {
+            self.watches
+                .insert(peer.clone(), Watch { since: now, probes: 0, is_unresponsive: false });
         }
     }
 }
@@ -46,7 +56,8 @@ impl Unresponsive {
 impl Env {
     /// A datagram or a message of a peer has arrived.
     pub(crate) fn note_response(&mut self, from: &SessionId) {
-        if self.unresponsive.0.remove(from).is_some_and(|watch| watch.is_unresponsive) {
+        if self.unresponsive.watches.remove(from).is_some_and(|watch| watch.is_unresponsive) {
+            self.unresponsive.woken.insert(from.clone(), self.now.at);
             self.review_later();
         }
     }
@@ -59,7 +70,8 @@ impl Env {
             self.unresponsive.watch(unheard, now);
         }
         let mut has_found = false;
-        self.unresponsive.0.retain(|session, watch| {
+        self.unresponsive.woken.retain(|_, at| now.since(*at) < self.config.timing.convergence());
+        self.unresponsive.watches.retain(|session, watch| {
             let Some(peer) = self.members.get(session).filter(|peer| peer.gone.is_none()) else {
                 return false;
             };

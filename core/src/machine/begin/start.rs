@@ -335,6 +335,10 @@ impl Task {
         if candidates.iter().any(|node| env.responds(node)) {
             candidates.retain(|node| env.responds(node));
         }
+        let is_steady = |node: &Candidate<'_>| !env.unresponsive.has_just_woken(node.session);
+        if self.mine().is_none() && candidates.iter().any(is_steady) {
+            candidates.retain(is_steady);
+        }
         let chosen = env.config.strategy.choose(spec, &candidates)?.clone();
         let (now, late) = (env.now.at, env.config.timing.convergence());
         match env.members.entry(&chosen, now) {

@@ -44,6 +44,19 @@ fn relayed_last_heartbeats_of_a_suspended_node_delay_no_start() {
 }
 
 #[test]
+fn a_woken_node_gets_new_tasks_only_once_it_has_stayed_awake() {
+    let (mut world, nodes) = cluster(&[(1, web(worker())), (2, worker())]);
+    world.pause(&nodes[2], S * 4);
+    world.run_for(S * 4 + MS * 500);
+    for (prefix, expected) in [("early", false), ("late", true)] {
+        let tasks = || (0..6).map(|i| format!("{prefix}{i}"));
+        tasks().for_each(|task| _ = world.start(&nodes[0], &task));
+        world.run_for(S * 3);
+        assert_eq!(tasks().any(|task| world.runner(&task) == nodes[2]), expected);
+    }
+}
+
+#[test]
 fn a_suspended_node_gets_no_copies_and_delays_no_end() {
     for (size, expected) in [(3, 2), (4, 3)] {
         let (mut world, nodes) = cluster(&[(size, worker())]);
