@@ -131,7 +131,7 @@ fn every_query_has_data_and_counts_each_task_once() {
     let prometheus = Prometheus::start(program, &targets);
     demo.post("/api/controls/rate?key=geocoder&rate=1/min", &[]).unwrap();
     demo.post("/api/controls/pause?kind=import", &[]).unwrap();
-    for (kind, count) in [("import", 7), ("geocode", 1), ("onboarding", 1), ("email", 9)] {
+    for (kind, count) in [("geocode", 1), ("onboarding", 1), ("email", 9)] {
         demo.enqueue(kind, 1, count);
     }
     // A rate needs a sample from before the event, and any node may take the next task.
@@ -149,6 +149,8 @@ fn every_query_has_data_and_counts_each_task_once() {
         demo.post("/api/node/cordon", &[("node", node)]).unwrap();
     }
     demo.enqueue("onboarding", 2, 4);
+    // Not right after the pause: a poll that began before it may still take imports, and hold them.
+    demo.enqueue("import", 1, 7);
     prometheus.wait_for(r#"max(handover_cluster_backlog{kind="onboarding"}) == 4"#);
     prometheus.wait_for(r#"max(handover_cluster_kind_tasks{kind="import",state="waiting"}) == 7"#);
     prometheus.wait_for(r#"max(handover_cluster_backlog{kind="import"}) == 0"#);

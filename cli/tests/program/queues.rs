@@ -9,6 +9,9 @@ use crate::demo::Demo;
 use crate::running::{Call, Ran, handover, pseudo_terminal};
 use crate::support::PATIENCE;
 
+/// The time in which every node obeys a pause. Until then, a node may take a task and hold it.
+const PAUSE_DELAY: Duration = Duration::from_secs(1);
+
 struct Operator(Demo);
 
 impl Operator {
@@ -66,6 +69,7 @@ impl Operator {
         self.run("pause-kind imprt").await.warns("did you mean import?");
         self.run("resume-kind import").await.says("was not paused; did you mean imprt?");
         self.run("pause-kind import --reason outage").await.hides("Warning");
+        tokio::time::sleep(PAUSE_DELAY).await;
         self.0.enqueue("import", 1, 18);
         self.sees("status", "PAUSED kind import for")
             .await
@@ -82,6 +86,7 @@ impl Operator {
         self.run("pause-key Customer/3").await.warns("no task has the key");
         self.run("resume-key Customer/3").await;
         self.run("pause-key customer/3").await;
+        tokio::time::sleep(PAUSE_DELAY).await;
         self.run("resume-kind import").await.says("is resumed");
         self.counts("--kind import --state waiting", 2).await;
         self.run("why import/2").await.says("handover resume-key customer/3");
