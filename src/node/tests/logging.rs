@@ -6,7 +6,7 @@ use std::sync::Mutex;
 use super::*;
 
 /// The file fills for as long as the second value lives.
-fn log_of_this_thread() -> (tempfile::NamedTempFile, impl Sized) {
+pub(super) fn log_of_this_thread() -> (tempfile::NamedTempFile, impl Sized) {
     let file = tempfile::NamedTempFile::new().unwrap();
     let log = tracing_subscriber::fmt()
         .with_max_level(tracing::Level::INFO)

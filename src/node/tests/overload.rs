@@ -1,8 +1,10 @@
 //! Nodes with more work than time.
 
 use futures_util::future::join_all;
+use metrics_exporter_prometheus::PrometheusBuilder;
 use tokio::time::advance;
 
+use super::logging::log_of_this_thread;
 use super::*;
 
 async fn troubles(node: &Node) -> Vec<String> {
@@ -12,6 +14,14 @@ async fn troubles(node: &Node) -> Vec<String> {
 
 #[tokio::test(start_paused = true)]
 async fn starved_node_reports_its_own_overload_and_still_completes_its_tasks() {
+    let (log, _listening) = log_of_this_thread();
+    let recorder = PrometheusBuilder::new().build_recorder();
+    let _recording = metrics::set_default_local_recorder(&recorder);
+    let reports = |metric: &str, line: &str| {
+        let (metrics, log) = (recorder.handle().render(), std::fs::read_to_string(&log).unwrap());
+        assert!(metrics.lines().any(|it| it == metric), "{metrics}");
+        assert_eq!(log.matches(line).count(), 1, "{log}");
+    };
     let node = start("a", None).await;
     let hog = tokio::spawn(async {
         loop {
@@ -20,11 +30,13 @@ async fn starved_node_reports_its_own_overload_and_still_completes_its_tasks() {
     });
     sleep(Duration::from_secs(6)).await;
     assert_eq!(troubles(&node).await, ["overloaded"]);
+    reports("handover_overloaded 1", "this node is overloaded");
     let task = node.run::<Count>("count", CountTo { end: 10, pause_ms: 0 }).await.unwrap();
     assert_eq!(timeout(SOON, task.output()).await.unwrap().unwrap().at, 10);
     hog.abort();
     sleep(Duration::from_secs(8)).await;
     assert_eq!(troubles(&node).await, [""; 0]);
+    reports("handover_overloaded 0", "has recovered from its overload");
 }
 
 #[tokio::test(start_paused = true)]
