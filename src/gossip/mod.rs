@@ -112,7 +112,7 @@ pub(crate) struct GossipLimits {
     pub(crate) page_bytes: usize,
     /// Pages per table to begin with: 16 to the power of this.
     pub(crate) page_digits: u8,
-    /// Messages waiting between the pump and the engine, in each direction.
+    /// Messages waiting between the pump and the engine, in each direction. The engine takes as many at once.
     pub(crate) queue: usize,
 }
 

@@ -3,6 +3,7 @@
 //! The engine awaits `send` inside its gossip loop and drops `recv` whenever something else happens
 //! first; channels make the one never wait and the other safe to drop.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -99,6 +100,7 @@ impl Transport for ChannelTransport {
             shared: Arc::clone(&self.shared),
             outbound: self.outbound.clone(),
             inbound,
+            batch: Vec::new(),
             notes: self.notes.clone(),
             processing: None,
             asked: Time::ZERO,
@@ -110,6 +112,8 @@ struct ChannelSocket {
     shared: Arc<Shared>,
     outbound: mpsc::Sender<Outbound>,
     inbound: mpsc::Receiver<Inbound>,
+    /// The messages that were taken from `inbound` together, newest first.
+    batch: Vec<Inbound>,
     notes: mpsc::Sender<Note>,
     /// What the engine is taking in: it answers before it asks for the next message.
     processing: Option<Processed>,
@@ -118,6 +122,21 @@ struct ChannelSocket {
 }
 
 impl ChannelSocket {
+    /// Returns the next message, or `None` if the pump has ended. Cancel-safe.
+    ///
+    /// Skips a SYN if a newer one of its sender waits. Each answer would carry the same digest, and
+    /// draw the same delta, so a slow node would fall further behind with every backlog.
+    async fn next(&mut self) -> Option<Inbound> {
+        if self.batch.is_empty() {
+            let limit = self.inbound.max_capacity();
+            self.inbound.recv_many(&mut self.batch, limit).await;
+            self.batch.reverse();
+            let mut senders = BTreeSet::new();
+            self.batch.retain(|it| step(&it.message) != Step::Syn || senders.insert(it.from));
+        }
+        self.batch.pop()
+    }
+
     /// False while the engine is locked. The engine then makes the same check, and logs a failure.
     fn lacks(&self, base: &Base) -> bool {
         let engine = lock(&self.shared.engine);
@@ -174,7 +193,7 @@ impl Socket for ChannelSocket {
             let _ = self.notes.try_send(Note::Processed(processed));
         }
         loop {
-            let Some(inbound) = self.inbound.recv().await else {
+            let Some(inbound) = self.next().await else {
                 anyhow::bail!("the datagram pump has ended");
             };
             let step = step(&inbound.message);

@@ -46,6 +46,8 @@ struct Faulty {
     loss: u64,
     /// While set, nothing is sent nor received.
     cut: Arc<AtomicBool>,
+    /// While set, nothing is sent, and what arrives waits in the socket.
+    stalled: Arc<AtomicBool>,
     /// What comes from there is lost.
     deaf_to: Arc<Mutex<BTreeSet<SocketAddr>>>,
     sent: Arc<AtomicU64>,
@@ -104,7 +106,8 @@ impl Network for Faulty {
 impl Datagrams for FaultyDatagrams {
     async fn send_to(&self, bytes: &[u8], to: SocketAddr) -> io::Result<()> {
         let lost = self.random.lock().unwrap().random_range(0..100) < self.faults.loss;
-        if lost || self.faults.cut.load(Ordering::Relaxed) {
+        let is_stalled = self.faults.stalled.load(Ordering::Relaxed);
+        if lost || is_stalled || self.faults.cut.load(Ordering::Relaxed) {
             return Ok(());
         }
         self.faults.sent.fetch_add(1, Ordering::Relaxed);
@@ -115,6 +118,9 @@ impl Datagrams for FaultyDatagrams {
         loop {
             if self.number <= self.faults.broken.load(Ordering::Relaxed) {
                 return Err(io::ErrorKind::BrokenPipe.into());
+            }
+            while self.faults.stalled.load(Ordering::Relaxed) {
+                tokio::time::sleep(Duration::from_millis(1)).await;
             }
             let received = self.inner.recv_from(buffer).await?;
             let deaf = self.faults.deaf_to.lock().unwrap().contains(&received.1);

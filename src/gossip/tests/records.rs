@@ -387,3 +387,26 @@ async fn a_node_that_says_too_much_of_itself_is_told_so() {
     let told = a.gossip.set_record(&record(600)).unwrap_err().to_string();
     assert!(told.contains("register fewer kinds"), "{told}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_backlog_of_digests_does_not_multiply_the_delta_that_a_slow_node_gets() {
+    let a = Node::start(1, &[]).await;
+    let b = Node::start(2, &[&a]).await;
+    b.until_caught_up(&a).await;
+    b.faults.stalled.store(true, Ordering::Relaxed);
+    // The push is lost, so only an exchange can carry the record. It takes about seven datagrams.
+    a.faults.cut.store(true, Ordering::Relaxed);
+    let record = noise(8_000);
+    a.put(&name(1), Some(&record));
+    tokio::time::sleep(Duration::from_millis(30)).await;
+    a.faults.cut.store(false, Ordering::Relaxed);
+    tokio::time::sleep(Duration::from_secs(10)).await;
+
+    let before = a.faults.sent.load(Ordering::Relaxed);
+    b.faults.stalled.store(false, Ordering::Relaxed);
+    b.until_record(&a, &name(1), Some(&record)).await;
+    tokio::time::sleep(Duration::from_millis(20)).await;
+    let sent = a.faults.sent.load(Ordering::Relaxed) - before;
+    // Over a dozen digests wait. The node reads its socket in a few batches, and answers one in each.
+    assert!(sent < 70, "{sent} datagrams");
+}
