@@ -344,6 +344,8 @@ impl Feeder {
             TaskState::Starting | TaskState::Released => is_retried,
             _ => false,
         };
+        // A cached failure may predate a retry that this node has missed, as in a partition.
+        let may_be_retried = |it: &Entry| is_retried || (it.in_store && it.retired.is_some());
         let mut last_turn = polled;
         loop {
             let now = self.clock.boot();
@@ -367,7 +369,7 @@ impl Feeder {
                 }
                 Some(entry) if entry.state == TaskState::Waiting => {}
                 Some(entry) if !entry.state.is_ended() => return Some(Placed::Taken),
-                Some(entry) if is_retried && entry.state == TaskState::Failed => {}
+                Some(entry) if entry.state == TaskState::Failed && may_be_retried(&entry) => {}
                 Some(entry) if self.store_end(&entry, &spec.kind).await? => {
                     return Some(Placed::Taken);
                 }

@@ -52,6 +52,29 @@ async fn a_retry_right_after_the_failure_runs_again_each_time() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_node_that_has_missed_a_retry_continues_the_run_after_a_sleep_or_a_crash() {
+    for sleeps in [true, false] {
+        let shop = Shop::new();
+        let stale = shop.node("stale", None).await;
+        let plan = Plan { work_s: 5, fails: Some(Failure::Retryable), ..Plan::default() };
+        stale.run::<Planned>("bill", plan).await.unwrap().output().await.unwrap_err();
+        stale.cordon().await.unwrap();
+
+        // As in a partition, this node shares only the store.
+        let other = shop.node("other", None).await;
+        other.get::<Planned>("bill").retry().await.unwrap();
+        until("the retry has begun", || shop.begun("bill").len() == 4).await;
+        if sleeps {
+            shop.until_asleep("bill").await;
+        }
+        other.close().await;
+        stale.uncordon().await.unwrap();
+        sleep(Duration::from_secs(70)).await;
+        assert!(shop.begun("bill").len() > 4, "{sleeps}: {:?}", shop.status("bill").await);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_cancel_in_the_store_reaches_a_waiting_parent_and_its_children_within_a_second() {
     for child in [endless(), sleeper(3600), sleeper(9)] {
         let shop = Shop::new();
