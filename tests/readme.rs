@@ -7,9 +7,14 @@
 mod snippets;
 
 const README: &str = include_str!("../README.md");
-const DEPLOYING: &str = include_str!("../docs/operations/deploying.md");
+const DEPLOYING: &str = concat!(
+    include_str!("../docs/operations/deploying.md"),
+    include_str!("../docs/operations/placement.md"),
+    include_str!("../docs/reference/settings.md"),
+);
 const NAMES: &str = include_str!("../docs/guides/names.md");
-const OBSERVABILITY: &str = include_str!("../docs/operations/observability.md");
+const EVENTS: &str = include_str!("../docs/reference/events.md");
+const METRICS: &str = include_str!("../docs/reference/metrics.md");
 const QUICKSTART: &str = include_str!("../examples/quickstart.rs");
 const SERVICE: &str = include_str!("../examples/service.rs");
 const SNIPPETS: &str = include_str!("fixtures/snippets.rs");
@@ -128,7 +133,7 @@ fn variants<'a>(source: &'a str, name: &str) -> Vec<&'a str> {
 
 /// The names in the first column of the table that has this heading.
 fn listed(heading: &str) -> Vec<&'static str> {
-    let (_, table) = OBSERVABILITY.split_once(&format!("| `{heading}` |")).unwrap();
+    let (_, table) = EVENTS.split_once(&format!("| `{heading}` |")).unwrap();
     let rows = table.lines().skip(2).take_while(|line| line.starts_with('|'));
     rows.flat_map(|row| row.split('|').nth(1).unwrap().split(", "))
         .map(|name| name.trim().trim_matches('`'))
@@ -145,7 +150,7 @@ fn every_event_is_described() {
         assert!(variants.len() > 5, "{variants:?}");
         variants.sort_unstable();
         listed.sort_unstable();
-        assert_eq!(listed, variants, "{name} in docs/operations/observability.md");
+        assert_eq!(listed, variants, "{name} in docs/reference/events.md");
     }
 }
 
@@ -172,13 +177,13 @@ fn every_target_of_a_trace_is_described() {
     }
     assert!(targets.len() >= 8, "{targets:?}");
     for target in targets {
-        assert!(OBSERVABILITY.contains(&format!("`{target}`")), "{target}");
+        assert!(EVENTS.contains(&format!("`{target}`")), "{target}");
     }
 }
 
 #[test]
 fn every_metric_is_described_once() {
-    let rows = OBSERVABILITY.lines().filter_map(|line| line.strip_prefix("| `handover_"));
+    let rows = METRICS.lines().filter_map(|line| line.strip_prefix("| `handover_"));
     let names: Vec<&str> = rows.map(|row| row.split(['`', '{']).next().unwrap()).collect();
     let once: std::collections::BTreeSet<&str> = names.iter().copied().collect();
     assert!(names.len() > 20);

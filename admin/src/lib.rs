@@ -1,6 +1,6 @@
 //! An axum router for inspecting and controlling a [handover] cluster. The router serves a JSON
 //! API, an event stream, Prometheus metrics, health probes and a web page. Any node answers for the
-//! whole cluster. `docs/operations/operating.md` lists the routes. The `handover` command-line
+//! whole cluster. `docs/reference/routes.md` lists the routes. The `handover` command-line
 //! program is a client of these routes.
 //!
 //! ```no_run

@@ -75,7 +75,7 @@ impl later::Public for Verdict {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Obstacle {
-    /// A machine-readable code, such as `no_taker`. `docs/operations/operating.md` lists the codes.
+    /// A machine-readable code, such as `no_taker`. `docs/reference/reasons.md` lists the codes.
     pub reason: String,
     /// The severity of the obstacle.
     #[serde(deserialize_with = "later::known")]

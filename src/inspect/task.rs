@@ -176,7 +176,7 @@ impl TaskInfo {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Why {
-    /// A machine-readable code, such as `failing`. `docs/operations/operating.md` lists the codes.
+    /// A machine-readable code, such as `failing`. `docs/reference/reasons.md` lists the codes.
     /// Later releases may add more.
     pub reason: String,
     /// One sentence without its subject, such as "is paused, and keeps its state".

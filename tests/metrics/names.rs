@@ -6,7 +6,7 @@ use handover::Node;
 
 use super::recorder::Recorded;
 
-const PAGE: &str = include_str!("../../docs/operations/observability.md");
+const PAGE: &str = include_str!("../../docs/reference/metrics.md");
 
 fn described_by_a_node() -> Recorded {
     let recorded = Recorded::default();

@@ -73,6 +73,6 @@ async fn the_documented_cluster_gauges_are_those_that_the_router_serves() {
     let node = node().await;
     let at = serve(Admin::new(&node).router().unwrap()).await;
     let served = ask(at, "GET /metrics", &[]).await.2;
-    let page = include_str!("../../../docs/operations/observability.md");
+    let page = include_str!("../../../docs/reference/metrics.md");
     assert_eq!(names(page, "| `handover_cluster_"), names(&served, "# TYPE handover_cluster_"));
 }

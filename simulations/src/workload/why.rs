@@ -1,4 +1,4 @@
-//! `why` names the true reason. The words are those of `docs/operations/operating.md`.
+//! `why` names the true reason. The words are those of `docs/reference/reasons.md`.
 
 use handover::HandleError;
 use handover::inspect::TaskInfo;
