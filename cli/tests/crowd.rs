@@ -1,4 +1,4 @@
-//! The figures of "The admin page and API" in docs/reference/large-workloads.md, with real processes and default timings:
+//! Measures the admin page and API under load, with real processes and default timings:
 //!
 //! ```text
 //! cargo build --release -p handover-cli --example shop
