@@ -12,7 +12,8 @@ const DEPLOYING: &str = concat!(
     include_str!("../docs/operations/placement.md"),
     include_str!("../docs/reference/settings.md"),
 );
-const NAMES: &str = include_str!("../docs/guides/names.md");
+const NAMES: &str =
+    concat!(include_str!("../docs/guides/names.md"), include_str!("../docs/guides/messages.md"));
 const EVENTS: &str = include_str!("../docs/reference/events.md");
 const METRICS: &str = include_str!("../docs/reference/metrics.md");
 const QUICKSTART: &str = include_str!("../examples/quickstart.rs");
@@ -34,15 +35,16 @@ fn is_in(source: &[&str], block: &str) -> bool {
 
 #[test]
 fn the_readmes_program_is_the_example_that_is_built() {
-    let [flow, first, second] = blocks(README)[..] else { panic!("a flow, and two ways to start") };
-    for (block, example) in [
-        (flow, include_str!("../postgres/examples/onboarding/flow.rs")),
-        (first, QUICKSTART),
-        (second, include_str!("../postgres/examples/postgres_quickstart.rs")),
-    ] {
-        assert!(is_in(&example.lines().map(str::trim).collect::<Vec<_>>(), block), "{block}");
-    }
-    assert!(second.lines().count() <= 10);
+    let (_header, program) = QUICKSTART.split_once("\n\n").unwrap();
+    assert_eq!(blocks(README), [program.trim_end()]);
+}
+
+#[test]
+fn the_postgres_guide_begins_with_a_short_part_of_an_example() {
+    let block = blocks(include_str!("../docs/guides/postgres.md"))[0];
+    let example = include_str!("../postgres/examples/postgres_quickstart.rs");
+    assert!(is_in(&example.lines().map(str::trim).collect::<Vec<_>>(), block), "{block}");
+    assert!(block.lines().count() <= 10);
 }
 
 #[test]

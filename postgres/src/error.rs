@@ -136,7 +136,9 @@ fn explain(error: &tokio_postgres::Error) -> String {
         };
     };
     let advice = match *refusal.code() {
-        SqlState::INSUFFICIENT_PRIVILEGE => "; grant the rights that docs/guides/postgres.md lists",
+        SqlState::INSUFFICIENT_PRIVILEGE => {
+            "; grant the rights that docs/operations/postgres.md lists"
+        }
         SqlState::INVALID_SCHEMA_NAME => "; `Postgres::connect` creates the schema",
         SqlState::READ_ONLY_SQL_TRANSACTION => "; connect to the primary, not to a standby",
         SqlState::INVALID_PASSWORD => {

@@ -1,6 +1,6 @@
 //! Postgres as the store of a [handover] cluster. The database decides which node runs each task,
 //! keeps the tasks' checkpoints, and queues waiting tasks. `docs/guides/postgres.md` in the
-//! repository describes the guarantees, and how to operate the store.
+//! repository describes the guarantees, and `docs/operations/postgres.md` how to run the store.
 //!
 //! ```no_run
 //! # async fn example() -> handover::Result<()> {

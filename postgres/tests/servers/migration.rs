@@ -26,7 +26,7 @@ pub(crate) async fn poll_1(node: &Client, room: i32) -> Vec<String> {
 async fn rows_of_every_stage_survive_and_an_old_node_with_its_old_rights_continues() {
     let Some(server) = Server::new().await else { return };
     server.execute(MIGRATIONS[0]).await;
-    let manual = include_str!("../../../docs/guides/postgres.md");
+    let manual = include_str!("../../../docs/operations/postgres.md");
     let grants: String = manual.lines().filter(|line| line.starts_with("grant ")).collect();
     server.execute(&format!("create role shop login; {grants}")).await;
     let old = connect(&server.url().replace("postgres@", "shop@")).await.unwrap();

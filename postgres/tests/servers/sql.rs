@@ -78,7 +78,7 @@ async fn the_documented_rights_suffice_and_their_lack_is_named() {
     let refused = Postgres::connect(&url).await.unwrap_err().to_string();
     assert!(refused.contains("permission denied") && refused.contains("grant"), "{refused}");
     server.store().await;
-    let manual = include_str!("../../../docs/guides/postgres.md");
+    let manual = include_str!("../../../docs/operations/postgres.md");
     server
         .execute(&manual.lines().filter(|line| line.starts_with("grant ")).collect::<String>())
         .await;
