@@ -56,8 +56,8 @@ fn a_reader_of_the_readme_is_soon_done() {
 #[test]
 fn the_timing_and_the_names_of_the_pages_are_those_of_the_documentation() {
     for (page, source) in [
-        (DEPLOYING, include_str!("../src/node/api/builder.rs")),
-        (NAMES, include_str!("../src/node/names/mod.rs")),
+        (DEPLOYING, include_str!("../src/node/startup/builder.rs")),
+        (NAMES, include_str!("../src/node/api/names/mod.rs")),
     ] {
         let documented: Vec<&str> = source
             .lines()
@@ -145,7 +145,7 @@ fn listed(heading: &str) -> Vec<&'static str> {
 #[test]
 fn every_event_is_described() {
     for (name, source) in [
-        ("NodeEvent", include_str!("../src/node/api/event.rs")),
+        ("NodeEvent", include_str!("../src/node/shared/event.rs")),
         ("TaskEvent", include_str!("../src/registry/watch.rs")),
     ] {
         let (mut variants, mut listed) = (variants(source, name), listed(name));

@@ -1,35 +1,32 @@
 //! The node: everything joined, and the library's public face.
 
 mod api;
+mod backend;
 mod control;
-mod controls;
-#[cfg(any(test, feature = "testing"))]
-pub(crate) mod detached;
-mod external;
-mod inspect;
-mod names;
-mod recent;
-mod signals;
+mod shared;
 mod startup;
-mod telemetry;
-mod waiting;
 mod wire;
 
-pub use api::builder::NodeBuilder;
-pub use api::children::ChildError;
-pub use api::drain::{DrainReport, Trigger};
-pub use api::error::{HandleError, LeaveError, NodeClosed, OutputError, RunError, StartError};
-pub use api::event::{Events, NodeEvent};
-pub use api::executor::Executor;
-pub use api::handle::{Handle, Sending, SignalError};
-pub use api::status::{KindStatus, PeerStatus, RunningTask, Status};
-pub use controls::ControlError;
-pub use inspect::{AnyTask, Happenings, NodeError, NodeOrder, ScheduleSource};
-pub use names::locks::LockError;
-pub use names::mail::MailError;
-pub use names::processes::Process;
-pub use names::{Held, Names, RegisterNameError, Registration};
-pub use startup::seeds::Seeds;
+pub use self::api::children::ChildError;
+pub use self::api::handle::{Handle, Sending, SignalError};
+pub use self::api::inspect::{AnyTask, NodeError, NodeOrder, ScheduleSource};
+pub use self::api::names::locks::LockError;
+pub use self::api::names::processes::Process;
+pub use self::api::names::{Held, Names, RegisterNameError, Registration};
+pub use self::api::pauses::ControlError;
+pub use self::control::inspect::Happenings;
+pub use self::shared::drain::{DrainReport, Trigger};
+pub use self::shared::error::{
+    HandleError, LeaveError, NodeClosed, OutputError, RunError, StartError,
+};
+pub use self::shared::event::{Events, NodeEvent};
+pub use self::shared::executor::Executor;
+pub use self::shared::mail::MailError;
+pub use self::shared::status::{KindStatus, PeerStatus, RunningTask, Status};
+pub use self::startup::builder::NodeBuilder;
+#[cfg(any(test, feature = "testing"))]
+pub(crate) use self::startup::detached;
+pub use self::startup::seeds::Seeds;
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -42,6 +39,9 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 use uuid::{NoContext, Timestamp, Uuid};
 
+use self::shared::board::Board;
+use self::shared::command::Command;
+use self::shared::executor::Running;
 use crate::clock::SharedClock;
 use crate::registry::{Entry, Registry, Watch};
 use crate::rules::claim::Spec;
@@ -57,9 +57,6 @@ use crate::signal::Signal;
 use crate::store::client::Client;
 use crate::task::yielding::{yield_if_draining, yielding};
 use crate::task::{EncodeError, Job, Kinds, Value};
-use api::executor::Running;
-use control::board::Board;
-use control::command::Command;
 
 /// Process groups deliver a signal twice: a second one this soon is the same one.
 const SAME_SIGNAL: Duration = Duration::from_secs(1);
@@ -89,7 +86,7 @@ impl WeakNode {
 
 struct Inner {
     cluster: String,
-    promises: inspect::explain::Promises,
+    promises: shared::explain::Promises,
     session: SessionId,
     address: SocketAddr,
     clock: SharedClock,
@@ -370,7 +367,7 @@ impl Node {
     /// # Errors
     /// The same as for [`Node::wait_ready`].
     pub async fn wait_for(&self, nodes: usize) -> Result<(), NodeClosed> {
-        let there = |view: &control::board::View| {
+        let there = |view: &shared::board::View| {
             view.ready && view.peers.iter().filter(|peer| peer.takes_part()).count() + 1 >= nodes
         };
         let mut views = self.0.board.views();

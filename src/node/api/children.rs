@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::error::{NodeClosed, OutputError, RunError};
 use crate::error::{Error, Result};
+use crate::node::shared::error::{NodeClosed, OutputError, RunError};
 use crate::node::{Handle, Inner, Node};
 use crate::registry::TaskState;
 use crate::rules::family::{self, Bond};

@@ -8,8 +8,8 @@ use futures_util::future::{Fuse, FusedFuture, FutureExt};
 use futures_util::stream::FuturesUnordered;
 
 use super::children::ChildError;
-use super::error::OutputError;
 use crate::error::{Error, Result};
+use crate::node::shared::error::OutputError;
 use crate::registry::TaskState;
 use crate::task::{ChildWait, Cx, Job, Wait};
 

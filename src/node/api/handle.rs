@@ -17,9 +17,9 @@ use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
 pub use self::signals::{Sending, SignalError};
-use super::error::{HandleError, NodeClosed, OutputError};
 use crate::node::Node;
-use crate::node::control::command::Command;
+use crate::node::shared::command::Command;
+use crate::node::shared::error::{HandleError, NodeClosed, OutputError};
 use crate::node::wire::{Answer, Query};
 use crate::registry::{Entry, TaskState};
 use crate::rules::branch::{Header, Progress};

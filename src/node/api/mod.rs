@@ -1,11 +1,10 @@
 //! What users hold and call: the builder, handles of tasks, reports, events and errors.
 
-pub(super) mod builder;
 pub(super) mod children;
-pub(super) mod drain;
-pub(super) mod error;
-pub(super) mod event;
-pub(super) mod executor;
 mod fan_out;
+pub(super) mod gauge;
 pub(super) mod handle;
-pub(super) mod status;
+pub(super) mod inspect;
+pub(super) mod names;
+pub(super) mod pauses;
+pub(super) mod throttle;

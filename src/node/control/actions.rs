@@ -5,13 +5,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Serialize;
 
-use super::command::Goodbye;
 use super::pending::{Pending, Written};
 use crate::checkpoint::{Request, Write};
 use crate::gossip::Table;
 use crate::link::Class;
 use crate::node::control::{Control, Ending};
-use crate::node::telemetry::metrics;
+use crate::node::shared::command::Goodbye;
+use crate::node::shared::metrics;
 use crate::node::wire::{self, Wire};
 use crate::registry::{Entry, TaskEvent};
 use crate::rules::branch::Header;

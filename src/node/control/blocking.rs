@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::node::api::event::NodeEvent;
 use crate::node::control::{Control, GAUGES};
-use crate::node::telemetry::metrics;
+use crate::node::shared::event::NodeEvent;
+use crate::node::shared::metrics;
 use crate::rules::ids::Name;
 use crate::rules::io::Event;
 use crate::task::Blocking;

@@ -6,12 +6,12 @@ use bytes::Bytes;
 
 use super::Control;
 use super::backlog::Backlog;
+use super::disk::Keep;
 use super::pending::{Pending, Written};
 use crate::checkpoint::{
     self as store, Damage, QueueFull, Reply, Request, StoreError, StoreWorker,
 };
-use crate::node::api::event::NodeEvent;
-use crate::node::startup::disk::Keep;
+use crate::node::shared::event::NodeEvent;
 use crate::node::wire::Answer;
 use crate::rules::branch::{Header, Progress};
 use crate::rules::ids::{Name, RunId};

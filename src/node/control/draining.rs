@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 
 use crate::inspect::DrainProgress;
 use crate::inspect::words::ms;
-use crate::node::api::drain::DrainReport;
+use crate::node::shared::drain::DrainReport;
 use crate::rules::claim::{Claim, Phase};
 use crate::rules::ids::{Name, NodeId};
 use crate::rules::io::CutStep;

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 
-use super::command::Command;
 use super::pending::Pending;
 use super::task_events::TaskEvents;
 use crate::checkpoint::Answer;
 use crate::gossip::GossipEvent;
 use crate::link::LinkEvent;
+use crate::node::shared::command::Command;
 use crate::rules::ids::SessionId;
 use crate::rules::io::Event;
 use crate::rules::time::Time;

@@ -7,8 +7,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::node::api::status::PeerStatus;
-use crate::node::signals::INBOX;
+use crate::node::backend::inbox::INBOX;
+use crate::node::shared::status::PeerStatus;
 use crate::rules::ids::{NodeId, SessionId};
 use crate::rules::io::Gone;
 use crate::rules::members::{Members, Peer};

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use super::command::Command;
 use super::draining::{Draining, Keepers};
 use super::pending::{Pending, Whom};
 use super::queries::{Asker, Handle};
@@ -13,11 +12,12 @@ use super::shedding::Start;
 use crate::checkpoint::Request;
 use crate::inspect::Happened;
 use crate::inspect::words::ms;
-use crate::node::api::drain::DrainReport;
-use crate::node::api::event::NodeEvent;
-use crate::node::api::status::{KindStatus, RunningTask, Status};
 use crate::node::control::{Control, Ending};
-use crate::node::telemetry::metrics;
+use crate::node::shared::command::Command;
+use crate::node::shared::drain::DrainReport;
+use crate::node::shared::event::NodeEvent;
+use crate::node::shared::metrics;
+use crate::node::shared::status::{KindStatus, RunningTask, Status};
 use crate::node::wire::{Answer, Query, Wire};
 use crate::registry::{Entry, TaskState};
 use crate::rules::archive::Body;
@@ -363,7 +363,7 @@ impl Control {
             }
         }
         // The user has not registered this kind.
-        kinds.retain(|kind, _| kind.as_str() != crate::node::signals::INBOX);
+        kinds.retain(|kind, _| kind.as_str() != crate::node::backend::inbox::INBOX);
         kinds
     }
 }

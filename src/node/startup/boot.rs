@@ -11,29 +11,29 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
-use super::discovery::{Discovery, Unanswered};
-use super::disk::{self, Disk};
+use super::builder::Config;
 use super::revision;
 use super::seeds::{Named, Seeds, announce};
 use crate::clock;
 use crate::gossip::{Gossip, GossipConfig, GossipError, GossipEvent, GossipLimits};
 use crate::link::{LinkConfig, LinkError, LinkEvent, LinkLimits, Links};
-use crate::node::api::builder::Config;
-use crate::node::api::error::StartError;
-use crate::node::api::executor::{Executor, Running};
 use crate::node::control::blocking::Runtime;
-use crate::node::control::board::Board;
 use crate::node::control::calls::Calls;
 use crate::node::control::checkpoints::Checkpoints;
-use crate::node::control::command::Command;
+use crate::node::control::discovery::{Discovery, Unanswered};
+use crate::node::control::disk::{self, Disk};
+use crate::node::control::external::Stored;
+use crate::node::control::inspect::Inspection;
 use crate::node::control::peers::Peers;
 use crate::node::control::queries::Queries;
+use crate::node::control::registrations::Registrations;
+use crate::node::control::telemetry::Telemetry;
 use crate::node::control::{Closing, Control, Inputs, Shutdown};
-use crate::node::external::Stored;
-use crate::node::inspect::Inspection;
-use crate::node::names::registrations::Registrations;
-use crate::node::telemetry::Telemetry;
-use crate::node::telemetry::metrics;
+use crate::node::shared::board::Board;
+use crate::node::shared::command::Command;
+use crate::node::shared::error::StartError;
+use crate::node::shared::executor::{Executor, Running};
+use crate::node::shared::metrics;
 use crate::node::{Inner, Node, fresh_uuid};
 use crate::post::Offices;
 use crate::rules::archive::Archive;
@@ -62,12 +62,12 @@ struct Up {
 pub(crate) async fn start(mut config: Config) -> Result<Node, StartError> {
     let tasks = Handle::try_current().map_err(|_| StartError::NoRuntime)?;
     metrics::describe();
-    let promises = crate::node::inspect::explain::Promises::of(&config);
+    let promises = crate::node::shared::explain::Promises::of(&config);
     let settings = &mut config.settings;
     let has_ledger = settings.store.as_ref().is_some_and(|store| store.ledger().is_some());
     let has_all_inboxes = has_ledger && settings.kinds.are_all_external(settings.mode());
     if !has_all_inboxes && !settings.kinds.is_empty() {
-        settings.kinds.register(crate::node::signals::InboxTask)?;
+        settings.kinds.register(crate::node::backend::inbox::InboxTask)?;
     }
     let kinds = Arc::new(std::mem::take(&mut settings.kinds));
     let board = Arc::new(Board::new(settings.event_backlog));
@@ -130,7 +130,7 @@ pub(crate) async fn start(mut config: Config) -> Result<Node, StartError> {
     let weak = Arc::downgrade(&inner);
     host.get_or_init(|| weak);
     let node = Node(inner);
-    tokio::spawn(crate::node::telemetry::backlog::gauge(node.downgrade()));
+    tokio::spawn(crate::node::api::gauge::gauge(node.downgrade()));
     Ok(node)
 }
 

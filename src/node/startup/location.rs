@@ -4,8 +4,8 @@ use std::{env, fs};
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::node::api::builder::Settings;
-use crate::node::api::executor::Executor;
+use super::builder::Settings;
+use crate::node::shared::executor::Executor;
 use crate::rules::ids::{HostName, InvalidName, Zone};
 use crate::rules::location::Location;
 

@@ -6,7 +6,7 @@ use std::sync::OnceLock;
 
 use xxhash_rust::xxh3::Xxh3Default;
 
-use crate::node::api::error::StartError;
+use crate::node::shared::error::StartError;
 
 /// Overrides the revision when set and not empty.
 const VARIABLE: &str = "HANDOVER_REVISION";

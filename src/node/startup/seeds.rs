@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::net::Network;
-use crate::node::api::error::StartError;
+use crate::node::shared::error::StartError;
 use crate::store::StoreError;
 use crate::store::client::Client;
 

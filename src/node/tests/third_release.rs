@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use uuid::Uuid;
 
 use crate::checkpoint::testing::{claim, header, name, run, spec};
-use crate::node::inspect::{Question, Reply};
+use crate::node::wire::question::{Question, Reply};
 use crate::node::wire::{Answer, Query, Wire};
 use crate::released::{check, check_wire, settings, trace};
 use crate::rules::branch::{Header, RunStart, Trail, TrailStep, Wait};

@@ -2,6 +2,7 @@
 //!
 //! Other releases read this too: see "How formats may grow" in CONTRIBUTING.md before you change it.
 
+pub(super) mod question;
 pub(super) mod records;
 pub(super) mod salvage;
 
@@ -10,9 +11,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use self::question::{Question, Reply};
 use crate::inspect::log::{Page, Seen};
 pub(super) use crate::msgpack::{decode, decode_next, encode};
-use crate::node::inspect::{Question, Reply};
 use crate::rules::branch::Progress;
 use crate::rules::ids::{Kind, Name, RunId, SessionId};
 use crate::rules::later::grows;

@@ -7,8 +7,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 use uuid::Uuid;
 
 use super::Handle;
-use crate::node::api::error::{HandleError, NodeClosed, OutputError, RunError};
-use crate::node::waiting::LOOK;
+use crate::node::backend::LOOK;
+use crate::node::shared::error::{HandleError, NodeClosed, OutputError, RunError};
 use crate::registry::{Entry, TaskState};
 use crate::rules::claim::Want;
 use crate::rules::compat::Feature;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Handle;
-use crate::node::names::mail::{MailError, PATIENCE, Way};
+use crate::node::shared::mail::{MailError, PATIENCE, Way};
 use crate::post::{Body, Message, Undeliverable};
 use crate::registry::TaskState;
 use crate::rules::ids::{Name, SessionId};

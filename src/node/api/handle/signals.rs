@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
 use super::{Handle, RETRY};
-use crate::node::api::error::{HandleError, NodeClosed, RunError};
+use crate::node::shared::error::{HandleError, NodeClosed, RunError};
 use crate::rules::compat::Feature;
 use crate::rules::ids::{Name, NodeId};
 use crate::rules::inbox::{MAX_INBOX_BYTES, MAX_SIGNALS, StoredSignal};

@@ -1,0 +1,48 @@
+//! The gauge of the tasks that no node has: they wait in the store or the queue, or have ended.
+//! The same round samples the backlog for the charts, and sends the samples to the store.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use crate::node::WeakNode;
+use crate::node::control::inspect::inactive::task_state;
+use crate::node::shared::metrics;
+use crate::node::shared::samples::minute_of;
+use crate::store::{State, Stats};
+
+/// The interval between two counts.
+const INTERVAL: Duration = Duration::from_secs(10);
+/// A count keeps the node alive, so it must not take long.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// Sets the gauge until the node ends. A count that fails leaves the last values.
+pub(in crate::node) async fn gauge(node: WeakNode) {
+    let mut shown = BTreeMap::new();
+    loop {
+        sleep(INTERVAL).await;
+        let Some(node) = node.upgrade().filter(|node| !node.0.board.view().closed) else { return };
+        let Ok(Ok(counts)) = timeout(PATIENCE, node.count_inactive()).await else { continue };
+        let before = std::mem::take(&mut shown);
+        for count in counts.into_iter().chain(node.count_archived()) {
+            if count.state == State::Waiting {
+                let stats = Stats {
+                    backlog: count.runs.saturating_sub(count.sleeping) as u64,
+                    ..Stats::default()
+                };
+                node.0.board.samples.add(&count.kind, minute_of(node.0.clock.wall_ms()), stats);
+            }
+            *shown.entry((count.kind, task_state(count.state))).or_default() += count.runs;
+        }
+        for (kind, state) in before.keys().filter(|key| !shown.contains_key(key)) {
+            metrics::inactive(kind, *state, 0);
+        }
+        shown.iter().for_each(|((kind, state), runs)| metrics::inactive(kind, *state, *runs));
+        let (board, client) = (node.0.board.clone(), node.0.store.clone());
+        drop(node);
+        if let Some(client) = client {
+            board.samples.flush(&client).await;
+        }
+    }
+}

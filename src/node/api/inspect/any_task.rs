@@ -1,0 +1,220 @@
+//! A task by its name alone.
+
+use serde::Serialize;
+use tokio::time::timeout;
+
+use crate::checkpoint::envelope;
+use crate::inspect::scope::children_prefix;
+use crate::inspect::{Happened, TaskInfo, Unanswered, Why};
+use crate::node::control::inspect::inactive::archived;
+use crate::node::wire::question::PATIENCE;
+use crate::node::{Handle, HandleError, Node, Sending, SignalError};
+use crate::registry::TaskState;
+use crate::rules::branch::Header;
+use crate::rules::ids::{InvalidName, Name, NodeId};
+use crate::store::{State, Status};
+use crate::task::signals::Signal;
+
+/// How often a task that moves is followed to its next node.
+const HOPS: usize = 3;
+
+/// An untyped handle to a task of any kind on any node, for tools that do not have the task's Rust
+/// type.
+///
+/// Each call applies to the current run with this name. The handle keeps none of the task's data.
+/// Each successful command is recorded in the [history](Node::history). You can cancel any method
+/// by dropping its future, but a command may still take effect.
+#[derive(Clone, Debug)]
+pub struct AnyTask {
+    pub(crate) node: Node,
+    name: Result<Name, InvalidName>,
+}
+
+impl Node {
+    /// Returns an untyped handle to the task with this name. The call contacts no node. If the task
+    /// does not exist, the handle's methods return an error.
+    pub fn task(&self, name: impl AsRef<str>) -> AnyTask {
+        AnyTask { node: self.clone(), name: Name::new(name) }
+    }
+}
+
+impl AnyTask {
+    /// Returns the task's details. The method asks the task's owner, and waits at most one second
+    /// for each node that it asks.
+    ///
+    /// # Errors
+    /// Fails if this node knows no task with this name, or if this node was closed.
+    pub async fn info(&self) -> Result<TaskInfo, HandleError> {
+        let mut info = self.describe().await?;
+        if info.activity.as_ref().is_none_or(|it| it.steps.is_empty())
+            && let Ok(Some(Header { trail: Some(trail), wait, .. })) =
+                timeout(PATIENCE, self.last_header(&info)).await
+        {
+            info.add_steps(&trail, wait.map_or(0, |wait| wait.failed));
+        }
+        // A paused sleeper comes to a node when its sleep ends, and only then learns of the pause.
+        let may_be_paused = matches!(info.why.reason.as_str(), "starting" | "waits_for_store");
+        if (info.children_prefix.is_none() || may_be_paused)
+            && self.node.registry().get(&info.name).is_some_and(|it| it.in_store && it.is_active())
+            && let Some(client) = self.node.ledger().filter(|client| client.trouble().is_none())
+            && let Ok(Ok(Some(summary))) = timeout(PATIENCE, client.describe(&info.name)).await
+        {
+            if summary.has_children {
+                info.children_prefix = children_prefix(&info.name, info.run);
+            }
+            if may_be_paused
+                && summary.status == Status::Paused
+                && let Some(paused) = self.node.describe_inactive(vec![summary]).await?.pop()
+            {
+                info.why = paused.why;
+            }
+        }
+        Ok(info)
+    }
+
+    /// The header of the checkpoint of a task that has no loop.
+    async fn last_header(&self, TaskInfo { name, run, state, .. }: &TaskInfo) -> Option<Header> {
+        let is_stored =
+            self.node.registry().get(name).is_none_or(|it| it.in_store && !it.is_active());
+        match (state, self.node.ledger().filter(|_| is_stored)) {
+            (TaskState::Finished | TaskState::Cancelled, _) => None,
+            (_, Some(client)) => Some(
+                envelope::decode(&client.checkpoint(name, run.uuid).await.ok()??.bytes).ok()?.0,
+            ),
+            // Only a flow's error begins like that, and the state of another task may be huge.
+            (TaskState::Failed, None)
+                if self.node.registry().get(name)?.note.starts_with("step \"") =>
+            {
+                Some(self.handle().last_state(name, *run, 0).await.ok()???.0)
+            }
+            _ => None,
+        }
+    }
+
+    pub(crate) async fn describe(&self) -> Result<TaskInfo, HandleError> {
+        let name = self.name.clone()?;
+        let retired = || archived(self.node.registry().get(&name)?);
+        if let Some(summary) = self.node.inactive(&name).await?.or_else(retired) {
+            return self
+                .node
+                .describe_inactive(vec![summary])
+                .await?
+                .pop()
+                .ok_or(HandleError::Unknown);
+        }
+        self.node.await_recent_start(&name).await;
+        let mut owner = self.node.registry().get(&name).ok_or(HandleError::Unknown)?.session;
+        let mut hops = 1;
+        loop {
+            let info = self.node.describe(vec![(name.clone(), owner)]).await?.pop();
+            let info = info.ok_or(HandleError::Unknown)?;
+            // The task has left its node for the store meanwhile, and only the store knows what it waits for.
+            if info.state == TaskState::Waiting
+                && let Some(client) = self.node.ledger()
+                && let Ok(Ok(Some(summary))) = timeout(PATIENCE, client.describe(&name)).await
+            {
+                return Ok(self.node.describe_inactive(vec![summary]).await?.pop().unwrap_or(info));
+            }
+            let next = self.node.present().await?.into_iter().rfind(|at| at.node == info.node);
+            match next.filter(|_| info.unanswered == Some(Unanswered::Moved) && hops < HOPS) {
+                Some(next) => (owner, hops) = (next, hops + 1),
+                None => return Ok(info),
+            }
+        }
+    }
+
+    /// Explains in one sentence what the task is doing or waiting for, with advice for the
+    /// operator.
+    ///
+    /// # Errors
+    /// The same as for [`AnyTask::info`].
+    pub async fn why(&self) -> Result<Why, HandleError> {
+        Ok(self.info().await?.why)
+    }
+
+    /// Pauses the task. See [`Handle::pause`].
+    ///
+    /// # Errors
+    /// The same as for [`Handle::pause`].
+    pub async fn pause(&self) -> Result<(), HandleError> {
+        self.handle().pause().await?;
+        self.note("pause", None).await
+    }
+
+    /// Resumes the task. See [`Handle::resume`].
+    ///
+    /// # Errors
+    /// The same as for [`Handle::resume`].
+    pub async fn resume(&self) -> Result<(), HandleError> {
+        self.handle().resume().await?;
+        self.note("resume", None).await
+    }
+
+    /// Cancels the task and its [children](crate::Cx::child). See [`Handle::cancel`].
+    ///
+    /// # Errors
+    /// The same as for [`Handle::cancel`].
+    pub async fn cancel(&self) -> Result<(), HandleError> {
+        self.handle().cancel().await?;
+        self.note("cancel", None).await
+    }
+
+    /// Sends a signal with an optional [key](crate::tasks::Sending::key). The task reads the value
+    /// as `serde_json` would. See [`Handle::signal`].
+    ///
+    /// # Errors
+    /// The same as for [`Handle::signal`].
+    pub async fn signal(
+        &self,
+        signal: &str,
+        value: impl Serialize,
+        key: Option<&str>,
+    ) -> Result<(), SignalError> {
+        let sending = self.handle().signal(Signal::named(signal), value);
+        key.into_iter().fold(sending, Sending::key).await?;
+        Ok(self.note(&format!("signal \"{signal}\""), None).await?)
+    }
+
+    /// Retries a failed run. This node need not register the task's kind. See [`Handle::retry`].
+    ///
+    /// # Errors
+    /// The same as for [`Handle::retry`]. Also returns [`HandleError::Refused`] if the task is
+    /// running or waiting.
+    pub async fn retry(&self) -> Result<(), HandleError> {
+        let doing = match self.node.inactive(&self.name.clone()?).await?.map(|it| it.status) {
+            Some(status) if status.state() == Some(State::Waiting) => Some("waiting"),
+            Some(_) => None,
+            None => (self.handle().state() == Some(TaskState::Running)).then_some("running"),
+        };
+        if let Some(doing) = doing {
+            return Err(HandleError::Refused(format!(
+                "the run has not failed, it is {doing}; if it waits after a failed attempt, pause \
+                 the task and then resume it to start its next attempt at once"
+            )));
+        }
+        self.handle().retry().await?;
+        self.note("retry", None).await
+    }
+
+    /// Hands the task over to the given node. See [`Handle::move_to`].
+    ///
+    /// # Errors
+    /// The same as for [`Handle::move_to`]. Also returns [`HandleError::Node`] if no live node has
+    /// this id.
+    pub async fn move_to(&self, node: impl AsRef<str>) -> Result<(), HandleError> {
+        self.node.session_of(node.as_ref()).await.map_err(HandleError::Node)?;
+        self.handle().move_to(node.as_ref()).await?;
+        self.note("move to", NodeId::new(node).ok()).await
+    }
+
+    pub(super) fn handle(&self) -> Handle<()> {
+        Handle::of_any_kind(self.node.clone(), self.name.clone())
+    }
+
+    async fn note(&self, order: &str, node: Option<NodeId>) -> Result<(), HandleError> {
+        let what = Happened::Ordered { order: order.to_owned(), node };
+        // The order stands, even if this node has closed since.
+        let _ = self.node.record(Some(self.name.clone()?), what).await;
+        Ok(())
+    }
+}

@@ -1,0 +1,122 @@
+//! Counts the tasks of each kind, now and over time.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::selection::is_in_ledger;
+use crate::inspect::{KindCounts, Rest, Trends, Window};
+use crate::node::control::Control;
+use crate::node::control::inspect::inactive::task_state;
+use crate::node::shared::samples::minute_of;
+use crate::node::wire::question::{Question, Reply};
+use crate::node::{Node, RunError};
+use crate::registry::TaskState;
+use crate::rules::compat::Feature;
+use crate::rules::ids::Kind;
+use crate::rules::later;
+use crate::store::{Count, Sample, State, Stats};
+
+/// The number of one node's tasks that have the same kind and state.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct OwnCount {
+    kind: Kind,
+    #[serde(deserialize_with = "later::known")]
+    state: TaskState,
+    #[serde(deserialize_with = "later::known")]
+    pub(crate) rest: Rest,
+    pub(crate) tasks: u32,
+}
+
+impl Control {
+    /// Counts the tasks that this node holds, and that no ledger counts. Each registered kind occurs.
+    pub(crate) fn count_own(&self) -> Vec<OwnCount> {
+        let config = self.machine.config();
+        let registered =
+            config.record.kinds.keys().map(|kind| ((kind, TaskState::Running, Rest::Awake), 0));
+        let mut counts: BTreeMap<_, u32> = registered.collect();
+        for own in self.machine.all_own() {
+            let Some(entry) = self.board.registry.get(&own.claim().name) else { continue };
+            let is_counted = entry.retired.is_some() || (config.has_ledger && is_in_ledger(&entry));
+            if entry.session == self.me && !entry.expired && !is_counted {
+                let rest = self.runner.read_account(&entry.name, Rest::of).unwrap_or_default();
+                *counts.entry((own.kind(), entry.state, rest)).or_default() += 1;
+            }
+        }
+        let count = |((kind, state, rest), tasks): ((&Kind, _, _), _)| OwnCount {
+            kind: kind.clone(),
+            state,
+            rest,
+            tasks,
+        };
+        counts.into_iter().map(count).collect()
+    }
+}
+
+impl Node {
+    /// Adds up the nodes' counts and those of the tasks that no node has.
+    pub(super) fn count_kinds(
+        &self,
+        own: Vec<OwnCount>,
+        inactive: &[Count],
+    ) -> BTreeMap<Kind, KindCounts> {
+        let (controls, now_ms) = (self.0.board.controls.get(), self.0.clock.wall_ms());
+        let mut kinds = BTreeMap::<Kind, KindCounts>::new();
+        for OwnCount { kind, state, rest, tasks } in own {
+            kinds.entry(kind).or_default().count(state, rest, tasks as usize);
+        }
+        for count in inactive {
+            let (of, awake) = (
+                kinds.entry(count.kind.clone()).or_default(),
+                count.runs.saturating_sub(count.sleeping),
+            );
+            of.count(task_state(count.state), Rest::Awake, awake);
+            if count.state == State::Waiting {
+                of.count(TaskState::Waiting, Rest::Sleeping, count.sleeping);
+                of.oldest_wait_ms = count.due_since_ms.map(|since| now_ms.saturating_sub(since));
+                if !controls.paused_kinds.contains_key(&count.kind) {
+                    of.startable = awake.saturating_sub(count.blocked);
+                }
+            }
+        }
+        kinds.retain(|kind, _| !kind.is_internal());
+        kinds
+    }
+
+    /// Returns each kind's throughput, failures, waiting time and backlog over the last hour or day.
+    /// For the present numbers, see [`Overview::kinds`](crate::inspect::Overview::kinds). Cancel-safe.
+    ///
+    /// # Errors
+    /// The store did not answer, or the node is closed.
+    pub async fn trends(&self, window: Window) -> Result<Trends, RunError> {
+        let (periods, minutes) = match window {
+            Window::Hour => (60, 1),
+            Window::Day => (96, 15),
+        };
+        let first =
+            (minute_of(self.0.clock.wall_ms()) / minutes).saturating_sub(periods - 1) * minutes;
+        let mut samples = Vec::new();
+        match self.ledger() {
+            Some(client) => samples = client.samples(first, minutes).await?,
+            None => {
+                for reply in self
+                    .inquire_with(Feature::Reports, Question::Samples { first, minutes })
+                    .await?
+                {
+                    if let Reply::Samples(theirs) = reply {
+                        samples.extend(theirs);
+                    }
+                }
+            }
+        }
+        let (mut kinds, periods) = (BTreeMap::new(), periods as usize);
+        for Sample { kind, minute, stats } in samples {
+            let series = kinds.entry(kind).or_insert_with(|| vec![Stats::default(); periods]);
+            // Another node's clock may be ahead.
+            series[((minute.saturating_sub(first) / minutes) as usize).min(periods - 1)]
+                .add(&stats);
+        }
+        let (first_unix_ms, period_ms) = (u64::from(first) * 60_000, u64::from(minutes) * 60_000);
+        Ok(Trends { first_unix_ms, period_ms, periods, kinds, from_store: self.ledger().is_some() })
+    }
+}

@@ -1,0 +1,15 @@
+//! The operator's calls: they ask all nodes and the backend, and put the answers together.
+
+mod any_task;
+mod bulk;
+mod data;
+pub(crate) mod kinds;
+mod listing;
+mod overview;
+mod schedules;
+mod selection;
+mod stopping;
+
+pub use self::any_task::AnyTask;
+pub use self::schedules::ScheduleSource;
+pub use self::stopping::{NodeError, NodeOrder};

@@ -1,0 +1,233 @@
+//! The first screen: one question to every node, and what this node knows of those that do not answer.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use super::selection::is_in_ledger;
+use super::stopping::unknown;
+use crate::inspect::summary::{self, Resting, grouped};
+use crate::inspect::{HistoryQuery, NodeInfo, Overview, Rest, ThrottleInfo, Unanswered, Verdict};
+use crate::node::control::Control;
+use crate::node::control::inspect::answers::keyed;
+use crate::node::control::inspect::inactive::task_state;
+use crate::node::wire::question::{PATIENCE, Question, Reply};
+use crate::node::{Node, NodeClosed};
+use crate::registry::TaskState;
+use crate::rules::ids::{NodeId, SessionId};
+use crate::rules::io::Gone;
+use crate::rules::record::{NodeRecord, NodeState};
+use crate::store::{Count, State};
+
+/// The nodes as gossip tells of them.
+struct Roll {
+    nodes: Vec<(SessionId, NodeInfo)>,
+    deploy: Option<String>,
+    /// Every node that is up is full.
+    full: bool,
+    /// The nodes that do not answer, while nobody hears this one.
+    missed: Vec<NodeId>,
+    /// Tasks go on where their node is cut off.
+    twice: bool,
+}
+
+impl Node {
+    /// Returns the problems that need an operator, and the state of each node. The method asks
+    /// every node once, and also the store or the queue. It waits at most two seconds. The size of the result does not grow with the
+    /// number of tasks.
+    ///
+    /// # Errors
+    /// Fails if the node was closed.
+    pub async fn overview(&self) -> Result<Overview, NodeClosed> {
+        let Roll { nodes, deploy, full, missed, twice } =
+            self.read(|control| control.roll()).await?;
+        let questions: Vec<_> = nodes.iter().map(|(to, _)| (to.clone(), Question::Brief)).collect();
+        let counting = timeout(PATIENCE, self.count_inactive());
+        let (answers, counts) = tokio::join!(self.inquire_all(questions), counting);
+        let (answers, counts) = (answers?, counts.ok().and_then(Result::ok));
+        let has_ledger = self.ledger().is_some() && counts.is_some();
+        let backlog_unknown = counts.is_none();
+        let mut counts = counts.unwrap_or_default();
+        counts.extend(self.count_archived());
+        let (mut tasks, mut held) = (BTreeMap::<TaskState, usize>::new(), BTreeMap::new());
+        let present = nodes.iter().filter(|(_, info)| info.gone.is_none());
+        let present: BTreeSet<&SessionId> = present.map(|(session, _)| session).collect();
+        let (mut owned, mut ownerless) = (BTreeMap::<TaskState, usize>::new(), 0);
+        // The store has these as paused too.
+        let mut parked = 0;
+        self.registry().scan(|entry| {
+            *held.entry(entry.session.nonce).or_default() += usize::from(entry.is_active());
+            if has_ledger && is_in_ledger(entry) {
+                return;
+            }
+            parked += usize::from(entry.in_store && entry.state == TaskState::Parked);
+            // A claim says `running` until another node has taken the task over.
+            let is_ownerless = match entry.state {
+                TaskState::Released => true,
+                TaskState::Running
+                | TaskState::Starting
+                | TaskState::Moving
+                | TaskState::Recovering => !present.contains(&entry.session),
+                _ => false,
+            };
+            *if is_ownerless { &mut ownerless } else { owned.entry(entry.state).or_default() } += 1;
+            *tasks.entry(entry.state).or_default() += 1;
+        });
+        for Count { state, mut runs, .. } in counts.iter().cloned() {
+            if state == State::Paused {
+                (runs, parked) = (runs.saturating_sub(parked), parked.saturating_sub(runs));
+            }
+            if runs > 0 {
+                *owned.entry(task_state(state)).or_default() += runs;
+                *tasks.entry(task_state(state)).or_default() += runs;
+            }
+        }
+        let (mut infos, mut answered) = (Vec::new(), BTreeSet::new());
+        let (mut troubles, mut needs_you) = (Vec::new(), 0usize);
+        let (mut own, mut throttles) = (Vec::new(), Vec::new());
+        for ((session, mut info), answer) in nodes.into_iter().zip(answers) {
+            info.tasks = held.get(&session.nonce).copied().unwrap_or(0);
+            match answer {
+                Ok(Reply::Brief(brief)) => {
+                    (info.tasks, info.stop, info.stop_text) =
+                        (brief.tasks, brief.stop, brief.stop_text);
+                    info.report = Some(brief.report);
+                    needs_you = needs_you.saturating_add(brief.needs_you);
+                    troubles.extend(brief.troubles);
+                    own.extend(brief.counts);
+                    throttles.extend(brief.throttles);
+                    answered.insert(session);
+                }
+                other => {
+                    let why = other.err().unwrap_or(Unanswered::TimedOut);
+                    (info.unanswered, info.stop_text) =
+                        (Some(why), unknown(session.node, why).text);
+                }
+            }
+            infos.push(info);
+        }
+        let of_cluster =
+            summary::of_cluster(&infos, full, twice).into_iter().map(|t| (t.why.reason.clone(), t));
+        let unspoken = self.troubled_without(&answered).await?.into_iter().map(keyed);
+        let reported = troubles.len();
+        troubles.extend(of_cluster.chain(unspoken));
+        needs_you = needs_you.saturating_add(troubles.len() - reported);
+        let inactive = timeout(PATIENCE, self.inactive_troubles(&counts)).await;
+        for (key, trouble) in inactive.unwrap_or(Ok(Vec::new()))? {
+            needs_you = needs_you.saturating_add(trouble.alike).saturating_add(1);
+            troubles.push((key, trouble));
+        }
+        // Other troubles, such as an outage of the store, already tell the operator to look.
+        if needs_you == 0 && self.ledger().is_some() && !has_ledger {
+            needs_you = 1;
+            troubles.push((String::new(), summary::uncounted()));
+        }
+        // A node's trouble is often the cause of its tasks'.
+        troubles.sort_by_key(|(_, trouble)| trouble.task.is_some());
+        let troubles = grouped(troubles).into_iter().take(Overview::MAX_TROUBLES);
+        let last_hour = HistoryQuery {
+            since: Duration::from_secs(3600),
+            limit: 0,
+            conflicts: true,
+            ..HistoryQuery::default()
+        };
+        let mut last_hour = self.history(&last_hour).await?.totals;
+        if last_hour.twice > 0 {
+            last_hour.text += "; `handover twice` names the tasks; check their effects";
+        }
+        let me = self.session().node.clone();
+        let on_nodes =
+            |rest| own.iter().filter(|it| it.rest == rest).map(|it| it.tasks as usize).sum();
+        let resting = Resting {
+            sleeping_on_nodes: on_nodes(Rest::Sleeping),
+            sleeping_in_backlog: counts.iter().map(|count| count.sleeping).sum(),
+            held: on_nodes(Rest::Held),
+        };
+        Ok(Overview {
+            cluster: self.0.cluster.clone(),
+            now_unix_ms: self.0.clock.wall_ms(),
+            view: summary::view(&me, &infos, &missed),
+            seen_by: me,
+            summary: summary::summary(&owned, ownerless, &resting, needs_you),
+            deploy,
+            tasks: tasks
+                .into_iter()
+                .map(|(state, count)| (state.as_str().to_owned(), count))
+                .collect(),
+            needs_you,
+            troubles: troubles.map(|(_, trouble)| trouble).collect(),
+            nodes: infos,
+            last_hour,
+            kinds: self.count_kinds(own, &counts),
+            backlog_unknown,
+            controls: self.controls(),
+            throttles: busiest(throttles),
+        })
+    }
+}
+
+/// Adds up the nodes' waiting calls by key.
+fn busiest(mut throttles: Vec<ThrottleInfo>) -> Vec<ThrottleInfo> {
+    throttles.sort_by(|a, b| a.key.as_str().cmp(b.key.as_str()));
+    let sum = |of_key: &[ThrottleInfo]| {
+        let waiting = of_key.iter().map(|it| it.waiting).fold(0, usize::saturating_add);
+        ThrottleInfo { waiting, ..of_key[0].clone() }
+    };
+    let mut sums: Vec<_> = throttles.chunk_by(|a, b| a.key == b.key).map(sum).collect();
+    sums.sort_by_key(|it| Reverse(it.waiting));
+    sums.truncate(Overview::MAX_THROTTLES);
+    sums
+}
+
+impl Control {
+    fn roll(&self) -> Roll {
+        let info = |session: &SessionId, state, gone: Option<Gone>, record: Option<&NodeRecord>| {
+            NodeInfo {
+                node: session.node.clone(),
+                revision: record.map(|record| record.revision.clone()),
+                state,
+                gone,
+                labels: record.map(|record| record.labels.clone()).unwrap_or_default(),
+                zone: record.and_then(|record| record.location.zone.clone()).map(String::from),
+                host: record.and_then(|record| record.location.host.clone()).map(String::from),
+                tasks: 0,
+                max_running: record.map(|record| record.max_running),
+                stop: Verdict::Unknown,
+                stop_text: String::new(),
+                report: None,
+                unanswered: None,
+            }
+        };
+        let (own, state) = (&self.machine.config().record, self.machine.state());
+        let mut nodes = vec![(self.me.clone(), info(&self.me, state, None, Some(own)))];
+        let (mut records, mut full) = (vec![own], state != NodeState::Up || self.machine.is_full());
+        for shown in self.peers.shown(self.machine.members()) {
+            // An earlier process of this very node has been replaced.
+            if shown.gone.is_some() && shown.session.node == self.me.node {
+                continue;
+            }
+            let peer = self.machine.members().get(&shown.session);
+            let record = peer.and_then(|peer| peer.record.as_ref());
+            if shown.gone.is_none() {
+                records.extend(record);
+                // A node whose runtime is blocked says that it is full, too.
+                let at_limit = shown.full
+                    && record.is_some_and(|record| shown.running >= record.max_running)
+                    && peer.is_some_and(|peer| peer.blocking.is_empty());
+                full &= shown.state != NodeState::Up || at_limit;
+            }
+            nodes.push((
+                shown.session.clone(),
+                info(&shown.session, shown.state, shown.gone, record),
+            ));
+        }
+        nodes.sort_by(|(a, _), (b, _)| (&a.node, a).cmp(&(&b.node, b)));
+        // A node that has died again and again is shown once.
+        nodes.dedup_by(|later, earlier| later.1.gone.is_some() && later.0.node == earlier.0.node);
+        let (missed, twice) =
+            (self.inspection.symptoms.missed().to_vec(), self.machine.goes_on_alone());
+        Roll { nodes, deploy: summary::deploy(&records), full, missed, twice }
+    }
+}

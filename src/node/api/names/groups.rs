@@ -1,0 +1,128 @@
+//! Groups: names that many hold at once.
+//!
+//! A member is a name of its own under that of its group, so that everything that is true of names is true of
+//! members: who joins is seen by all, who dies has left, and a watcher misses nothing.
+
+use std::fmt::Write;
+use std::future::Future;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use serde::Serialize;
+
+use super::processes::Process;
+use super::{Names, RegisterNameError, Registration};
+use crate::node::shared::mail::MailError;
+use crate::post::{Body, Message};
+use crate::registry::{NameWatch, Registered};
+use crate::rules::ids::Name;
+use crate::rules::names::{Consent, MEMBER};
+
+impl Names {
+    /// Joins a group until the returned guard is dropped, and attaches `meta` (at most 1 KiB when
+    /// encoded) to the membership.
+    ///
+    /// No other node is consulted, and joining twice creates two members. Only members that joined
+    /// with [`Names::join_process`] receive the group's messages. Each member is a name under
+    /// `GROUP/~`, so it also appears in lookups, counts and watches of all names.
+    ///
+    /// # Errors
+    /// See [`RegisterNameError`]. The length limit of a group's name is 40 bytes lower than that of
+    /// other names.
+    pub async fn join(
+        &self,
+        group: impl AsRef<str>,
+        meta: &impl Serialize,
+    ) -> Result<Registration, RegisterNameError> {
+        self.hold(self.member(group.as_ref())?, meta, Consent::Local).await
+    }
+
+    /// Joins a group with a process that handles the group's messages, as [`Names::process`] does
+    /// for a name.
+    ///
+    /// Each call creates a separate process. To handle the messages of several groups in a single
+    /// order, let the handlers forward them to one channel.
+    ///
+    /// # Errors
+    /// The same as for [`Names::join`].
+    ///
+    /// # Panics
+    /// If called outside a tokio runtime.
+    pub async fn join_process<M, R, F, A>(
+        &self,
+        group: impl AsRef<str>,
+        meta: &impl Serialize,
+        handler: F,
+    ) -> Result<Process, RegisterNameError>
+    where
+        M: Message,
+        R: Message,
+        F: FnMut(M) -> A + Send + 'static,
+        A: Future<Output = R> + Send + 'static,
+    {
+        self.serve(self.member(group.as_ref())?, meta, Consent::Local, handler).await
+    }
+
+    /// Returns the group's members that this node knows, sorted by name. You can pass a member's
+    /// name to [`Names::cast`] and [`Names::call`].
+    pub fn members(&self, group: &str) -> Vec<Registered> {
+        let mut members = self.directory().book.members(group);
+        members.sort_unstable_by(|a, b| a.name.as_str().cmp(b.name.as_str()));
+        members.into_iter().map(Registered).collect()
+    }
+
+    /// Returns the group's members on this node.
+    pub fn local_members(&self, group: &str) -> Vec<Registered> {
+        let mut members = self.members(group);
+        members.retain(|member| member.session() == self.me());
+        members
+    }
+
+    /// Streams future joins and departures of the group's members, with their reasons, as
+    /// [`Names::watch`] does.
+    pub fn watch_group(&self, group: &str) -> NameWatch {
+        self.watch(format!("{group}{MEMBER}"))
+    }
+
+    /// Returns the sorted names of all groups that have a member.
+    pub fn groups(&self) -> Vec<String> {
+        let mut groups = self.directory().book.groups();
+        groups.sort_unstable();
+        groups
+    }
+
+    /// Sends a message to every member of a group, and returns the number of recipients.
+    ///
+    /// Each message is sent as by [`Names::cast`], so the call waits for slow members. The count
+    /// includes members on other nodes that handle no messages.
+    pub async fn publish<M: Message + Clone>(&self, group: &str, message: M) -> usize {
+        let members = self.members(group);
+        let casts = members.iter().map(|member| self.cast_to(member, Body::new(message.clone())));
+        join_all(casts).await.into_iter().filter(Result::is_ok).count()
+    }
+
+    /// Sends a message to all processes of a group concurrently, and waits for their replies up to
+    /// the given time limit. Returns each member with its reply or error.
+    pub async fn multi_call<M: Message + Clone, R: Message>(
+        &self,
+        patience: Duration,
+        group: &str,
+        message: M,
+    ) -> Vec<(Registered, Result<R, MailError>)> {
+        let members = self.members(group);
+        let calls =
+            members.iter().map(|member| self.call_to(patience, member, Body::new(message.clone())));
+        let answers = join_all(calls).await;
+        members.into_iter().zip(answers).collect()
+    }
+
+    /// A name that nobody else has.
+    fn member(&self, group: &str) -> Result<Name, RegisterNameError> {
+        let mut name = format!("{group}{MEMBER}");
+        let number = self.next_member();
+        // The last half of a session's number is random.
+        let (_, random) = self.me().nonce.as_u64_pair();
+        let _ = write!(name, "{random:016x}.{number:x}");
+        Ok(Name::new(name)?)
+    }
+}

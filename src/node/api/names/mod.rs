@@ -1,0 +1,551 @@
+//! Names from a user's side: a handle, and guards of what is registered.
+
+pub(super) mod groups;
+pub(crate) mod locks;
+pub(crate) mod processes;
+
+use std::collections::HashSet;
+use std::fmt;
+use std::ops::Deref;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use serde::Serialize;
+
+use crate::codec;
+use crate::node::Node;
+use crate::node::control::registrations::Wish;
+use crate::node::shared::command::Command;
+use crate::node::shared::error::NodeClosed;
+use crate::post::Office;
+use crate::registry::{Directory, NameWatch, Registered};
+use crate::rules::ids::{InvalidName, Name, NodeId, SessionId};
+use crate::rules::lease::Fence;
+use crate::rules::limits::Copied;
+use crate::rules::names::{self, Consent, MEMBER, Meta, Refusal, Resolver, Scope};
+use crate::task::yielding::yielding;
+
+/// Names that are asked for in one go: the control loop has other things to do in between.
+const AT_ONCE: usize = 4096;
+
+/// A registry that maps names to the nodes that hold them. A registered name ends with its node.
+/// For work that must continue when its node stops, start a task instead.
+///
+/// Reads come from memory and never wait. They see this node's registrations at once. On a quiet
+/// network, another node's registration arrives within a millisecond, or within a few milliseconds
+/// during a burst of changes. Cloning is cheap.
+///
+/// ```no_run
+/// # async fn example(node: handover::Node) -> handover::Result<()> {
+/// let names = node.names();
+/// names.ready().await?; // waits until this node knows its peers' names
+/// let held = names.lock("leader/eu").await?; // waits for the lock; dropping `held` releases it
+/// held.update(&"10.0.0.7:80").await?;
+/// let leader = names.lookup("leader/eu"); // works on every node, and reads from memory
+/// let echo = |line: String| async move { format!("{line}!") };
+/// let _process = names.process("user/ann", &(), echo).await?;
+/// let answer: String = names.call("user/ann", "hello".to_owned()).await?; // from any node
+/// let _in_room = names.join_process("room/1", &(), async |line: String| println!("{line}")).await?;
+/// names.publish("room/1", answer).await; // reaches the group's processes on all nodes
+/// # drop((held, leader));
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+pub struct Names {
+    node: Node,
+    scope: Scope,
+    directory: Arc<Directory>,
+    office: Arc<Office>,
+}
+
+impl Names {
+    /// Those of all nodes.
+    pub(crate) fn common(node: &Node) -> Self {
+        let (node, board) = (node.clone(), &node.0.board);
+        let (directory, office) = (board.names.clone(), board.office.clone());
+        Self { node, scope: Scope::All, directory, office }
+    }
+
+    /// Joins a scope, which is a separate registry shared only by the nodes that join it.
+    ///
+    /// Only those nodes store the scope's names and are consulted about them. The same name can be
+    /// held independently in different scopes. Scopes are not nested: a scope's name identifies the
+    /// same scope from any `Names`.
+    ///
+    /// # Errors
+    /// The scope's name is invalid, or the node is closed.
+    pub async fn scope(&self, name: impl AsRef<str>) -> Result<Self, RegisterNameError> {
+        let scope = Scope::Joined(Name::new(name)?);
+        let join = |reply| Command::Names(scope.clone(), Wish::Join { reply });
+        let (directory, office) = self.node.request(join).await?;
+        Ok(Self { node: self.node.clone(), scope, directory, office })
+    }
+
+    /// Leaves this scope, which ends all of this node's handles to it.
+    ///
+    /// This node releases its names in the scope, forgets the scope's other names, and is no longer
+    /// consulted about them. To leave the cluster-wide registry, use [`Node::leave`].
+    ///
+    /// # Errors
+    /// The node is closed.
+    pub async fn quit(self) -> Result<(), NodeClosed> {
+        let of = self.directory.clone();
+        self.node.request(|reply| self.wish(Wish::Quit { of, reply })).await
+    }
+
+    /// Returns the sorted ids of the nodes in this registry, including this node. A node that has
+    /// just joined a scope lists each peer until the peer reports that it is not a member.
+    ///
+    /// # Errors
+    /// The node is closed.
+    pub async fn nodes(&self) -> Result<Vec<NodeId>, NodeClosed> {
+        self.node.request(|reply| self.wish(Wish::Nodes { reply })).await
+    }
+
+    fn wish(&self, wish: Wish) -> Command {
+        Command::Names(self.scope.clone(), wish)
+    }
+
+    pub(crate) const fn office(&self) -> &Arc<Office> {
+        &self.office
+    }
+
+    pub(crate) const fn directory(&self) -> &Arc<Directory> {
+        &self.directory
+    }
+
+    /// Numbers those that join groups here.
+    pub(super) fn next_member(&self) -> u64 {
+        self.node.0.board.members.fetch_add(1, Ordering::Relaxed)
+    }
+
+    pub(crate) fn me(&self) -> &SessionId {
+        self.node.session()
+    }
+
+    /// Registers a name until the returned guard is dropped, and attaches `meta` (at most 1 KiB
+    /// when encoded) to the name.
+    ///
+    /// All live nodes are consulted first. That takes one round trip, or a few gossip intervals if
+    /// a node does not respond.
+    ///
+    /// # Errors
+    /// See [`RegisterNameError`]. After an error, or if you drop the future, the name is not held.
+    pub async fn register<M: Serialize>(
+        &self,
+        name: impl AsRef<str>,
+        meta: &M,
+    ) -> Result<Registration, RegisterNameError> {
+        self.register_as(name, meta, Consent::Arbitrated).await
+    }
+
+    /// Like [`Names::register`], but with [`Consent::Local`] no other node is consulted.
+    ///
+    /// If two nodes register the same name, they detect the conflict once they can reach each
+    /// other. The node that registered later, according to their wall clocks, loses the name.
+    ///
+    /// # Errors
+    /// The same as for [`Names::register`].
+    pub async fn register_as<M: Serialize>(
+        &self,
+        name: impl AsRef<str>,
+        meta: &M,
+        consent: Consent,
+    ) -> Result<Registration, RegisterNameError> {
+        self.hold(free(name.as_ref())?, meta, consent).await
+    }
+
+    /// Whatever the name says.
+    pub(crate) async fn hold(
+        &self,
+        name: Name,
+        meta: &impl Serialize,
+        consent: Consent,
+    ) -> Result<Registration, RegisterNameError> {
+        let (mut held, mut refused) = self.hold_all(vec![(name, encode(meta)?)], consent).await?;
+        match (held.pop(), refused.pop()) {
+            (Some(registration), _) => Ok(registration),
+            (None, Some(refused)) => Err(refused),
+            (None, None) => Err(NodeClosed.into()),
+        }
+    }
+
+    /// Registers many names at once, which is much faster than registering them one by one.
+    ///
+    /// Returns the guards of the registered names, and the errors of the other names. If a name
+    /// appears twice, its second occurrence is refused.
+    ///
+    /// # Errors
+    /// A name or its metadata is invalid, which is checked before any node is consulted. The call
+    /// also fails if this node is not ready or is closed. Any names that the call had already
+    /// registered are released.
+    pub async fn register_all<N: AsRef<str>, M: Serialize>(
+        &self,
+        names: impl IntoIterator<Item = (N, M)>,
+        consent: Consent,
+    ) -> Result<(Vec<Registration>, Vec<RegisterNameError>), RegisterNameError> {
+        let (mut wanted, mut refusals) = (Vec::new(), Vec::new());
+        let mut seen = HashSet::with_hasher(foldhash::quality::RandomState::default());
+        for (name, meta) in names {
+            let name = free(name.as_ref())?;
+            let meta = encode(&meta)?;
+            if seen.insert(name.clone()) {
+                wanted.push((name, meta));
+            } else {
+                let by = self.node.session().node.clone();
+                refusals.push(RegisterNameError::Taken { name, by });
+            }
+        }
+        let (held, refused) = self.hold_all(wanted, consent).await?;
+        refusals.extend(refused);
+        Ok((held, refusals))
+    }
+
+    async fn hold_all(
+        &self,
+        wanted: Vec<(Name, Meta)>,
+        consent: Consent,
+    ) -> Result<(Vec<Registration>, Vec<RegisterNameError>), RegisterNameError> {
+        let mut refusals = Vec::new();
+        let mut held = Vec::with_capacity(wanted.len());
+        let these = Arc::new(self.clone());
+        let mut wanted = wanted.into_iter().peekable();
+        while wanted.peek().is_some() {
+            let names: Vec<(Name, Meta)> = wanted.by_ref().take(AT_ONCE).collect();
+            let register = |reply| self.wish(Wish::Register { names, consent, reply });
+            let granted = self.node.request(register).await?;
+            let mut granted = granted.ok_or(RegisterNameError::NotReady)?;
+            if !granted.is_in(&self.directory) {
+                // The scope was left, and joined again by others.
+                return Err(NodeClosed.into());
+            }
+            let born = granted.born;
+            held.extend(granted.take().into_iter().map(|name| {
+                let held = Held { names: Arc::clone(&these), name, born };
+                Registration { held, keep: false, is_lock: false }
+            }));
+            let refused = std::mem::take(&mut granted.refused);
+            refusals.extend(refused.into_iter().map(|(name, refusal)| match refusal {
+                Refusal::Taken(by) => RegisterNameError::Taken { name, by: by.node },
+                Refusal::Unreachable(by) => RegisterNameError::Unreachable { name, by: by.node },
+                Refusal::Full => RegisterNameError::TooMany { name },
+            }));
+        }
+        Ok((held, refusals))
+    }
+
+    /// Waits until this node has joined and has received the names that its peers hold.
+    /// Cancel-safe.
+    ///
+    /// Afterwards, a name that a lookup does not find is free among the connected nodes. The call
+    /// waits a few gossip intervals for a peer that it cannot connect to.
+    ///
+    /// # Errors
+    /// The same as for [`Node::wait_ready`](crate::Node::wait_ready).
+    pub async fn ready(&self) -> Result<(), NodeClosed> {
+        self.node.wait_ready().await?;
+        self.node.request(|reply| self.wish(Wish::Know { reply })).await
+    }
+
+    /// Returns a name's holder and metadata, without allocating. Returns `None` if the name is free
+    /// or this node does not know it yet; see [`Names::ready`].
+    pub fn lookup(&self, name: &str) -> Option<Registered> {
+        self.directory().book.get(name).map(Registered)
+    }
+
+    /// Returns the node that holds a name.
+    pub fn whereis(&self, name: &str) -> Option<NodeId> {
+        self.lookup(name).map(|registered| registered.node().clone())
+    }
+
+    /// Returns all registrations whose names start with `prefix`, sorted by name. The call scans
+    /// every name, which takes a few tenths of a second for a million names.
+    pub fn list(&self, prefix: &str) -> Vec<Registered> {
+        self.directory().list(prefix)
+    }
+
+    /// Returns the sorted names that start with `prefix`. Takes as long as [`Names::list`].
+    pub fn keys(&self, prefix: &str) -> Vec<Name> {
+        self.list(prefix).iter().map(|held| held.name().clone()).collect()
+    }
+
+    /// Returns the registrations for which `choose` returns true, in no particular order.
+    pub fn select(&self, choose: impl FnMut(&Registered) -> bool) -> Vec<Registered> {
+        // User code runs only once nothing is locked.
+        let all = self.directory().book.collect(|_| true);
+        all.into_iter().map(Registered).filter(choose).collect()
+    }
+
+    /// Returns the number of registered names, including members of groups ([`Names::join`]).
+    pub fn count(&self) -> usize {
+        self.directory().book.held()
+    }
+
+    /// Streams future changes of the names that start with `prefix`. The stream ends when the node
+    /// closes.
+    ///
+    /// Each change of a name is reported once, in order. Changes on another node can be coalesced
+    /// if they happen in quick succession or while that node is disconnected. The stream then
+    /// reports only the last change, and may omit a name that was held only briefly.
+    ///
+    /// A reader that falls behind by more than
+    /// [`NodeBuilder::event_backlog`](crate::NodeBuilder::event_backlog) events receives
+    /// [`NameEvent::Lagged`](crate::NameEvent::Lagged) with a snapshot of the current names. Every
+    /// change is compared with the prefix of every watch, so share one watch rather than creating
+    /// thousands.
+    ///
+    /// To maintain a complete view, start the watch and then call [`list`](Self::list). The stream
+    /// may then report changes that the list already includes.
+    pub fn watch(&self, prefix: impl Into<String>) -> NameWatch {
+        NameWatch::new(self.directory().clone(), prefix.into())
+    }
+
+    /// Waits until `peers` other nodes know all the names that this node currently holds. The wait
+    /// has no limit if the cluster has too few nodes, so add a timeout. Cancel-safe.
+    ///
+    /// # Errors
+    /// The node is closed.
+    pub async fn visible_to(&self, peers: usize) -> Result<(), NodeClosed> {
+        yielding(pin!(self.node.request(|reply| self.wish(Wish::Reach { peers, reply })))).await
+    }
+
+    /// Returns an upper bound on how stale this node's record of a name is, excluding network
+    /// delay.
+    ///
+    /// The age is zero while this node is connected to the holder and has received all of the
+    /// holder's names. A silent connection counts as broken after half of
+    /// [`Timing::silence_floor`](crate::Timing::silence_floor) (5 s by default). From then on, the
+    /// age includes that silent period.
+    pub fn age(&self, of: &Registered) -> Duration {
+        let behind = of.0.holder.behind_since();
+        let age = |since| self.node.0.clock.boot().since(since) + self.node.0.dead_after;
+        behind.map_or(Duration::ZERO, age)
+    }
+
+    /// Sets a function that decides which node keeps a name that two nodes have registered. By
+    /// default, the earlier registration wins.
+    ///
+    /// `keeps` receives this node's registration and then the other node's, and returns whether
+    /// this node keeps the name. Only one of the two nodes calls its function, so set the same
+    /// function on all nodes. The function runs on the node's own thread and must not block.
+    ///
+    /// If the function panics, or the two nodes cannot connect, the earlier registration wins. In
+    /// every case, one of the two registrations remains.
+    ///
+    /// # Errors
+    /// The node is closed.
+    pub async fn resolve_conflicts(
+        &self,
+        keeps: impl Fn(&Registered, &Registered) -> bool + Send + Sync + 'static,
+    ) -> Result<(), NodeClosed> {
+        let keeps = move |mine: &Arc<names::Record>, its: &Arc<names::Record>| {
+            let (mine, its) = (Registered(mine.clone()), Registered(its.clone()));
+            let said = catch_unwind(AssertUnwindSafe(|| keeps(&mine, &its)));
+            said.unwrap_or_else(|_| {
+                tracing::error!(
+                    target: "handover::node", name = %crate::error::one_line(mine.name()),
+                    "the function given to `resolve_conflicts` panicked, so the earlier \
+                     registration keeps the name"
+                );
+                true
+            })
+        };
+        self.node.send(self.wish(Wish::Resolve { by: Resolver(Arc::new(keeps)) })).await
+    }
+}
+
+/// A name that is nobody's place in a group.
+pub(crate) fn free(name: &str) -> Result<Name, RegisterNameError> {
+    let name = Name::new(name)?;
+    if name.as_str().contains(MEMBER) { Err(RegisterNameError::Member { name }) } else { Ok(name) }
+}
+
+fn encode<M: Serialize>(meta: &M) -> Result<Meta, RegisterNameError> {
+    let encoded = codec::encode(meta, Meta::MAX_LEN);
+    let refused = |error: codec::EncodeError| RegisterNameError::Meta(error.to_string());
+    encoded.map(|bytes| Meta::copied(&bytes)).map_err(refused)
+}
+
+/// A reference to a name that this node holds. The name stays registered while its [`Registration`]
+/// exists or its [`Process`](crate::Process) runs. A `Held` is cheap to clone, and does not keep
+/// the name registered.
+#[derive(Clone)]
+pub struct Held {
+    names: Arc<Names>,
+    name: Name,
+    born: u64,
+}
+
+impl Held {
+    /// Returns the name.
+    pub const fn name(&self) -> &Name {
+        &self.name
+    }
+
+    /// Returns this node's registration, or `None` once the name is lost or released or the node is
+    /// closed. During an unresolved conflict over the name, lookups may return another node's
+    /// registration.
+    pub fn get(&self) -> Option<Registered> {
+        let own = self.names.directory().book.own(self.name.as_str(), self.names.me());
+        own.filter(|own| own.born == self.born).map(Registered)
+    }
+
+    /// Returns the current fencing token, or `None` in the same cases as [`Held::get`].
+    ///
+    /// The receiver must check tokens as [`Fence::accepted_over`] does, because the two sides of a
+    /// partition can have the same epoch. The token can rise when this node wins a conflict over
+    /// the name.
+    pub fn token(&self) -> Option<Fence> {
+        self.get().map(|held| Fence::of(held.epoch(), held.session()))
+    }
+
+    /// Waits until this node no longer holds the name. Cancel-safe.
+    ///
+    /// Returns the other node's registration if this node lost a conflict over the name. Returns
+    /// `None` if the name was released or the node closed. A node that fences itself releases its
+    /// locks.
+    pub async fn lost(&self) -> Option<Registered> {
+        let lost = || self.get().is_none().then_some(());
+        // Closed, it holds nothing either.
+        let _ = self.names.directory().until(&self.name, lost).await;
+        self.names.lookup(self.name.as_str()).filter(|now| now.session() != self.names.me())
+    }
+
+    /// Replaces the name's metadata. Later lookups on this node see the new value. Has no effect if
+    /// the name is lost.
+    ///
+    /// # Errors
+    /// The metadata cannot be encoded or is too large, or the node is closed.
+    pub async fn update<M: Serialize>(&self, meta: &M) -> Result<(), RegisterNameError> {
+        let meta = encode(meta)?;
+        let (name, born) = (self.name.clone(), self.born);
+        let update = |reply| self.names.wish(Wish::Update { name, born, meta, reply });
+        Ok(self.names.node.request(update).await?)
+    }
+
+    /// By what the order of holders goes.
+    #[cfg(test)]
+    pub(crate) fn key(&self) -> (u64, SessionId) {
+        (self.born, self.names.me().clone())
+    }
+}
+
+impl fmt::Debug for Held {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Held").field(&self.name).finish()
+    }
+}
+
+/// A guard that holds a name until the guard is dropped, or until this node loses a conflict over
+/// the name ([`Held::lost`]).
+#[derive(Debug)]
+#[must_use = "the name is released when this is dropped"]
+pub struct Registration {
+    held: Held,
+    keep: bool,
+    is_lock: bool,
+}
+
+impl Registration {
+    /// Makes it a lock, which is lost when this node is fenced. False if it is by now.
+    pub(crate) fn lock(&mut self) -> bool {
+        self.is_lock = self.held.names.directory().lock(&self.held.name, self.held.born);
+        self.is_lock
+    }
+
+    /// Releases the name, and waits until it is free on this node. Dropping the guard releases the
+    /// name without waiting.
+    pub async fn release(self) {
+        let held = self.held.clone();
+        drop(self);
+        held.lost().await;
+    }
+
+    /// Gives up the guard but keeps the name, until the node ends or loses the name to another node
+    /// ([`Held::lost`]).
+    pub fn forget(mut self) {
+        self.keep = true;
+    }
+}
+
+impl Deref for Registration {
+    type Target = Held;
+
+    fn deref(&self) -> &Held {
+        &self.held
+    }
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        if self.keep {
+            return;
+        }
+        let (directory, born) = (self.held.names.directory(), self.held.born);
+        if self.is_lock {
+            directory.unlock(&self.held.name, born);
+        }
+        directory.release(self.held.name.clone(), born);
+    }
+}
+
+/// The reason why a name was not registered.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum RegisterNameError {
+    /// The name is invalid.
+    #[error(transparent)]
+    InvalidName(#[from] InvalidName),
+    /// The name contains `/~`, which is reserved to separate a group from its members.
+    #[error(
+        "{name} contains `/~`, which is reserved for members of groups: remove `/~`, or use \
+         `join`"
+    )]
+    Member {
+        /// The requested name.
+        name: Name,
+    },
+    /// The metadata cannot be encoded, or is too large.
+    #[error("the metadata is refused: {0}")]
+    Meta(String),
+    /// The name is already registered.
+    #[error(
+        "{name} is held by {by}: wait for the name with `lock`, or find its holder with `lookup`"
+    )]
+    Taken {
+        /// The requested name.
+        name: Name,
+        /// The node that holds the name, or requested it first.
+        by: NodeId,
+    },
+    /// The name's last known holder is unreachable, and may still hold the name.
+    #[error(
+        "{name} was held by {by}, which cannot be reached now: try again after that node returns \
+         or is declared dead"
+    )]
+    Unreachable {
+        /// The requested name.
+        name: Name,
+        /// The unreachable node.
+        by: NodeId,
+    },
+    /// This node has reached `max_registrations`.
+    #[error(
+        "{name} would exceed this node's limit of names: release some names, or raise \
+         `max_registrations` on every node"
+    )]
+    TooMany {
+        /// The requested name.
+        name: Name,
+    },
+    /// This node does not yet know which names its peers hold.
+    #[error("this node is still joining: await `wait_ready` first")]
+    NotReady,
+    /// The node is closed.
+    #[error(transparent)]
+    Closed(#[from] NodeClosed),
+}

@@ -1,0 +1,181 @@
+//! Pauses and rates for the whole cluster (Rule 34). A ledger keeps them if there is one, and
+//! otherwise the nodes exchange them.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use tokio::sync::watch;
+
+use crate::error::one_line;
+use crate::inspect::Happened;
+use crate::node::wire::question::Question;
+use crate::node::{Node, NodeClosed};
+use crate::rules::compat::Feature;
+use crate::rules::controls::{ControlChange, Controls, Target};
+use crate::rules::ids::{InvalidName, Kind, Name, NodeId};
+use crate::rules::limits;
+use crate::rules::rates::Rate;
+use crate::store::StoreError;
+use crate::store::client::Client;
+
+/// Why a pause or a rate was not changed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ControlError {
+    /// The key is invalid.
+    #[error("the key is not allowed: {0}")]
+    InvalidKey(#[from] InvalidName),
+    /// The library's own kinds, such as the queue, cannot be paused as a whole.
+    #[error(
+        "the kind {0} belongs to the library, and cannot be paused: pause your own kinds, or one schedule"
+    )]
+    InternalKind(Kind),
+    /// The cluster has [`Controls::MAX`] pauses and rates.
+    #[error(
+        "the cluster has {} pauses and rates, which is the limit: remove one first",
+        Controls::MAX
+    )]
+    TooMany,
+    /// This live node runs a release of handover that would ignore the pause or the rate.
+    #[error(
+        "pauses and rates cannot be set while the node {0} runs an older release of handover: finish the deploy first"
+    )]
+    OlderNode(NodeId),
+    /// The store did not answer. The change may have been applied, and is safe to repeat.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// This node was closed.
+    #[error(transparent)]
+    Closed(#[from] NodeClosed),
+}
+
+/// The controls that this node obeys.
+#[derive(Debug, Default)]
+pub(crate) struct CurrentControls {
+    controls: watch::Sender<Arc<Controls>>,
+    /// Their version in the ledger.
+    version: AtomicU64,
+}
+
+impl CurrentControls {
+    pub(crate) fn get(&self) -> Arc<Controls> {
+        self.controls.borrow().clone()
+    }
+
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Arc<Controls>> {
+        self.controls.subscribe()
+    }
+
+    pub(crate) fn version(&self) -> u64 {
+        self.version.load(Ordering::Relaxed)
+    }
+
+    /// Reads the controls from the ledger. If a slow read overwrites a newer one, the version
+    /// differs from that of the next poll, which then reads again.
+    pub(crate) async fn refresh(&self, client: &Client) -> Result<(), StoreError> {
+        client.controls().await.map(|(version, controls)| self.set(version, controls))
+    }
+
+    pub(crate) fn set(&self, version: u64, controls: Controls) {
+        self.controls.send_if_modified(|current| {
+            self.version.store(version, Ordering::Relaxed);
+            std::mem::replace(current, Arc::new(controls)) != *current
+        });
+    }
+}
+
+impl Node {
+    /// Pauses all present and future tasks of a kind or a key, in the whole cluster.
+    ///
+    /// Queued tasks stay in the queue. Tasks that have started finish their step, give up their
+    /// slot, and begin no further step. `run` and `enqueue` still accept tasks. Children have no
+    /// key, so the pause of a key does not reach them. Operators see the `reason`, which is
+    /// truncated to [`Controls::MAX_REASON`] bytes.
+    ///
+    /// Every reachable node obeys within about a second. The pause lasts through deploys, and with
+    /// a store or data directories through a restart of all nodes. If you drop the future, the
+    /// pause may still apply.
+    ///
+    /// # Errors
+    /// See [`ControlError`].
+    ///
+    /// ```
+    /// # async fn example(node: handover::Node) -> handover::Result<()> {
+    /// use handover::controls::Target;
+    ///
+    /// node.pause_all(Target::kind("import")?, "the supplier is down").await?;
+    /// node.resume_all(Target::kind("import")?).await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn pause_all(&self, target: Target, reason: &str) -> Result<(), ControlError> {
+        if let Target::Kind(kind) = &target
+            && kind.is_internal()
+        {
+            return Err(ControlError::InternalKind(kind.clone()));
+        }
+        let reason = limits::clipped(one_line(reason.trim()), Controls::MAX_REASON);
+        self.control(format!("pause {target}"), ControlChange::Pause(target, reason)).await
+    }
+
+    /// Ends the pause from [`Node::pause_all`], if there is one. Tasks that were paused one by one
+    /// stay paused.
+    ///
+    /// # Errors
+    /// The store did not answer, or the node is closed.
+    pub async fn resume_all(&self, target: Target) -> Result<(), ControlError> {
+        self.control(format!("resume {target}"), ControlChange::Resume(target)).await
+    }
+
+    /// Sets or removes the rate of a key in the whole cluster. The rate lasts as long as a
+    /// [pause](Node::pause_all) does.
+    ///
+    /// Tasks that were enqueued with the [key](crate::Enqueue::key) start at this rate. The rate
+    /// also replaces the rate that code passes to [`Cx::throttle`](crate::Cx::throttle) for the key.
+    /// Starts and calls are counted separately.
+    ///
+    /// # Errors
+    /// See [`ControlError`].
+    pub async fn set_rate(
+        &self,
+        key: impl AsRef<str>,
+        rate: Option<Rate>,
+    ) -> Result<(), ControlError> {
+        let key = Name::new(key)?;
+        let order = match rate {
+            Some(rate) => format!("set the rate of {key} to {rate}"),
+            None => format!("remove the rate of {key}"),
+        };
+        self.control(order, ControlChange::SetRate(key, rate)).await
+    }
+
+    /// Returns the pauses and rates that this node obeys. Reads from memory.
+    pub fn controls(&self) -> Controls {
+        Controls::clone(&self.0.board.controls.get())
+    }
+
+    async fn control(&self, order: String, change: ControlChange) -> Result<(), ControlError> {
+        let is_removal =
+            matches!(change, ControlChange::Resume(_) | ControlChange::SetRate(_, None));
+        if let Some(node) = self.older_node(Feature::Controls).await?.filter(|_| !is_removal) {
+            return Err(ControlError::OlderNode(node));
+        }
+        if !self.0.board.controls.get().has_capacity_for(&change) {
+            return Err(ControlError::TooMany);
+        }
+        if let Some(client) = self.ledger() {
+            client.control(&change).await?;
+            self.0.board.controls.refresh(client).await?;
+        } else {
+            let (settings, saving) =
+                self.read(move |control| control.change_controls(&change)).await?;
+            self.inquire_with(Feature::Controls, Question::Settings(settings)).await?;
+            if let Some(saving) = saving {
+                // A failure is logged, and the peers have the change.
+                let _ = saving.await;
+            }
+        }
+        // The change stands, even if this node has closed since.
+        let _ = self.record(None, Happened::Ordered { order, node: None }).await;
+        Ok(())
+    }
+}

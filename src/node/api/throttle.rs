@@ -1,0 +1,177 @@
+//! Calls that wait for their turn under a rate. One background task for each key reserves the turns
+//! for all of this node's steps, so a step that is not being polled delays no other step.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use crate::error::{Classify, Error, Result};
+use crate::inspect::{Overview, ThrottleInfo};
+use crate::node::shared::board::Board;
+use crate::node::wire::question::{Question, Reply};
+use crate::node::{Node, NodeClosed, WeakNode};
+use crate::rules::ids::Name;
+use crate::rules::rates::{Permits, Rate, TOLERANCE};
+use crate::task::yielding::PATIENCE;
+use crate::task::{Cx, Wait, changed};
+
+/// The first and the longest pause after a reservation that has failed.
+const BACKOFF: [Duration; 2] = [Duration::from_millis(20), Duration::from_secs(1)];
+/// The longest time between two looks at a key's waiting calls.
+const REVIEW: Duration = Duration::from_secs(60);
+
+/// The waiting calls of each key, the oldest first. A key is present while its task runs.
+#[derive(Debug, Default)]
+pub(crate) struct Lanes(Mutex<BTreeMap<Name, VecDeque<WaitingCall>>>);
+
+#[derive(Debug)]
+struct WaitingCall {
+    rate: Rate,
+    /// Gets the time until which the call may use its turn.
+    turn: oneshot::Sender<Instant>,
+}
+
+impl Lanes {
+    /// The keys with waiting calls, for the operator.
+    pub(in crate::node) fn describe(&self) -> Vec<ThrottleInfo> {
+        let describe = |(key, calls): (&Name, &VecDeque<WaitingCall>)| {
+            let waiting = calls.iter().filter(|call| !call.turn.is_closed()).count();
+            Some(ThrottleInfo { key: key.clone(), rate: calls.front()?.rate, waiting })
+        };
+        self.lock().iter().filter_map(describe).take(Overview::MAX_THROTTLES).collect()
+    }
+
+    fn join(&self, node: &Node, key: &Name, rate: Rate) -> oneshot::Receiver<Instant> {
+        let (turn, granted) = oneshot::channel();
+        let mut lanes = self.lock();
+        let calls = lanes.entry(key.clone()).or_insert_with(|| {
+            tokio::spawn(serve(node.downgrade(), node.0.board.clone(), key.clone()));
+            VecDeque::new()
+        });
+        calls.push_back(WaitingCall { rate, turn });
+        granted
+    }
+
+    /// The first call's rate and the number of calls. Removes a key that has none.
+    fn demand(&self, key: &Name) -> Option<(Rate, usize)> {
+        let mut lanes = self.lock();
+        let calls = lanes.get_mut(key)?;
+        calls.retain(|call| !call.turn.is_closed());
+        let demand = calls.front().map(|first| (first.rate, calls.len()));
+        if demand.is_none() {
+            lanes.remove(key);
+        }
+        demand
+    }
+
+    fn grant(&self, key: &Name, until: Instant) {
+        if let Some(calls) = self.lock().get_mut(key) {
+            while calls.pop_front().is_some_and(|call| call.turn.send(until).is_err()) {}
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Name, VecDeque<WaitingCall>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Reserves and grants turns until no call of the key waits.
+async fn serve(node: WeakNode, board: Arc<Board>, key: Name) {
+    let (mut controls, mut backoff, mut was_slow) = (board.controls.subscribe(), BACKOFF[0], false);
+    while let Some((default, calls)) = board.lanes.demand(&key) {
+        let current = controls.borrow_and_update().clone();
+        let rate = current.rates.get(&key).copied().unwrap_or(default);
+        let batch =
+            (TOLERANCE.as_micros() / rate.interval().as_micros()).clamp(1, calls as u128) as u32;
+        let sent = Instant::now();
+        let permits = match current.paused_keys.contains_key(&key) {
+            true => Some(Permits::new(REVIEW, 0)),
+            false => reserve(&node, &key, rate, batch).await,
+        };
+        let Permits { delay, count, .. } = permits.unwrap_or(Permits::new(backoff, 0));
+        let delay = delay.min(REVIEW);
+        backoff = if permits.is_some() { BACKOFF[0] } else { (backoff * 2).min(BACKOFF[1]) };
+        if count == 0 {
+            let _ = timeout(delay.max(BACKOFF[0]), changed(&mut controls)).await;
+            continue;
+        }
+        // The delay began between the request and its answer. If every answer is slow, counting
+        // the tolerance from the request would lose every turn.
+        let received = Instant::now();
+        let begun = if was_slow { received } else { sent };
+        was_slow = received - sent > TOLERANCE / 2;
+        for offset in (0..count.min(batch)).map(|turn| delay + rate.interval() * turn) {
+            if received + offset > Instant::now() {
+                sleep_until(received + offset).await;
+            }
+            let until = begun + offset + TOLERANCE;
+            if Instant::now() < until && !controls.borrow().paused_keys.contains_key(&key) {
+                board.lanes.grant(&key, until);
+            }
+        }
+    }
+}
+
+async fn reserve(node: &WeakNode, key: &Name, rate: Rate, wanted: u32) -> Option<Permits> {
+    let node = node.upgrade()?;
+    if let Some(client) = node.ledger() {
+        return client.reserve(key, rate, wanted).await.ok();
+    }
+    let pacing = node.read(|control| control.pacing_node().clone()).await.ok()?;
+    match node.inquire(pacing, Question::Reserve { key: key.clone(), rate, wanted }).await {
+        Ok(Ok(Reply::Reserved(permits))) => Some(permits),
+        _ => None,
+    }
+}
+
+impl Cx {
+    /// Waits until one call may be made under a rate that the whole cluster shares for `key`. Make
+    /// the call right after this method returns. Pass the same rate wherever you use the key.
+    ///
+    /// [`Node::set_rate`] replaces `rate` without a deploy, and while the key is
+    /// [paused](Node::pause_all) no call gets a turn. With a store, the rate also holds during a
+    /// network partition, and calls wait while the store is unavailable. Without a store, each side
+    /// of a partition has the whole rate.
+    ///
+    /// The wait does not count towards the step's timeout. The task keeps its slot, so that a
+    /// backlog stays in the queue. Set [`Task::max_running`](crate::Task::max_running) to leave
+    /// slots for other kinds. In `handover::testing`, the method returns at once. Cancel-safe.
+    ///
+    /// # Errors
+    /// Returns a fatal error if the key is not valid as a task name. If the task must move or stop
+    /// after it has waited for a second, the error is the same as that of [`Cx::wait`].
+    ///
+    /// ```
+    /// # use handover::{Cx, Result, controls::Rate};
+    /// # async fn geocode(_: &str) -> Result<()> { Ok(()) }
+    /// async fn locate(cx: &Cx, address: &str) -> Result<()> {
+    ///     cx.throttle("geocoder", Rate::per_second(10)).await?;
+    ///     geocode(address).await
+    /// }
+    /// ```
+    pub async fn throttle(&self, key: impl AsRef<str>, rate: Rate) -> Result<()> {
+        let key = Name::new(key).fatal()?;
+        #[cfg(any(test, feature = "testing"))]
+        if self.node()?.0.detached.is_some() {
+            return Ok(());
+        }
+        let _waiting = self.waiting(Wait::Rate(key.clone()));
+        let turn = async {
+            loop {
+                // The node ends with its last handle, so none is held during the wait.
+                let turn = self.node().map(|node| node.0.board.lanes.join(&node, &key, rate))?;
+                if turn.await.map_err(|_| NodeClosed)? > Instant::now() {
+                    return Ok(());
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            result = turn => result,
+            () = async { sleep(PATIENCE).await; self.leaving().await } => Err(Error::moved()),
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! The inboxes of runs that no store keeps (Rule 33).
+//!
+//! Each inbox is a task of its own, which starts with its run's first signal. So an inbox is
+//! replicated, moves and is merged like any task, and accepts signals while its run is paused,
+//! queued or in a long step.
+
+mod task;
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use tokio::time::{sleep, timeout};
+use uuid::Uuid;
+
+pub(crate) use self::task::InboxTask;
+use self::task::{InboxReply, InboxRequest};
+use crate::node::shared::board::Board;
+use crate::node::shared::mail::PATIENCE;
+use crate::node::{Node, RunError, SignalError};
+use crate::post::Body;
+use crate::registry::TaskState;
+use crate::rules::claim::Spec;
+use crate::rules::ids::{InvalidName, Name};
+use crate::rules::inbox::{StoredSignal, Wanted};
+use crate::task::signals::Inboxes;
+
+/// The kind of inboxes. An inbox is named `handover.inbox/RUN`.
+pub(crate) const INBOX: &str = "handover.inbox";
+/// The first and the longest pause before a signal is sent again.
+const RESEND: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(200)];
+/// The time after which a reader renews its request to be notified.
+const WATCH: Duration = Duration::from_secs(30);
+
+fn inbox_of(run: Uuid) -> Result<Name, InvalidName> {
+    Name::new(format!("{INBOX}/{run}"))
+}
+
+impl Node {
+    /// Adds a signal to a run's inbox, and retries until the inbox has answered. If the run has
+    /// ended, only a repetition of an earlier signal succeeds.
+    pub(crate) async fn post_signal(
+        &self,
+        (task, run): (&Name, Uuid),
+        has_ended: bool,
+        signal: &StoredSignal,
+    ) -> Result<(), SignalError> {
+        #[cfg(any(test, feature = "testing"))]
+        if let Some(bench) = &self.0.detached {
+            let (reply, answer) = tokio::sync::oneshot::channel();
+            let _ = bench.send((task.clone(), signal.clone(), reply)).await;
+            return answer.await.map_err(|_| super::NodeClosed)?;
+        }
+        let (name, mut pause) = (inbox_of(run).map_err(RunError::from)?, RESEND[0]);
+        let inbox = self.get::<InboxTask>(name.as_str());
+        loop {
+            match inbox.state() {
+                Some(TaskState::Finished) if has_ended || self.has_finished(task, run) => {
+                    let is_known = inbox.output().await.is_ok_and(|ids| ids.contains(&signal.id));
+                    return is_known.then_some(()).ok_or(SignalError::Ended);
+                }
+                Some(state) if !state.is_ended() => {}
+                _ if has_ended => return Err(SignalError::Ended),
+                _ => {
+                    let mut spec = self.spec::<InboxTask>(name.as_str(), task)?;
+                    // Inboxes that start on both sides of a partition are then one run, and merge.
+                    spec.run.uuid = run;
+                    match self.place(spec, true).await {
+                        Ok(_) | Err(RunError::NotUp(_) | RunError::Superseded) => {}
+                        Err(error) => return Err(SignalError::Inbox(error)),
+                    }
+                }
+            }
+            // The inbox of an ended run is about to finish, and its output has the answer.
+            if !has_ended {
+                let request = InboxRequest::Send(signal.clone());
+                match self.0.board.ask_inbox(run, request, PATIENCE).await {
+                    Ok(Some(InboxReply { is_full: true, .. })) => return Err(SignalError::Full),
+                    Ok(Some(_)) => return Ok(()),
+                    Ok(None) | Err(_) => {}
+                }
+            }
+            self.ping().await?;
+            sleep(pause).await;
+            pause = (pause * 2).min(RESEND[1]);
+        }
+    }
+
+    fn has_finished(&self, task: &Name, run: Uuid) -> bool {
+        self.registry().get(task).is_some_and(|it| it.run.uuid == run && it.is_final())
+    }
+}
+
+impl Board {
+    /// Makes one attempt. Returns `None` if the run has no inbox.
+    async fn ask_inbox(
+        &self,
+        run: Uuid,
+        request: InboxRequest,
+        patience: Duration,
+    ) -> Result<Option<InboxReply>, String> {
+        let name = inbox_of(run).map_err(|error| error.to_string())?;
+        let Some(entry) = self.registry.get(&name).filter(|it| !it.state.is_ended()) else {
+            return Ok(None);
+        };
+        if entry.state != TaskState::Running {
+            return Err(format!("the task {name} is {}", entry.state));
+        }
+        let silent = || format!("the task {name} on {} has not answered", entry.node);
+        if !self.tasks.reaches(&entry.session) {
+            return Err(silent());
+        }
+        match timeout(patience, self.tasks.call(&entry.session, &name, Body::new(request))).await {
+            Ok(Ok(reply)) => reply.open().map(Some).map_err(|_| silent()),
+            _ => Err(silent()),
+        }
+    }
+}
+
+#[async_trait]
+impl Inboxes for Board {
+    async fn fetch(&self, of: &Spec, mut wanted: Wanted) -> Result<Vec<StoredSignal>, String> {
+        let mut all = Vec::new();
+        loop {
+            let request = InboxRequest::Fetch(wanted.clone());
+            let page = self.ask_inbox(of.run.uuid, request, PATIENCE).await?.unwrap_or_default();
+            wanted.known.extend(page.signals.iter().map(|signal| signal.id));
+            all.extend(page.signals);
+            if !page.has_more {
+                return Ok(all);
+            }
+        }
+    }
+
+    async fn consume(&self, of: &Spec, ids: &[i64]) -> Result<(), String> {
+        self.ask_inbox(of.run.uuid, InboxRequest::Consume(ids.to_vec()), PATIENCE).await.map(drop)
+    }
+
+    async fn changed(&self, of: &Spec, wanted: Wanted) {
+        let Ok(name) = inbox_of(of.run.uuid) else { return std::future::pending().await };
+        let mut changes = self.registry.changes_of(&name);
+        let notified = async {
+            match self.ask_inbox(of.run.uuid, InboxRequest::Watch(wanted), WATCH).await {
+                Ok(Some(_)) => {}
+                Ok(None) => std::future::pending().await,
+                Err(_) => sleep(RESEND[0] * 10).await,
+            }
+        };
+        tokio::select! {
+            biased;
+            Ok(()) = changes.next() => {}
+            () = notified => {}
+        }
+    }
+}

@@ -1,0 +1,194 @@
+//! The task that keeps one run's signals.
+
+#[cfg(test)]
+mod released;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep_until};
+
+use super::INBOX;
+use crate::error::Result;
+use crate::post::Request;
+use crate::registry::TaskState;
+use crate::rules::ids::Name;
+use crate::rules::inbox::{Inbox, MAX_SIGNAL_BYTES, StoredSignal, Wanted};
+use crate::store::{End, Stage};
+use crate::task::{Branch, Cx, Reconciled, Retry, Step, Task};
+
+/// The maximum number of messages that share a checkpoint.
+const BATCH: usize = 256;
+/// The maximum number of readers that wait. A run has one, and more only while it runs twice.
+const WATCHERS: usize = 4;
+/// The size of a reply's signals, which must fit into one message.
+const PAGE: usize = MAX_SIGNAL_BYTES + 4096;
+/// The interval at which the inbox looks for a run that gossip does not show.
+const AUDIT: Duration = Duration::from_secs(60);
+/// The inbox ends if no node has known its run for this long. The run may be on a stopped node's disk.
+const ORPHANED: Duration = Duration::from_secs(3600);
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum InboxRequest {
+    Send(StoredSignal),
+    Consume(Vec<i64>),
+    Fetch(Wanted),
+    /// Answered, without signals, once a fetch would find some.
+    Watch(Wanted),
+}
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct InboxReply {
+    pub(super) is_full: bool,
+    pub(super) signals: Vec<StoredSignal>,
+    pub(super) has_more: bool,
+}
+
+pub(crate) struct InboxTask;
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct InboxState {
+    inbox: Inbox,
+    /// The requests that are answered once the state is durable.
+    #[serde(skip)]
+    unanswered: VecDeque<Request<InboxRequest>>,
+    #[serde(skip)]
+    missing_since: Option<Instant>,
+}
+
+impl Task for InboxTask {
+    const KIND: &'static str = INBOX;
+    /// The name of the task. The inbox's run has the same id as that task's run.
+    type Args = Name;
+    type State = InboxState;
+    /// The ids of the last signals, so that a repetition is recognised after the end.
+    type Output = Vec<i64>;
+
+    async fn step(
+        &self,
+        cx: &mut Cx,
+        task: &Name,
+        state: &mut InboxState,
+    ) -> Result<Step<Vec<i64>>> {
+        // The node ends with its last handle, so none is held while the step waits.
+        let board = Arc::clone(&cx.node()?.0.board);
+        let mut changes = board.registry.changes_of(task);
+        let mut audit = Instant::now() + AUDIT;
+        loop {
+            state.answer();
+            let entry = board.registry.get(task);
+            let mut is_over = entry.is_some_and(|it| it.run.uuid == cx.run().uuid && it.is_final());
+            if Instant::now() >= audit {
+                is_over |= state.is_orphaned(cx, task).await?;
+                audit = Instant::now() + AUDIT;
+            }
+            if is_over {
+                return Ok(Step::Done(state.inbox.ids().collect()));
+            }
+            let first = tokio::select! {
+                biased;
+                Ok(()) = changes.next() => continue,
+                () = sleep_until(audit) => continue,
+                request = cx.receive() => request,
+            };
+            let Some(first) = first else { return Ok(Step::More) };
+            let more = std::iter::from_fn(|| cx.try_receive()).take(BATCH);
+            let mut has_changed = false;
+            for request in [first].into_iter().chain(more) {
+                has_changed |= state.apply(request);
+            }
+            if has_changed {
+                cx.checkpoint_now();
+                return Ok(Step::More);
+            }
+        }
+    }
+
+    fn retry(&self) -> Retry {
+        Retry::default().attempts(u32::MAX)
+    }
+
+    fn reconcile(
+        &self,
+        _: &Name,
+        mut mine: Branch<InboxState>,
+        theirs: Branch<InboxState>,
+    ) -> Result<Reconciled<InboxState>> {
+        mine.state.inbox.merge(theirs.state.inbox);
+        Ok(Reconciled::Merged(mine.state))
+    }
+}
+
+impl InboxState {
+    /// Returns whether the answer needs a checkpoint.
+    fn apply(&mut self, request: Request<InboxRequest>) -> bool {
+        match &request.message {
+            InboxRequest::Send(signal) if !self.inbox.push(signal.clone()) => {
+                request.answer(InboxReply { is_full: true, ..InboxReply::default() });
+                return false;
+            }
+            InboxRequest::Consume(ids) => self.inbox.consume(ids),
+            _ => {}
+        }
+        let is_write = matches!(request.message, InboxRequest::Send(_) | InboxRequest::Consume(_));
+        self.unanswered.push_back(request);
+        is_write
+    }
+
+    /// Answers all requests, except those of watchers for which there is no news.
+    fn answer(&mut self) {
+        for request in std::mem::take(&mut self.unanswered) {
+            match &request.message {
+                InboxRequest::Watch(wanted) if self.inbox.news(wanted).next().is_none() => {
+                    self.unanswered.push_back(request);
+                }
+                InboxRequest::Fetch(wanted) => {
+                    let page = self.page(wanted);
+                    request.answer(page);
+                }
+                _ => request.answer(InboxReply::default()),
+            }
+        }
+        self.unanswered.drain(..self.unanswered.len().saturating_sub(WATCHERS));
+    }
+
+    fn page(&self, wanted: &Wanted) -> InboxReply {
+        /// The id and the field names of an encoded signal.
+        const OVERHEAD: usize = 32;
+        let (mut page, mut bytes) = (InboxReply::default(), 0);
+        for signal in self.inbox.news(wanted) {
+            bytes += OVERHEAD + signal.name.as_str().len() + signal.value.len();
+            if bytes > PAGE && !page.signals.is_empty() {
+                page.has_more = true;
+                break;
+            }
+            page.signals.push(signal.clone());
+        }
+        page
+    }
+
+    /// Whether the run has ended in the queue, was replaced, or is lost.
+    async fn is_orphaned(&mut self, cx: &Cx, task: &Name) -> Result<bool> {
+        let (node, run) = (cx.node()?, cx.run().uuid);
+        let since = self.missing_since.take().unwrap_or_else(Instant::now);
+        let entry = node.registry().get(task);
+        if entry.as_ref().is_some_and(|it| it.run.uuid == run && it.state != TaskState::Superseded)
+        {
+            return Ok(false);
+        }
+        Ok(match node.record_of(task, Some(run)).await {
+            Ok(Some(record)) if record.run == run => {
+                matches!(record.stage, Stage::Ended(End::Finished(_) | End::Cancelled))
+            }
+            Ok(_) => {
+                self.missing_since = Some(since);
+                since.elapsed() >= if entry.is_some() { AUDIT } else { ORPHANED }
+            }
+            Err(_) => false,
+        })
+    }
+}

@@ -1,0 +1,204 @@
+//! How the queue's task handles messages, and when it replies.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::keeper::Kept;
+use super::listing;
+use super::messages::{Ask, Child, Found};
+use crate::node::Node;
+use crate::node::shared::error::NodeClosed;
+use crate::post::Request;
+use crate::registry::Entry;
+use crate::rules::queue::Waiter;
+
+/// The time that a new child gets to start before a checkpoint is made for it, for each task in the
+/// queue. A checkpoint copies the whole queue, and a child that has started needs none.
+const CHILD_GRACE: Duration = Duration::from_micros(20);
+
+/// The requests whose changes no replica has yet. They are dropped if the state is.
+#[derive(Default)]
+pub(super) struct Unsaved {
+    requests: Vec<Request<Ask>>,
+    /// The time of the checkpoint for `requests`.
+    due: Option<Instant>,
+    /// Answered in the next step, which begins once a replica has the checkpoint.
+    saving: Vec<Request<Ask>>,
+}
+
+impl Unsaved {
+    fn push(&mut self, request: Request<Ask>, delay: Duration) {
+        self.requests.push(request);
+        self.due = Some(self.due_or(Instant::now() + delay));
+    }
+
+    /// The time of the next checkpoint, or `latest` if that is earlier.
+    pub(super) fn due_or(&self, latest: Instant) -> Instant {
+        self.due.map_or(latest, |due| due.min(latest))
+    }
+
+    pub(super) fn is_due(&self) -> bool {
+        self.due.is_some_and(|due| due <= Instant::now())
+    }
+
+    /// Returns whether the step must end with a checkpoint.
+    pub(super) fn begin_saving(&mut self, is_leaving: bool) -> bool {
+        if self.is_due() || is_leaving {
+            (self.saving, self.due) = (std::mem::take(&mut self.requests), None);
+        }
+        !self.saving.is_empty()
+    }
+}
+
+impl Kept {
+    pub(super) async fn serve(
+        &mut self,
+        node: &Node,
+        request: Request<Ask>,
+    ) -> Result<(), NodeClosed> {
+        let ask = &request.message;
+        if let Some(query) = &ask.query {
+            let page = listing::answer(&self.queue, node, query);
+            request.answer(page);
+            return Ok(());
+        }
+        self.observe(node, &ask.name);
+        let save_within = match (&ask.add, &ask.child, ask.run) {
+            (Some((waiter, again)), ..) => {
+                self.add(node, ask, waiter.clone(), *again).await?;
+                Some(Duration::ZERO)
+            }
+            (_, Some(child), _) => self.add_child(node, child),
+            (.., Some(run)) if ask.cancel => {
+                self.queue.cancel(&ask.name, run);
+                Some(Duration::ZERO)
+            }
+            _ => None,
+        };
+        match save_within {
+            Some(delay) => {
+                self.unsaved.push(request, delay);
+                self.pace.hurry(Duration::ZERO);
+            }
+            None => self.answer(node, request).await,
+        }
+        Ok(())
+    }
+
+    async fn add(
+        &mut self,
+        node: &Node,
+        ask: &Ask,
+        waiter: Waiter,
+        again: bool,
+    ) -> Result<(), NodeClosed> {
+        let (name, follow) = (&ask.name, ask.follow.unwrap_or_default());
+        let known = node.registry().get(name);
+        let is_repeated = known.as_ref().is_some_and(|it| Some(it.run.uuid) == ask.run);
+        let was_cancelled =
+            self.queue.cancelled(name).is_some_and(|(run, _)| !again || Some(run) == ask.run);
+        let has_room = self.queue.has_room_for(&waiter) || self.queue.get(name).is_some();
+        if is_repeated || was_cancelled || !has_room {
+            return Ok(());
+        }
+        let live = known.as_ref().filter(|it| !it.state.is_ended()).map(|it| it.run.uuid);
+        let is_cancelled = again
+            && live.is_some()
+            && (live == follow.cancelled || live == node.cancelled_run(name).await?);
+        if live.is_none() && self.queue.is_follow_up(name) {
+            // No run is before the waiting task, so the call joins that task, as it does in a store.
+        } else if follow.any_run || is_cancelled {
+            self.queue.follow_up(waiter, live.filter(|_| !is_cancelled));
+            self.observe(node, name);
+        } else if !known.is_some_and(|entry| joins(&entry, ask)) {
+            self.queue.add(waiter);
+        }
+        Ok(())
+    }
+
+    /// Adds a child unless its parent can start it. Returns the time within which a checkpoint must
+    /// be made, or `None` if the reply needs none.
+    fn add_child(&mut self, node: &Node, Child { spec, is_refused }: &Child) -> Option<Duration> {
+        let grace = CHILD_GRACE * self.queue.waiting() as u32;
+        if self.queue.get(&spec.name).is_some() {
+            return self.unsaved.due.map(|_| grace);
+        }
+        let has_run =
+            node.registry().get(&spec.name).is_some() || self.queue.cancelled(&spec.name).is_some();
+        let child = self.queue.child(spec.clone());
+        let must_wait = *is_refused || !self.queue.would_be_next(&child);
+        (!has_run && must_wait && self.queue.has_room_for(&child)).then(|| {
+            self.queue.add(child);
+            grace
+        })
+    }
+
+    pub(super) async fn answer_saved(&mut self, node: &Node) {
+        for request in std::mem::take(&mut self.unsaved.saving) {
+            self.answer(node, request).await;
+        }
+    }
+
+    pub(super) async fn answer_started_children(&mut self, node: &Node) {
+        for request in std::mem::take(&mut self.unsaved.requests) {
+            match request.message.child.is_some() && self.queue.get(&request.message.name).is_none()
+            {
+                true => self.answer(node, request).await,
+                false => self.unsaved.requests.push(request),
+            }
+        }
+        self.unsaved.due = self.unsaved.due.filter(|_| !self.unsaved.requests.is_empty());
+    }
+
+    async fn answer(&mut self, node: &Node, request: Request<Ask>) {
+        let (ask, name) = (&request.message, &request.message.name);
+        let known = node.registry().get(name);
+        let joined = known.clone().filter(|entry| joins(entry, ask));
+        let is_own = |run| ask.run == Some(run);
+        let wants_next = ask.add.as_ref().is_some_and(|(_, again)| *again);
+        // A follow-up shares its name with the run before it.
+        let waiting = self.queue.get(name).filter(|waiter| {
+            let is_meant = is_own(waiter.spec.run.uuid) || wants_next;
+            is_meant || joined.is_none() || !self.queue.is_follow_up(name)
+        });
+        let cancelled = self.queue.cancelled(name).filter(|(run, _)| match &ask.add {
+            _ if is_own(*run) => true,
+            _ if joined.is_some() => false,
+            Some((_, again)) => !again,
+            None => known.as_ref().is_none_or(|entry| entry.run.uuid < *run),
+        });
+        let has_started = |run| joined.as_ref().is_some_and(|it| it.run.uuid == run);
+        let found = match (waiting, cancelled.filter(|(run, _)| !has_started(*run)), joined) {
+            (Some(waiter), ..) => {
+                let is_read = ask.add.is_none() && ask.child.is_none();
+                let args = if is_read { waiter.spec.args.clone() } else { Default::default() };
+                Some(Found { args, ..listing::found(&self.queue, waiter, node.0.clock.wall_ms()) })
+            }
+            (_, Some((run, kind)), _) => {
+                Some(Found { cancelled: true, ..Found::ready(run, kind.clone()) })
+            }
+            // The follow-up did not fit into the queue.
+            (.., Some(entry))
+                if ask.follow.is_some_and(|it| it.any_run) && !is_own(entry.run.uuid) =>
+            {
+                None
+            }
+            (.., Some(entry)) => {
+                let Entry { name, run, .. } = entry;
+                let kind = node.read(move |control| control.machine.kind_of(&name, run).cloned());
+                // Without a reply the caller asks again, and gossip has brought the kind by then.
+                let Ok(Some(kind)) = kind.await else { return };
+                Some(Found { started: true, ..Found::ready(run.uuid, kind) })
+            }
+            (None, None, None) => None,
+        };
+        request.answer(found);
+    }
+}
+
+/// Whether a question is answered with the run that gossip knows.
+fn joins(entry: &Entry, ask: &Ask) -> bool {
+    let joins_ended = ask.child.is_some() || ask.add.as_ref().is_some_and(|(_, again)| !again);
+    !entry.state.is_ended() || (joins_ended && !entry.expired) || ask.run == Some(entry.run.uuid)
+}

@@ -1,0 +1,289 @@
+//! The queue's task: follows the registry, and starts the tasks whose turn has come.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::broadcast::Receiver;
+use tokio::sync::broadcast::error::RecvError;
+use tokio::time::{Instant, sleep_until, timeout};
+
+use super::QUEUE;
+use super::answers::Unsaved;
+use super::gates::Gates;
+use crate::error::Result;
+use crate::node::Node;
+use crate::node::shared::command::Command;
+use crate::node::shared::error::{NodeClosed, RunError};
+use crate::registry::{Change, Entry, TaskEvent, TaskState};
+use crate::rules::claim::Want;
+use crate::rules::family::{self, Bond};
+use crate::rules::ids::Name;
+use crate::rules::queue::{Queue, Seen};
+use crate::task::{Branch, Cx, Reconciled, Retry, Step, Task};
+
+/// The maximum number of messages in one batch, and of starts in one pass.
+const AT_ONCE: usize = 256;
+/// A pass begins no further start after this time, because the queue answers nobody during a pass.
+const PASS: Duration = Duration::from_millis(200);
+/// The shortest and the longest delay before another pass, while a due task finds no node. A task
+/// that begins to wait frees its slot without any change in the registry.
+const RETRY: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(200)];
+/// The interval at which the whole queue is compared with the registry.
+const AUDIT: Duration = Duration::from_secs(1);
+/// The time to wait for the owner of a run that is cancelled again.
+const CANCEL_PATIENCE: Duration = Duration::from_millis(20);
+/// The duration of a step in which nothing happens.
+const IDLE: Duration = Duration::from_secs(20);
+
+/// The kind.
+pub(in crate::node) struct Keeper;
+
+/// Its state.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(in crate::node) struct Kept {
+    pub(super) queue: Queue,
+    #[serde(skip)]
+    pub(super) unsaved: Unsaved,
+    #[serde(skip)]
+    pub(super) pace: Pace,
+    #[serde(skip)]
+    gates: Gates,
+    #[serde(skip)]
+    changes: Option<Receiver<Change>>,
+}
+
+/// The times of the passes that start tasks.
+pub(super) struct Pace {
+    next_pass: Instant,
+    next_audit: Instant,
+    /// The delay after the next pass that starts nothing.
+    retry: Duration,
+}
+
+impl Default for Pace {
+    fn default() -> Self {
+        Self { next_pass: Instant::now(), next_audit: Instant::now(), retry: RETRY[0] }
+    }
+}
+
+impl Pace {
+    /// Asks for a pass within `delay`.
+    pub(super) fn hurry(&mut self, delay: Duration) {
+        (self.next_pass, self.retry) = (self.next_pass.min(Instant::now() + delay), RETRY[0]);
+    }
+}
+
+impl Task for Keeper {
+    const KIND: &'static str = QUEUE;
+    type Args = ();
+    type State = Kept;
+    type Output = ();
+
+    /// A long queue takes milliseconds to encode. It forces a checkpoint before it confirms a
+    /// request, and an audit finds all other changes again.
+    fn lazy_encoding(&self) -> bool {
+        true
+    }
+
+    async fn step(&self, cx: &mut Cx, (): &(), kept: &mut Kept) -> Result<Step<()>> {
+        kept.answer_saved(&cx.node()?).await;
+        // The node ends with its last handle, so none is held while the step waits.
+        let mut changes = match kept.changes.take() {
+            Some(changes) => changes,
+            None => cx.node()?.registry().subscribe(),
+        };
+        let (idle, mut has_changed) = (Instant::now() + IDLE, false);
+        while !has_changed && !kept.unsaved.is_due() && Instant::now() < idle {
+            let wake = kept.unsaved.due_or(kept.pace.next_pass);
+            let (change, first) = tokio::select! {
+                biased;
+                () = cx.leaving() => break,
+                change = changes.recv() => (Some(change), None),
+                request = cx.receive() => (None, request),
+                () = sleep_until(wake) => (None, None),
+            };
+            let node = cx.node()?;
+            let more = std::iter::from_fn(|| changes.try_recv().ok().map(Ok));
+            for change in change.into_iter().chain(more) {
+                match change {
+                    Ok(change) => has_changed |= kept.follow(&node, &change),
+                    // The next audit finds the changes that were missed.
+                    Err(RecvError::Lagged(_)) => {}
+                    Err(RecvError::Closed) => return Err(NodeClosed.into()),
+                }
+            }
+            if Instant::now() >= kept.pace.next_pass {
+                has_changed |= kept.audit(&node).await;
+                has_changed |= kept.start_due(cx, &node).await?;
+                kept.answer_started_children(&node).await;
+            }
+            let requests = first.into_iter().chain(std::iter::from_fn(|| cx.try_receive()));
+            for request in requests.take(AT_ONCE) {
+                kept.serve(&node, request).await?;
+            }
+        }
+        kept.changes = Some(changes);
+        if kept.unsaved.begin_saving(cx.is_leaving()) {
+            cx.checkpoint_now();
+        }
+        cx.progress(0, kept.queue.waiting() as u64);
+        Ok(Step::More)
+    }
+
+    fn retry(&self) -> Retry {
+        Retry::default().attempts(u32::MAX)
+    }
+
+    fn reconcile(
+        &self,
+        (): &(),
+        mut mine: Branch<Kept>,
+        theirs: Branch<Kept>,
+    ) -> Result<Reconciled<Kept>> {
+        mine.state.queue.merge(theirs.state.queue);
+        Ok(Reconciled::Merged(mine.state))
+    }
+}
+
+impl Kept {
+    /// Updates the queue with the registry's run of a name. Returns whether the queue has changed.
+    pub(super) fn observe(&mut self, node: &Node, name: &Name) -> bool {
+        self.queue.observe(name, seen(node, name))
+    }
+
+    /// Handles a change in the registry. Returns whether the queue has changed.
+    fn follow(&mut self, node: &Node, Change { name, event }: &Change) -> bool {
+        if let Some(TaskEvent::Finished { state: TaskState::Cancelled, .. }) = event
+            && let Some(now) = node.registry().get(name)
+            && now.state != TaskState::Cancelled
+        {
+            // A new run has already replaced the cancelled one.
+            self.queue.cancel_children(name, |run| run != family::tag(now.run));
+        }
+        let has_changed = self.observe(node, name);
+        if self.queue.next(&BTreeSet::new()).is_some() {
+            self.pace.hurry(RETRY[0]);
+        }
+        has_changed
+    }
+
+    /// Compares the whole queue with the registry, if that is due. Returns whether it has changed.
+    async fn audit(&mut self, node: &Node) -> bool {
+        if Instant::now() < self.pace.next_audit {
+            return false;
+        }
+        self.pace.next_audit = Instant::now() + AUDIT;
+        self.repeat_cancellations(node).await;
+        self.queue.catch_up(|name| seen(node, name))
+    }
+
+    /// Cancels the runs that the other side of a partition started while this side cancelled them.
+    async fn repeat_cancellations(&mut self, node: &Node) {
+        let live = self.queue.cancelled_runs().filter_map(|(name, run, _)| {
+            node.registry().get(name).filter(|it| it.run.uuid == run && !it.state.is_ended())
+        });
+        for Entry { name, run, .. } in live.take(AT_ONCE).collect::<Vec<_>>() {
+            let cancel = |reply| Command::Want { name, run: Some(run), want: Want::Cancel, reply };
+            // The queue does not wait for a slow owner: the next audit finds the run again.
+            let _ = timeout(CANCEL_PATIENCE, node.call(cancel)).await;
+        }
+    }
+
+    /// Starts tasks in the order of their turns, and plans the next pass. Returns whether any task
+    /// has left the queue.
+    async fn start_due(&mut self, cx: &Cx, node: &Node) -> Result<bool, NodeClosed> {
+        let (now_ms, before) = (node.0.clock.wall_ms(), self.queue.waiting());
+        let next_ms = self.queue.advance(now_ms);
+        let (controls, now) = (|| node.0.board.controls.get(), || node.0.clock.boot());
+        self.gates.reopen(&mut self.queue, &controls(), now());
+        let (mut refused, mut repeated) = (BTreeSet::new(), BTreeSet::new());
+        let end = Instant::now() + PASS;
+        for _ in 0..AT_ONCE {
+            // Not before the first start, or a kind that is slow to be refused would block the rest.
+            if Instant::now() >= end && self.queue.waiting() < before {
+                break;
+            }
+            let Some(waiter) = self.queue.next(&refused) else { break };
+            let (key, waited) = (
+                waiter.key().cloned(),
+                Duration::from_millis(now_ms.saturating_sub(waiter.due_ms())),
+            );
+            let (spec, again) =
+                (waiter.spec.clone().with_key(key.clone()), !waiter.joins_any_run());
+            let (name, kind) = (spec.name.clone(), spec.kind.clone());
+            if controls().paused_kinds.contains_key(&kind) {
+                refused.insert(kind);
+                continue;
+            }
+            if key
+                .as_ref()
+                .is_some_and(|key| self.gates.closes(&mut self.queue, key, &controls(), now()))
+            {
+                continue;
+            }
+            if has_cancelled_ancestor(node, &name).await? {
+                self.queue.cancel(&name, spec.run.uuid);
+                continue;
+            }
+            if self.observe(node, &name) {
+                continue;
+            }
+            let placed = tokio::select! {
+                biased;
+                () = cx.leaving() => break,
+                placed = node.place(spec, again) => placed,
+            };
+            match placed {
+                Ok(run) => {
+                    self.queue.observe(&name, Some(Seen::Live(run.uuid)));
+                    key.iter().for_each(|key| self.gates.started(key, &controls(), now()));
+                    node.0.board.samples.started(&kind, now_ms, waited);
+                }
+                // A slot that was freed while the refusal travelled must not go to the next kind.
+                Err(RunError::Full) if repeated.insert(kind.clone()) => {}
+                Err(_) => drop(refused.insert(kind)),
+            }
+        }
+        let has_changed = self.queue.waiting() < before;
+        let retry = if has_changed { RETRY[0] } else { self.pace.retry };
+        let until_open = self.gates.reopen(&mut self.queue, &controls(), now());
+        let pause = match self.queue.next(&refused) {
+            Some(_) if has_changed => Duration::ZERO,
+            None if refused.is_empty() => AUDIT,
+            _ => retry,
+        };
+        let until_due = next_ms.map_or(pause, |at| Duration::from_millis(at - now_ms));
+        self.pace.next_pass = Instant::now() + pause.min(until_due).min(until_open);
+        self.pace.retry = (retry * 2).min(RETRY[1]);
+        Ok(has_changed)
+    }
+}
+
+fn seen(node: &Node, name: &Name) -> Option<Seen> {
+    let Entry { run, state, .. } = node.registry().get(name)?;
+    Some(match state {
+        TaskState::Cancelled => Seen::Cancelled(run.uuid),
+        state if state.is_ended() => Seen::Ended(run.uuid),
+        _ => Seen::Live(run.uuid),
+    })
+}
+
+/// Whether a task is an attached descendant of a run that was cancelled. That run may still be in
+/// its last step, while its cancelled children already free their slots.
+async fn has_cancelled_ancestor(node: &Node, name: &Name) -> Result<bool, NodeClosed> {
+    let attached = family::ancestors(name).take_while(|(_, bond)| *bond == Bond::Attached);
+    for (parent, _) in attached {
+        let known = node.registry().get(&parent.name);
+        let is_cancelled = match known.filter(|it| family::tag(it.run) == parent.run) {
+            Some(known) if known.state.is_ended() => known.state == TaskState::Cancelled,
+            Some(known) => node.cancelled_run(&known.name).await? == Some(known.run.uuid),
+            None => false,
+        };
+        if is_cancelled {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}

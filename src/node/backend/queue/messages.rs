@@ -1,0 +1,109 @@
+//! The messages to and from the queue's task. A task of 466079c ignores fields that it does not know.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use super::listing::Query;
+use crate::rules::claim::Spec;
+use crate::rules::ids::{Kind, Name};
+use crate::rules::queue::Waiter;
+use crate::store::{End, Limit, Record, Stage, Summary, Waits, Work};
+
+/// A question about a name, after a change or without one. Repeating it is harmless.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Ask {
+    pub(super) name: Name,
+    /// The run that the caller means.
+    pub(super) run: Option<Uuid>,
+    /// A task to enqueue, and whether it follows a run that has ended.
+    pub(super) add: Option<(Waiter, bool)>,
+    pub(super) cancel: bool,
+    /// The live runs that the task in `add` follows instead of joining them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) follow: Option<Follow>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) child: Option<Child>,
+    /// A question about all tasks. The name is then unused, and the reply has another type.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) query: Option<Query>,
+}
+
+impl Ask {
+    pub(super) const fn read(name: Name, run: Option<Uuid>) -> Self {
+        Self { name, run, add: None, cancel: false, follow: None, child: None, query: None }
+    }
+
+    /// Whether the queue's task must be started for this message.
+    pub(super) fn needs_queue(&self) -> bool {
+        self.add.is_some() || self.child.as_ref().is_some_and(|child| child.is_refused)
+    }
+}
+
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub(super) struct Follow {
+    /// Whether the caller asked for a [follow-up](crate::Enqueue::follow_up).
+    pub(super) any_run: bool,
+    /// A run that was cancelled before the call, and has not ended yet.
+    pub(super) cancelled: Option<Uuid>,
+}
+
+/// A child that its parent wants to start. An empty reply lets the parent start the child itself.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Child {
+    pub(super) spec: Spec,
+    /// Whether the parent has tried that, and found all nodes full.
+    pub(super) is_refused: bool,
+}
+
+/// The reply, where the name has a run.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Found {
+    pub(super) run: Uuid,
+    pub(super) kind: Kind,
+    pub(super) started: bool,
+    pub(super) cancelled: bool,
+    pub(super) not_before_ms: Option<u64>,
+    pub(super) limit: Option<(Name, u32)>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) key: Option<Name>,
+    /// Empty except in the reply to a plain read of a waiting run.
+    #[serde(default, skip_serializing_if = "Bytes::is_empty")]
+    pub(super) args: Bytes,
+    /// See [`Work::nodes`].
+    #[serde(default, skip_serializing_if = "Bytes::is_empty")]
+    pub(super) nodes: Bytes,
+}
+
+impl Found {
+    /// A run that waits only for a node.
+    pub(super) const fn ready(run: Uuid, kind: Kind) -> Self {
+        Self {
+            run,
+            kind,
+            started: false,
+            cancelled: false,
+            not_before_ms: None,
+            limit: None,
+            key: None,
+            args: Bytes::new(),
+            nodes: Bytes::new(),
+        }
+    }
+
+    pub(super) fn into_summary(self, name: Name) -> Summary {
+        Summary { key: self.key.clone(), ..crate::node::backend::summary(name, self.into_record()) }
+    }
+
+    pub(super) fn into_record(self) -> Record {
+        let stage = match (self.not_before_ms, self.limit) {
+            _ if self.started => Stage::Started,
+            _ if self.cancelled => Stage::Ended(End::Cancelled),
+            (Some(at), _) => Stage::Waiting(Waits::Time(at)),
+            (_, Some((key, max))) => Stage::Waiting(Waits::Limit(Limit { key, max })),
+            _ => Stage::Waiting(Waits::Room),
+        };
+        let work = Work { kind: self.kind, args: self.args, nodes: self.nodes };
+        Record { run: self.run, work, stage }
+    }
+}

@@ -1,0 +1,474 @@
+//! Brings the store's work into the cluster: tasks that wait, and tasks whose nodes are all gone.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use uuid::Uuid;
+
+use super::{ended, retention};
+use crate::clock::SharedClock;
+use crate::node::control::Control;
+use crate::node::shared::board::Board;
+use crate::node::shared::command::Command;
+use crate::node::wire::question::Read;
+use crate::node::wire::{Answer, Query};
+use crate::registry::{Entry, TaskState};
+use crate::rules::absence::{Absences, Heard};
+use crate::rules::claim::{Spec, Want};
+use crate::rules::compat::Feature;
+use crate::rules::ids::{Kind, Name};
+use crate::rules::io::Gone;
+use crate::rules::machine::Own;
+use crate::rules::mode::Mode;
+use crate::rules::time::Time;
+use crate::store::client::{self, Client, session_text};
+use crate::store::heartbeats::QUICK_BEAT;
+use crate::store::{Admitted, Assigned, End, MAX_WOKEN, Poll, Work, Write};
+use crate::task::changed;
+
+/// Between two regular beats; also the longest that work waits if no notification tells of it.
+const BEAT: Duration = Duration::from_secs(1);
+/// Runs on their way from the store to a node, at most.
+const AT_ONCE: usize = 256;
+/// Every so many beats the runs that nobody holds are looked at again, in case gossip has dropped one.
+const REVIEW: u32 = 60;
+/// The same review, this many beats after a failed poll. That poll may still reach the store, and assign runs to this
+/// node that the node never learns of.
+const REVIEW_AFTER_FAILURE: u32 = 4;
+/// The first and the longest pause before a run that no node has taken is offered again.
+const AGAIN: [Duration; 2] = [Duration::from_millis(20), Duration::from_secs(1)];
+/// The shortest time between two polls of a node that has no capacity, and only looks for cancellations.
+const WHILE_FULL: Duration = Duration::from_millis(200);
+/// A task that runs holds its record. So if the store hands that task out, the task is moving, or this
+/// node has not yet learnt that it sleeps or has failed. The feeder waits this long for the news.
+const NEWS: Duration = Duration::from_secs(2);
+/// After a stall this long, the store may have given this node's runs to other nodes.
+const STALL: Duration = Duration::from_secs(5);
+/// The cluster has so long to answer.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+#[derive(Clone)]
+pub(super) struct Feeder {
+    pub(super) client: Arc<Client>,
+    /// Weak, since the node ends with its last handle.
+    pub(super) commands: mpsc::WeakSender<Command>,
+    pub(super) board: Arc<Board>,
+    pub(super) clock: SharedClock,
+    pub(super) freed: Arc<Notify>,
+}
+
+/// The runs that this session keeps and the cluster does not have yet.
+#[derive(Default)]
+struct Placing {
+    /// Each with its kind, its run, and the time since when.
+    kinds: BTreeMap<Name, (Kind, Uuid, Instant)>,
+    tasks: JoinSet<(Name, Option<Placed>)>,
+    /// Names of which the store has handed out a later run meanwhile.
+    again: BTreeSet<Name>,
+}
+
+/// The result of offering a run to the cluster.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Placed {
+    /// The cluster has the run.
+    Taken,
+    /// The run has lost its slot to another task. If this node kept the run, other nodes would give
+    /// their next free slots to tasks that are behind it in the queue.
+    NoSlot,
+    /// This node's view of the run may be out of date, and the store has to check that a node holds it.
+    Doubtful,
+}
+
+/// The reason why the store has assigned a run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    /// The run was queued, or its nodes are gone.
+    Waiting,
+    Retried,
+    Woken,
+}
+
+impl Placing {
+    /// Forgets a run. If the run has no slot, the next poll returns it to the store, which offers it
+    /// first to any node with capacity.
+    fn finish(&mut self, (name, placed): (Name, Option<Placed>), poll: &mut Poll) {
+        self.kinds.remove(&name);
+        poll.again |= self.again.remove(&name);
+        poll.again |= matches!(placed, Some(Placed::NoSlot | Placed::Doubtful));
+    }
+}
+
+/// The feeder's memory from beat to beat.
+#[derive(Default)]
+struct Beats {
+    absences: Absences,
+    until_review: u32,
+    /// Peers would take this node for dead if a firewall refused in its name.
+    may_seem_dead: bool,
+    has_tasks: bool,
+    /// The last beat that was answered: when it was sent, and the store's generation.
+    last: Option<(Time, u64)>,
+}
+
+impl Feeder {
+    /// Polls until the node ends.
+    pub(crate) async fn run(self) {
+        self.feed().await;
+    }
+
+    async fn feed(&self) -> Option<()> {
+        let (mut placing, mut beats) = (Placing::default(), Beats::default());
+        let (mut wakes, mut views) = (self.client.wakes(), self.board.views());
+        let (mut poll, mut next_beat, mut next_work) = (Poll::default(), Instant::now(), None);
+        // The store may have work that this node had no room for.
+        let mut has_more = true;
+        // The store may have a cancellation for this node, and when the node may ask next.
+        let (mut has_news, mut next_news) = (false, Instant::now());
+        let (mut has_failed, mut next_quick) = (false, Instant::now());
+        loop {
+            while let Some(placed) = placing.tasks.try_join_next() {
+                placing.finish(placed.ok()?, &mut poll);
+            }
+            let is_regular = Instant::now() >= next_beat;
+            let lacks_kinds = self.ask_for_work(&placing, &mut poll).await?;
+            poll.beat = is_regular || (self.beats_quickly(&beats) && Instant::now() >= next_quick);
+            let is_due = (poll.room > 0 && has_more) || (has_news && Instant::now() >= next_news);
+            if poll.beat || (is_due && self.client.trouble().is_none()) {
+                (has_news, next_news) = (false, Instant::now() + WHILE_FULL);
+                let sent = self.clock.boot();
+                next_beat = if is_regular { Instant::now() + BEAT } else { next_beat };
+                wakes.mark_unchanged();
+                match self.client.poll(&poll).await {
+                    Ok(Assigned {
+                        polled,
+                        retried,
+                        woken,
+                        cancelled,
+                        signalled,
+                        admitted,
+                        controls_version,
+                    }) => {
+                        if poll.beat {
+                            self.client.heartbeats.record(&polled.beats, sent, self.clock.boot());
+                            next_quick = Instant::now() + QUICK_BEAT;
+                        }
+                        if controls_version != self.board.controls.version() {
+                            // After a failure, the next poll finds the same difference.
+                            let _ = self.board.controls.refresh(&self.client).await;
+                        }
+                        let of = |kind| polled.runs.iter().filter(|run| run.2.kind == kind).count();
+                        has_news = woken.len() >= MAX_WOKEN;
+                        has_more = lacks_kinds
+                            || polled.runs.len() >= poll.room
+                            || poll.kinds.iter().any(|(kind, room)| of(kind.clone()) >= *room);
+                        next_work = polled.next.map(|next| Instant::now() + next.min(BEAT));
+                        (poll.again, poll.evict) = (false, Vec::new());
+                        // The lost answer to a poll may have named any task.
+                        let signalled = (!std::mem::take(&mut has_failed)).then_some(signalled);
+                        if signalled.as_ref().is_none_or(|names| !names.is_empty()) {
+                            self.read(move |it| it.runner.refresh_signals(signalled.as_deref()))
+                                .await?;
+                        }
+                        if !cancelled.is_empty() {
+                            self.read(|control| control.drop_cancelled(cancelled)).await?;
+                        }
+                        let mut admitted = admitted.into_iter();
+                        for (name, run, work) in polled.runs {
+                            let Admitted { key, waited } = admitted.next().unwrap_or_default();
+                            if let Some(waited) = waited {
+                                self.board.samples.started(
+                                    &work.kind,
+                                    self.clock.wall_ms(),
+                                    waited,
+                                );
+                            }
+                            let origin = match () {
+                                () if retried.contains(&name) => Origin::Retried,
+                                () if woken.contains(&name) => Origin::Woken,
+                                () => Origin::Waiting,
+                            };
+                            self.begin(&mut placing, (name, run, work), key, (origin, sent));
+                        }
+                        if is_regular {
+                            let heard = (sent, polled.generation);
+                            self.beat(&mut beats, polled.beats, heard, &mut poll).await?;
+                        }
+                    }
+                    Err(_) => {
+                        (poll.again, has_failed, next_work) = (true, true, None);
+                        beats.until_review = REVIEW_AFTER_FAILURE;
+                    }
+                }
+            }
+            let is_placing = !placing.tasks.is_empty();
+            tokio::select! {
+                biased;
+                () = sleep_until(next_beat) => {}
+                () = sleep_until(next_quick), if self.beats_quickly(&beats) => {}
+                () = self.client.heartbeats.task_starts.notified(), if !beats.has_tasks => {
+                    beats.has_tasks = true;
+                }
+                () = changed(&mut wakes) => (has_more, has_news) = (true, self.client.has_ledger()),
+                () = sleep_until(next_news), if has_news && next_news > Instant::now() => {}
+                () = sleep_until(next_work.unwrap_or(next_beat)), if next_work.is_some() => {
+                    (has_more, has_news, next_work) = (true, self.client.has_ledger(), None);
+                }
+                placed = placing.tasks.join_next(), if is_placing && has_more => {
+                    placing.finish(placed?.ok()?, &mut poll);
+                }
+                () = self.freed.notified(), if has_more => {}
+                () = changed(&mut views), if has_more && poll.room == 0 => {}
+            }
+        }
+    }
+
+    /// Whether the node also beats between its regular beats, so that a firewall cannot cost it its tasks.
+    fn beats_quickly(&self, beats: &Beats) -> bool {
+        beats.may_seem_dead && beats.has_tasks && self.client.trouble().is_none()
+    }
+
+    /// Notes in a poll how many runs this node could take, of all kinds and of each. Returns whether
+    /// the poll omits a kind, which it does if the node takes not even sleepers of that kind.
+    async fn ask_for_work(&self, placing: &Placing, poll: &mut Poll) -> Option<bool> {
+        let (all, mut kinds, takes_sleepers) = self
+            .read(|Control { machine, runner, .. }| {
+                let (all, kinds) = machine.room_in(Mode::External);
+                let all = all.min(machine.config().max_names.saturating_sub(machine.names()));
+                let kinds =
+                    kinds.into_iter().map(|(kind, room)| (runner.queued(&kind), kind, room));
+                (all, kinds.collect::<Vec<_>>(), machine.takes_sleepers())
+            })
+            .await?;
+        let coming = placing.kinds.values().filter(|(.., since)| since.elapsed() < BEAT).count();
+        let all = all.saturating_sub(coming).min(AT_ONCE);
+        // Runs that no node may take keep only their own kind waiting.
+        for (queued, kind, room) in &mut kinds {
+            let on_the_way = placing.kinds.values().filter(|(of, ..)| of == kind).count();
+            *queued += on_the_way;
+            *room = (*room).min(AT_ONCE).saturating_sub(on_the_way).min(all);
+        }
+        // A ledger applies the pauses itself.
+        if !self.client.has_ledger() {
+            let controls = self.board.controls.get();
+            kinds.retain(|(_, kind, _)| !controls.paused_kinds.contains_key(kind));
+        }
+        let known = kinds.len();
+        kinds.retain(|(queued, _, room)| *room > 0 || (takes_sleepers && *queued < MAX_WOKEN));
+        poll.kinds = kinds.into_iter().map(|(_, kind, room)| (kind, room)).collect();
+        poll.room = all.min(poll.kinds.iter().map(|(_, room)| room).sum());
+        Some(poll.kinds.len() < known)
+    }
+
+    /// Draws the conclusions from a beat, and notes in the next poll what the store is to do about them.
+    async fn beat(
+        &self,
+        state: &mut Beats,
+        beats: Vec<(String, u64)>,
+        (sent, generation): (Time, u64),
+        next: &mut Poll,
+    ) -> Option<()> {
+        let view = |it: &mut Control| {
+            it.runner.note_sole_claims(|name| it.machine.own(name).is_some_and(Own::is_sole));
+            let (known_dead, has_tasks) = (it.machine.config().known_dead, it.runner.has_holds());
+            (
+                it.heard(),
+                it.silence_floor,
+                it.machine.older_node(Feature::LargePayloads),
+                known_dead,
+                has_tasks,
+            )
+        };
+        let (heard, silence_floor, older, known_dead, has_tasks) = self.read(view).await?;
+        (state.may_seem_dead, state.has_tasks) = (known_dead && heard.len() > 1, has_tasks);
+        let patience = u32::try_from(silence_floor.as_secs()).unwrap_or(u32::MAX).max(2);
+        let of = |session: &str| heard.get(session).copied().unwrap_or(Heard::Missed);
+        let roll = state.absences.look(beats, patience, of);
+        for session in &roll.evict {
+            tracing::info!(target: "handover::store", session = crate::error::one_line(session), "a session is gone, so other nodes may take over its tasks");
+        }
+        let last = state.last.replace((sent, generation));
+        let has_failed_over = last.is_some_and(|(_, before)| before != generation);
+        let was_absent = last.is_some_and(|(before, _)| sent.since(before) >= BEAT * 2);
+        state.until_review = state.until_review.checked_sub(1).unwrap_or(REVIEW - 1);
+        (next.evict, next.again) = (roll.evict, has_failed_over || state.until_review == 0);
+        if has_failed_over || was_absent || roll.is_cut {
+            // A task in a long step writes nothing, and would not learn that it has been given away.
+            self.read(|control| control.runner.check_holds()).await?;
+        }
+        let present = heard.into_iter().filter(|(_, heard)| *heard == Heard::Present);
+        self.client.saw(sent, present.map(|(session, _)| session).collect::<BTreeSet<_>>(), older);
+        Some(())
+    }
+
+    fn begin(
+        &self,
+        placing: &mut Placing,
+        (name, run, work): (Name, Uuid, Work),
+        key: Option<Name>,
+        (origin, polled): (Origin, Time),
+    ) {
+        if let Some((_, placed, _)) = placing.kinds.get(&name) {
+            placing.again.extend((*placed != run).then_some(name));
+            return;
+        }
+        match work.into_spec(name.clone(), run).map(|spec| spec.with_key(key)) {
+            Ok(spec) => {
+                placing.kinds.insert(name.clone(), (spec.kind.clone(), run, Instant::now()));
+                let feeder = self.clone();
+                placing
+                    .tasks
+                    .spawn(async move { (name, feeder.place(spec, origin, polled).await) });
+            }
+            Err(why) => {
+                tracing::error!(target: "handover::store", ?name, "a task from the store cannot start, and is marked as failed: {why}");
+                self.client.send(
+                    Write { name, run, change: ended(End::Failed(why), client::retention(None)) },
+                    drop,
+                );
+            }
+        }
+    }
+
+    /// Offers a run to the cluster, with backoff. None if this node has ended.
+    async fn place(&self, spec: Spec, origin: Origin, polled: Time) -> Option<Placed> {
+        let is_retried = origin == Origin::Retried;
+        let (mut pause, began) = (AGAIN[0], Instant::now());
+        let mut changes = self.board.registry.changes_of(&spec.name);
+        let may_be_stale = |state| match state {
+            TaskState::Running => self.client.has_ledger(),
+            // The attempt before the retry may have failed before gossip reported its start.
+            TaskState::Starting | TaskState::Released => is_retried,
+            _ => false,
+        };
+        // A cached failure may predate a retry that this node has missed, as in a partition.
+        let may_be_retried = |it: &Entry| is_retried || (it.in_store && it.retired.is_some());
+        let mut last_turn = polled;
+        loop {
+            let now = self.clock.boot();
+            if now.since(std::mem::replace(&mut last_turn, now)) > STALL {
+                return Some(Placed::Doubtful);
+            }
+            match self.board.registry.get(&spec.name) {
+                // Offering an outdated run for ever would keep the name's later runs waiting.
+                Some(entry) if entry.run.uuid > spec.run.uuid && began.elapsed() >= NEWS => {
+                    return Some(Placed::Doubtful);
+                }
+                Some(entry) if entry.run.uuid != spec.run.uuid => {
+                    self.clear_away(entry, &spec).await;
+                }
+                Some(entry) if may_be_stale(entry.state) => {
+                    match timeout_at(began + NEWS, changes.next()).await {
+                        Ok(open) => open.ok()?,
+                        Err(_) => return Some(Placed::Doubtful),
+                    }
+                    continue;
+                }
+                Some(entry) if entry.state == TaskState::Waiting => {}
+                Some(entry) if !entry.state.is_ended() => return Some(Placed::Taken),
+                Some(entry) if entry.state == TaskState::Failed && may_be_retried(&entry) => {}
+                Some(entry) if self.store_end(&entry, &spec.kind).await? => {
+                    return Some(Placed::Taken);
+                }
+                _ => {}
+            }
+            let run = self.request(|reply| match origin {
+                Origin::Woken => Command::Wake { spec: spec.clone(), reply },
+                _ => Command::Run { spec: spec.clone(), again: true, reply },
+            });
+            if let Ok(answer) = timeout(PATIENCE, run).await
+                && answer?.is_ok_and(|run| run.uuid == spec.run.uuid)
+            {
+                return Some(Placed::Taken);
+            }
+            // A node with capacity keeps the run: its next poll would only fetch the run again.
+            if began.elapsed() >= BEAT && !self.has_slot_for(spec.kind.clone()).await? {
+                return Some(Placed::NoSlot);
+            }
+            // The end of the name's previous run cuts the pause short, but not below its minimum.
+            sleep(AGAIN[0]).await;
+            if self.board.registry.get(&spec.name).is_some_and(|it| !it.state.is_ended()) {
+                let _ = timeout(pause - AGAIN[0], changes.next()).await;
+            } else {
+                sleep(pause - AGAIN[0]).await;
+            }
+            pause = (pause * 2).min(AGAIN[1]);
+        }
+    }
+
+    async fn has_slot_for(&self, kind: Kind) -> Option<bool> {
+        let (_, kinds) = self.read(|control| control.machine.room_in(Mode::External)).await?;
+        Some(kinds.iter().any(|(of, slots)| *of == kind && *slots > 0))
+    }
+
+    /// Cancels an earlier run that stands still in the way. The store has ended it, and it writes nothing to learn of that.
+    async fn clear_away(&self, Entry { name, run, state, .. }: Entry, next: &Spec) {
+        let stands =
+            matches!(state, TaskState::Paused | TaskState::Parked | TaskState::Quarantined);
+        if stands && run.uuid < next.run.uuid {
+            let cancel = |reply| Command::Want { name, run: Some(run), want: Want::Cancel, reply };
+            let _ = timeout(PATIENCE, self.request(cancel)).await;
+        }
+    }
+
+    /// Tells the store of an end that it has forgotten, or never learnt of. False if gossip has lost the end too.
+    async fn store_end(&self, entry: &Entry, kind: &Kind) -> Option<bool> {
+        let (name, run, kind) = (entry.name.clone(), entry.run, kind.clone());
+        let end = match entry.state {
+            TaskState::Cancelled => End::Cancelled,
+            TaskState::Failed => End::Failed(crate::error::one_line(&entry.note)),
+            TaskState::Finished => match self.output(entry).await {
+                // An output that gossip cannot carry is empty there.
+                Some(output) if !output.is_empty() => End::Finished(output),
+                _ => return Some(false),
+            },
+            _ => return Some(false),
+        };
+        let kept = self.read(move |control| retention(control.machine.config(), &kind)).await?;
+        self.client.ask(Write { name, run: run.uuid, change: ended(end, kept) }).await;
+        Some(true)
+    }
+
+    async fn output(&self, entry: &Entry) -> Option<bytes::Bytes> {
+        for attempt in 0..=entry.replicas.len() + 1 {
+            let query = Query::Output { name: entry.name.clone(), run: entry.run };
+            let asked = self.request(|reply| Command::Ask { query, attempt, reply });
+            if let Ok(Some(Some(Answer::Output(output)))) = timeout(BEAT, asked).await {
+                return Some(output);
+            }
+        }
+        None
+    }
+
+    async fn read<R: Send + 'static>(
+        &self,
+        read: impl FnOnce(&mut Control) -> R + Send + 'static,
+    ) -> Option<R> {
+        self.request(|reply| Command::Read(Read::new(read, reply))).await
+    }
+
+    /// None once the node has ended.
+    async fn request<R>(&self, command: impl FnOnce(oneshot::Sender<R>) -> Command) -> Option<R> {
+        let (reply, answer) = oneshot::channel();
+        self.commands.upgrade()?.send(command(reply)).await.ok()?;
+        answer.await.ok()
+    }
+}
+
+impl Control {
+    /// Gossip's word on each session that it knows.
+    fn heard(&self) -> BTreeMap<String, Heard> {
+        let peers = self.machine.members().iter().map(|(session, peer)| {
+            let heard = match peer.gone {
+                None if peer.announced => Heard::Present,
+                None | Some((Gone::Silent, _)) => Heard::Missed,
+                Some(_) => Heard::Ended,
+            };
+            (session_text(session), heard)
+        });
+        peers.chain([(session_text(&self.me), Heard::Present)]).collect()
+    }
+}

@@ -1,0 +1,197 @@
+//! The node's part in [`Mode::External`]: its work with the store beside the control loop, and what the loop tells the store.
+
+mod feeder;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Notify, mpsc};
+use tokio::time::{sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+use uuid::Uuid;
+
+use self::feeder::Feeder;
+use crate::clock::SharedClock;
+use crate::inspect::Why;
+use crate::node::control::Control;
+use crate::node::shared::board::Board;
+use crate::node::shared::command::Command;
+use crate::rules::claim::{Claim, Phase, Spec, Want};
+use crate::rules::ids::{Kind, Name};
+use crate::rules::io::{Cause, Event, Origin, Stop};
+use crate::rules::machine::{MachineConfig, Own};
+use crate::rules::mode::Mode;
+use crate::store::client::{self, Client};
+use crate::store::{self, Action, Change, End, Poll, Write};
+use crate::task::Arrival;
+
+/// A node that leaves waits so long for the store to take its tasks from it. Else other nodes do that later.
+const FAREWELL: Duration = Duration::from_millis(500);
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct Stored {
+    pub(crate) client: Arc<Client>,
+    /// A task has stopped here, which makes room.
+    freed: Arc<Notify>,
+    /// The drain has nothing left to move, and waits until the store has the last states.
+    pub(super) ends_drain: bool,
+    feeder: AbortOnDropHandle<()>,
+    _writer: AbortOnDropHandle<()>,
+}
+
+impl Stored {
+    /// Begins to talk to the store, on the control loop's runtime.
+    pub(crate) fn start(
+        client: Arc<Client>,
+        commands: mpsc::WeakSender<Command>,
+        (board, clock): (Arc<Board>, SharedClock),
+    ) -> Self {
+        let freed = Arc::new(Notify::new());
+        let writer = write_all(client.clone(), board.clone());
+        let feeder =
+            Feeder { client: client.clone(), commands, board, clock, freed: freed.clone() };
+        Self {
+            client,
+            freed,
+            ends_drain: false,
+            feeder: AbortOnDropHandle::new(tokio::spawn(feeder.run())),
+            _writer: AbortOnDropHandle::new(tokio::spawn(writer)),
+        }
+    }
+
+    /// Gives up all runs that this session keeps, so that the next node finds them at once.
+    pub(crate) async fn leave(self, board: &Board) {
+        self.feeder.abort();
+        let poll = Poll { evict: vec![self.client.session.clone()], ..Poll::default() };
+        let both =
+            async { tokio::join!(self.client.poll(&poll), board.samples.flush(&self.client)) };
+        let _ = timeout(FAREWELL, both).await;
+    }
+}
+
+/// Sends the node's writes once the node knows the controls. A task needs a write to start, so no
+/// task that moves here can miss a pause (Rule 34).
+async fn write_all(client: Arc<Client>, board: Arc<Board>) {
+    let mut pause = client::BACKOFF[0];
+    while client.has_ledger() && board.controls.refresh(&client).await.is_err() {
+        sleep(pause).await;
+        pause = (pause * 2).min(client::BACKOFF[1]);
+    }
+    client.write_all().await;
+}
+
+impl Control {
+    /// How a task that starts has come here; none unless the store decides about its kind.
+    pub(crate) fn arrival(&self, spec: &Spec, from: &Origin) -> Option<Arrival> {
+        let config = self.machine.config();
+        let stored =
+            self.external.as_ref().filter(|_| config.mode_of(&spec.kind) == Mode::External)?;
+        let own = self.machine.own(&spec.name);
+        let wrote = from.header().zip(own).and_then(|(header, own)| own.mode_of(&header.writer));
+        Some(Arrival {
+            client: stored.client.clone(),
+            over: own.and_then(|own| own.stopped_predecessor().cloned()),
+            follows_refusal: own.is_some_and(Own::follows_refusal),
+            fresh: own.is_some_and(|own| own.cause() == Some(Cause::Start)),
+            is_sole: own.is_some_and(Own::is_sole),
+            foreign: wrote.is_some_and(|mode| mode != Mode::External),
+            retention: retention(config, &spec.kind),
+            settles_in: self.silence_floor,
+        })
+    }
+
+    /// A task has given up its slot, so the feeder may take more work.
+    pub(super) fn tell_feeder_of_slot(&self) {
+        self.external.iter().for_each(|stored| stored.freed.notify_one());
+    }
+
+    /// Tells the store of an order that one of this node's claims has obeyed, so that it outlasts the cluster.
+    pub(super) fn store_order(&self, claim: &Claim) {
+        let Some(stored) = &self.external else { return };
+        if claim.session != self.me || claim.phase == Phase::Running {
+            return;
+        }
+        stored.freed.notify_one();
+        let Some(own) =
+            self.machine.own(&claim.name).filter(|_| claim.terms.mode == Mode::External)
+        else {
+            return;
+        };
+        let (name, run) = (claim.name.clone(), claim.run.uuid);
+        let change = match &claim.phase {
+            Phase::Quarantined if stored.client.has_ledger() => {
+                let action = Action::Quarantine(crate::error::one_line(&claim.note));
+                return stored.client.send(store::Command::new(name, run, action), drop);
+            }
+            Phase::Cancelled => ended(End::Cancelled, retention(self.machine.config(), own.kind())),
+            phase if *phase == Phase::Paused || phase.waits_for_resume() => Change::Pause,
+            _ => return,
+        };
+        stored.client.send(Write { name, run, change }, drop);
+    }
+
+    /// Ends runs that the store has cancelled. Their steps are dropped at once, because the store
+    /// accepts nothing more from them, and the name's next run may be waiting.
+    fn drop_cancelled(&mut self, runs: Vec<(Name, Uuid)>) {
+        for (name, uuid) in runs {
+            let entry = self.board.registry.get(&name);
+            let Some(entry) = entry.filter(|it| it.run.uuid == uuid && !it.state.is_ended()) else {
+                continue;
+            };
+            // No caller has the number 0.
+            let (run, want) = (Some(entry.run), Want::Cancel);
+            self.feed(Event::Want { call: 0, name: name.clone(), run, want });
+            self.runner.stop(&name, Stop::Boundary { grace: Duration::ZERO });
+        }
+    }
+
+    /// Whether a drain has to wait for the store. It does without a store that is away, if other nodes have copies.
+    pub(super) fn awaits_store(&self) -> bool {
+        self.external.as_ref().is_some_and(|Stored { client, .. }| {
+            let is_alone = self.peers.staying(self.machine.members()).next().is_none();
+            !client.is_idle() && (client.trouble().is_none() || is_alone)
+        })
+    }
+
+    /// Whether a task that this node has stopped needs no node to keep it: the store has its newest state, or it is a queue in
+    /// which nothing waits.
+    pub(super) fn needs_no_keeper(&self, claim: &Claim) -> bool {
+        if claim.name.as_str() == crate::node::backend::queue::QUEUE {
+            return self
+                .checkpoints
+                .progress
+                .get(&claim.name)
+                .is_some_and(|(_, waiting)| waiting.total == 0);
+        }
+        self.external.as_ref().is_some_and(|Stored { client, .. }| {
+            claim.terms.mode == Mode::External
+                && claim.phase != Phase::Running
+                && !client.has_pending(&claim.name)
+        })
+    }
+
+    /// The node's trouble, if its store is away.
+    pub(super) fn of_store(&self) -> Option<Why> {
+        let client = &self.external.as_ref()?.client;
+        let tasks = if client.is_overdue() {
+            "its tasks pause"
+        } else {
+            "its running tasks continue for now"
+        };
+        Some(Why::urgent(
+            "store_away",
+            format!("starts no tasks from its store, and {tasks}: {}", client.trouble()?),
+            "restore access to the database; the tasks then continue automatically",
+        ))
+    }
+}
+
+fn retention(config: &MachineConfig, kind: &Kind) -> Duration {
+    client::retention(config.record.retention.get(kind).copied())
+}
+
+/// An end that gossip knows of, and that no holder of the task has written.
+pub(crate) const fn ended(end: End, retention: Duration) -> Change {
+    Change::End { held: None, end, checkpoint: None, retention }
+}

@@ -1,0 +1,298 @@
+//! This node's answers to the questions of people.
+
+use std::cmp::Reverse;
+
+use crate::inspect::scope::children_prefix;
+use crate::inspect::summary::grouped;
+use crate::inspect::verdict::Prospect;
+use crate::inspect::why::{Facts, all_paused, child_in, may_be_troubled};
+use crate::inspect::words::{list, ms};
+use crate::inspect::{
+    Activity, LongStep, NodeReport, Obstacle, Overview, Rest, StopCheck, TaskInfo, Trouble,
+    Unanswered, Verdict,
+};
+use crate::node::control::Control;
+use crate::node::wire::question::{Brief, MAX_COUNTS, MAX_TROUBLED, Question, Reply};
+use crate::registry::TaskState;
+use crate::rules::claim::{Claim, Phase, Spec};
+use crate::rules::controls::Target;
+use crate::rules::family;
+use crate::rules::ids::Name;
+use crate::rules::machine::{Depth, Own};
+use crate::rules::mode::Mode;
+
+impl Control {
+    /// None to a question of a later build.
+    pub(in crate::node) fn inspect(&mut self, question: Question) -> Option<Reply> {
+        Some(match question {
+            Question::Tasks(names) => {
+                let mut tasks: Vec<_> =
+                    names.iter().filter_map(|name| self.describe(name, None)).collect();
+                // The steps of a thousand flows would take megabytes.
+                if names.len() > 1 {
+                    tasks
+                        .iter_mut()
+                        .flat_map(|task| &mut task.activity)
+                        .for_each(|it| it.steps.clear());
+                }
+                Reply::Tasks(tasks)
+            }
+            Question::Troubled => {
+                let troubled = self.troubled().into_iter().map(|task| task.name);
+                Reply::Troubled(troubled.take(MAX_TROUBLED).collect())
+            }
+            Question::Brief => Reply::Brief(Box::new(self.brief())),
+            Question::Stop => Reply::Stop(Box::new(self.check_stop(Depth::Full))),
+            Question::Promise { to, ticket } => self.promise(to, ticket),
+            Question::Withdraw { ticket } => {
+                self.inspection.promises.withdraw(ticket);
+                Reply::Done
+            }
+            Question::Order(order) => {
+                self.obey(order)?;
+                Reply::Done
+            }
+            Question::Settings(settings) => {
+                self.merge_settings(settings);
+                Reply::Done
+            }
+            Question::Reserve { key, rate, wanted } => {
+                Reply::Reserved(self.reserve(&key, rate, wanted))
+            }
+            Question::Resting => Reply::Resting {
+                sleeping: self.names_with(Rest::Sleeping),
+                held: self.names_with(Rest::Held),
+            },
+            Question::Ends => {
+                let end =
+                    |own: Own<'_>| self.ended_ms(own).map(|at| (own.claim().name.clone(), at));
+                Reply::Ends(self.machine.all_own().filter_map(end).take(MAX_TROUBLED).collect())
+            }
+            Question::Samples { first, minutes } => Reply::Samples(
+                self.board.samples.read(first, minutes).into_iter().take(MAX_COUNTS).collect(),
+            ),
+            Question::Later => return None,
+        })
+    }
+
+    fn ended_ms(&self, own: Own<'_>) -> Option<u64> {
+        own.ended_at()
+            .map(|at| self.clock.wall_ms().saturating_sub(ms(self.clock.boot().since(at))))
+    }
+
+    fn names_with(&self, rest: Rest) -> Vec<Name> {
+        let mut names = Vec::new();
+        self.runner
+            .each_account(|name, it| names.extend((Rest::of(it) == rest).then(|| name.clone())));
+        names.truncate(MAX_TROUBLED);
+        names
+    }
+
+    /// A task as this node knows it. `unanswered` says why its owner, if that is another node, does not speak for itself.
+    pub(crate) fn describe(&self, name: &Name, unanswered: Option<Unanswered>) -> Option<TaskInfo> {
+        let (entry, now) = (self.board.registry.get(name)?, self.clock.boot());
+        let is_own = entry.session == self.me;
+        let account = self.runner.account(name).filter(|_| is_own);
+        let step = account.as_ref().map(|(account, _)| account.step);
+        let cut = self.machine.own(name).and_then(|own| own.claim().cut);
+        let holdup = self.machine.holdup(name);
+        let error =
+            account.as_ref().and_then(|(account, _)| account.failure.as_ref()?.error.as_ref());
+        let child = child_in(error.unwrap_or(&entry.note)).filter(|child| {
+            family::parent_of(child).is_some_and(|(parent, _)| parent.name == *name)
+        });
+        let (trail, failed) = match &account {
+            Some((account, _)) => (account.trail.clone(), account.attempts),
+            None => (self.machine.own(name).and_then(Own::trail), 0),
+        };
+        let trail = trail.filter(|_| is_own && !entry.state.is_ended());
+        let facts = Facts {
+            now,
+            entry: &entry,
+            cordoned: holdup
+                .as_ref()
+                .map_or_else(Vec::new, |_| self.machine.cordoned_for(name, entry.run)),
+            holdup,
+            child: child.and_then(|child| self.board.registry.get(&child)),
+            account,
+            cut: cut.filter(|cut| Some(cut.step) == step).map_or(0, |cut| cut.times),
+            blocks: self.runtime.blocks(name),
+            blockers: self.runtime.is_blocked.then(|| self.runtime.blockers()),
+            me: &self.me.node,
+            cut_off: self.inspection.symptoms.missed().contains(&entry.node),
+            drain_budget: self.shutdown.drain_budget,
+            is_overdue: self.machine.own(name).is_some_and(|own| {
+                let start = own.run_start().filter(|_| !own.is_retried());
+                start.is_some_and(|start| self.runner.is_overdue(own.kind(), start))
+            }),
+        };
+        let activity = is_own.then(|| {
+            let progress = self.progress_of(name, entry.run).filter(|p| *p != Default::default());
+            let known = facts.activity();
+            Activity {
+                since_ms: self.machine.since(name).map(|since| ms(now.since(since))),
+                progress_age_ms: known.progress_age_ms.filter(|_| progress.is_some()),
+                progress,
+                last_error: (entry.state == TaskState::Failed)
+                    .then(|| entry.note.clone())
+                    .or(known.last_error),
+                ..known
+            }
+        });
+        let unanswered = (!is_own).then(|| unanswered.unwrap_or(Unanswered::Moved));
+        let (spec, account) =
+            (self.machine.spec_of(name, entry.run), facts.account.as_ref().map(|it| &it.0));
+        let is_paused = |key: &&Name| {
+            facts.holdup.is_none() && self.board.controls.get().paused_keys.contains_key(*key)
+        };
+        let mut info = TaskInfo {
+            why: match account.and_then(|it| it.throttled_by()).filter(is_paused) {
+                Some(key) => all_paused(&Target::Key(key.clone())),
+                None => facts.why(unanswered),
+            },
+            rest: account.map(Rest::of).unwrap_or_default(),
+            ended_unix_ms: match self.machine.own(name).filter(|_| is_own) {
+                Some(own) => self.ended_ms(own),
+                None => self.board.registry.ended_ms(&entry),
+            },
+            key: spec.and_then(Spec::key).cloned(),
+            traceparent: spec.and_then(Spec::trace).map(|it| it.traceparent().to_owned()),
+            children_prefix: account
+                .filter(|it| it.has_children)
+                .and_then(|_| children_prefix(name, entry.run)),
+            kind: self.machine.kind_of(name, entry.run).cloned(),
+            started_unix_ms: entry.run.started_unix_ms(),
+            parent: family::parent_of(name).map(|(parent, _)| parent.name),
+            name: entry.name,
+            state: entry.state,
+            node: entry.node,
+            run: entry.run,
+            activity,
+            unanswered,
+        };
+        // A schedule's steps mean nothing to the operator, but its note names the next run.
+        if info.why.reason == "sleeping"
+            && info.kind.as_ref().is_some_and(|kind| kind.is_internal())
+            && let Some(progress) = self.runner.progress(name).filter(|it| !it.note.is_empty())
+        {
+            info.why.text = format!("sleeps; {}", progress.note);
+        }
+        trail.inspect(|trail| info.add_steps(trail, failed));
+        Some(info)
+    }
+
+    /// This node's tasks that need a person, or whose last attempt failed, in the order of their names.
+    fn troubled(&self) -> Vec<TaskInfo> {
+        let (now, mut names) = (self.clock.boot(), Vec::new());
+        self.runner.each_account(|name, account| {
+            let is_held_up =
+                self.runtime.blocks(name).is_some() || self.machine.holdup(name).is_some();
+            if is_held_up || may_be_troubled(account, now, self.shutdown.drain_budget) {
+                names.push(name.clone());
+            }
+        });
+        names.extend(self.runner.with_unreadable_signals().cloned());
+        let is_well = |claim: &Claim| match claim.phase {
+            Phase::Running | Phase::Finished | Phase::Cancelled => true,
+            // The asking node lists these from the store.
+            Phase::Failed => claim.terms.mode == Mode::External && self.machine.config().has_ledger,
+            _ => false,
+        };
+        let claims = self.machine.all_own().map(Own::claim);
+        names.extend(claims.filter(|claim| !is_well(claim)).map(|claim| claim.name.clone()));
+        names.sort_unstable_by(|a, b| a.as_str().cmp(b.as_str()));
+        names.dedup();
+        let is_troubled = |task: &TaskInfo| {
+            task.activity.as_ref().is_some_and(|own| task.why.needs_you || own.attempts > 0)
+        };
+        names.iter().filter_map(|name| self.describe(name, None)).filter(is_troubled).collect()
+    }
+
+    fn brief(&self) -> Brief {
+        let now = self.clock.boot();
+        let mut longest: Option<LongStep> = None;
+        self.runner.each_account(|name, account| {
+            let lasts = account.busy_for(now).map(ms);
+            if let Some(step_ms) =
+                lasts.filter(|_| lasts > longest.as_ref().map(|step| step.step_ms))
+            {
+                longest = Some(LongStep { task: name.clone(), step_ms });
+            }
+        });
+        let of_node = self.own_troubles().into_iter().map(|why| {
+            (
+                why.reason.clone(),
+                Trouble { task: None, node: Some(self.me.node.clone()), why, alike: 0 },
+            )
+        });
+        let of_tasks = self.troubled().into_iter().filter(|task| task.why.needs_you);
+        let all: Vec<_> = of_node.chain(of_tasks.map(keyed)).collect();
+        let needs_you = all.len();
+        let mut troubles = grouped(all);
+        troubles.truncate(Overview::MAX_TROUBLES);
+        let check = self.check_stop(Depth::Verdict);
+        let report = NodeReport {
+            ready: self.board.view().ready,
+            up_ms: ms(now.since(self.inspection.symptoms.started)),
+            longest_step: longest,
+            drain: self.shutdown.draining.as_ref().map(|draining| draining.progress(now)),
+        };
+        Brief {
+            report,
+            tasks: check.tasks,
+            stop: check.verdict,
+            stop_text: check.text,
+            needs_you,
+            troubles,
+            counts: self.count_own().into_iter().take(MAX_COUNTS).collect(),
+            throttles: self.board.lanes.describe(),
+        }
+    }
+
+    fn check_stop(&self, depth: Depth) -> StopCheck {
+        let (now, mut steps) = (self.clock.boot(), Vec::new());
+        let least =
+            if self.shutdown.draining.is_some() { 0 } else { ms(self.shutdown.drain_budget) };
+        let usual = self.usual_steps();
+        self.runner.each_account(|name, account| {
+            let of_kind = self.machine.own(name).and_then(|own| usual.get(own.kind()).copied());
+            let step_ms = ms(account.keeps_drain(now, of_kind));
+            if step_ms > least {
+                steps.push(LongStep { task: name.clone(), step_ms });
+            }
+        });
+        steps.sort_by_key(|step| Reverse(step.step_ms));
+        let prospect = Prospect {
+            rehearsal: self.machine.rehearse_drain(depth),
+            steps,
+            budget_ms: ms(self.shutdown.drain_budget),
+            drain: self.shutdown.draining.as_ref().map(|draining| draining.progress(now)),
+            promised: self.promised_to_other_than(&self.me),
+        };
+        let mut check = prospect.weigh(self.me.node.clone());
+        // The rehearsal counts on nodes until they are declared silent, which a node that nobody hears does late.
+        let missed = self.inspection.symptoms.missed();
+        if !missed.is_empty() && self.shutdown.draining.is_none() && check.tasks > 0 {
+            let text = format!(
+                "the node cannot reach {}, and so cannot hand over its tasks",
+                list(missed)
+            );
+            check.object(Obstacle::new(
+                "minority",
+                Verdict::Wait,
+                text,
+                "first check the network and the unreachable nodes",
+            ));
+        }
+        check
+    }
+}
+
+/// A task's trouble, with the key under which it is grouped with others: its reason, its remedy and its kind.
+pub(crate) fn keyed(task: TaskInfo) -> (String, Trouble) {
+    // One reason can have several remedies: the command's verb tells them apart.
+    let verb = task.why.command.as_ref().and_then(|command| command.split(' ').nth(1));
+    let kind = task.kind.as_ref().map_or("", |kind| kind.as_str());
+    let key = format!("{} {} {kind}", task.why.reason, verb.unwrap_or_default());
+    (key, Trouble { task: Some(task.name), node: Some(task.node), why: task.why, alike: 0 })
+}

@@ -1,0 +1,302 @@
+//! Keeping the history: this node records its own part of it, sends that to all, and fetches what it has missed.
+
+use std::collections::BTreeSet;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use futures_core::Stream;
+use tokio_stream::wrappers::BroadcastStream;
+use tokio_stream::wrappers::errors::BroadcastStreamRecvError;
+
+use crate::inspect::log::{Log, Page, Record, Seen};
+use crate::inspect::words::ms;
+use crate::inspect::{Happened, Happening, History, HistoryQuery, Unanswered};
+use crate::node::control::Control;
+use crate::node::control::telemetry::tally::Measured;
+use crate::node::wire::Wire;
+use crate::node::{Node, NodeClosed};
+use crate::rules::claim::Claim;
+use crate::rules::compat::Feature;
+use crate::rules::ids::{Name, SessionId};
+use crate::rules::io::Gone;
+use crate::rules::limits;
+use crate::rules::time::Time;
+
+/// Moves come in thousands, and are in a hurry themselves: their entries wait so long for each other.
+const GATHER_MOVES: Duration = Duration::from_millis(200);
+/// The least time between two messages with other entries.
+const GATHER: Duration = Duration::from_millis(40);
+/// Entries in one message: few enough for it not to queue behind checkpoints.
+const BATCH: u64 = 100;
+/// Between two questions for missed entries: while there are new peers, and otherwise.
+const FETCH: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(60)];
+/// Fetched entries that are older are no news.
+const NEWS_MS: u64 = 60_000;
+/// So many nodes record what all of them see.
+const WITNESSES: usize = 2;
+
+/// The history, and what is to be done about it next.
+#[derive(Debug)]
+pub(in crate::node) struct Chronicle {
+    log: Log,
+    /// The number of the last own entry that was sent.
+    sent: u64,
+    /// When to send those after it, and the earliest for that.
+    due: Option<Time>,
+    rests_until: Time,
+    /// The moves since the last message: how many, the longest gap, the most work redone.
+    moves: (u64, u64, u64),
+    /// Peers that may have entries which this node lacks.
+    unasked: BTreeSet<SessionId>,
+    /// The last peer that was asked, and when.
+    asked: (Option<SessionId>, Option<Time>),
+    /// When a peer was last asked out of turn, to fill a gap.
+    filled: Option<Time>,
+    expired: Time,
+    has_joined: bool,
+}
+
+impl Chronicle {
+    pub(in crate::node) fn new(me: &SessionId, now: Time, wall_ms: u64) -> Self {
+        Self {
+            log: Log::new(me.nonce.as_u128() as u64, wall_ms),
+            sent: 0,
+            due: None,
+            rests_until: now,
+            moves: (0, 0, 0),
+            unasked: BTreeSet::new(),
+            asked: (None, None),
+            filled: None,
+            expired: now,
+            has_joined: false,
+        }
+    }
+
+    /// A link has come up: its peer may know what happened while there was none.
+    pub(in crate::node) fn linked(&mut self, peer: &SessionId) {
+        self.unasked.insert(peer.clone());
+    }
+}
+
+impl Control {
+    /// Adds an entry to the history of the cluster.
+    pub(in crate::node) fn record(&mut self, task: Option<Name>, what: Happened) {
+        let (now, chronicle) = (self.clock.boot(), &mut self.inspection.chronicle);
+        let due = match &what {
+            Happened::Moved { gap_ms, redone_ms, .. } => {
+                let (count, gap, redone) = chronicle.moves;
+                chronicle.moves = (count + 1, gap.max(gap_ms.unwrap_or(0)), redone.max(*redone_ms));
+                now + GATHER_MOVES
+            }
+            _ => now.max(chronicle.rests_until),
+        };
+        chronicle.due = Some(chronicle.due.map_or(due, |before| before.min(due)));
+        let record = Record { at_ms: self.clock.wall_ms(), node: self.me.node.clone(), task, what };
+        if chronicle.log.record(record.clone()) {
+            self.board.tell_happened(&record);
+        }
+    }
+
+    pub(in crate::node) fn record_move(
+        &mut self,
+        name: &Name,
+        (from, to): (&SessionId, &SessionId),
+        cause: crate::Cause,
+        Measured { gap, redone, step }: Measured,
+    ) {
+        let (from, to) = (from.node.clone(), to.node.clone());
+        let what =
+            Happened::Moved { from, to, cause, gap_ms: gap.map(ms), redone_ms: ms(redone), step };
+        self.record(Some(name.clone()), what);
+    }
+
+    /// Records that a task does not go on.
+    pub(in crate::node) fn record_halt(&mut self, name: &Name, state: crate::TaskState, why: &str) {
+        let why = limits::clipped(why.to_owned(), Claim::MAX_NOTE);
+        self.record(Some(name.clone()), Happened::Halted { state, why });
+    }
+
+    /// Records failing attempts, each time that their number has doubled.
+    pub(in crate::node) fn record_failing(&mut self, name: &Name, attempts: u32) {
+        let Some((account, Some(retry))) = self.runner.account(name) else { return };
+        let error = account.failure.and_then(|failure| failure.error);
+        if let Some(error) = error.filter(|_| (attempts / retry.of_one_node()).is_power_of_two()) {
+            self.record(Some(name.clone()), Happened::Failing { attempts, error });
+        }
+    }
+
+    pub(in crate::node) fn record_join(&mut self) {
+        if !std::mem::replace(&mut self.inspection.chronicle.has_joined, true) {
+            self.record(None, Happened::Joined { revision: self.revision.clone() });
+        }
+    }
+
+    /// Records a peer that is gone without a goodbye.
+    pub(in crate::node) fn record_crash(&mut self, peer: &SessionId, why: Gone, tasks: usize) {
+        let silent = why == Gone::Silent;
+        // To a node that is cut off all others fall silent. They record it the right way round.
+        let is_cut_off =
+            self.inspection.symptoms.cut_off.as_ref().is_some_and(|missed| missed.len() > 1);
+        if why != Gone::Left && !(silent && is_cut_off) && self.is_witness(WITNESSES) {
+            let (node, process) = (peer.node.clone(), peer.nonce.as_u128() as u32);
+            self.record(None, Happened::Crashed { node, process, silent, tasks });
+        }
+    }
+
+    /// Whether this node is among so many of the oldest that keep the history.
+    pub(in crate::node) fn is_witness(&self, among: usize) -> bool {
+        let older = self.peers.sessions().take_while(|session| **session < self.me);
+        older.filter(|session| self.reaches(session).is_ok()).count() < among
+    }
+
+    /// Whether a session is known to record nothing, so that others have to.
+    pub(in crate::node) fn records_nothing(&self, session: &SessionId) -> bool {
+        self.machine.record_of(session).is_some_and(|record| !record.supports(Feature::Inspection))
+    }
+
+    /// Sends, fetches and forgets, as far as that is due.
+    pub(in crate::node) fn keep_history(&mut self, now: Time) {
+        if self.inspection.chronicle.due.is_some_and(|due| now >= due) {
+            self.send_history();
+        }
+        let waited = self.inspection.chronicle.asked.1.map_or(FETCH[0], |asked| now.since(asked));
+        if waited >= FETCH[usize::from(self.inspection.chronicle.unasked.is_empty())] {
+            self.fetch_history(now);
+        }
+        if now.since(self.inspection.chronicle.expired) >= FETCH[1] * 10 {
+            self.inspection.chronicle.expired = now;
+            self.inspection.chronicle.log.expire(self.clock.wall_ms());
+        }
+    }
+
+    /// Sends this node's new entries to all that read them.
+    pub(in crate::node) fn send_history(&mut self) {
+        if let (count @ 1.., longest_gap_ms, redone_ms) =
+            std::mem::take(&mut self.inspection.chronicle.moves)
+        {
+            self.record(None, Happened::Moves { count, longest_gap_ms, redone_ms });
+        }
+        (self.inspection.chronicle.due, self.inspection.chronicle.rests_until) =
+            (None, self.clock.boot() + GATHER);
+        let readers = self.peers.sessions().filter(|session| self.reaches(session).is_ok());
+        let readers: Vec<SessionId> = readers.cloned().collect();
+        while self.inspection.chronicle.sent < self.inspection.chronicle.log.recorded() {
+            let (page, upto) = self.inspection.chronicle.log.own_after(
+                self.inspection.chronicle.sent,
+                BATCH,
+                self.clock.wall_ms(),
+            );
+            self.inspection.chronicle.sent = upto;
+            self.send_each(&readers, &Wire::Happened(Box::new(page)));
+        }
+    }
+
+    /// Asks the oldest peer that has not been asked. Without one, asks each in turn: a message can be lost.
+    fn fetch_history(&mut self, now: Time) {
+        let mut unasked = std::mem::take(&mut self.inspection.chronicle.unasked);
+        // A peer's record may come after its link.
+        unasked.retain(|peer| {
+            self.peers.is_linked(peer)
+                && !matches!(self.reaches(peer), Err(Unanswered::OldRelease | Unanswered::Gone))
+        });
+        let readers = || self.peers.sessions().filter(|session| self.reaches(session).is_ok());
+        let last = self.inspection.chronicle.asked.0.as_ref();
+        let next = match unasked.is_empty() {
+            true => readers().find(|peer| Some(*peer) > last).or_else(|| readers().next()),
+            false => readers().find(|peer| unasked.contains(peer)),
+        };
+        let next = next.cloned();
+        if let Some(peer) = &next {
+            unasked.remove(peer);
+            self.send(peer, &Wire::Missed(self.inspection.chronicle.log.seen()));
+        }
+        if next.is_some() || unasked.is_empty() {
+            self.inspection.chronicle.asked = (next, Some(now));
+        }
+        self.inspection.chronicle.unasked = unasked;
+    }
+
+    pub(in crate::node) fn on_missed(&mut self, from: &SessionId, seen: &Seen) {
+        let page = self.inspection.chronicle.log.missing(seen, self.clock.wall_ms());
+        self.send(from, &Wire::Happened(Box::new(page)));
+    }
+
+    pub(in crate::node) fn on_happened(&mut self, from: SessionId, page: Page) {
+        let (now_ms, more) = (self.clock.wall_ms(), page.more);
+        let merged = self.inspection.chronicle.log.merge(page, now_ms);
+        let news =
+            merged.fresh.iter().filter(|record| now_ms.saturating_sub(record.at_ms) < NEWS_MS);
+        news.for_each(|record| self.board.tell_happened(record));
+        // The sender of a gap may be draining, and soon gone; but each of its next messages has the same gap.
+        let now = self.clock.boot();
+        let is_urgent = merged.gap
+            && self.inspection.chronicle.filled.is_none_or(|at| now.since(at) >= GATHER_MOVES);
+        if is_urgent {
+            self.inspection.chronicle.filled = Some(now);
+        }
+        if is_urgent || (more && merged.advanced) {
+            self.send(&from, &Wire::Missed(self.inspection.chronicle.log.seen()));
+        } else if more || merged.gap {
+            self.inspection.chronicle.unasked.insert(from);
+        }
+    }
+}
+
+impl Node {
+    /// Returns the conflicts, moves, crashes, drains, failures and commands of the whole cluster,
+    /// from this node's memory.
+    ///
+    /// Every node keeps the last 48 hours and copies them to nodes that join, so the history
+    /// survives rolling deploys. The history is not saved to disk, and is lost when all nodes stop.
+    /// Each type of entry has its own capacity, between 5,000 and 20,000 entries.
+    /// [`History::complete_since_unix_ms`] shows whether older entries were evicted. The node that
+    /// loses a conflict records the conflict when the two nodes reconnect. If a partitioned node
+    /// never returns, the history shows only that the node became unreachable.
+    ///
+    /// # Errors
+    /// Fails if the node was closed.
+    pub async fn history(&self, query: &HistoryQuery) -> Result<History, NodeClosed> {
+        let query = query.clone();
+        self.read(move |control| {
+            control.inspection.chronicle.log.read(
+                &query,
+                control.me.node.clone(),
+                control.clock.wall_ms(),
+            )
+        })
+        .await
+    }
+
+    /// Returns a stream of the history entries that reach this node after the call. The stream has
+    /// a bounded buffer, and ends when the node closes.
+    pub fn happenings(&self) -> Happenings {
+        Happenings(BroadcastStream::new(self.0.board.happenings()))
+    }
+
+    pub(in crate::node) async fn record(
+        &self,
+        task: Option<Name>,
+        what: Happened,
+    ) -> Result<(), NodeClosed> {
+        self.read(move |control| control.record(task, what)).await
+    }
+}
+
+/// The stream that [`Node::happenings`] returns. An `Err` item holds the number of entries that a
+/// slow reader missed. Polling the stream is cancel-safe.
+#[derive(Debug)]
+pub struct Happenings(BroadcastStream<Arc<Happening>>);
+
+impl Stream for Happenings {
+    type Item = Result<Happening, u64>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let next = ready!(Pin::new(&mut self.0).poll_next(cx));
+        Poll::Ready(next.map(|next| {
+            next.map(Arc::unwrap_or_clone)
+                .map_err(|BroadcastStreamRecvError::Lagged(missed)| missed)
+        }))
+    }
+}

@@ -1,0 +1,306 @@
+//! Describes and counts tasks that no node has: they wait in the store or the queue, or have ended.
+
+use std::collections::BTreeMap;
+
+use super::answers::keyed;
+use crate::inspect::scope::children_prefix;
+use crate::inspect::why::{self, child_in, failed};
+use crate::inspect::words::span;
+use crate::inspect::{Activity, Overview, Rest, TaskInfo, Trouble, Why};
+use crate::node::control::Control;
+use crate::node::shared::work::trace_in;
+use crate::node::{Node, NodeClosed};
+use crate::registry::{Entry, TaskState};
+use crate::rules::family;
+use crate::rules::ids::{Kind, RunId};
+use crate::rules::mode::Mode;
+use crate::rules::record::NodeState;
+use crate::store::{Count, Filter, Listing, State, Status, Summary};
+
+/// The state under which the cluster shows a state of the store.
+pub(in crate::node) const fn task_state(state: State) -> TaskState {
+    match state {
+        State::Paused => TaskState::Paused,
+        State::Quarantined => TaskState::Quarantined,
+        State::Finished => TaskState::Finished,
+        State::Failed => TaskState::Failed,
+        State::Cancelled => TaskState::Cancelled,
+        State::Waiting => TaskState::Waiting,
+    }
+}
+
+/// The summary of a run that has ended and left gossip, unless its retention has expired.
+pub(crate) fn archived(entry: Entry) -> Option<Summary> {
+    let status = match entry.state {
+        TaskState::Finished => Status::Finished,
+        TaskState::Failed => Status::Failed,
+        TaskState::Cancelled => Status::Cancelled,
+        _ => return None,
+    };
+    let kind = entry.retired.filter(|_| !entry.expired)?;
+    Some(Summary::new(entry.name, entry.run.uuid, kind, status, entry.note))
+}
+
+impl Node {
+    /// Counts the ended runs that only this node's archive has.
+    pub(in crate::node) fn count_archived(&self) -> Vec<Count> {
+        let count = |(kind, state, runs)| {
+            let mut ends = [State::Finished, State::Failed, State::Cancelled].into_iter();
+            Some(Count::new(kind, ends.find(|end| task_state(*end) == state)?, runs))
+        };
+        self.registry().archived_counts().into_iter().filter_map(count).collect()
+    }
+
+    /// Describes tasks from their summaries alone. This node stands in for their owners.
+    pub(crate) async fn describe_inactive(
+        &self,
+        runs: Vec<Summary>,
+    ) -> Result<Vec<TaskInfo>, NodeClosed> {
+        self.read(|control| {
+            let mut admissions = BTreeMap::new();
+            let describe = |summary: Summary| {
+                let kind = &summary.kind;
+                let admission =
+                    admissions.entry(kind.clone()).or_insert_with(|| control.admission(kind));
+                control.describe_summary(summary, admission)
+            };
+            runs.into_iter().map(describe).collect()
+        })
+        .await
+    }
+
+    /// The kinds with waiting tasks that no node can take.
+    pub(crate) async fn stranded_kinds(&self, counts: &[Count]) -> Result<Vec<Count>, NodeClosed> {
+        let mut waiting = counts.to_vec();
+        self.read(move |control| {
+            waiting
+                .retain(|it| it.state == State::Waiting && control.admission(&it.kind).needs_you);
+            waiting
+        })
+        .await
+    }
+
+    /// One trouble for each kind with failed tasks, or with tasks that no node can take.
+    pub(crate) async fn inactive_troubles(
+        &self,
+        counts: &[Count],
+    ) -> Result<Vec<(String, Trouble)>, NodeClosed> {
+        let mut groups = self.stranded_kinds(counts).await?;
+        groups.extend(counts.iter().filter(|count| count.state == State::Failed).cloned());
+        // The tasks of groups that the screen has no room for are still counted, with the last one.
+        let hidden = groups.split_off(groups.len().min(Overview::MAX_TROUBLES));
+        let (mut troubles, mut failures) = (Vec::new(), None);
+        for Count { kind, state, runs, .. } in groups {
+            let (kinds, states) = (vec![kind.clone()], vec![state]);
+            let filter =
+                Filter { kinds, states, limit: 1, ignores_total: true, ..Filter::default() };
+            let mut first = self.list_inactive(&filter).await.map(|it| it.runs).unwrap_or_default();
+            if first.is_empty() && state == State::Failed {
+                let failures = failures.get_or_insert_with(|| self.archived_failures());
+                first.extend(failures.remove(&kind));
+            }
+            troubles.extend(self.group(first, runs).await?);
+        }
+        if counts.iter().any(|count| count.state == State::Waiting) {
+            let states = vec![State::Waiting];
+            let filter = Filter { states, with_note: true, limit: 1, ..Filter::default() };
+            let Listing { runs, total, .. } = self.list_inactive(&filter).await.unwrap_or_default();
+            troubles.extend(self.group(runs, total).await?);
+        }
+        let runs: usize = hidden.iter().map(|count| count.runs).sum();
+        if runs > 0 {
+            let text = format!("{runs} tasks of other kinds have failed, or have no node");
+            let why = Why::urgent("more_kinds", text, "list them with `handover tasks --failing`");
+            troubles.push((
+                why.reason.clone(),
+                Trouble { task: None, node: None, why, alike: runs - 1 },
+            ));
+        }
+        Ok(troubles)
+    }
+
+    /// One failed run of each kind from the archive.
+    fn archived_failures(&self) -> BTreeMap<Kind, Summary> {
+        let mut names = BTreeMap::new();
+        self.registry().scan_archived(|it, state, _| {
+            if state == TaskState::Failed && !names.contains_key(&it.kind) {
+                names.insert(it.kind.clone(), it.name.as_str().to_owned());
+            }
+        });
+        let summary = |(kind, name): (Kind, String)| Some((kind, archived(self.whereis(&name)?)?));
+        names.into_iter().filter_map(summary).collect()
+    }
+
+    /// The trouble of `all` tasks, told by the first of them.
+    async fn group(
+        &self,
+        first: Vec<Summary>,
+        all: usize,
+    ) -> Result<Option<(String, Trouble)>, NodeClosed> {
+        let task = self.describe_inactive(first).await?.pop();
+        Ok(task.map(keyed).map(|(key, trouble)| {
+            (key, Trouble { node: None, alike: all.saturating_sub(1), ..trouble })
+        }))
+    }
+}
+
+impl Control {
+    fn describe_summary(&self, summary: Summary, admission: &Why) -> TaskInfo {
+        let Summary { name, run, kind, status, note, signals, key, nodes, ended_ms, has_children } =
+            summary;
+        let entry = self.board.registry.get(&name).filter(|entry| entry.run.uuid == run);
+        let run = entry.as_ref().map_or(RunId { number: 0, uuid: run }, |entry| entry.run);
+        let left = |at: u64| at.saturating_sub(self.clock.wall_ms());
+        let archived = self.body_of(&name, run).and_then(|body| body.context).unwrap_or_default();
+        let (key, trace) = (key.or(archived.key), trace_in(&nodes).or(archived.trace));
+        let controls = self.board.controls.get();
+        let pause =
+            controls.pause_of(&kind, key.as_ref()).map(|(target, _)| why::all_paused(&target));
+        let rate =
+            key.as_ref().and_then(|key| controls.rates.get_key_value(key)).map(|(key, rate)| {
+                Why::calm(
+                    "waits_for_rate",
+                    format!("waits for its turn; tasks with the key {key} start at {rate}"),
+                )
+            });
+        let why = match &status {
+            _ if status.state() == Some(State::Waiting) && admission.needs_you => admission.clone(),
+            Status::Ready => pause.or(rate).unwrap_or_else(|| admission.clone()),
+            Status::Scheduled(at) => Why::calm(
+                "waits_for_time",
+                format!("waits for its start time, which is in {}", span(left(*at))),
+            ),
+            Status::Blocked(limit) => pause.unwrap_or_else(|| {
+                Why::calm(
+                    "waits_for_limit",
+                    format!("waits for one of the {} slots of {}", limit.max, limit.key),
+                )
+            }),
+            Status::Sleeping(at) if !signals.is_empty() => {
+                why::waits_for_signal(&signals, Some(left(*at)))
+            }
+            Status::Sleeping(at) if note.is_empty() => Why::calm(
+                "sleeping",
+                format!("sleeps in the store; its next step begins in {}", span(left(*at))),
+            ),
+            Status::Sleeping(at) => Why::urgent(
+                "failing",
+                format!("is failing, and tries again in {}; {note}", span(left(*at))),
+                "fix the cause; the task then continues automatically",
+            ),
+            Status::Active | Status::Cancelling if self.external.is_none() => {
+                Why::calm("starting", "is about to start")
+            }
+            Status::Active | Status::Cancelling => Why::calm(
+                "in_store",
+                "is assigned to a node in the store, and gossip has not reported it yet; if that \
+                 node is gone, the task resumes once the node is declared dead",
+            ),
+            Status::Paused => Why::calm("paused", "is paused, and keeps its state")
+                .advise("resume the task")
+                .with_command("resume", name.as_str()),
+            Status::Quarantined => Why::urgent(
+                "quarantined",
+                format!("is quarantined: {note}"),
+                "fix the cause, then resume the task",
+            )
+            .with_command("resume", name.as_str()),
+            Status::Finished => Why::calm("finished", "has finished"),
+            Status::Cancelled => Why::calm("cancelled", "was cancelled"),
+            Status::Failed => {
+                let child = child_in(&note).and_then(|child| self.board.registry.get(&child));
+                failed(&name, &note, false, child.as_ref())
+            }
+        };
+        let activity = match status {
+            Status::Sleeping(at) => Some(why::finite(left(at))),
+            Status::Failed => Some(None),
+            _ => None,
+        };
+        let last_error = Some(note).filter(|note| !note.is_empty());
+        TaskInfo {
+            rest: match status {
+                Status::Scheduled(_) | Status::Sleeping(_) => Rest::Sleeping,
+                _ => Rest::Awake,
+            },
+            ended_unix_ms: ended_ms
+                .or_else(|| self.board.registry.ended_ms(entry.as_ref()?))
+                .filter(|_| status.is_ended()),
+            key,
+            traceparent: trace.map(|it| it.traceparent().to_owned()),
+            children_prefix: children_prefix(&name, run).filter(|_| has_children),
+            parent: family::parent_of(&name).map(|(parent, _)| parent.name),
+            name,
+            kind: Some(kind),
+            state: status.state().map_or(TaskState::Waiting, task_state),
+            node: entry.map_or_else(|| self.me.node.clone(), |entry| entry.node),
+            run,
+            started_unix_ms: run.started_unix_ms(),
+            why,
+            activity: activity.map(|next_try_ms| Activity {
+                next_try_ms,
+                last_error,
+                waits_for: (!signals.is_empty()).then(|| why::signals(&signals)),
+                ..Activity::default()
+            }),
+            unanswered: None,
+        }
+    }
+
+    /// Why a task of this kind that may start has not started, from the facts that this node has.
+    fn admission(&self, kind: &Kind) -> Why {
+        let config = self.machine.config();
+        let mut peers = self.peers.shown(self.machine.members());
+        let is_unread = peers.iter().any(|peer| peer.gone.is_none() && peer.revision.is_none());
+        peers.retain(|peer| peer.gone.is_none() && peer.kinds.contains(kind));
+        let (me, mode) = (&self.me.node, config.mode_of(kind));
+        let is_own = config.record.kinds.contains_key(kind);
+        let turn = Why::calm("waits_for_turn", "is ready to start, and waits for its turn");
+        if is_unread || self.machine.state() == NodeState::Joining {
+            return turn;
+        }
+        if !is_own && peers.is_empty() {
+            return Why::urgent(
+                "no_kind",
+                format!("waits, and no node runs the kind {kind}"),
+                format!("start a node that registers {kind}, or cancel the task"),
+            );
+        }
+        if is_own && self.external.is_some() && mode != Mode::External {
+            return Why::urgent(
+                "other_mode",
+                format!("waits in the store, but {me} runs the kind {kind} in the mode {mode}"),
+                "run the kind in the mode external, or cancel the task",
+            );
+        }
+        let own = is_own.then(|| (self.machine.state(), self.machine.is_full()));
+        let nodes: Vec<_> = peers.iter().map(|peer| (peer.state, peer.full)).chain(own).collect();
+        let mut up = nodes.iter().filter(|(state, _)| *state == NodeState::Up).peekable();
+        if up.peek().is_none() {
+            let is_cordoned = nodes.iter().any(|(state, _)| *state == NodeState::Cordoned);
+            let text = format!("waits, and no node that runs the kind {kind} accepts tasks");
+            let advice = if is_cordoned { "uncordon a node" } else { "start another node" };
+            let is_coming = nodes.iter().any(|(state, _)| *state == NodeState::Joining);
+            return Why::calm("none_up", text).advise(advice).urgent_if(!is_coming);
+        }
+        if up.all(|(_, is_full)| *is_full) {
+            return Why::calm(
+                "waits_for_room",
+                format!("waits for a node with capacity for {kind}"),
+            )
+            .advise("raise `max_running`, or start another node, if tasks do not end soon");
+        }
+        let (free, kinds) = self.machine.room_in(mode);
+        if free > 0 && kinds.contains(&(kind.clone(), 0)) {
+            let text =
+                format!("waits for a slot; {me} runs as many tasks of the kind {kind} as it may");
+            return Why::calm("waits_for_room", text)
+                .advise("raise the kind's `Task::max_running`, or start another node, if its tasks do not end soon");
+        }
+        if self.machine.names() >= config.max_names {
+            let text = format!("waits, because {me} knows {} tasks, its limit", config.max_names);
+            return Why::urgent("too_many_names", text, "raise `max_names` on every node");
+        }
+        turn
+    }
+}

@@ -1,0 +1,272 @@
+//! The troubles of this node itself.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use crate::inspect::Why;
+use crate::inspect::why::code_of;
+use crate::inspect::words::{count, list, ms, span};
+use crate::node::control::Control;
+use crate::node::shared::event::NodeEvent;
+use crate::rules::compat::Feature;
+use crate::rules::ids::NodeId;
+use crate::rules::members::Peer;
+use crate::rules::mode::Mode;
+use crate::rules::record::NodeState;
+use crate::rules::time::Time;
+
+/// A symptom that recurs while its cause lasts counts for so long: somewhat more than the time between two reports of it.
+const RECURS: Duration = Duration::from_secs(25);
+/// A symptom that is reported once counts for so long.
+const ONCE: Duration = Duration::from_secs(3600);
+
+/// The signs of trouble that leave no other trace in the node.
+#[derive(Debug)]
+pub(in crate::node) struct Symptoms {
+    pub(crate) started: Time,
+    /// The nodes that do not answer, while nobody hears this one.
+    pub(super) cut_off: Option<Vec<NodeId>>,
+    stranger: Option<(Time, SocketAddr, String)>,
+    /// The seeds that did not answer.
+    seeds: Option<String>,
+    unstored: Option<(Time, String)>,
+    damage: Option<(Time, String)>,
+}
+
+impl Symptoms {
+    pub(in crate::node) const fn new(started: Time) -> Self {
+        Self { started, cut_off: None, stranger: None, seeds: None, unstored: None, damage: None }
+    }
+
+    /// Remembers an event, if it is a symptom.
+    pub(in crate::node) fn note(&mut self, now: Time, event: &NodeEvent) {
+        match event {
+            NodeEvent::CutOff { missed } => self.cut_off = Some(missed.clone()),
+            NodeEvent::CutOffEnded => self.cut_off = None,
+            NodeEvent::Stranger { from, why } => self.stranger = Some((now, *from, why.clone())),
+            NodeEvent::SeedsUnreachable { tried } => self.seeds = Some(tried.clone()),
+            NodeEvent::PeerUp { .. } => self.seeds = None,
+            NodeEvent::Damaged { what } => self.damage = Some((now, what.clone())),
+            _ => {}
+        }
+    }
+
+    /// The nodes that do not answer, while nobody hears this one; else none.
+    pub(crate) fn missed(&self) -> &[NodeId] {
+        self.cut_off.as_deref().unwrap_or_default()
+    }
+
+    /// This node's store did not take something.
+    pub(in crate::node) fn unstored(&mut self, now: Time, text: &str) {
+        self.unstored = Some((now, text.to_owned()));
+    }
+}
+
+impl Control {
+    /// The worst first.
+    pub(super) fn own_troubles(&self) -> Vec<Why> {
+        // Wrong settings can be the cause of what looks like a fault of the network.
+        let troubles = [
+            self.of_process(),
+            self.of_settings(),
+            self.of_network(),
+            self.of_disk(),
+            vec![self.of_store()],
+        ];
+        troubles.into_iter().flatten().flatten().collect()
+    }
+
+    fn of_process(&self) -> Vec<Option<Why>> {
+        let restart = "restart the process, and its tasks resume on other nodes";
+        let blocked = self.runtime.is_blocked.then(|| {
+            let code = code_of(&self.runtime.blockers());
+            let text = format!("is stalled: {code} blocks all threads of its runtime");
+            Why::urgent(
+                "runtime_blocked",
+                text,
+                format!("{restart}; move blocking work into `Cx::blocking`"),
+            )
+        });
+        let lost = self.runtime.is_lost.then(|| {
+            Why::urgent("runtime_lost", "has lost the runtime that its tasks ran on", restart)
+        });
+        let mute = self.mute.then(|| {
+            Why::urgent("gossip_ended", "has stopped gossiping, and will be declared dead", restart)
+        });
+        let overloaded = self.shedding.overload.lasting_lag().map(|lag| {
+            let lag = span(ms(lag));
+            Why::urgent(
+                "overloaded",
+                format!("is overloaded: it handles its own events up to {lag} late"),
+                "check its CPU limit and the load of its machine, or lower `max_running`",
+            )
+        });
+        vec![blocked, lost, mute, overloaded]
+    }
+
+    fn of_network(&self) -> Vec<Option<Why>> {
+        let (now, symptoms) = (self.clock.boot(), &self.inspection.symptoms);
+        let fenced = self.fenced.last().map(|mode| match mode {
+            Mode::Quorum => {
+                let voters = &self.machine.config().voters;
+                let all: Vec<&NodeId> = voters.iter().collect();
+                let (lack, advice) = match self.of_other_voters().is_empty() {
+                    true => {
+                        ("acknowledge its heartbeats", "check that the voters are up and reachable")
+                    }
+                    false => (
+                        "are reachable and have the same list of voters",
+                        "give all nodes the same `voters`",
+                    ),
+                };
+                let (needed, all) = (voters.quorum(), list(&all));
+                let text = format!(
+                    "has stopped its tasks: fewer than {needed} of the voters {all} {lack}"
+                );
+                Why::urgent("fenced", text, advice)
+            }
+            _ => Why::urgent(
+                "fenced",
+                "has stopped its tasks: no peer acknowledges its heartbeats",
+                "check the node's network, and that the other nodes are up",
+            ),
+        });
+        let cut_off = symptoms.cut_off.as_ref().filter(|_| fenced.is_none()).map(|missed| {
+            let (are, they) = if missed.len() == 1 {
+                ("is", "that node is still running")
+            } else {
+                ("are", "they are still running")
+            };
+            let twice = match self.machine.goes_on_alone() {
+                true => format!("; if {they}, tasks can run twice"),
+                false => String::new(),
+            };
+            let text = format!(
+                "reaches no peer: either it is isolated, or {} {are} down{twice}",
+                list(missed)
+            );
+            Why::urgent(
+                "cut_off",
+                text,
+                "check the node's network, and run `handover status` against another node",
+            )
+        });
+        let stranger = symptoms.stranger.as_ref().filter(|(at, ..)| now.since(*at) < RECURS);
+        let stranger = stranger.map(|(_, from, why)| {
+            let (cause, advice) = why.split_once(": ").unwrap_or((why, "check that node"));
+            let cause = cause.strip_prefix("it ").unwrap_or(cause);
+            let text = format!("cannot read the datagrams from {from}: their sender {cause}");
+            Why::urgent("stranger", text, advice)
+        });
+        let seeds = symptoms.seeds.as_ref().map(|tried| {
+            let text = format!("is alone: no seed answers ({tried})");
+            Why::urgent(
+                "no_seed",
+                text,
+                "check the seed addresses, the cluster key and the cluster name; seeds do not \
+                 answer a node with a different key or name",
+            )
+        });
+        let unlinked = self.peers.told_unlinked(self.machine.members());
+        let unlinked = (!unlinked.is_empty()).then(|| {
+            let text = format!(
+                "receives gossip from {} over UDP, but cannot connect over TCP, so it cannot send \
+                 checkpoints or tasks there directly",
+                list(&unlinked)
+            );
+            Why::urgent(
+                "unlinked",
+                text,
+                "check that the port is open for TCP too, and that `advertise` is correct",
+            )
+        });
+        vec![fenced, cut_off, stranger, seeds, unlinked]
+    }
+
+    /// The voters that are there, and have another list of voters than this node.
+    fn of_other_voters(&self) -> Vec<&NodeId> {
+        let config = self.machine.config();
+        let differs = |peer: &Peer| {
+            peer.record.as_ref().is_some_and(|record| record.voters != config.record.voters)
+        };
+        let others = self.machine.members().iter().filter(|(session, peer)| {
+            peer.is_present() && config.voters.contains(&session.node) && differs(peer)
+        });
+        others.map(|(session, _)| &session.node).collect()
+    }
+
+    fn of_settings(&self) -> Vec<Option<Why>> {
+        let (config, others) = (self.machine.config(), self.of_other_voters());
+        let present = || self.machine.members().iter().filter(|(_, peer)| peer.is_present());
+        let voters = (!others.is_empty()).then(|| {
+            let text = format!(
+                "has a different list of voters from {}, whose votes it does not count",
+                list(&others)
+            );
+            Why::urgent("other_voters", text, "give all nodes the same `voters`")
+        });
+        // A replacement may overlap with its predecessor, which then drains.
+        let stays = |peer: &Peer| peer.keeps() && self.shutdown.draining.is_none();
+        let namesake = present()
+            .any(|(session, peer)| session.node == self.me.node && stays(peer))
+            .then(|| {
+                Why::urgent(
+                    "same_id",
+                    "shares its id with another live process",
+                    "give each node a `node_id` of its own",
+                )
+            });
+        let names = self.machine.names();
+        let crowded = (names >= config.max_names).then(|| {
+            let text = format!(
+                "knows {} and has reached `max_names`, so no new task can start",
+                count(names, "task", "tasks")
+            );
+            let next = match self.machine.older_node(Feature::Retirement) {
+                Some(node) => format!(
+                    "raise `max_names`, or upgrade {node}: its release makes ended tasks count"
+                ),
+                None => "raise `max_names`".to_owned(),
+            };
+            Why::urgent("too_many_names", text, next)
+        });
+        let age = self.clock.boot().since(self.inspection.symptoms.started);
+        let is_late = age > (config.timing.solo_after + config.timing.boot_wait) * 2;
+        let joining = self.machine.state() == NodeState::Joining
+            && is_late
+            && self.inspection.symptoms.seeds.is_none();
+        let joining = joining.then(|| {
+            let text = format!(
+                "has been joining for {}: it waits for known peers to answer",
+                span(ms(age))
+            );
+            Why::urgent("joining", text, "start the other nodes, or check the network")
+        });
+        vec![voters, namesake, crowded, joining]
+    }
+
+    fn of_disk(&self) -> Vec<Option<Why>> {
+        let (now, symptoms) = (self.clock.boot(), &self.inspection.symptoms);
+        let lasts = |(at, _): &&(Time, String)| {
+            now.since(*at) < RECURS || !self.checkpoints.unrecorded.is_empty()
+        };
+        let unstored = symptoms.unstored.as_ref().filter(lasts).map(|(at, text)| {
+            let ago = span(ms(now.since(*at)));
+            Why::urgent(
+                "disk",
+                format!("could not write to its checkpoint store {ago} ago: {text}"),
+                "check the free space and the disk of the data directory; until writes succeed, \
+                 only replicas have new checkpoints",
+            )
+        });
+        let damage =
+            symptoms.damage.as_ref().filter(|(at, _)| now.since(*at) < ONCE).map(|(_, what)| {
+                Why::urgent(
+                    "damage",
+                    format!("has found damage in its data directory: {what}"),
+                    "check its disk",
+                )
+            });
+        vec![unstored, damage]
+    }
+}

@@ -1,0 +1,448 @@
+//! The registrars' place in the control loop: one for each scope that this node has joined.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use tokio::sync::oneshot;
+
+use crate::clock::Clock;
+use crate::link::Class;
+use crate::node::control::Control;
+use crate::node::shared::metrics;
+use crate::node::wire::{self, Wire};
+use crate::post::Office;
+use crate::rate::Seldom;
+use crate::registry::Directory;
+use crate::rules::ids::{Name, NodeId, SessionId};
+use crate::rules::io::Gone;
+use crate::rules::names::{
+    self, Action, Consent, Event, Meta, Reach, Refusal, Registrar, Resolver, Rounds, Scope, Why,
+};
+use crate::rules::record::NodeState;
+use crate::rules::time::Time;
+use crate::rules::timing::Timing;
+
+/// Names that are let go of in one turn: a million would hold everything up.
+const RELEASED: usize = 4_096;
+
+/// What has become of the names of one call. Whoever has stopped waiting for it, however late, holds nothing.
+#[derive(Debug)]
+pub(crate) struct Granted {
+    directory: Arc<Directory>,
+    /// Those that are held, since `born`.
+    names: Vec<Name>,
+    pub(crate) born: u64,
+    pub(crate) refused: Vec<(Name, Refusal)>,
+}
+
+impl Granted {
+    /// Whether that is where they are held.
+    pub(crate) fn is_in(&self, directory: &Arc<Directory>) -> bool {
+        Arc::ptr_eq(&self.directory, directory)
+    }
+
+    /// The names are the caller's from now on: it releases them.
+    pub(crate) fn take(&mut self) -> Vec<Name> {
+        std::mem::take(&mut self.names)
+    }
+}
+
+impl Drop for Granted {
+    fn drop(&mut self) {
+        self.take().into_iter().for_each(|name| self.directory.release(name, self.born));
+    }
+}
+
+/// What handles ask of a scope.
+#[derive(Debug)]
+pub(crate) enum Wish {
+    Register {
+        names: Vec<(Name, Meta)>,
+        consent: Consent,
+        reply: oneshot::Sender<Option<Granted>>,
+    },
+    Update {
+        name: Name,
+        born: u64,
+        meta: Meta,
+        reply: oneshot::Sender<()>,
+    },
+    Reach {
+        peers: usize,
+        reply: oneshot::Sender<()>,
+    },
+    /// Wait until this node knows what the others hold.
+    Know {
+        reply: oneshot::Sender<()>,
+    },
+    Resolve {
+        by: Resolver,
+    },
+    /// Take part in it, if this node does not yet.
+    Join {
+        reply: oneshot::Sender<(Arc<Directory>, Arc<Office>)>,
+    },
+    /// Take part in it no longer.
+    Quit {
+        /// In this life of it.
+        of: Arc<Directory>,
+        reply: oneshot::Sender<()>,
+    },
+    /// Which nodes do.
+    Nodes {
+        reply: oneshot::Sender<Vec<NodeId>>,
+    },
+}
+
+/// All of them.
+#[derive(Debug)]
+pub(crate) struct Registrations {
+    scopes: BTreeMap<Scope, Registration>,
+    rounds: Rounds,
+    /// Names that a node may hold in each.
+    limit: usize,
+    /// This node is fenced, and holds no locks.
+    barred: bool,
+    /// This node leaves: it holds nothing any more, and takes part nowhere.
+    closed: bool,
+    /// Above all that was said in scopes that this node has left.
+    ended: u64,
+    /// About names that were left out.
+    left_out: Seldom,
+    /// About names that were lost to others.
+    lost: Seldom,
+}
+
+/// One registrar, and who waits for it.
+#[derive(Debug)]
+struct Registration {
+    registrar: Registrar,
+    directory: Arc<Directory>,
+    office: Arc<Office>,
+    calls: u64,
+    registering: BTreeMap<u64, (Vec<Name>, oneshot::Sender<Option<Granted>>)>,
+    reaching: BTreeMap<u64, oneshot::Sender<()>>,
+}
+
+impl Registration {
+    fn new(registrar: Registrar, directory: Arc<Directory>, office: Arc<Office>) -> Self {
+        let (registering, reaching) = Default::default();
+        Self { registrar, directory, office, calls: 0, registering, reaching }
+    }
+
+    /// Guards that were dropped come before whatever is asked for after that.
+    fn take_released(&mut self, now: Time, most: usize) {
+        let names = self.directory.take_released(most);
+        if !names.is_empty() {
+            self.registrar.handle(now, Event::Release { names });
+        }
+    }
+}
+
+/// Whoever waits for something there waits in vain.
+impl Drop for Registration {
+    fn drop(&mut self) {
+        self.directory.close();
+    }
+}
+
+impl Registrations {
+    /// With the scope of all nodes.
+    pub(crate) fn new(
+        me: &SessionId,
+        (now, wall_ms): (Time, u64),
+        timing: &Timing,
+        limit: usize,
+        (directory, office): (Arc<Directory>, Arc<Office>),
+    ) -> Self {
+        let rounds = Rounds { every: timing.gossip_interval, patience: timing.convergence() };
+        let book = directory.book.clone();
+        let registrar = Registrar::new(me.clone(), (now, clock(wall_ms)), rounds, limit, book);
+        let common = Registration::new(registrar, directory, office);
+        let scopes = BTreeMap::from([(Scope::All, common)]);
+        Self {
+            scopes,
+            rounds,
+            limit,
+            barred: false,
+            closed: false,
+            ended: 0,
+            left_out: Seldom::default(),
+            lost: Seldom::default(),
+        }
+    }
+
+    /// Tells all of them.
+    pub(crate) fn feed(&mut self, clock: &dyn Clock, event: impl Fn() -> Event) {
+        for scope in self.scopes.values_mut() {
+            scope.registrar.handle(clock.boot(), event());
+        }
+    }
+
+    /// Whether this node may hold locks now. Those that it has are lost when it may not any more.
+    pub(crate) fn bar_locks(&mut self, barred: bool) {
+        if std::mem::replace(&mut self.barred, barred) != barred {
+            self.scopes.values().for_each(|scope| scope.directory.bar_locks(barred));
+        }
+    }
+
+    /// Before others are told that this node leaves, and may have what it held.
+    pub(crate) fn close(&mut self) {
+        self.closed = true;
+        self.scopes.clear();
+    }
+
+    /// When they have more to decide, if nothing happens meanwhile.
+    pub(crate) fn next_turn(&self) -> Option<Time> {
+        self.scopes.values().filter_map(|scope| scope.registrar.next_turn()).min()
+    }
+}
+
+/// Above all that was registered before every node was restarted: a million a second are not.
+const fn clock(wall_ms: u64) -> u64 {
+    wall_ms.saturating_mul(1000)
+}
+
+impl Control {
+    pub(crate) fn on_wish(&mut self, scope: Scope, wish: Wish) {
+        let now = self.clock.boot();
+        if self.names.closed {
+            return;
+        }
+        if let Wish::Join { reply } = wish {
+            let joined = self.join_scope(scope);
+            // Whoever asked may have stopped waiting.
+            return drop(reply.send(joined));
+        }
+        if let Wish::Quit { of, reply } = wish {
+            let joined = self.names.scopes.get(&scope);
+            if joined.is_some_and(|now| Arc::ptr_eq(&now.directory, &of)) {
+                self.quit_scope(&scope);
+            }
+            // Whoever asked may have stopped waiting.
+            let _ = reply.send(());
+            return;
+        }
+        // Only who takes part has an answer.
+        let Some(scope) = self.names.scopes.get_mut(&scope) else {
+            return;
+        };
+        scope.take_released(now, usize::MAX);
+        scope.calls += 1;
+        let call = scope.calls;
+        let event = match wish {
+            // It does not know yet what the others hold.
+            Wish::Register { consent: Consent::Arbitrated, reply, .. }
+                if self.machine.state() == NodeState::Joining =>
+            {
+                return drop(reply.send(None));
+            }
+            Wish::Register { names, consent, reply } => {
+                let all = names.iter().map(|(name, _)| name.clone()).collect();
+                scope.registering.insert(call, (all, reply));
+                Event::Register { call, names, consent }
+            }
+            Wish::Update { name, born, meta, reply } => {
+                scope.registrar.handle(now, Event::Update { name, born, meta });
+                let _ = reply.send(());
+                return;
+            }
+            Wish::Reach { peers, reply } => {
+                scope.reaching.insert(call, reply);
+                Event::Reach { call, peers }
+            }
+            Wish::Know { reply } => {
+                scope.reaching.insert(call, reply);
+                Event::Know { call }
+            }
+            Wish::Resolve { by } => return scope.registrar.resolver = Some(by),
+            Wish::Nodes { reply } => {
+                let others = scope.registrar.peers().map(|(session, _)| session.node);
+                let nodes: BTreeSet<NodeId> = others.chain([self.me.node.clone()]).collect();
+                return drop(reply.send(nodes.into_iter().collect()));
+            }
+            Wish::Join { .. } | Wish::Quit { .. } => return,
+        };
+        scope.registrar.handle(now, event);
+    }
+
+    /// Everybody may be in it: those that are not say so when they are asked.
+    fn join_scope(&mut self, scope: Scope) -> (Arc<Directory>, Arc<Office>) {
+        let common = self.names.scopes.get(&Scope::All).map(|common| common.registrar.peers());
+        let peers: Vec<(SessionId, Reach)> = common.into_iter().flatten().collect();
+        let joined = match self.names.scopes.entry(scope) {
+            Entry::Occupied(joined) => joined.into_mut(),
+            Entry::Vacant(free) => {
+                let directory = Arc::new(self.board.names.another());
+                directory.bar_locks(self.names.barred);
+                let office = self.board.offices.open(free.key(), directory.book.clone());
+                let (now, wall_ms) = (self.clock.boot(), self.clock.wall_ms());
+                let mut registrar = Registrar::new(
+                    self.me.clone(),
+                    (now, clock(wall_ms).max(self.names.ended)),
+                    self.names.rounds,
+                    self.names.limit,
+                    directory.book.clone(),
+                );
+                for (peer, reach) in peers {
+                    registrar.handle(now, Event::Up(peer.clone()));
+                    if reach == Reach::Linked {
+                        registrar.handle(now, Event::Linked(peer));
+                    }
+                }
+                free.insert(Registration::new(registrar, directory, office))
+            }
+        };
+        (joined.directory.clone(), joined.office.clone())
+    }
+
+    /// What this node holds there is released. The registry of all nodes is left with the node.
+    fn quit_scope(&mut self, scope: &Scope) {
+        if *scope == Scope::All {
+            return;
+        }
+        if let Some(left) = self.names.scopes.remove(scope) {
+            self.board.offices.close(scope);
+            self.names.ended = self.names.ended.max(left.registrar.end());
+            let others: Vec<SessionId> =
+                left.registrar.peers().map(|(session, _)| session).collect();
+            self.send_names(&others, scope, None);
+        }
+    }
+
+    pub(crate) fn on_names_message(
+        &mut self,
+        from: SessionId,
+        scope: Scope,
+        message: Option<names::Message>,
+    ) {
+        let now = self.clock.boot();
+        match (self.names.scopes.get_mut(&scope), message) {
+            (Some(joined), Some(message)) => {
+                // It has joined since it said that it had not.
+                let is_linked = self.peers.is_linked(&from);
+                if scope != Scope::All
+                    && !joined.registrar.knows(&from)
+                    && (is_linked || self.machine.is_listed(&from))
+                    // Its last words may come after its goodbye.
+                    && !self.machine.is_gone(&from)
+                {
+                    joined.registrar.handle(now, Event::Up(from.clone()));
+                    if is_linked {
+                        joined.registrar.handle(now, Event::Linked(from.clone()));
+                    }
+                }
+                joined.registrar.handle(now, Event::Message { from, message });
+            }
+            (Some(joined), None) if scope != Scope::All => {
+                joined.registrar.handle(now, Event::Gone(from, Gone::Left));
+            }
+            (None, Some(_)) => self.send_names(&[from], &scope, None),
+            (_, None) => {}
+        }
+    }
+
+    /// Decides and carries out what follows from all that was taken in.
+    pub(crate) fn act_on_names(&mut self) {
+        let (now, wall) = (self.clock.boot(), clock(self.clock.wall_ms()));
+        let mut messages = Vec::new();
+        for (id, scope) in &mut self.names.scopes {
+            scope.registrar.set_clock(now, wall);
+            scope.take_released(now, RELEASED);
+            if !scope.reaching.is_empty() {
+                scope.reaching.retain(|_, reply| !reply.is_closed());
+                scope.registrar.retain_reaches(|call| scope.reaching.contains_key(&call));
+            }
+            scope.registrar.turn(now);
+            let (mut changes, mut lost) = (Vec::new(), Vec::new());
+            while let Some(action) = scope.registrar.poll() {
+                match action {
+                    Action::Send { to, message } => {
+                        messages.push((to, id.clone(), *message));
+                    }
+                    Action::Registered { call, born, refused } => {
+                        let Some((mut names, reply)) = scope.registering.remove(&call) else {
+                            continue;
+                        };
+                        let not: BTreeSet<&Name> = refused.iter().map(|(name, _)| name).collect();
+                        names.retain(|name| !not.contains(name));
+                        let directory = scope.directory.clone();
+                        // Whoever asked may have stopped waiting.
+                        drop(reply.send(Some(Granted { directory, names, born, refused })));
+                    }
+                    Action::Reached { call } => {
+                        if let Some(reply) = scope.reaching.remove(&call) {
+                            // Whoever asked may have stopped waiting.
+                            let _ = reply.send(());
+                        }
+                    }
+                    Action::Tell(change) => {
+                        let before = change.before.as_ref().filter(|_| change.why == Why::Conflict);
+                        lost.extend(before.filter(|it| it.holder.session == self.me).cloned());
+                        changes.push(change);
+                    }
+                    Action::LetGo(name) => scope.directory.touch(&name),
+                    Action::LeftOut { of, names } => {
+                        metrics::registrations_left_out(names);
+                        if let Some(unsaid) = self.names.left_out.speak(now) {
+                            tracing::warn!(
+                                target: "handover::node", peer = %of, names, unsaid,
+                                "a peer holds more names than this node's limit, and the excess \
+                                 is ignored: set the same `max_registrations` on all nodes"
+                            );
+                        }
+                    }
+                }
+            }
+            if let Some(first) = lost.first() {
+                metrics::registrations_lost(lost.len());
+                if let Some(unsaid) = self.names.lost.speak(now) {
+                    tracing::warn!(
+                        target: "handover::node", name = %crate::error::one_line(&first.name), names = lost.len(), unsaid,
+                        "this node lost a name to another node that also registered it; any \
+                         process that served the name here has ended"
+                    );
+                }
+            }
+            scope.directory.tell(changes);
+        }
+        for (to, scope, message) in messages {
+            self.send_names(&to, &scope, Some(message));
+        }
+    }
+
+    /// To those that no link leads to by one hop, where that is known.
+    fn send_names(&mut self, to: &[SessionId], scope: &Scope, message: Option<names::Message>) {
+        let relayed = to.iter().filter_map(|to| Some((to, self.machine.relay_to(to)?.clone())));
+        let relayed: BTreeMap<&SessionId, SessionId> = relayed.collect();
+        for (to, by) in &relayed {
+            let (from, to) = (self.me.clone(), SessionId::clone(to));
+            let (scope, message) = (scope.clone(), message.clone());
+            self.send_about_names([by], &Wire::RelayedNames { from, to, scope, message });
+        }
+        let linked = to.iter().filter(|to| !relayed.contains_key(to));
+        self.send_about_names(linked, &Wire::Names(scope.clone(), message));
+    }
+
+    /// Encodes once what all of them are sent.
+    pub(crate) fn send_about_names<'a>(
+        &mut self,
+        to: impl IntoIterator<Item = &'a SessionId>,
+        frame: &Wire,
+    ) {
+        let bytes = match wire::encode(frame) {
+            Ok(bytes) => bytes,
+            Err(error) => {
+                tracing::error!(target: "handover::link", %error, "a message about names cannot be encoded");
+                return;
+            }
+        };
+        for to in to {
+            // What is lost is asked for again.
+            if self.links.send(to, Class::Control, bytes.clone()).is_err() {
+                metrics::message_dropped();
+            }
+        }
+    }
+}

@@ -1,0 +1,38 @@
+//! What a node reports about itself: events, logs and metrics.
+
+pub(super) mod conflicts;
+pub(super) mod notices;
+pub(crate) mod tally;
+
+use self::conflicts::Conflicts;
+use self::tally::Tally;
+use crate::rate::Seldom;
+use crate::rules::time::Time;
+
+/// This folder's part of the control loop's state.
+pub(crate) struct Telemetry {
+    pub(crate) tally: Tally,
+    pub(crate) conflicts: Conflicts,
+    /// When the gauges were last set.
+    pub(super) gauged: Time,
+    pub(crate) log: LogLimits,
+}
+
+impl Telemetry {
+    pub(crate) fn new(now: Time) -> Self {
+        let (tally, conflicts, log) = Default::default();
+        Self { tally, conflicts, gauged: now, log }
+    }
+}
+
+/// Rate limits for the log lines that a peer or a broken disk can cause without end.
+#[derive(Default)]
+pub(crate) struct LogLimits {
+    pub(super) bad_frames: Seldom,
+    pub(super) bad_records: Seldom,
+    /// Peers that are reachable by UDP, but not by TCP.
+    pub(crate) unlinked: Seldom,
+    pub(crate) unstored: Seldom,
+    unstored_elsewhere: Seldom,
+    pub(super) undeleted: Seldom,
+}

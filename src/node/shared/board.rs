@@ -1,0 +1,234 @@
+//! What the control loop shows to handles: written by it alone, read without waiting.
+
+use std::collections::VecDeque;
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+
+use tokio::sync::{broadcast, watch};
+
+use super::command::Goodbye;
+use super::drain::DrainReport;
+use super::event::{Events, NodeEvent};
+use super::samples::Samples;
+use super::status::PeerStatus;
+use crate::inspect::log::Record;
+use crate::inspect::{DrainProgress, Happening};
+use crate::node::ScheduleSource;
+use crate::node::api::pauses::CurrentControls;
+use crate::node::api::throttle::Lanes;
+use crate::post::{Office, Offices};
+use crate::registry::{Directory, Registry};
+use crate::rules::names::Scope;
+use crate::rules::record::NodeState;
+
+/// How many entries of the history a reader may be behind.
+const HAPPENINGS: usize = 1024;
+
+/// The node at a glance.
+#[derive(Clone, Debug)]
+pub(crate) struct View {
+    /// The machine's state.
+    pub(crate) state: NodeState,
+    /// Joined, with peers or alone on purpose, and not on the way out.
+    pub(crate) ready: bool,
+    /// Not ready, for want of nodes that do not exist yet.
+    pub(crate) lacks_nodes: bool,
+    /// It votes, or is no voter.
+    pub(crate) votes: bool,
+    /// A drain has begun; it never ends otherwise than with the node.
+    pub(crate) draining: bool,
+    /// A person has ordered the drain, in the place of a signal.
+    pub(crate) ordered_to_drain: bool,
+    /// The control loop has ended.
+    pub(crate) closed: bool,
+    /// The other nodes.
+    pub(crate) peers: Arc<[PeerStatus]>,
+}
+
+impl View {
+    /// Whether the node will not be ready any more.
+    pub(crate) const fn is_over(&self) -> bool {
+        self.closed || self.draining
+    }
+}
+
+/// Shared by the control loop, the node and its handles.
+#[derive(Debug)]
+pub(crate) struct Board {
+    pub(crate) registry: Arc<Registry>,
+    /// The names of all nodes, and the mailboxes of those that are processes here.
+    pub(crate) names: Arc<Directory>,
+    pub(crate) office: Arc<Office>,
+    /// Of the tasks that run here.
+    pub(crate) tasks: Arc<Office>,
+    /// That one, and those of the scopes that this node has joined.
+    pub(crate) offices: Arc<Offices>,
+    /// How many members groups have had here: of this node alone, so that a replayed run is the same.
+    pub(crate) members: AtomicU64,
+    pub(crate) controls: CurrentControls,
+    pub(crate) lanes: Lanes,
+    pub(crate) samples: Samples,
+    pub(crate) schedules: Mutex<Option<Arc<dyn ScheduleSource>>>,
+    view: watch::Sender<View>,
+    /// None once the node has closed, which ends the readers' streams.
+    events: Mutex<Option<Told>>,
+    /// How far the drain is.
+    drain: Mutex<Option<DrainProgress>>,
+    /// How the drain went, also when the loop has ended.
+    report: OnceLock<DrainReport>,
+    /// How the goodbye went, likewise.
+    goodbye: OnceLock<Goodbye>,
+}
+
+/// Where events go.
+#[derive(Debug)]
+struct Told {
+    sender: broadcast::Sender<NodeEvent>,
+    happenings: broadcast::Sender<Arc<Happening>>,
+    /// What was told before anybody could listen, for the first who does.
+    early: Option<VecDeque<NodeEvent>>,
+    /// How many more there were.
+    missed: u64,
+    backlog: usize,
+}
+
+impl Board {
+    /// With room for `backlog` events and changes that a reader has not read yet.
+    pub(crate) fn new(backlog: usize) -> Self {
+        let names = Arc::new(Directory::new(backlog));
+        let offices = Arc::new(Offices::default());
+        Self {
+            registry: Arc::new(Registry::new(backlog)),
+            tasks: offices.open(&Scope::Tasks, Arc::default()),
+            office: offices.open(&Scope::All, names.book.clone()),
+            names,
+            offices,
+            members: AtomicU64::new(0),
+            controls: CurrentControls::default(),
+            lanes: Lanes::default(),
+            samples: Samples::default(),
+            schedules: Mutex::default(),
+            view: watch::Sender::new(View {
+                state: NodeState::Joining,
+                ready: false,
+                lacks_nodes: false,
+                votes: true,
+                draining: false,
+                ordered_to_drain: false,
+                closed: false,
+                peers: Arc::new([]),
+            }),
+            events: Mutex::new(Some(Told {
+                sender: broadcast::channel(backlog.max(1)).0,
+                happenings: broadcast::channel(HAPPENINGS).0,
+                early: Some(VecDeque::new()),
+                missed: 0,
+                backlog,
+            })),
+            drain: Mutex::new(None),
+            report: OnceLock::new(),
+            goodbye: OnceLock::new(),
+        }
+    }
+
+    pub(crate) fn show_drain(&self, progress: DrainProgress) {
+        *self.drain.lock().unwrap_or_else(PoisonError::into_inner) = Some(progress);
+    }
+
+    pub(crate) fn drain_progress(&self) -> Option<DrainProgress> {
+        *self.drain.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// There is one drain in a node's life.
+    pub(crate) fn drained(&self, report: DrainReport) {
+        let _ = self.report.set(report);
+    }
+
+    /// How the drain went; that nothing is known of it, where there was none.
+    pub(crate) fn report(&self) -> DrainReport {
+        let unknown = || DrainReport { unknown: true, ..DrainReport::default() };
+        self.report.get().cloned().unwrap_or_else(unknown)
+    }
+
+    /// There is one goodbye that is heard.
+    pub(crate) fn left(&self, goodbye: Goodbye) {
+        let _ = self.goodbye.set(goodbye);
+    }
+
+    /// How the goodbye went, where there was one.
+    pub(crate) fn goodbye(&self) -> Option<Goodbye> {
+        self.goodbye.get().copied()
+    }
+
+    pub(crate) fn view(&self) -> View {
+        self.view.borrow().clone()
+    }
+
+    pub(crate) fn views(&self) -> watch::Receiver<View> {
+        self.view.subscribe()
+    }
+
+    /// Changes the view; wakes those who wait for it only if `change` says that it did.
+    pub(crate) fn update(&self, change: impl FnOnce(&mut View) -> bool) {
+        self.view.send_if_modified(change);
+    }
+
+    pub(crate) fn tell(&self, event: NodeEvent) {
+        if let Some(told) = &mut *self.events.lock().unwrap_or_else(PoisonError::into_inner) {
+            match &mut told.early {
+                Some(early) if early.len() < told.backlog => early.push_back(event.clone()),
+                Some(_) => told.missed += 1,
+                None => {}
+            }
+            // Nobody listens: nothing to tell.
+            let _ = told.sender.send(event);
+        }
+    }
+
+    pub(crate) fn events(&self) -> Events {
+        let mut events = self.events.lock().unwrap_or_else(PoisonError::into_inner);
+        match &mut *events {
+            Some(told) => {
+                let mut early = told.early.take().unwrap_or_default();
+                if told.missed > 0 {
+                    early.push_back(NodeEvent::Lagged { missed: told.missed });
+                }
+                Events::new(early, told.sender.subscribe())
+            }
+            None => Events::new(VecDeque::new(), broadcast::channel(1).1),
+        }
+    }
+
+    pub(crate) fn later_events(&self) -> Events {
+        let events = self.events.lock().unwrap_or_else(PoisonError::into_inner);
+        let later = events.as_ref().map(|told| told.sender.subscribe());
+        Events::new(VecDeque::new(), later.unwrap_or_else(|| broadcast::channel(1).1))
+    }
+
+    /// Tells readers of an entry of the history. Without any, its sentence is not even made.
+    pub(crate) fn tell_happened(&self, record: &Record) {
+        let events = self.events.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(told) = events.as_ref().filter(|told| told.happenings.receiver_count() > 0) {
+            let _ = told.happenings.send(Arc::new(record.tell()));
+        }
+    }
+
+    pub(crate) fn happenings(&self) -> broadcast::Receiver<Arc<Happening>> {
+        match &*self.events.lock().unwrap_or_else(PoisonError::into_inner) {
+            Some(told) => told.happenings.subscribe(),
+            None => broadcast::channel(1).1,
+        }
+    }
+
+    /// Ends every stream and every wait.
+    pub(crate) fn close(&self) {
+        self.registry.close();
+        self.names.close();
+        self.events.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.update(|view| {
+            view.closed = true;
+            view.ready = false;
+            true
+        });
+    }
+}

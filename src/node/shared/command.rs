@@ -1,0 +1,93 @@
+//! What handles ask of the control loop.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::oneshot;
+
+use super::drain::DrainReport;
+use super::status::Status;
+use crate::node::control::registrations::Wish;
+use crate::node::wire::question::Read;
+use crate::node::wire::{Answer, Query};
+use crate::rules::branch::Header;
+use crate::rules::claim::{Spec, Want};
+use crate::rules::ids::{Name, NodeId, RunId};
+use crate::rules::io::CallError;
+use crate::rules::names::Scope;
+use crate::rules::placement::Rebalancing;
+use crate::signal::Signal;
+
+/// A request; whoever made it may have stopped waiting.
+#[derive(Debug)]
+pub(crate) enum Command {
+    /// Start a task, or join its run.
+    Run { spec: Spec, again: bool, reply: oneshot::Sender<Result<RunId, CallError>> },
+    /// Resume a task that has slept in the store.
+    Wake { spec: Spec, reply: oneshot::Sender<Result<RunId, CallError>> },
+    /// Pause, resume, cancel.
+    Want {
+        name: Name,
+        run: Option<RunId>,
+        want: Want,
+        reply: oneshot::Sender<Result<RunId, CallError>>,
+    },
+    /// Go on with a run that has failed, from its last state.
+    Retry {
+        name: Name,
+        run: RunId,
+        last: Option<Box<(Header, Bytes)>>,
+        reply: oneshot::Sender<Result<RunId, CallError>>,
+    },
+    /// Run a task elsewhere.
+    Move {
+        name: Name,
+        run: Option<RunId>,
+        node: NodeId,
+        reply: oneshot::Sender<Result<RunId, CallError>>,
+    },
+    /// Give away what this node has more than others.
+    Rebalance(Rebalancing),
+    /// Ask whoever should know.
+    Ask {
+        query: Query,
+        /// How often it was asked in vain: each time another node is asked.
+        attempt: usize,
+        reply: oneshot::Sender<Option<Answer>>,
+    },
+    /// Something about names, in a scope.
+    Names(Scope, Wish),
+    /// Take no new tasks, or take them again.
+    Cordon(bool),
+    /// Hand everything over.
+    Drain { budget: Duration, reply: oneshot::Sender<DrainReport> },
+    /// Wait for no step any more.
+    Hurry { signal: Option<Signal> },
+    /// Report the drain as it stands.
+    Abort { signal: Option<Signal> },
+    /// Say goodbye and end.
+    Leave { reply: oneshot::Sender<Farewell> },
+    /// End at once.
+    Close,
+    /// Answer at once.
+    Ping { reply: oneshot::Sender<()> },
+    /// Answer a question of a person.
+    Read(Read),
+    /// Describe everything.
+    Status { reply: oneshot::Sender<Status> },
+    /// What drives gossip panics at its next turn.
+    #[cfg(test)]
+    DoomGossip,
+}
+
+/// How the goodbye went, or what still runs here, so that there was none.
+pub(crate) type Farewell = Result<Goodbye, Vec<Name>>;
+
+/// How the goodbye went.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Goodbye {
+    /// Peers that acknowledged.
+    pub(crate) heard: usize,
+    /// Peers that were told.
+    pub(crate) told: usize,
+}

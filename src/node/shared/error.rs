@@ -1,0 +1,439 @@
+//! What can go wrong, operation by operation.
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use crate::checkpoint::directory::DirectoryError;
+use crate::gossip::OwnRecordTooLarge;
+use crate::net::InvalidLimit;
+use crate::registry::TaskState;
+use crate::rules::ids::{InvalidName, Kind, Name, NodeId};
+use crate::rules::mode::Mode;
+use crate::rules::timing::InvalidTiming;
+use crate::task::{EncodeError, RegisterError};
+
+/// The reason why a node did not start. Nothing is left running or listening.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum StartError {
+    /// The cluster name, a node id, a label, the zone or the host name is invalid.
+    #[error(transparent)]
+    InvalidName(#[from] InvalidName),
+    /// The node has more labels than its peers accept.
+    #[error("a node can have at most {limit} labels: remove the labels that no task requires")]
+    TooManyLabels {
+        /// The maximum number of labels.
+        limit: usize,
+    },
+    /// The node registers too many kinds of tasks to announce them to its peers.
+    #[error(transparent)]
+    TooManyKinds(#[from] OwnRecordTooLarge),
+    /// No node id was set, and the host name is not a valid node id.
+    #[error("the host name is not a valid node id ({0}): set an id with `node_id`")]
+    NoHostName(String),
+    /// A task cannot be registered, because its kind is invalid or already registered.
+    #[error(transparent)]
+    Task(#[from] RegisterError),
+    /// The [`Timing`](crate::Timing) is invalid.
+    #[error("the timing is invalid: {0}")]
+    Timing(#[from] InvalidTiming),
+    /// The mode of the node, or of one kind of task, does not work with these settings.
+    #[error("the mode `{mode}` cannot be used: {why}")]
+    Mode {
+        /// The mode that cannot be used.
+        mode: Mode,
+        /// The missing setting or other reason.
+        why: &'static str,
+    },
+    /// A network limit is too low.
+    #[error(transparent)]
+    Limit(#[from] InvalidLimit),
+    /// An entry of `advertised_within` is not a valid network.
+    #[error("`advertised_within` cannot use {text:?} ({why}): write a network like 10.0.0.0/8")]
+    InvalidNetwork {
+        /// The rejected text.
+        text: String,
+        /// The reason why the text was rejected.
+        why: String,
+    },
+    /// An address cannot be parsed.
+    #[error(
+        "`{what}` cannot use {text:?} ({why}): write the address as IP:PORT, like 10.0.0.7:7946"
+    )]
+    InvalidAddress {
+        /// The name of the setting.
+        what: &'static str,
+        /// The rejected text.
+        text: String,
+        /// The reason why the text was rejected.
+        why: String,
+    },
+    /// The advertised address does not identify a single host.
+    #[error(
+        "`advertise` cannot use {address}, which is {why}: set the IP:PORT at which other nodes \
+         reach this node, like 10.0.0.7:7946"
+    )]
+    UnreachableAdvertised {
+        /// The rejected address.
+        address: SocketAddr,
+        /// The kind of address that was given.
+        why: &'static str,
+    },
+    /// The node has no key, but would be reachable from other machines.
+    #[error(
+        "refusing to listen on {0} without a key, because anyone who can reach the address could \
+         join the cluster: give every node the same `key`, or listen on loopback"
+    )]
+    ListenWithoutKey(SocketAddr),
+    /// The node listens on all interfaces and cannot determine which address to advertise. It has
+    /// no seed, or no route to a seed.
+    #[error(
+        "the node listens on {0} and cannot determine the address at which other nodes reach it: \
+         set `advertise`"
+    )]
+    NoAdvertisedAddress(SocketAddr),
+    /// The listen address is already in use.
+    #[error("the address {0} is in use: stop the process that uses it, or choose another port")]
+    AddressInUse(SocketAddr),
+    /// The node cannot listen on the address.
+    #[error("cannot listen on {address} ({source}): {}", instead(.source))]
+    CannotListen {
+        /// The listen address.
+        address: SocketAddr,
+        /// The operating system's error.
+        source: io::Error,
+    },
+    /// The environment variable `HANDOVER_ROLLOUT` is not a whole number.
+    #[error(
+        "HANDOVER_ROLLOUT is {0:?}, which is not a whole number: set it to a whole number, or \
+         unset it"
+    )]
+    InvalidRollout(String),
+    /// The data directory cannot be used.
+    #[error(transparent)]
+    DataDirectory(#[from] DirectoryError),
+    /// The checkpoints in the data directory cannot be read.
+    #[error("the checkpoints in {path} cannot be used: {why}")]
+    Checkpoints {
+        /// The file that holds the checkpoints.
+        path: PathBuf,
+        /// The reason, and what to do.
+        why: String,
+    },
+    /// A seed is an unusable address or a malformed DNS name.
+    #[error(
+        "`seeds` cannot use {name:?} ({why}): give another node's IP:PORT, like 10.0.0.7:7946, \
+         or a DNS name as HOST:PORT, like shop-headless:7946"
+    )]
+    InvalidSeed {
+        /// The rejected seed.
+        name: String,
+        /// The reason why the seed was rejected.
+        why: String,
+    },
+    /// The store belongs to another cluster, or did not answer.
+    #[error(transparent)]
+    Store(#[from] crate::store::StoreError),
+    /// `start` was called outside a tokio runtime.
+    #[error(
+        "a node must start inside a tokio runtime, where its tasks will run: call `start` from \
+         async code"
+    )]
+    NoRuntime,
+    /// The node's own thread could not be created, or ended during startup.
+    #[error("the node's own thread did not start: {0}")]
+    Thread(io::Error),
+}
+
+/// The reason why `run`, `rerun`, `enqueue` or one of their variants returned no handle.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RunError {
+    /// The task's name is invalid. Nothing was started.
+    #[error(transparent)]
+    InvalidName(#[from] InvalidName),
+    /// The arguments cannot be encoded, or are too large for gossip. Nothing was started.
+    #[error(transparent)]
+    Args(#[from] EncodeError),
+    /// No known node has registered this kind of task. Nothing was started.
+    #[error(
+        "no known node can run tasks of kind {0}: start a node that registers the kind with \
+         `task`"
+    )]
+    UnknownKind(Kind),
+    /// The restriction given to [`Node::run_on`](crate::Node::run_on) excludes every node that can
+    /// run this kind. Nothing was started.
+    #[error(
+        "the nodes that run {0} lack the labels or ids that the task requires: start a matching \
+         node, or change the restriction"
+    )]
+    Excluded(Kind),
+    /// Every node that might run this kind is joining, cordoned or draining. Nothing was started.
+    #[error(
+        "no node that can run tasks of kind {0} accepts tasks now: wait until a node is ready, \
+         or uncordon a node"
+    )]
+    NotUp(Kind),
+    /// Every node that could run the task is full. Nothing was started.
+    #[error(
+        "every node that can run the task is full: raise `max_running`, add a node, or try again later"
+    )]
+    Full,
+    /// The last node that was asked has reached `max_names`: too many tasks are unfinished. Ended
+    /// tasks count only beside nodes of older releases. Nothing was started.
+    #[error(
+        "the nodes have reached their limit of task names: raise `max_names` on every node, or \
+         wait until tasks have ended"
+    )]
+    TooManyNames,
+    /// No node accepted the task. Nothing was started.
+    #[error("no node accepted the task ({0}): try again")]
+    Refused(String),
+    /// The name belongs to an active or retained run of another kind. Nothing was started.
+    #[error(
+        "the name {name} belongs to a task of kind {running} and cannot be joined as {asked}: \
+         choose another name, or call `rerun` after that run has ended"
+    )]
+    OtherKind {
+        /// The task's name.
+        name: Name,
+        /// The kind of the existing run.
+        running: Kind,
+        /// The requested kind.
+        asked: Kind,
+    },
+    /// This node has not joined its cluster yet, or cannot reach it. Nothing was started.
+    #[error("this node has not joined its cluster yet, or cannot reach it: wait with `wait_ready`")]
+    NotReady,
+    /// Another run with the same name was started concurrently, and replaced this run.
+    #[error(
+        "another run with this name started at the same time and replaced this run: get the task \
+         by name"
+    )]
+    Superseded,
+    /// The call timed out. If the task was started, another call with the same name joins it.
+    #[error(
+        "the call timed out, and the task may have been started: call again with the same name \
+         to start or join it"
+    )]
+    TimedOut,
+    /// The node is closed. If it closed during the call, the task may have been started.
+    #[error(transparent)]
+    Closed(#[from] NodeClosed),
+    /// The request to the store failed. If the task was started, another call with the same name
+    /// joins it.
+    #[error(
+        "{0}; the task may have been started: call again with the same name to start or join it"
+    )]
+    Store(#[from] crate::store::StoreError),
+    /// [`Node::enqueue`](crate::Node::enqueue) was called on a node that has no queue for this
+    /// kind. Nothing was started.
+    #[error(
+        "tasks of kind {0} have no queue to wait in: build the nodes with `queue()`, or with a `store` and the kind in `Mode::External`"
+    )]
+    NoQueue(Kind),
+    /// The nodes' [queue](crate::NodeBuilder::queue) is full. Nothing was started.
+    #[error(
+        "the queue is full (50,000 tasks or 16 MiB of args): try again later, or give the nodes \
+         a `store`, which can queue millions of tasks"
+    )]
+    QueueFull,
+    /// The call needs a feature that a live node's release lacks. Nothing was started.
+    #[error(
+        "{feature} cannot be used while the node {node} runs an older release of handover: finish \
+         the deploy first"
+    )]
+    OlderNode {
+        /// The feature, such as "a follow-up".
+        feature: &'static str,
+        /// One of the nodes with an older release.
+        node: NodeId,
+    },
+    /// The call needs a feature that the store lacks. Nothing was started.
+    #[error("{0} needs a store that implements `store::Ledger`")]
+    NoLedger(&'static str),
+}
+
+/// The reason why `pause`, `resume`, `cancel`, `retry` or `move_to` failed.
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+#[non_exhaustive]
+pub enum HandleError {
+    /// The handle was created with an invalid name.
+    #[error(transparent)]
+    InvalidName(#[from] InvalidName),
+    /// This node knows no task with this name.
+    #[error("this node knows no task with this name: check the name, or wait for gossip")]
+    Unknown,
+    /// The name belongs to a run of another kind. Nothing was changed.
+    #[error(
+        "{name} is a task of kind {running}, but the handle is for {asked}: get a handle of the \
+         task's kind"
+    )]
+    OtherKind {
+        /// The task's name.
+        name: Name,
+        /// The kind of the existing run.
+        running: Kind,
+        /// The handle's kind.
+        asked: Kind,
+    },
+    /// The run has ended.
+    #[error("the task has ended already: `Handle::retry` continues only a task that has failed")]
+    Ended,
+    /// A newer run has replaced the handle's run. Nothing was changed.
+    #[error("a newer run has replaced this handle's run: get the task by name")]
+    Superseded,
+    /// The run has been cancelled, although it may not have stopped yet.
+    #[error(
+        "the task has been cancelled, which cannot be undone: after it has ended, start a new \
+         run with `rerun`"
+    )]
+    Cancelled,
+    /// The run has failed, and its last state is unavailable. The state has expired, or is only on
+    /// unreachable nodes, or the run failed on a node of an earlier release that keeps no such
+    /// state.
+    #[error(
+        "the task has failed, and its last state has expired or is unreachable: start a new run \
+         with `rerun`; to keep states longer, raise `retention`"
+    )]
+    Gone,
+    /// This node has not joined its cluster yet, or cannot reach it.
+    #[error("this node has not joined its cluster yet, or cannot reach it: wait with `wait_ready`")]
+    NotReady,
+    /// The request was refused for another reason, which the text explains.
+    #[error("{0}")]
+    Refused(String),
+    /// The request timed out, but may still take effect. Repeating it is safe.
+    #[error("the request timed out and may still take effect: it is safe to repeat")]
+    TimedOut,
+    /// The node is closed.
+    #[error(transparent)]
+    Closed(#[from] NodeClosed),
+    /// [`AnyTask::move_to`](crate::AnyTask::move_to) was given a node that is not in the cluster.
+    #[error(transparent)]
+    Node(crate::NodeError),
+}
+
+impl HandleError {
+    pub(crate) fn queued() -> Self {
+        let text = "the task is still queued: until it starts on a node, it can only be cancelled";
+        Self::Refused(text.to_owned())
+    }
+
+    pub(crate) fn not_failed(state: TaskState, note: &str) -> Self {
+        let colon = if note.is_empty() { "" } else { ": " };
+        Self::Refused(format!(
+            "the task has not failed, it is {state}{colon}{note}; continue it with `resume`"
+        ))
+    }
+}
+
+/// The reason why a task's output is unavailable.
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+#[non_exhaustive]
+pub enum OutputError {
+    /// The handle was created with an invalid name.
+    #[error(transparent)]
+    InvalidName(#[from] InvalidName),
+    /// This node knows no task with this name.
+    #[error("this node knows no task with this name: check the name, or wait for gossip")]
+    Unknown,
+    /// The task failed.
+    #[error("the task failed: {0}")]
+    Failed(String),
+    /// The task was cancelled.
+    #[error("the task was cancelled")]
+    Cancelled,
+    /// Another run with the same name has replaced the handle's run.
+    #[error("another run with this name has replaced this run: get the task by name")]
+    Superseded,
+    /// The task finished, but its output has expired or is only on unreachable nodes. This error is
+    /// also returned once the run has been forgotten, however it ended.
+    #[error(
+        "the task has ended, but its output has expired or is unreachable: raise `retention`, or \
+         read outputs earlier"
+    )]
+    Gone,
+    /// The name belongs to a run of another kind.
+    #[error(
+        "{name} is a task of kind {running}, but the handle is for {asked}: get a handle of the \
+         task's kind"
+    )]
+    OtherKind {
+        /// The task's name.
+        name: Name,
+        /// The kind of the existing run.
+        running: Kind,
+        /// The handle's kind.
+        asked: Kind,
+    },
+    /// The output cannot be decoded as the task's `Output` type.
+    #[error("the output cannot be decoded as this task's output type: {0}")]
+    Unreadable(String),
+    /// The node is closed.
+    #[error(transparent)]
+    Closed(#[from] NodeClosed),
+}
+
+/// The reason why `leave` did not complete normally. After any error except `Unstoppable`, the node
+/// is closed.
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+#[non_exhaustive]
+pub enum LeaveError {
+    /// The code of these tasks is still running and cannot be stopped, for example in a blocking
+    /// closure that does not return. The node remains a member, so that no peer starts a second
+    /// copy. After the process ends, other nodes resume the tasks from their last checkpoints.
+    #[error(
+        "{} still running and cannot be stopped: end the process with `std::process::exit`, or \
+         wait for the tasks' closures to return and call `leave` again",
+        listed(.0)
+    )]
+    Unstoppable(Vec<Name>),
+    /// Some peers did not acknowledge that this node is leaving.
+    #[error(
+        "only {heard} of {told} peers acknowledged that this node is leaving: the others will \
+         notice its absence after the failure timeout (`silence_floor`)"
+    )]
+    Unheard {
+        /// The number of peers that acknowledged.
+        heard: usize,
+        /// The number of peers that were notified.
+        told: usize,
+    },
+    /// The node was already closed.
+    #[error(transparent)]
+    Closed(#[from] NodeClosed),
+}
+
+/// The node is closed or is shutting down. A closed node cannot be reopened; start a new one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the node is closed or draining: start a new node")]
+pub struct NodeClosed;
+
+/// What to do where an address cannot be listened on.
+fn instead(error: &io::Error) -> &'static str {
+    match error.kind() {
+        io::ErrorKind::AddrNotAvailable => {
+            "this host has no such address: listen on one of its addresses, or on 0.0.0.0 or \
+             [::], and set `advertise` to the address at which other nodes reach it"
+        }
+        io::ErrorKind::PermissionDenied => {
+            "this process may not use the address: choose a port from 1024 up, or allow the \
+             process to bind lower ports"
+        }
+        _ => "listen on another address or port of this host",
+    }
+}
+
+/// The first few of many.
+fn listed(names: &[Name]) -> String {
+    const MOST: usize = 5;
+    let shown: Vec<&str> = names.iter().take(MOST).map(Name::as_str).collect();
+    let (shown, more) = (shown.join(", "), names.len().saturating_sub(MOST));
+    match (names.len(), more) {
+        (1, _) => format!("{shown} is"),
+        (_, 0) => format!("{shown} are"),
+        _ => format!("{shown} and {more} more are"),
+    }
+}

@@ -1,0 +1,384 @@
+//! The promises of a configuration, in sentences and seconds: `docs/reference/guarantees.md` with the node's own figures.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use crate::node::control::draining::WIND_UP;
+use crate::node::startup::builder::Config;
+use crate::node::{Node, NodeBuilder, StartError};
+use crate::rules::ids::Kind;
+use crate::rules::machine::OnLostState;
+use crate::rules::mode::{Mode, Voters};
+use crate::rules::timing::{Pace, Timing};
+
+// The parts of the grace period that no setting changes: "Grace period" in `docs/operations/deploying.md`.
+const GOODBYE: Duration = Duration::from_secs(1);
+const BUSY_DISK: Duration = Duration::from_secs(10);
+
+const STORED: &str = "The store keeps each checkpoint, so tasks survive a stop of all nodes at \
+                      once. The store keeps an ended run for seven days, unless the kind has its \
+                      own retention.";
+
+impl NodeBuilder {
+    /// Describes the guarantees of this configuration: how soon tasks are taken over, how long a
+    /// task can run twice, how much work a crash repeats, and which grace period the process needs.
+    /// Each returned string covers one topic. The wording may change between releases. The method
+    /// opens no socket and no file.
+    ///
+    /// ```
+    /// let promises = handover::Node::builder("shop").node_id("shop-0").explain()?;
+    /// assert!(promises.iter().any(|text| text.contains("within 13.2 s")));
+    /// # Ok::<(), handover::StartError>(())
+    /// ```
+    ///
+    /// # Errors
+    /// Returns the error with which [`NodeBuilder::start`] would refuse these settings. `start` can
+    /// still fail for other reasons, such as a port that is in use.
+    pub fn explain(self) -> Result<Vec<String>, StartError> {
+        Ok(Promises::of(&self.0.check()?).sentences())
+    }
+}
+
+impl Node {
+    /// Describes the guarantees of this node's configuration. See [`NodeBuilder::explain`].
+    pub fn explain(&self) -> Vec<String> {
+        self.0.promises.sentences()
+    }
+}
+
+/// The settings that the promises depend on.
+pub(crate) struct Promises {
+    timing: Timing,
+    mode: Mode,
+    store_grace: Duration,
+    kind_modes: BTreeMap<Kind, Mode>,
+    retentions: BTreeMap<Kind, Duration>,
+    voters: Voters,
+    known_dead: bool,
+    replicas: usize,
+    data_dir: Option<PathBuf>,
+    drain_budget: Duration,
+    accept_delay: Duration,
+    checkpoint_interval: Duration,
+    checkpoint_bytes: usize,
+    on_lost_state: OnLostState,
+}
+
+impl Promises {
+    pub(crate) fn of(config: &Config) -> Self {
+        let settings = &config.settings;
+        Self {
+            timing: config.timing.clone(),
+            mode: settings.mode(),
+            store_grace: settings.store_grace,
+            kind_modes: settings.kinds.modes(),
+            retentions: settings.kinds.retentions(),
+            voters: config.voters.clone(),
+            known_dead: settings.known_dead,
+            replicas: settings.replicas,
+            data_dir: settings.data_dir.clone(),
+            drain_budget: settings.drain_budget,
+            accept_delay: settings.accept_delay,
+            checkpoint_interval: settings.checkpoint_interval,
+            checkpoint_bytes: settings.checkpoint_bytes,
+            on_lost_state: settings.on_lost_state,
+        }
+    }
+
+    fn sentences(&self) -> Vec<String> {
+        let mode = self.mode;
+        let mut all = vec![
+            format!("The mode is {mode}: {}.", meaning(mode)),
+            self.deploy(),
+            self.grace(),
+            self.kill(mode),
+            self.lost_host(mode),
+            self.twice(mode),
+        ];
+        for other in [Mode::Available, Mode::Lonely, Mode::Quorum, Mode::External] {
+            let kinds = self.kind_modes.iter().filter(|(_, of)| **of == other && other != mode);
+            let kinds: Vec<&str> = kinds.map(|(kind, _)| kind.as_str()).collect();
+            if !kinds.is_empty() {
+                let (kinds, meaning) = (kinds.join(", "), meaning(other));
+                let (kill, twice) = (self.kill(other), self.twice(other));
+                all.push(format!(
+                    "Tasks of the kind {kinds} have the mode {other}: {meaning}. {kill} {twice}"
+                ));
+            }
+        }
+        all.extend(self.votes());
+        if mode == Mode::External && self.kind_modes.values().all(|of| *of == mode) {
+            all.extend([self.repeated(), STORED.to_owned()]);
+            return all;
+        }
+        all.extend([self.crash(), self.copies(), self.disk(), self.retention()]);
+        all
+    }
+
+    fn deploy(&self) -> String {
+        if self.drain_budget.is_zero() {
+            return "A node that shuts down waits for no step, because its drain budget is zero. \
+                    Its tasks resume on other nodes from their last commits."
+                .into();
+        }
+        format!(
+            "A node that shuts down hands each task over between two steps, with its state, and \
+             no step is repeated. A step that outlasts the drain budget of {} is interrupted and \
+             repeated.",
+            time(self.drain_budget)
+        )
+    }
+
+    fn grace(&self) -> String {
+        let drain = self.drain_budget.saturating_add(WIND_UP);
+        let first = match self.accept_delay > drain {
+            true => format!("{} until the node stops accepting requests", time(self.accept_delay)),
+            false => {
+                format!(
+                    "{} to drain, {} to release the remaining tasks",
+                    time(self.drain_budget),
+                    time(WIND_UP)
+                )
+            }
+        };
+        let (disk, for_disk) = match self.data_dir {
+            Some(_) => (BUSY_DISK, format!(", {} for a busy disk", time(BUSY_DISK))),
+            None => (Duration::ZERO, String::new()),
+        };
+        format!(
+            "The process needs a grace period of {} between SIGTERM and SIGKILL, plus the time \
+             that you allow for open requests. The period covers {first}, {} to leave the \
+             cluster{for_disk}.",
+            time(drain.max(self.accept_delay).saturating_add(GOODBYE + disk)),
+            time(GOODBYE),
+        )
+    }
+
+    fn kill(&self, mode: Mode) -> String {
+        let silence = time(self.timing.silence_floor);
+        if self.known_dead && !mode.fences() {
+            return format!(
+                "The tasks of a killed process are taken over within a few hundred milliseconds, \
+                 because its host refuses connections. If the process is killed during its drain, \
+                 the takeover begins after {silence}."
+            );
+        }
+        format!(
+            "The tasks of a killed process are taken over after {silence} without a heartbeat, \
+             and run again within {}.",
+            time(self.timing.gap_of_silence(&Pace::default()))
+        )
+    }
+
+    fn lost_host(&self, mode: Mode) -> String {
+        let (timing, pace) = (&self.timing, Pace::default());
+        let rest = match mode {
+            Mode::Quorum => "Without a majority of the voters, no task runs.".into(),
+            Mode::Lonely => "A node that has no peer left stops its tasks too.".into(),
+            _ => format!(
+                "A node that has no peer left waits up to {} before it takes over.",
+                time(timing.alone_after)
+            ),
+        };
+        format!(
+            "The tasks of a lost host are taken over after {} without a heartbeat, and run again \
+             within {}. They run again within {} if more than half of the nodes, and at least \
+             three, are lost at once. {rest}",
+            time(timing.silence_floor),
+            time(timing.gap_of_silence(&pace)),
+            time(timing.gap_of_many(&pace)),
+        )
+    }
+
+    fn twice(&self, mode: Mode) -> String {
+        let (timing, usual) = (&self.timing, Pace::default());
+        let longest = Pace { step: timing.stop_grace.max(usual.step), ..usual };
+        if mode == Mode::Quorum {
+            return format!(
+                "No task runs twice, as long as clocks keep their rate and a task's code stops \
+                 within {}. A virtual machine that is paused together with its clocks can \
+                 continue its tasks for {} after the pause, or {} with the longest steps. Only \
+                 the fencing token protects against that case.",
+                time(timing.stop_grace),
+                time(timing.fenced_within(&usual)),
+                time(timing.fenced_within(&longest)),
+            );
+        }
+        if mode == Mode::External {
+            return format!(
+                "The store accepts writes from only one copy of a task. A node that cannot reach \
+                 the store starts new steps for {} more, and then waits. If the node cannot reach \
+                 its peers either, its tasks can run twice for that long.",
+                time(self.store_grace),
+            );
+        }
+        let cut = timing.silence_floor.saturating_mul(6).max(Duration::from_secs(60));
+        let halves = format!(
+            "for {} in a partition of {}, with steps of {}. The second copy stops within {} after \
+             the partition heals, or {} with the longest steps.",
+            time(timing.overlap_of_cut(cut, &usual)),
+            time(cut),
+            time(usual.step),
+            time(timing.overlap_after_heal(&usual)),
+            time(timing.overlap_after_heal(&longest)),
+        );
+        if mode == Mode::Lonely {
+            let worst = timing.overlap_unheard(&longest);
+            let alone = match timing.stop_grace.saturating_sub(worst) {
+                _ if worst.is_zero() => "its tasks do not run twice".into(),
+                Duration::ZERO => format!("its tasks run twice for {} at most", time(worst)),
+                short => format!(
+                    "its tasks run twice for {} at most, and not at all with steps under {}",
+                    time(worst),
+                    time(short)
+                ),
+            };
+            return format!(
+                "An isolated node stops its tasks after {}; {alone}. With two nodes or more on \
+                 each side, a task can run twice for as long as the partition lasts: {halves}",
+                time(timing.fence_after)
+            );
+        }
+        let harmless = timing.silence_floor.saturating_sub(timing.convergence());
+        let firewall = match self.known_dead {
+            true => ", unless a firewall refuses connections instead of dropping packets",
+            false => "",
+        };
+        format!(
+            "A task can run twice for as long as a network partition lasts: {halves} A partition \
+             shorter than {} duplicates no running task{firewall}.",
+            time(harmless)
+        )
+    }
+
+    fn votes(&self) -> Option<String> {
+        if self.voters.is_empty() {
+            return None;
+        }
+        let names: Vec<&str> = self.voters.iter().map(|node| node.as_str()).collect();
+        let (all, needed) = (self.voters.len(), self.voters.quorum());
+        let away = all - needed;
+        let spare = match away {
+            0 => "none may be unavailable, not even for a deploy; configure three or five voters"
+                .into(),
+            _ => format!("{away} may be unavailable"),
+        };
+        let copies = match self.replicas < away {
+            true => format!(
+                " Raise the replicas to {away}, because the unavailable voters could hold every \
+                 copy of a state."
+            ),
+            false => String::new(),
+        };
+        Some(format!(
+            "The voters are {}. A task in the mode quorum needs {needed} of these {all}: {spare}. \
+             A restarted voter does not vote for {}, so leave that time between the restarts of \
+             two voters.{copies}",
+            names.join(", "),
+            time(self.timing.silence_floor),
+        ))
+    }
+
+    fn crash(&self) -> String {
+        if self.replicas == 0 && self.data_dir.is_none() {
+            return "A crash loses the whole state of the node's tasks.".into();
+        }
+        self.repeated()
+    }
+
+    fn repeated(&self) -> String {
+        if self.checkpoint_interval.is_zero() {
+            return "A crash repeats the current step, and the steps whose checkpoints were not \
+                    yet replicated."
+                .into();
+        }
+        format!(
+            "A crash repeats the current step, and up to {} of earlier steps. A state larger than \
+             {} is saved less often; for example, a state of ten times that size is saved every \
+             {}.",
+            time(self.checkpoint_interval),
+            size(self.checkpoint_bytes),
+            time(self.checkpoint_interval.saturating_mul(10)),
+        )
+    }
+
+    fn copies(&self) -> String {
+        let kept = match self.replicas {
+            0 => "No other node keeps a task's checkpoints.".into(),
+            1 => "Each checkpoint is on its owner and on 1 other node, if the cluster has one, so \
+                  a task's state survives the loss of 1 node."
+                .into(),
+            n => format!(
+                "Each checkpoint is on its owner and on {n} other nodes, if the cluster has \
+                 enough nodes, so a task's state survives the loss of {n} nodes at once."
+            ),
+        };
+        let lost = match self.on_lost_state {
+            OnLostState::Restart => "restarts from its initial state",
+            OnLostState::UseOlder => "resumes from the best older state that is left",
+            _ => "is parked until a node that has its state returns, or the operator resumes it",
+        };
+        format!("{kept} A task that has lost every copy of its newest checkpoint {lost}.")
+    }
+
+    fn disk(&self) -> String {
+        match &self.data_dir {
+            Some(path) => format!(
+                "Checkpoints are also in the data directory {}, so tasks survive a stop of all nodes at once.",
+                path.display()
+            ),
+            None => {
+                "The node has no data directory. If all nodes stop at once, their tasks are lost."
+                    .into()
+            }
+        }
+    }
+
+    fn retention(&self) -> String {
+        let own = |(kind, kept): (&Kind, &Duration)| {
+            format!("; for the kind {kind}, the time is {}", time(*kept))
+        };
+        format!(
+            "The output of a task stays readable for {} after its end{}. A tombstone records the \
+             end for another {}. A node or a data directory that is unavailable for longer can \
+             start a finished task again.",
+            time(self.timing.retention),
+            self.retentions.iter().map(own).collect::<String>(),
+            time(self.timing.tombstone_retention),
+        )
+    }
+}
+
+const fn meaning(mode: Mode) -> &'static str {
+    match mode {
+        Mode::Lonely => "an isolated node stops its tasks, so the cluster needs three nodes",
+        Mode::Quorum => {
+            "a node runs a task only while a majority of the voters acknowledges its heartbeats"
+        }
+        Mode::External => "a store decides which node runs a task, and keeps its state",
+        _ => "a node continues to run its tasks, even during a network partition",
+    }
+}
+
+/// Three digits, rounded up: most figures are upper bounds.
+fn time(duration: Duration) -> String {
+    let ms = duration.as_nanos().div_ceil(1_000_000);
+    match ms {
+        1..1000 => format!("{ms} ms"),
+        0..10_000 => format!("{} s", ms.div_ceil(10) as f64 / 100.0),
+        10_000..100_000 => format!("{} s", ms.div_ceil(100) as f64 / 10.0),
+        _ if ms.is_multiple_of(3_600_000) => format!("{} h", ms / 3_600_000),
+        _ if ms.is_multiple_of(60_000) => format!("{} min", ms / 60_000),
+        _ => format!("{} s", ms.div_ceil(1000)),
+    }
+}
+
+fn size(bytes: usize) -> String {
+    match bytes.trailing_zeros() {
+        _ if bytes == 0 => "0 bytes".into(),
+        20.. => format!("{} MiB", bytes >> 20),
+        10.. => format!("{} KiB", bytes >> 10),
+        _ => format!("{bytes} bytes"),
+    }
+}

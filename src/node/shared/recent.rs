@@ -1,0 +1,75 @@
+//! In a large cluster, only a name's witnesses know a task when its `run` returns (Rule 13). Calls on
+//! the other nodes must not take such a task for missing.
+
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use crate::node::Node;
+use crate::node::control::Control;
+use crate::node::control::queries::Asker;
+use crate::node::wire::{Answer, Query};
+use crate::rules::compat::Feature;
+use crate::rules::ids::{Kind, Name, RunId};
+use crate::rules::{limits, placement};
+
+/// A push waits up to 100 ms, and a round of gossip replaces a lost push.
+const PATIENCE: Duration = Duration::from_millis(500);
+
+impl Node {
+    /// If this node does not know the name and a witness does, waits for the owner's next push.
+    pub(crate) async fn await_recent_start(&self, name: &Name) {
+        let is_unknown = || self.registry().get(name).is_none();
+        if !(is_unknown() && self.may_have_witnesses()) {
+            return;
+        }
+        let mut changes = self.registry().changes_of(name);
+        let known = async {
+            if self.ask_witness(Query::CurrentKind { name: name.clone() }).await.is_some() {
+                while is_unknown() && changes.next().await.is_ok() {}
+            }
+        };
+        let _ = Box::pin(timeout(PATIENCE, known)).await;
+    }
+
+    /// The kind of a run that a call has joined. The machine may have joined it without its spec.
+    pub(crate) async fn kind_of_joined(&self, name: &Name, run: RunId) -> Option<Kind> {
+        if !self.may_have_witnesses() {
+            return None;
+        }
+        self.await_recent_start(name).await;
+        let (of, name) = (name.clone(), name.clone());
+        match self.read(move |control| control.machine.kind_of(&of, run).cloned()).await.ok()? {
+            None => timeout(PATIENCE, self.ask_witness(Query::Kind { name, run })).await.ok()?,
+            known => known,
+        }
+    }
+
+    fn may_have_witnesses(&self) -> bool {
+        self.0.board.view().peers.len() > limits::ALWAYS_ASKED
+    }
+
+    async fn ask_witness(&self, query: Query) -> Option<Kind> {
+        let (reply, answer) = oneshot::channel();
+        self.read(|control| control.ask_witness(query, Asker::Handle(reply))).await.ok()?;
+        match answer.await.ok()?? {
+            Answer::Kind(kind) => Some(kind),
+            _ => None,
+        }
+    }
+}
+
+impl Control {
+    /// The first peer of the rendezvous order is a witness, or the owner.
+    fn ask_witness(&mut self, query: Query, asker: Asker) {
+        let Some(name) = query.name() else { return };
+        let peers = self.machine.members().iter();
+        let peers = peers
+            .filter(|(_, peer)| peer.is_live() && peer.linked && peer.supports(Feature::Witnesses));
+        let order = placement::rendezvous(name, peers.map(|(session, _)| session));
+        if let Some(witness) = order.first().copied().cloned() {
+            self.ask_of(&witness, query, asker);
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! This node's numbers for the charts, by minute and kind. With a ledger, the node keeps only the
+//! numbers that it has not yet sent there.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use super::metrics;
+use crate::clock::ms;
+use crate::node::control::Control;
+use crate::rules::ids::{Kind, Name};
+use crate::rules::io::Outcome;
+use crate::store::client::Client;
+use crate::store::{Sample, Stats};
+
+const KEPT_MINUTES: u32 = 25 * 60;
+
+pub(in crate::node) const fn minute_of(unix_ms: u64) -> u32 {
+    (unix_ms / 60_000) as u32
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Samples(Mutex<BTreeMap<(u32, Kind), Stats>>);
+
+impl Samples {
+    pub(crate) fn add(&self, kind: &Kind, minute: u32, stats: Stats) {
+        if kind.is_internal() || stats == Stats::default() {
+            return;
+        }
+        let mut samples = self.lock();
+        samples.entry((minute, kind.clone())).or_default().add(&stats);
+        while let Some(old) =
+            samples.first_entry().filter(|it| it.key().0 < minute.saturating_sub(KEPT_MINUTES))
+        {
+            old.remove();
+        }
+    }
+
+    /// Counts a run that has left the queue.
+    pub(in crate::node) fn started(&self, kind: &Kind, unix_ms: u64, waited: Duration) {
+        metrics::waited(kind, waited);
+        let stats = Stats {
+            started: 1,
+            wait_sum_ms: ms(waited),
+            wait_max_ms: ms(waited),
+            ..Stats::default()
+        };
+        self.add(kind, minute_of(unix_ms), stats);
+    }
+
+    /// Answers as [`Ledger::samples`](crate::store::Ledger::samples) does, the newest period first.
+    pub(in crate::node) fn read(&self, first: u32, minutes: u32) -> Vec<Sample> {
+        let mut periods = BTreeMap::<_, Stats>::new();
+        for ((minute, kind), stats) in
+            self.lock().iter().rev().take_while(|(key, _)| key.0 >= first)
+        {
+            periods.entry((minute - minute % minutes.max(1), kind.clone())).or_default().add(stats);
+        }
+        listed(periods)
+    }
+
+    /// Moves the numbers to the ledger, if there is one. If only the answer is lost, they count twice.
+    pub(in crate::node) async fn flush(&self, client: &Client) {
+        if !client.has_ledger() || client.trouble().is_some() {
+            return;
+        }
+        let samples = listed(std::mem::take(&mut *self.lock()));
+        if !samples.is_empty() && client.add_samples(&samples).await.is_err() {
+            samples.iter().for_each(|it| self.add(&it.kind, it.minute, it.stats));
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<(u32, Kind), Stats>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn listed(samples: BTreeMap<(u32, Kind), Stats>) -> Vec<Sample> {
+    samples
+        .into_iter()
+        .rev()
+        .map(|((minute, kind), stats)| Sample::new(kind, minute, stats))
+        .collect()
+}
+
+impl Control {
+    pub(in crate::node) fn count_end(&self, name: &Name, outcome: &Outcome) {
+        let finished = u64::from(matches!(outcome, Outcome::Done(_)));
+        let stats = Stats { finished, failed: 1 - finished, ..Stats::default() };
+        self.machine.own(name).inspect(|own| self.count(own.kind(), stats));
+    }
+
+    /// Also creates each kind's counters at zero, without which an alert would miss the first failure.
+    pub(in crate::node) fn count_failed_attempts(&self) {
+        for (kind, meter) in self.runner.meters() {
+            self.count(
+                kind,
+                Stats { failed_attempts: meter.take_failed_attempts(), ..Stats::default() },
+            );
+        }
+    }
+
+    fn count(&self, kind: &Kind, stats: Stats) {
+        if !kind.is_internal() {
+            metrics::outcomes(kind, &stats);
+            self.board.samples.add(kind, minute_of(self.clock.wall_ms()), stats);
+        }
+    }
+}

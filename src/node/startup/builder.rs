@@ -1,0 +1,728 @@
+//! Describing a node.
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ipnet::IpNet;
+
+use crate::clock::{SharedClock, SystemClock};
+use crate::key::{Key, Keyring};
+use crate::net::{Network, NetworkLimits, SystemNetwork};
+use crate::node::Node;
+use crate::node::shared::error::StartError;
+use crate::node::shared::executor::Executor;
+use crate::node::startup::boot;
+use crate::node::startup::seeds::Seeds;
+use crate::rules::ids::{Label, NodeId};
+use crate::rules::limits;
+use crate::rules::machine::OnLostState;
+use crate::rules::mode::{Mode, Voters};
+use crate::rules::placement::Rebalancing;
+use crate::rules::placement::Strategy;
+use crate::rules::timing::Timing;
+use crate::store::Store;
+use crate::task::{Job, Kinds, RegisterError};
+
+/// Ends the process.
+pub(crate) type LastResort = Arc<dyn Fn() + Send + Sync>;
+
+/// What a user says of a node, unchecked.
+pub(crate) struct Settings {
+    pub(crate) cluster: String,
+    pub(crate) node_id: Option<String>,
+    pub(crate) listen: String,
+    pub(crate) advertise: Option<String>,
+    pub(crate) seeds: Seeds,
+    pub(crate) keyring: Option<Keyring>,
+    pub(crate) data_dir: Option<PathBuf>,
+    pub(crate) kinds: Kinds,
+    pub(crate) bad_task: Option<RegisterError>,
+    pub(crate) revision: Option<String>,
+    pub(crate) rollout: Option<u64>,
+    /// None for the mode's preset.
+    pub(crate) timing: Option<Timing>,
+    /// None for `external` with a store, and `available` without.
+    pub(crate) chosen_mode: Option<Mode>,
+    pub(crate) store: Option<Arc<dyn Store>>,
+    pub(crate) store_grace: Duration,
+    pub(crate) voters: Vec<String>,
+    pub(crate) last_resort: LastResort,
+    pub(crate) end_if_blocked: bool,
+    pub(crate) replicas: usize,
+    pub(crate) drain_budget: Duration,
+    pub(crate) accept_delay: Duration,
+    pub(crate) call_timeout: Duration,
+    pub(crate) max_running: u32,
+    pub(crate) transfer_slots: usize,
+    pub(crate) checkpoint_interval: Duration,
+    pub(crate) checkpoint_bytes: usize,
+    pub(crate) max_names: usize,
+    pub(crate) max_ended_bytes: usize,
+    pub(crate) max_registrations: usize,
+    pub(crate) known_dead: bool,
+    pub(crate) event_backlog: usize,
+    pub(crate) on_lost_state: OnLostState,
+    pub(crate) labels: Vec<String>,
+    pub(crate) zone: Option<String>,
+    pub(crate) host: Option<String>,
+    pub(crate) strategy: Strategy,
+    pub(crate) rebalancing: Option<Rebalancing>,
+    pub(crate) network_limits: NetworkLimits,
+    pub(crate) advertised_within: Vec<String>,
+    pub(crate) network: Arc<dyn Network>,
+    pub(crate) clock: SharedClock,
+    pub(crate) executor: Executor,
+}
+
+/// The settings of a node. Call [`NodeBuilder::start`] to start the node.
+#[must_use = "a node starts with `start().await`"]
+pub struct NodeBuilder(pub(crate) Settings);
+
+impl std::fmt::Debug for NodeBuilder {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("NodeBuilder")
+            .field("cluster", &self.0.cluster)
+            .field("listen", &self.0.listen)
+            .finish_non_exhaustive()
+    }
+}
+
+impl NodeBuilder {
+    pub(crate) fn new(cluster: String) -> Self {
+        Self(Settings {
+            cluster,
+            node_id: None,
+            listen: "127.0.0.1:0".into(),
+            advertise: None,
+            seeds: Seeds::None,
+            keyring: None,
+            data_dir: None,
+            kinds: Kinds::default(),
+            bad_task: None,
+            revision: None,
+            rollout: None,
+            timing: None,
+            chosen_mode: None,
+            store: None,
+            store_grace: Duration::from_secs(60),
+            voters: Vec::new(),
+            last_resort: Arc::new(|| std::process::abort()),
+            end_if_blocked: false,
+            replicas: 2,
+            drain_budget: Duration::from_secs(25),
+            accept_delay: Duration::from_secs(5),
+            call_timeout: Duration::from_secs(30),
+            max_running: 10_000,
+            transfer_slots: crate::rules::window::SLOTS,
+            checkpoint_interval: Duration::from_secs(1),
+            checkpoint_bytes: 1 << 20,
+            max_names: 100_000,
+            max_ended_bytes: crate::rules::archive::DEFAULT_BUDGET,
+            max_registrations: 2_000_000,
+            known_dead: true,
+            event_backlog: 4096,
+            on_lost_state: OnLostState::default(),
+            labels: Vec::new(),
+            zone: None,
+            host: None,
+            strategy: Strategy::default(),
+            rebalancing: None,
+            network_limits: NetworkLimits::default(),
+            advertised_within: Vec::new(),
+            network: Arc::new(SystemNetwork),
+            clock: Arc::new(SystemClock),
+            executor: Executor::default(),
+        })
+    }
+
+    /// Sets the node's id, which should stay the same across restarts. Default: the host name.
+    ///
+    /// The id has at most 64 bytes and no control characters. Do not give two running processes the
+    /// same id. The cluster distinguishes them by their sessions, but an operator cannot.
+    pub fn node_id(mut self, id: impl Into<String>) -> Self {
+        self.0.node_id = Some(id.into());
+        self
+    }
+
+    /// Sets labels that describe this node, such as its role or hardware. [`Node::run_on`] selects
+    /// nodes by label.
+    ///
+    /// A node has at most 64 labels. Each label has at most 64 bytes and no control characters.
+    pub fn labels<L: Into<String>>(mut self, labels: impl IntoIterator<Item = L>) -> Self {
+        self.0.labels = labels.into_iter().map(Into::into).collect();
+        self
+    }
+
+    /// Names the node's zone: a group of machines that can fail together, such as an availability
+    /// zone or a rack. Default: the environment variable `HANDOVER_ZONE`, or else no zone.
+    ///
+    /// Each task's copies are spread over the zones, so that the task survives the loss of one
+    /// zone. A forced checkpoint waits for a replica in another zone.
+    ///
+    /// The name has at most 255 bytes and no control characters. Surrounding whitespace is removed,
+    /// and an empty name leaves the default.
+    pub fn zone(mut self, zone: impl Into<String>) -> Self {
+        self.0.zone = Some(zone.into());
+        self
+    }
+
+    /// Names the machine on which the node runs, so that copies go to other machines. Default: the
+    /// environment variable `HANDOVER_HOST`. The name follows the rules of [`Self::zone`].
+    ///
+    /// Nodes without this name count as one machine if they share a Linux kernel, or on other
+    /// systems an IP address. So only virtual machines and sandboxed containers need the name.
+    pub fn host(mut self, host: impl Into<String>) -> Self {
+        self.0.host = Some(host.into());
+        self
+    }
+
+    /// Sets how this node chooses an owner for the tasks that it starts or hands over. Default: the
+    /// least loaded node.
+    pub fn strategy(mut self, strategy: Strategy) -> Self {
+        self.0.strategy = strategy;
+        self
+    }
+
+    /// Makes this node move tasks away whenever its load is clearly higher than that of other
+    /// nodes, for example after a node joins. Default: no rebalancing.
+    ///
+    /// A task that moves is delayed between two steps, and loses anything in memory that is not
+    /// part of its state.
+    pub fn rebalance(mut self, how: Rebalancing) -> Self {
+        self.0.rebalancing = Some(how);
+        self
+    }
+
+    /// Sets the `IP:PORT` to listen on, for both UDP and TCP. Default: a free port on loopback. Any
+    /// address other than loopback requires a [`NodeBuilder::key`].
+    pub fn listen(mut self, address: impl ToString) -> Self {
+        self.0.listen = address.to_string();
+        self
+    }
+
+    /// Sets the `IP:PORT` at which other nodes reach this node.
+    ///
+    /// The default is the listen address. If the listen address is `0.0.0.0` or `[::]`, the default
+    /// is the address that this host uses to reach the first seed. Port 0 means the listen port.
+    /// `start` rejects an address that does not identify a single host, such as `0.0.0.0` or a
+    /// multicast address.
+    ///
+    /// A peer uses the advertised address only after it has sent a datagram there and received this
+    /// node's reply from that address. Until then, the peer replies to the source address of this
+    /// node's datagrams. Forwarded container ports and NAT pass this check. On a host with several
+    /// addresses, listen on the advertised address.
+    pub fn advertise(mut self, address: impl ToString) -> Self {
+        self.0.advertise = Some(address.to_string());
+        self
+    }
+
+    /// Restricts the addresses that peers may advertise to these networks, such as `10.0.0.0/8`.
+    /// Default: no restriction.
+    ///
+    /// This node always probes an advertised address before using it, so that a peer cannot direct
+    /// traffic at a third party. With this setting, an address outside the networks is not even
+    /// probed, unless the peer's own datagrams come from that address. If nodes are behind NAT or
+    /// in containers, include the networks of their published addresses.
+    pub fn advertised_within<N: ToString>(mut self, networks: impl IntoIterator<Item = N>) -> Self {
+        self.0.advertised_within = networks.into_iter().map(|n| n.to_string()).collect();
+        self
+    }
+
+    /// Limits the traffic that this node accepts from unauthenticated senders and sends to silent
+    /// peers. Default: [`NetworkLimits::default`].
+    pub fn network_limits(mut self, limits: NetworkLimits) -> Self {
+        self.0.network_limits = limits;
+        self
+    }
+
+    /// Sets where this node finds its first peers. Default: no seeds.
+    pub fn seeds(mut self, seeds: impl Into<Seeds>) -> Self {
+        self.0.seeds = seeds.into();
+        self
+    }
+
+    /// Sets the cluster's secret key. Without a key, the node listens only on loopback, where any
+    /// local process can join the cluster.
+    pub fn key(self, key: Key) -> Self {
+        self.keyring(key.into())
+    }
+
+    /// Sets several keys, for use during a key rotation.
+    pub fn keyring(mut self, keyring: Keyring) -> Self {
+        self.0.keyring = Some(keyring);
+        self
+    }
+
+    /// Sets a directory that belongs to this node alone and is kept across restarts. Default: none,
+    /// so everything is kept in memory.
+    ///
+    /// With data directories, checkpoints survive a stop of the whole cluster, and a restarted node
+    /// replaces its previous session at once.
+    #[cfg(feature = "redb")]
+    pub fn data_dir(mut self, path: impl Into<PathBuf>) -> Self {
+        self.0.data_dir = Some(path.into());
+        self
+    }
+
+    /// Registers a kind of task, so that this node can run tasks of that kind.
+    pub fn task<J: Job>(mut self, task: J) -> Self {
+        if let Err(error) = self.0.kinds.register(task) {
+            self.0.bad_task.get_or_insert(error);
+        }
+        self
+    }
+
+    /// Sets the label that identifies this build. Labels are truncated to 1 KiB and compared only
+    /// for equality. Default: the environment variable `HANDOVER_REVISION`, or else a hash of the
+    /// executable.
+    pub fn revision(mut self, label: impl Into<String>) -> Self {
+        self.0.revision = Some(label.into());
+        self
+    }
+
+    /// Sets the number of the deploy that this process belongs to. Tasks are placed on the nodes
+    /// with the highest number. Default: the environment variable `HANDOVER_ROLLOUT`.
+    ///
+    /// Without numbers, tasks are placed on the revision that was deployed last according to the
+    /// nodes' clocks. That rule also handles a rollback correctly.
+    pub fn rollout(mut self, number: u64) -> Self {
+        self.0.rollout = Some(number);
+        self
+    }
+
+    /// Sets the node's timeouts and intervals. Use the same values on all nodes. Default:
+    /// [`Timing::of_mode`].
+    ///
+    /// ```
+    /// use handover::{Node, Timing};
+    /// use std::time::Duration;
+    ///
+    /// let mut timing = Timing::default();
+    /// timing.gossip_interval = Duration::from_millis(250);
+    /// timing.silence_floor = Duration::from_secs(4); // take over after 4 s of silence, not 10 s
+    /// timing.alone_after = Duration::from_secs(30); // a node without peers takes over after 30 s
+    /// timing.stop_grace = Duration::from_secs(2); // time to finish a step on pause or cancel
+    /// timing.check()?; // `start` runs the same check
+    /// let node = Node::builder("shop").timing(timing);
+    /// # Ok::<(), handover::InvalidTiming>(())
+    /// ```
+    pub fn timing(mut self, timing: Timing) -> Self {
+        self.0.timing = Some(timing);
+        self
+    }
+
+    /// Sets what the node does when it cannot tell a dead peer from a network partition. Use the
+    /// same mode on all nodes.
+    ///
+    /// A kind of task can override the mode with [`Task::mode`](crate::Task::mode). Default:
+    /// [`Mode::Available`], or [`Mode::External`] if the node has a [store](NodeBuilder::store).
+    pub fn mode(mut self, mode: Mode) -> Self {
+        self.0.chosen_mode = Some(mode);
+        self
+    }
+
+    /// Sets the database that assigns and keeps the tasks in [`Mode::External`]. The crate
+    /// `handover-postgres` provides a store.
+    ///
+    /// All nodes must use the same store. The node's mode becomes `External`, unless you choose
+    /// another with [`NodeBuilder::mode`].
+    pub fn store(mut self, store: impl Store) -> Self {
+        self.0.store = Some(Arc::new(store));
+        self
+    }
+
+    /// Enables [`Node::enqueue`] in a cluster without a store. Enable it on all nodes.
+    ///
+    /// The queue is the state of a built-in task, `handover.queue`, which does not count against
+    /// `max_running`. Like any task, the queue is replicated and moves during a deploy. It survives
+    /// a stop of all nodes only if they have data directories.
+    ///
+    /// The queue holds at most 50,000 tasks or 16 MiB of arguments. Saving new tasks copies the
+    /// whole queue, so enqueue many tasks concurrently, not one after another. During a network
+    /// partition, each side has its own copy of the queue and enforces limits separately. The
+    /// copies are merged when the partition heals.
+    pub fn queue(self) -> Self {
+        self.task(crate::node::backend::queue::Keeper)
+    }
+
+    /// Sets how long tasks in [`Mode::External`] keep starting steps while the store is
+    /// unavailable. Default: 60 s. Values under 3 s count as 3 s.
+    ///
+    /// After this time, the tasks pause until the store responds. If this node alone is isolated
+    /// from both the store and its peers, its tasks can run twice for this long. The store accepts
+    /// the writes of only one copy.
+    pub fn store_grace(mut self, grace: Duration) -> Self {
+        self.0.store_grace = grace.max(Duration::from_secs(3));
+        self
+    }
+
+    /// Sets the ids of the nodes that vote in [`Mode::Quorum`]. Default: no voters.
+    ///
+    /// Give every node the same list, whatever its own mode. This node ignores the votes of nodes
+    /// that have a different list. Three voters tolerate one unavailable voter, and five tolerate
+    /// two. To change the list, add or remove one voter at a time, and update all nodes before the
+    /// next change.
+    ///
+    /// Set [`replicas`](Self::replicas) to at least the number of voters that may be unavailable at
+    /// once. Otherwise, the unavailable voters could hold every copy of a task's state.
+    pub fn voters<V: Into<String>>(mut self, nodes: impl IntoIterator<Item = V>) -> Self {
+        self.0.voters = nodes.into_iter().map(Into::into).collect();
+        self
+    }
+
+    /// Sets the function that ends the process when a task in [`Mode::Quorum`] cannot be stopped.
+    /// Default: [`std::process::abort`]. The library ends a process in no other way.
+    ///
+    /// The node calls the function on its own thread in these cases:
+    ///
+    /// - The task still runs after its deadline to stop, and another node is about to start it. A
+    ///   blocking closure that does not return, or a step without an `await`, can cause this.
+    /// - The node's last clone was dropped or its own thread panicked, and such code still runs
+    ///   after half of [`Timing::silence_floor`](crate::Timing::silence_floor).
+    /// - [`NodeBuilder::end_if_blocked`] is on, and the runtime is blocked.
+    ///
+    /// If the function does not end the process, `Quorum` cannot guarantee that a task runs only
+    /// once at a time.
+    pub fn last_resort(mut self, end: impl Fn() + Send + Sync + 'static) -> Self {
+        self.0.last_resort = Arc::new(end);
+        self
+    }
+
+    /// Sets whether to end the process, through [`NodeBuilder::last_resort`], when the tasks'
+    /// runtime is blocked. Default: off.
+    ///
+    /// The runtime counts as blocked when nothing has run on it for
+    /// [`Timing::silence_floor`](crate::Timing::silence_floor). This happens when all of its
+    /// threads are blocked, for example by steps without an `await`. The node's tasks then stall,
+    /// and no other node takes them over while the process lives.
+    ///
+    /// With either setting, a blocked node is not ready and reports why. The process is never ended
+    /// if its tasks would be lost, that is, if there is neither another node nor a data directory.
+    pub fn end_if_blocked(mut self, on: bool) -> Self {
+        self.0.end_if_blocked = on;
+        self
+    }
+
+    /// Sets how many other nodes keep a copy of each checkpoint, up to 64. Default: 2, so that two
+    /// of three nodes can die at once.
+    ///
+    /// A smaller cluster keeps as many copies as it can. With 0, only this node has the
+    /// checkpoints, in memory or in its data directory.
+    ///
+    /// Nodes that can run the task are preferred, then nodes with a data directory, then other
+    /// [zones](Self::zone) and [hosts](Self::host). A further node gets a copy if it adds a kind of
+    /// protection that those replicas lack, for example as the only node in another zone.
+    pub fn replicas(mut self, replicas: usize) -> Self {
+        self.0.replicas = replicas;
+        self
+    }
+
+    /// Sets how long a drain may take before the remaining tasks are released. Default: 25 s.
+    ///
+    /// Releasing takes up to 3 s more, so keep the budget at least 3 s below the time after which
+    /// the process is killed. With a budget of zero, tasks are released with their last committed
+    /// state.
+    pub fn drain_budget(mut self, budget: Duration) -> Self {
+        self.0.drain_budget = budget;
+        self
+    }
+
+    /// Sets the delay between the start of a drain and the completion of [`Node::stop_accepting`].
+    /// Default: 5 s.
+    pub fn accept_delay(mut self, delay: Duration) -> Self {
+        self.0.accept_delay = delay;
+        self
+    }
+
+    /// Sets how long `run`, `pause`, `resume` and `cancel` wait for other nodes. The minimum is
+    /// 1 ms. Default: 30 s.
+    pub fn call_timeout(mut self, limit: Duration) -> Self {
+        self.0.call_timeout = limit.max(Duration::from_millis(1));
+        self
+    }
+
+    /// Sets the number of slots: the maximum number of steps that run at once on this node. The
+    /// node accepts new tasks only while a slot is free. Default: 10,000.
+    ///
+    /// A task holds no slot while it sleeps, backs off, or waits for a message or a child. When it
+    /// wakes, it takes the next free slot, ahead of tasks that have not begun. A task that never
+    /// waits lets woken tasks go first between two of its steps. To limit tasks from their start to
+    /// their end, use [`Enqueue::limit`](crate::Enqueue::limit).
+    pub fn max_running(mut self, limit: u32) -> Self {
+        self.0.max_running = limit;
+        self
+    }
+
+    /// Sets how many tasks with small states are handed over concurrently. The minimum is 1.
+    /// Default: 16. A drain whose handovers have queued for a second uses at least 128 slots.
+    ///
+    /// Transfers are limited by size: a new transfer starts while less than 16 MiB is in flight.
+    /// Each transfer counts as the size of its state plus 16 MiB divided by `slots`. A task keeps
+    /// running until its transfer starts. More slots shorten a drain over a slow network or to slow
+    /// disks, but lengthen each task's interruption.
+    pub fn transfer_slots(mut self, slots: usize) -> Self {
+        self.0.transfer_slots = slots;
+        self
+    }
+
+    /// Sets how often a task's state is saved. Default: 1 s and 1 MiB.
+    ///
+    /// The state of the last completed step is saved once `interval` has passed since the task's last
+    /// checkpoint. `bytes` limits how much of a task's state is written per interval. For example,
+    /// a state of three times `bytes` is saved every three intervals.
+    pub fn checkpoint_every(mut self, interval: Duration, bytes: usize) -> Self {
+        self.0.checkpoint_interval = interval;
+        self.0.checkpoint_bytes = bytes;
+        self
+    }
+
+    /// Sets the maximum number of unfinished tasks, on all nodes together, that this node keeps
+    /// track of. Each takes a few kilobytes. Default: 100,000.
+    ///
+    /// At the limit, the node starts no task with a new name, and refuses to keep new names for
+    /// other nodes. Ended tasks count only while the cluster has a node of a release without
+    /// [`NodeBuilder::max_ended_bytes`].
+    pub fn max_names(mut self, limit: usize) -> Self {
+        self.0.max_names = limit;
+        self
+    }
+
+    /// Sets the memory for the records of ended tasks, in bytes. Default: 256 MiB.
+    ///
+    /// Every node keeps a record of about 130 bytes for each ended task that no store answers for.
+    /// The record includes the output for [`Timing::retention`], and lasts for a further
+    /// [`Timing::tombstone_retention`] without the output.
+    ///
+    /// At the limit, the node forgets the oldest records early, logs one warning, and counts them
+    /// in `handover_ended_evicted_total`. Once all nodes have forgotten a run, `run` starts its
+    /// name again, and a stale copy from a partition or an old disk can resume.
+    pub fn max_ended_bytes(mut self, limit: usize) -> Self {
+        self.0.max_ended_bytes = limit;
+        self
+    }
+
+    /// Sets how many names one node may hold in a scope through
+    /// [`Names::register`](crate::Names::register). Each name takes about 250 bytes on every node.
+    /// Default: 2,000,000.
+    ///
+    /// Use the same limit on all nodes, because a node ignores a peer's names beyond its own limit.
+    pub fn max_registrations(mut self, limit: usize) -> Self {
+        self.0.max_registrations = limit;
+        self
+    }
+
+    /// Sets whether a peer is declared dead at once when its connections break and its address
+    /// refuses new ones. Default: on.
+    ///
+    /// With this setting off, the node always waits for the failure timeout (`silence_floor`). Turn
+    /// it off if a firewall, or a proxy that dies before the process, can refuse connections to a
+    /// live node.
+    pub fn known_dead(mut self, on: bool) -> Self {
+        self.0.known_dead = on;
+        self
+    }
+
+    /// Sets how many events a reader of [`Node::events`], [`Node::watch`] or
+    /// [`Names::watch`](crate::Names::watch) may fall behind, from 1 to 1,048,576. Default: 4,096.
+    ///
+    /// The buffers of the first two streams are allocated at startup.
+    pub fn event_backlog(mut self, events: usize) -> Self {
+        self.0.event_backlog = events.clamp(1, 1 << 20);
+        self
+    }
+
+    /// Sets what happens to a task whose newest acknowledged checkpoint is lost. Default: the task
+    /// is parked.
+    pub fn on_lost_state(mut self, choice: OnLostState) -> Self {
+        self.0.on_lost_state = choice;
+        self
+    }
+
+    /// Replaces the system's network, for simulations.
+    pub fn network(mut self, network: Arc<dyn Network>) -> Self {
+        self.0.network = network;
+        self
+    }
+
+    /// Replaces the system's clock, for simulations.
+    pub fn clock(mut self, clock: SharedClock) -> Self {
+        self.0.clock = clock;
+        self
+    }
+
+    /// Sets where the node's internal work runs. Default: [`Executor::OwnThread`].
+    pub fn executor(mut self, executor: Executor) -> Self {
+        self.0.executor = executor;
+        self
+    }
+
+    /// Opens the sockets and the data directory, and starts looking for peers.
+    ///
+    /// The call returns as soon as the node listens. Use [`Node::wait_ready`] to wait until it has
+    /// joined the cluster. Tasks run on the runtime on which you call this method.
+    ///
+    /// Unreachable seeds are not an error. The node reports them in an event and keeps trying.
+    ///
+    /// # Errors
+    /// See [`StartError`]. A failed start leaves nothing running. If you drop the future, anything
+    /// that it started shuts down by itself.
+    pub async fn start(self) -> Result<Node, StartError> {
+        let checked = self.0.check()?;
+        boot::start(checked).await
+    }
+}
+
+/// A node's settings, checked.
+pub(crate) struct Config {
+    pub(crate) settings: Settings,
+    pub(crate) timing: Timing,
+    pub(crate) voters: Voters,
+    pub(crate) node_id: NodeId,
+    pub(crate) labels: Vec<Label>,
+    pub(crate) listen: SocketAddr,
+    pub(crate) advertise: Option<SocketAddr>,
+    pub(crate) advertised_within: Vec<IpNet>,
+    pub(crate) keyring: Keyring,
+}
+
+impl Settings {
+    pub(crate) fn mode(&self) -> Mode {
+        let default = if self.store.is_some() { Mode::External } else { Mode::default() };
+        self.chosen_mode.unwrap_or(default)
+    }
+
+    /// Everything that can be told without touching the outside.
+    pub(crate) fn check(mut self) -> Result<Config, StartError> {
+        if let Some(error) = self.bad_task.take() {
+            return Err(error.into());
+        }
+        crate::rules::ids::check_cluster(&self.cluster)?;
+        let node_id = match &self.node_id {
+            Some(id) => NodeId::new(id)?,
+            None => host_name()?,
+        };
+        let labels = self.labels.iter().map(Label::new).collect::<Result<Vec<_>, _>>()?;
+        if labels.len() > limits::OF_ONE {
+            return Err(StartError::TooManyLabels { limit: limits::OF_ONE });
+        }
+        let modes: Vec<Mode> = self.kinds.modes().into_values().chain([self.mode()]).collect();
+        // What `quorum` needs is right for the others too, and voters keep time with those that they vote for.
+        let is_quorum = modes.contains(&Mode::Quorum) || !self.voters.is_empty();
+        let preset = if is_quorum { Mode::Quorum } else { self.mode() };
+        let timing = self.timing.take().unwrap_or_else(|| Timing::of_mode(preset));
+        timing.check()?;
+        let voters = self.voters.iter().map(NodeId::new).collect::<Result<Voters, _>>()?;
+        for mode in modes {
+            timing.check_mode(mode)?;
+            check_mode(mode, &voters, self.store.is_some())?;
+        }
+        self.network_limits.check()?;
+        let advertised_within = self
+            .advertised_within
+            .iter()
+            .map(|text| parse_network(text))
+            .collect::<Result<_, _>>()?;
+        let listen = parse("listen", &self.listen)?;
+        let advertise = match &self.advertise {
+            Some(text) => Some(one_host(parse("advertise", text)?)?),
+            None => None,
+        };
+        if let Seeds::Addresses(seeds) = &self.seeds {
+            seeds.iter().try_for_each(|seed| check_seed(*seed))?;
+        }
+        if self.seeds == Seeds::Store && self.store.is_none() {
+            let (name, why) = ("Seeds::Store".to_owned(), "the node has no `store`".to_owned());
+            return Err(StartError::InvalidSeed { name, why });
+        }
+        let keyring = match self.keyring.take() {
+            Some(keyring) => keyring,
+            // No secret, and the same for all: what keeps clusters apart is their name.
+            None if listen.ip().is_loopback() => Key::derived("loopback").into(),
+            None => return Err(StartError::ListenWithoutKey(listen)),
+        };
+        Ok(Config {
+            settings: self,
+            timing,
+            voters,
+            node_id,
+            labels,
+            listen,
+            advertise,
+            advertised_within,
+            keyring,
+        })
+    }
+}
+
+/// Whether this build does what a mode promises.
+fn check_mode(mode: Mode, voters: &Voters, has_store: bool) -> Result<(), StartError> {
+    match mode {
+        Mode::Available | Mode::Lonely => Ok(()),
+        Mode::Quorum if !voters.is_empty() => Ok(()),
+        Mode::Quorum => Err(StartError::Mode {
+            mode,
+            why: "no voters are configured: set the same `voters` on every node",
+        }),
+        Mode::External if has_store => Ok(()),
+        Mode::External => {
+            Err(StartError::Mode { mode, why: "no store is configured: set the node's `store`" })
+        }
+        _ => Err(StartError::Mode {
+            mode,
+            why: "this build does not implement the mode: choose another mode",
+        }),
+    }
+}
+
+fn parse(what: &'static str, text: &str) -> Result<SocketAddr, StartError> {
+    text.parse().map_err(|error: std::net::AddrParseError| StartError::InvalidAddress {
+        what,
+        text: text.to_owned(),
+        why: error.to_string(),
+    })
+}
+
+/// Peers that are told of any other address look for this node in vain, and nobody says why.
+fn one_host(address: SocketAddr) -> Result<SocketAddr, StartError> {
+    match no_host(address.ip().to_canonical()) {
+        None => Ok(address),
+        Some(why) => Err(StartError::UnreachableAdvertised { address, why }),
+    }
+}
+
+fn check_seed(seed: SocketAddr) -> Result<(), StartError> {
+    let no_port = (seed.port() == 0).then_some("its port is 0");
+    match no_host(seed.ip().to_canonical()).or(no_port) {
+        None => Ok(()),
+        Some(why) => Err(StartError::InvalidSeed { name: seed.to_string(), why: why.to_owned() }),
+    }
+}
+
+/// What an address is that no single host can be reached by.
+fn no_host(ip: IpAddr) -> Option<&'static str> {
+    match ip {
+        _ if ip.is_unspecified() => Some("a wildcard address that other nodes cannot send to"),
+        _ if ip.is_multicast() => Some("a multicast address"),
+        IpAddr::V4(ip) if ip.is_broadcast() => Some("the broadcast address"),
+        _ => None,
+    }
+}
+
+fn parse_network(text: &str) -> Result<IpNet, StartError> {
+    let network = text.parse().or_else(|error: ipnet::AddrParseError| {
+        // One address is a network of one.
+        text.parse::<IpAddr>().map(IpNet::from).map_err(|_| error)
+    });
+    network.map_err(|error| StartError::InvalidNetwork {
+        text: text.to_owned(),
+        why: error.to_string(),
+    })
+}
+
+fn host_name() -> Result<NodeId, StartError> {
+    let name = rustix::system::uname();
+    let name = name.nodename().to_string_lossy();
+    NodeId::new(name.as_ref()).map_err(|error| StartError::NoHostName(error.to_string()))
+}

@@ -1,0 +1,121 @@
+//! A node without a control loop or a network. `handover::testing` answers its requests instead.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
+
+use crate::clock::SharedClock;
+use crate::link::Mailer;
+use crate::node::shared::board::Board;
+use crate::node::shared::command::Command;
+use crate::node::shared::executor::Running;
+use crate::node::shared::explain::Promises;
+use crate::node::wire::{Answer, Query};
+use crate::node::{Executor, Inner, Node, SignalError, StartError};
+use crate::post::Office;
+use crate::rules::branch::Progress;
+use crate::rules::claim::{Spec, Want};
+use crate::rules::ids::{Kind, Name, RunId, SessionId};
+use crate::rules::inbox::StoredSignal;
+use crate::rules::io::CallError;
+use crate::task::{Host, Kinds};
+
+/// Stands in for the control loop.
+pub(crate) trait Cluster {
+    fn run(&mut self, spec: Spec, again: bool) -> Result<RunId, CallError>;
+    fn cancel(&mut self, name: &Name) -> Result<RunId, CallError>;
+    fn signal(&mut self, name: &Name, signal: StoredSignal) -> Result<(), SignalError>;
+    fn kind(&self, name: &Name) -> Option<Kind>;
+    fn output(&self, name: &Name) -> Option<Bytes>;
+    fn progress(&self, name: &Name) -> Option<Progress>;
+}
+
+pub(crate) type SignalRequest = (Name, StoredSignal, oneshot::Sender<Result<(), SignalError>>);
+
+/// See the module.
+pub(crate) struct Detached {
+    pub(crate) node: Node,
+    commands: mpsc::Receiver<Command>,
+    signals: mpsc::Receiver<SignalRequest>,
+}
+
+/// A request that has not been answered yet.
+pub(crate) type NodeRequest = Box<dyn FnOnce(&mut dyn Cluster)>;
+
+impl Detached {
+    pub(crate) fn new(
+        session: SessionId,
+        clock: SharedClock,
+        kinds: Kinds,
+    ) -> Result<Self, StartError> {
+        let config = Node::builder("test").node_id("test").0.check()?;
+        let ((to_commands, commands), (to_signals, signals)) =
+            (mpsc::channel(16), mpsc::channel(16));
+        let board = Arc::new(Board::new(64));
+        board.offices.connect(session.clone(), Mailer::default());
+        board.update(|view| !std::mem::replace(&mut view.ready, true));
+        let inner = Inner {
+            cluster: config.settings.cluster.clone(),
+            promises: Promises::of(&config),
+            session,
+            address: config.listen,
+            clock,
+            commands: to_commands,
+            board,
+            drain_budget: config.settings.drain_budget,
+            accept_delay: Duration::ZERO,
+            call_timeout: config.settings.call_timeout,
+            started: Instant::now(),
+            booting: Duration::ZERO,
+            comparing: Duration::ZERO,
+            convergence: config.timing.convergence(),
+            dead_after: Duration::ZERO,
+            kinds: Arc::new(kinds),
+            mode: config.settings.mode(),
+            store: None,
+            running: Running::spawn(Executor::Current, async {}).map_err(StartError::Thread)?,
+            detached: Some(to_signals),
+        };
+        Ok(Self { node: Node(Arc::new(inner)), commands, signals })
+    }
+
+    /// The node and its mailboxes, as a runner needs them.
+    pub(crate) fn host(&self) -> (Host, Arc<Office>) {
+        let (host, weak) = (Host::default(), Arc::downgrade(&self.node.0));
+        host.get_or_init(|| weak);
+        (host, Arc::clone(&self.node.0.board.tasks))
+    }
+
+    /// Waits for a request of a task. Cancel-safe.
+    pub(crate) async fn request(&mut self) -> NodeRequest {
+        tokio::select! {
+            biased;
+            Some(command) = self.commands.recv() => Box::new(|cluster| answer(command, cluster)),
+            Some((name, signal, reply)) = self.signals.recv() => {
+                Box::new(move |cluster| _ = reply.send(cluster.signal(&name, signal)))
+            }
+        }
+    }
+}
+
+/// A command without an answer fails with `NodeClosed`.
+fn answer(command: Command, cluster: &mut dyn Cluster) {
+    match command {
+        Command::Run { spec, again, reply } => _ = reply.send(cluster.run(spec, again)),
+        Command::Want { name, want: Want::Cancel, reply, .. } => {
+            _ = reply.send(cluster.cancel(&name));
+        }
+        Command::Ask { query, reply, .. } => {
+            _ = reply.send(match query {
+                Query::Kind { name, .. } => cluster.kind(&name).map(Answer::Kind),
+                Query::Output { name, .. } => cluster.output(&name).map(Answer::Output),
+                Query::Progress { name, .. } => cluster.progress(&name).map(Answer::Progress),
+                _ => None,
+            });
+        }
+        _ => {}
+    }
+}
