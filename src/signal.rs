@@ -16,16 +16,15 @@ use serde::Serialize;
 pub enum Signal {
     /// SIGTERM.
     Terminate,
-    /// SIGINT, or Ctrl-C on platforms other than Unix.
+    /// SIGINT, which Ctrl-C sends.
     Interrupt,
 }
 
 /// Listens for SIGTERM and SIGINT. You can await the result once, read it as a stream, or pass it
 /// to [`Node::drain_on`](crate::Node::drain_on), which also acts on a second and a third signal.
 ///
-/// This call installs the signal handlers. On platforms other than Unix, the first poll installs
-/// them. For the rest of the process's life, these signals do not terminate the process, so the
-/// caller must act on them.
+/// This call installs the signal handlers. For the rest of the process's life, these signals do
+/// not terminate the process, so the caller must act on them.
 ///
 /// A signal that arrives after this call is delivered even if the first poll comes much later.
 /// Several unread signals of the same type count as one. Call this function before you start the
@@ -75,11 +74,9 @@ impl IntoFuture for Signals {
     }
 }
 
-#[cfg(unix)]
 #[derive(Debug)]
 struct Installed(Vec<(Signal, tokio::signal::unix::Signal)>);
 
-#[cfg(unix)]
 impl Installed {
     fn new() -> Self {
         use tokio::signal::unix::{SignalKind, signal};
@@ -107,38 +104,7 @@ impl Installed {
     }
 }
 
-#[cfg(not(unix))]
-struct Installed(BoxFuture<'static, std::io::Result<()>>);
-
-#[cfg(not(unix))]
-impl std::fmt::Debug for Installed {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Installed")
-    }
-}
-
-#[cfg(not(unix))]
-impl Installed {
-    fn new() -> Self {
-        Self(Box::pin(tokio::signal::ctrl_c()))
-    }
-
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Signal> {
-        match std::task::ready!(self.0.as_mut().poll(cx)) {
-            Ok(()) => {
-                *self = Self::new();
-                Poll::Ready(Signal::Interrupt)
-            }
-            Err(error) => {
-                tracing::error!(target: "handover::drain", %error, "no signal handler could be installed");
-                self.0 = Box::pin(std::future::pending());
-                Poll::Pending
-            }
-        }
-    }
-}
-
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, clippy::expect_used)]
     use std::time::Duration;
@@ -161,6 +127,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: reads /proc")]
     async fn each_signal_is_told_from_the_call_on_also_before_the_first_poll() {
         const SIGTERM: u64 = 1 << (15 - 1);
         const SIGINT: u64 = 1 << (2 - 1);

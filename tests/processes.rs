@@ -223,8 +223,8 @@ async fn the_last_node_keeps_its_tasks_on_disk_and_goes_on_with_them_when_it_is_
 }
 
 /// What could not be written is not on the disk: whoever watches exit codes hears of it.
-#[cfg(target_os = "linux")]
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: calls prlimit")]
 async fn the_last_node_says_what_its_full_disk_has_not_taken() {
     bounded(async {
         let setup = Setup { durable: true, may_lack_room: true, ..Setup::default() };

@@ -34,7 +34,6 @@ mod load;
 mod page;
 mod probes;
 mod prometheus;
-#[cfg(unix)]
 pub mod systemd;
 
 use std::fmt;

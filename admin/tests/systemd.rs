@@ -1,10 +1,8 @@
 //! Real nodes tell a real datagram socket what systemd would hear.
 
-#![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-use std::os::linux::net::SocketAddrExt;
-use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::os::unix::net::UnixDatagram;
 use std::path::PathBuf;
 use std::process::{self, Command};
 use std::sync::{Arc, Mutex, mpsc};
@@ -111,6 +109,7 @@ fn builder(id: &str) -> NodeBuilder {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux, as systemd does")]
 async fn a_drain_is_counted_and_only_tasks_that_move_earn_time() {
     let (systemd, slow) = (Systemd::new(), Slow::new());
     let old = Node::builder(cluster_name()).node_id("old").revision("1").task(slow.clone());
@@ -143,6 +142,7 @@ async fn a_drain_is_counted_and_only_tasks_that_move_earn_time() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux, as systemd does")]
 async fn a_voter_says_what_it_waits_for_and_feeds_the_watchdog_without_any_peer() {
     let voter = |id| {
         let voter = builder(id).mode(Mode::Quorum).voters(["a", "b", "c"]);
@@ -169,6 +169,7 @@ async fn a_voter_says_what_it_waits_for_and_feeds_the_watchdog_without_any_peer(
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux, as systemd does")]
 async fn a_blocked_runtime_stops_the_watchdog() {
     let (systemd, node) = (Systemd::new(), builder("a").start().await.unwrap());
     systemd.notifier().watchdog(WATCHDOG).spawn(&node);
@@ -180,6 +181,7 @@ async fn a_blocked_runtime_stops_the_watchdog() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux, as systemd does")]
 async fn a_blocked_control_loop_stops_the_watchdog() {
     let (release, released) = mpsc::channel::<()>();
     let (released, is_blocked) = (Mutex::new(released), Arc::new(Semaphore::new(0)));
@@ -204,6 +206,7 @@ async fn a_blocked_control_loop_stops_the_watchdog() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux, as systemd does")]
 async fn the_node_ends_with_the_last_handle_of_its_user() {
     let (systemd, node) = (Systemd::new(), builder("a").start().await.unwrap());
     systemd.notifier().watchdog(WATCHDOG).spawn(&node);
@@ -216,6 +219,7 @@ async fn the_node_ends_with_the_last_handle_of_its_user() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux, as systemd does")]
 async fn a_full_socket_blocks_nothing_and_loses_no_readiness() {
     let (systemd, node) = (Systemd::new(), builder("a").start().await.unwrap());
     // A sender's own buffer may fill before the receiver's queue does.
@@ -247,10 +251,23 @@ async fn service() {
     sleep(A_WHILE).await;
 }
 
+#[cfg(target_os = "linux")]
+fn abstract_socket(name: &str) -> UnixDatagram {
+    use std::os::linux::net::SocketAddrExt;
+    use std::os::unix::net::SocketAddr;
+
+    UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(name).unwrap()).unwrap()
+}
+
+#[cfg(not(target_os = "linux"))]
+fn abstract_socket(_: &str) -> UnixDatagram {
+    panic!("only Linux has abstract sockets")
+}
+
 /// Runs the service after these assignments of a shell, and returns what it prints and tells.
 fn service_with(name: &str, variables: &str) -> (String, Vec<String>) {
     let name = format!("handover-test-{}-{name}", process::id());
-    let socket = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
+    let socket = abstract_socket(&name);
     let mut shell = Command::new("sh");
     shell.env_clear().env("NOTIFY_SOCKET", format!("@{name}")).arg("-c");
     shell.arg(format!("export {variables}; exec \"$0\" service --exact --ignored --nocapture"));
@@ -265,6 +282,7 @@ fn service_with(name: &str, variables: &str) -> (String, Vec<String>) {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux, as systemd does")]
 fn the_environment_names_an_abstract_socket_and_a_watchdog() {
     let (printed, lines) = service_with("own", "WATCHDOG_USEC=1000000 WATCHDOG_PID=$$");
     assert!(printed.contains("told: true"), "{printed}");
@@ -273,12 +291,14 @@ fn the_environment_names_an_abstract_socket_and_a_watchdog() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux, as systemd does")]
 fn the_watchdog_of_another_process_is_not_fed() {
     let (_, lines) = service_with("other", "WATCHDOG_USEC=1000000 WATCHDOG_PID=$PPID");
     assert_eq!([count(&lines, "READY=1"), count(&lines, "WATCHDOG=1")], [1, 0], "{lines:?}");
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux, as systemd does")]
 fn nothing_is_told_without_a_socket_or_with_a_malformed_variable() {
     for (variables, expected) in [
         ("NOTIFY_SOCKET= WATCHDOG_USEC=soon", "told: false"),

@@ -100,6 +100,7 @@ async fn main() -> anyhow::Result<ExitCode> {
         println!("Nothing is measured without --bench, which `cargo bench` gives.");
         return Ok(ExitCode::SUCCESS);
     }
+    anyhow::ensure!(cfg!(target_os = "linux"), "this benchmark needs Linux: it reads /proc");
     if let Some(replicas) = arguments.replicas {
         cluster::REPLICAS.get_or_init(|| replicas.to_string());
     }

@@ -6,6 +6,12 @@
 //! version, and only the items that `handover` re-exports are stable.
 #![forbid(unsafe_code)]
 
+// Every other crate waits for this one, so the build stops here, before their errors about missing system calls.
+#[cfg(not(unix))]
+compile_error!(
+    "handover needs Linux or macOS. On Windows, build and run it in WSL: `wsl --install` sets that up."
+);
+
 pub mod absence;
 pub mod archive;
 pub mod branch;

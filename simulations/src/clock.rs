@@ -1,24 +1,17 @@
 //! The library's seam to time, and what is behind it: whoever asks the system for the time on a world's thread is told
 //! the world's, so that nothing depends on the machine's.
 
-#![allow(
-    unsafe_code,
-    reason = "the system's function can only be replaced by one with a C signature"
-)]
+#[cfg(target_os = "linux")]
+mod linux;
 
 use std::cell::Cell;
-use std::ffi::c_int;
 
 use handover::{Clock, Time};
-
-use rustix::time::ClockId;
 
 use crate::cpu::{self, Work};
 use crate::fabric::Nanos;
 use crate::machine::{self, Clocks};
 
-/// Unix time, as the system numbers its clocks.
-const REALTIME: c_int = 0;
 /// When the world begins, in milliseconds of Unix time: 2026-01-01.
 const EPOCH_MS: u64 = 1_767_225_600_000;
 /// How long the machines have been up by then: the boot clock never starts at zero.
@@ -37,39 +30,6 @@ pub(crate) fn set(now: Nanos) {
 /// What a wall clock shows at the world's time `now`, in milliseconds of Unix time, if it is off by so much.
 pub(crate) const fn wall_ms(now: Nanos, off_ms: i64) -> u64 {
     (EPOCH_MS + now / 1_000_000).saturating_add_signed(off_ms)
-}
-
-/// The time as C knows it.
-#[repr(C)]
-struct Timespec {
-    seconds: i64,
-    nanos: i64,
-}
-
-/// Takes the place of the C library's function of that name, which `std` calls.
-///
-/// # Safety
-/// `time` must be valid for a write, as for the system's function.
-#[unsafe(no_mangle)]
-unsafe extern "C" fn clock_gettime(clock: c_int, time: *mut Timespec) -> c_int {
-    let shown = match (NOW.try_with(Cell::get), clock) {
-        (Ok(Some(now)), REALTIME) => Timespec {
-            seconds: (EPOCH_MS / 1000 + now / 1_000_000_000) as i64,
-            nanos: (now % 1_000_000_000) as i64,
-        },
-        (Ok(Some(now)), _) => {
-            let up = UPTIME_US * 1000 + now;
-            Timespec { seconds: (up / 1_000_000_000) as i64, nanos: (up % 1_000_000_000) as i64 }
-        }
-        _ => {
-            let Ok(clock) = ClockId::try_from(clock) else { return -1 };
-            let time = rustix::time::clock_gettime(clock);
-            Timespec { seconds: time.tv_sec, nanos: time.tv_nsec }
-        }
-    };
-    // SAFETY: the caller vouches for it.
-    unsafe { time.write(shown) };
-    0
 }
 
 /// The clocks of the machine that asks.

@@ -156,6 +156,11 @@ fn start(arguments: Arguments, out: &mut impl Write) -> ExitCode {
 
 /// Whether all went well.
 fn obey(command: Command, out: &mut impl Write) -> Result<bool> {
+    ensure!(
+        cfg!(target_os = "linux") || matches!(command, Command::List | Command::Windows),
+        "simulations run only on Linux, where they replace the C library's clock, random numbers \
+         and disk writes: use a Linux container or virtual machine"
+    );
     match command {
         Command::List => {
             for scenario in scenario::find(&[])? {

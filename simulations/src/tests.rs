@@ -47,6 +47,7 @@ lasts = 12
 ";
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: runs a simulation")]
 fn the_same_seed_replays_to_the_byte() {
     let scenario = Scenario::parse("eventful", EVENTFUL).unwrap();
     let (once, again) = (world::run(&scenario, 7), world::run(&scenario, 7));
@@ -59,6 +60,7 @@ fn the_same_seed_replays_to_the_byte() {
 
 /// What this test is for, the one above would say: that a run depends on something besides its seed.
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: runs a simulation")]
 fn an_order_that_no_seed_says_is_noticed() {
     let mut scenario = Scenario::parse("eventful", EVENTFUL).unwrap();
     scenario.planted = Some(Planted::UnseededOrder);
@@ -85,6 +87,7 @@ lasts = 20
 ";
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: runs a simulation")]
 fn a_cut_is_silence_and_no_death() {
     let scenario = Scenario::parse("cut", CUT).unwrap();
     let outcome = world::run(&scenario, 1);
@@ -95,6 +98,7 @@ fn a_cut_is_silence_and_no_death() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: runs a simulation")]
 fn a_killed_process_is_known_to_be_dead_at_once() {
     let crash = CUT.replace("'cut'", "'crash'").replace("a = ['n1']", "node = 'n1'");
     let outcome = world::run(&Scenario::parse("crash", &crash).unwrap(), 1);
@@ -105,6 +109,7 @@ fn a_killed_process_is_known_to_be_dead_at_once() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: runs a simulation")]
 fn a_machine_without_power_refuses_nothing() {
     let power = CUT.replace("'cut'", "'power-off'").replace("a = ['n1']", "node = 'n1'");
     let outcome = world::run(&Scenario::parse("power", &power).unwrap(), 1);
@@ -145,6 +150,7 @@ fn the_order_of_a_select_follows_from_the_seed() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: runs a simulation")]
 fn a_run_is_compared_with_an_earlier_one() {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
@@ -176,6 +182,7 @@ fn a_run_is_compared_with_an_earlier_one() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: runs a simulation")]
 fn a_size_that_makes_no_sense_is_refused() {
     let (_, code) = program(&["run", "split-heal", "--nodes", "0"]);
     assert_eq!(code, ExitCode::from(2));

@@ -62,6 +62,9 @@ pub fn is_required() -> bool {
 
 /// Why no network can be made here, if so.
 pub fn lacking() -> Option<String> {
+    if !cfg!(target_os = "linux") {
+        return Some("only Linux has network namespaces".into());
+    }
     if !rustix::process::geteuid().is_root() {
         return Some("only root may make network namespaces".into());
     }

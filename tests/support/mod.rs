@@ -495,13 +495,10 @@ impl Cluster {
     }
 
     /// Leaves a node without room for any checkpoint.
-    #[cfg(target_os = "linux")]
     pub fn fill_disk(&self, id: &str) {
-        use rustix::process::{Resource, Rlimit, prlimit};
         let node = self.nodes.get(id).expect("a node that runs");
-        let full = Rlimit { current: Some(FULL), maximum: Some(FULL) };
         let pid = node.process.pid().and_then(|pid| rustix::process::Pid::from_raw(pid as i32));
-        prlimit(Some(pid.expect("a process")), Resource::Fsize, full).expect("a limit");
+        process::limit_file_size(pid.expect("a process"), FULL).expect("a limit");
     }
 
     /// Kills a process.

@@ -48,17 +48,20 @@ async fn keygen_prints_a_new_secret_that_a_node_takes() {
 }
 
 #[tokio::test]
-async fn a_closed_pipe_is_quiet_and_a_full_disk_is_not() {
+async fn a_closed_pipe_is_quiet() {
     for args in [&["completions", "bash"][..], &["explain"], &["--help"]] {
         let mut call = handover(args);
         call.0.stdout(std::io::pipe().unwrap().1);
         assert_eq!(call.exits(0).await.err, "");
     }
-    if let Ok(full) = File::options().write(true).open("/dev/full") {
-        let mut call = handover(&["keygen"]);
-        call.0.stdout(full);
-        call.exits(1).await.warns("could not be written");
-    }
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: writes to /dev/full")]
+async fn output_to_a_full_disk_is_an_error() {
+    let mut call = handover(&["keygen"]);
+    call.0.stdout(File::options().write(true).open("/dev/full").unwrap());
+    call.exits(1).await.warns("could not be written");
 }
 
 /// Each figure stands in `docs/duplicate-windows.md`, `docs/reference/guarantees.md` or `docs/operations/deploying.md`.

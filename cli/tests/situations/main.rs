@@ -3,7 +3,6 @@
 //!
 //! `-- --nocapture` shows what the program has said.
 
-#![cfg(unix)]
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
 mod desk;

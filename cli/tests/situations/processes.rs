@@ -2,8 +2,8 @@
 
 use rustix::process::Signal;
 
-use crate::desk::{Site, TASK};
-use crate::support::until;
+use crate::desk::{Site, TASK, shell};
+use crate::support::{Shop, until};
 
 #[test]
 fn a_poison_task() {
@@ -99,14 +99,9 @@ fn a_frozen_process() {
 }
 
 /// A limit on the size of files fails writes as a full disk does, and needs no root.
-#[cfg(target_os = "linux")]
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: calls prlimit")]
 fn a_full_disk() {
-    use rustix::process::{Resource, Rlimit, getrlimit, prlimit};
-
-    use crate::desk::shell;
-    use crate::support::Shop;
-
     let site = Site::new();
     let a = site.node("a", None, &[]);
     let settings = ["--data-dir", &site.path("b")];
@@ -114,8 +109,7 @@ fn a_full_disk() {
     a.sees_up(&b);
     a.run(TASK, &[("only", "b")]);
     a.sees_progress_on(&b);
-    let full = Rlimit { current: Some(0), ..getrlimit(Resource::Fsize) };
-    prlimit(Some(b.pid()), Resource::Fsize, full).unwrap();
+    observer::process::limit_file_size(b.pid(), 0).unwrap();
     a.status(&[
         "b could not write to its checkpoint store",
         "File too large",

@@ -1,6 +1,9 @@
 //! Starts processes and measures what their tasks do, from outside: for examples, tests and benchmarks.
 //! Nothing here knows the library that is measured.
 
+// Empty elsewhere, so that `handover-core` reports the only error.
+#![cfg(unix)]
+
 pub mod log;
 pub mod meter;
 pub mod process;

@@ -15,6 +15,21 @@ use tokio::sync::mpsc;
 
 use super::meter::{self, Cause, ProcessEnd};
 
+/// Makes a running process's writes fail beyond so many bytes of a file, as on a full disk.
+#[cfg(target_os = "linux")]
+pub fn limit_file_size(pid: Pid, bytes: u64) -> io::Result<()> {
+    use rustix::process::{Resource, Rlimit, prlimit};
+
+    prlimit(Some(pid), Resource::Fsize, Rlimit { current: Some(bytes), maximum: Some(bytes) })?;
+    Ok(())
+}
+
+/// Fails: only Linux can change the limits of another process.
+#[cfg(not(target_os = "linux"))]
+pub fn limit_file_size(_: Pid, _: u64) -> io::Result<()> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
 /// A child process. Dropping it kills it, and it ends by itself when its standard input closes, so
 /// none is left behind whatever happens to the parent.
 #[derive(Debug)]

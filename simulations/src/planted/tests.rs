@@ -230,6 +230,7 @@ pub(crate) fn program(arguments: &[&str]) -> (String, ExitCode) {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: runs a simulation")]
 fn a_run_that_finds_something_exits_with_1_and_says_how_to_replay_it() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("secret.toml");

@@ -77,6 +77,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: runs a simulation")]
     fn each_false_claim_is_a_violation() {
         let mut scenario = find(&["guarantee-isolated:available".to_owned()]).unwrap().remove(0);
         let claims = "modes = []\ncells = {}\ntakeover_s = [0, 1]\npause_s = [5, 9]\n\
