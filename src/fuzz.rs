@@ -1,9 +1,5 @@
-//! Damaged copies of what the first release wrote, given to whatever reads them. `cargo test` tries some thousands of each,
-//! always the same. The long pass draws its seed from `FUZZ_SEED`:
-//!
-//! ```text
-//! FUZZ=100000000 FUZZ_SEED=7 cargo test --release --lib -- first_release second_release came_later
-//! ```
+//! Damaged copies of what the releases wrote, given to whatever reads them. `cargo test` tries some thousands of each,
+//! always the same. `.ci/long fuzz` sets their number with `FUZZ`, and their seed with `FUZZ_SEED`.
 //!
 //! `FUZZ_ONLY=claims,pages` limits it to some targets.
 

@@ -270,8 +270,17 @@ fn two_tasks_that_end_their_processes_leave_a_node_alive() {
 /// It gets through steps that nobody is told of before it dies, and its next owner does them again.
 #[test]
 fn a_task_that_ends_its_process_in_a_later_step_is_not_acquitted_by_an_earlier_one() {
-    // `.ci/long` runs the tests without debug assertions.
-    for seed in 1..if cfg!(debug_assertions) { 6 } else { 30 } {
+    crash_in_a_later_step(1..6);
+}
+
+#[test]
+#[ignore = "more seeds: .ci/long slow-tests"]
+fn a_crash_in_a_later_step_is_not_acquitted_under_more_seeds() {
+    crash_in_a_later_step(6..30);
+}
+
+fn crash_in_a_later_step(seeds: std::ops::Range<u64>) {
+    for seed in seeds {
         for (n, back) in [(3, Duration::ZERO), (5, Duration::ZERO), (5, MS * 300), (5, S)] {
             for step in [10, 100, 400] {
                 let what =
