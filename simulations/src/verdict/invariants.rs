@@ -245,7 +245,10 @@ impl Invariant {
             _ if has_workload => false,
             Self::F6 => scenario.mode == Mode::External && (losses || moves || cuts),
             Self::V3 if scenario.tasks.quiet_ms.is_some() => losses,
-            Self::S3 => scenario.nobody_missed,
+            // A drain obstructs no node, so it gives this check nothing to count. An overlap is still a violation.
+            Self::S3 => {
+                scenario.nobody_missed && scenario.faults.iter().any(|f| f.kind != FaultKind::Drain)
+            }
             // In `lonely` who is cut off by itself may stop in time.
             Self::L7 if scenario.mode == Mode::Lonely => {
                 let unheard = scenario.timing().overlap_unheard(&scenario.pace());
