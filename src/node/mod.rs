@@ -8,16 +8,16 @@ mod startup;
 mod wire;
 
 pub use self::api::children::ChildError;
-pub use self::api::handle::{Handle, Sending, SignalError};
-pub use self::api::inspect::{AnyTask, NodeError, NodeOrder, ScheduleSource};
+pub use self::api::drain::Trigger;
+pub use self::api::handle::{Handle, Sending};
+pub use self::api::inspect::{AnyTask, Happenings, ScheduleSource};
 pub use self::api::names::locks::LockError;
 pub use self::api::names::processes::Process;
 pub use self::api::names::{Held, Names, RegisterNameError, Registration};
-pub use self::api::pauses::ControlError;
-pub use self::control::inspect::Happenings;
-pub use self::shared::drain::{DrainReport, Trigger};
+pub use self::shared::drain::DrainReport;
 pub use self::shared::error::{
-    HandleError, LeaveError, NodeClosed, OutputError, RunError, StartError,
+    ControlError, HandleError, LeaveError, NodeClosed, NodeError, OutputError, RunError,
+    SignalError, StartError,
 };
 pub use self::shared::event::{Events, NodeEvent};
 pub use self::shared::executor::Executor;
@@ -27,6 +27,7 @@ pub use self::startup::builder::NodeBuilder;
 #[cfg(any(test, feature = "testing"))]
 pub(crate) use self::startup::detached;
 pub use self::startup::seeds::Seeds;
+pub use self::wire::question::NodeOrder;
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -34,14 +35,14 @@ use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::StreamExt;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout};
-use uuid::{NoContext, Timestamp, Uuid};
+use uuid::Uuid;
 
 use self::shared::board::Board;
 use self::shared::command::Command;
 use self::shared::executor::Running;
+use self::shared::fresh_uuid;
 use crate::clock::SharedClock;
 use crate::registry::{Entry, Registry, Watch};
 use crate::rules::claim::Spec;
@@ -53,13 +54,9 @@ use crate::rules::mode::Mode;
 use crate::rules::nodes::Nodes;
 use crate::rules::placement::Rebalancing;
 use crate::rules::record::NodeState;
-use crate::signal::Signal;
 use crate::store::client::Client;
 use crate::task::yielding::{yield_if_draining, yielding};
 use crate::task::{EncodeError, Job, Kinds, Value};
-
-/// Process groups deliver a signal twice: a second one this soon is the same one.
-const SAME_SIGNAL: Duration = Duration::from_secs(1);
 
 /// A member of the cluster. A node starts, finds and watches tasks, and hands its own tasks over
 /// when it shuts down.
@@ -124,17 +121,6 @@ impl fmt::Debug for Node {
 }
 
 impl Node {
-    /// Returns a builder for a node of the named cluster. Nodes of different clusters never
-    /// communicate.
-    ///
-    /// Give each cluster its own name or [key](NodeBuilder::key), including the clusters of tests
-    /// that run in parallel. A node keeps probing the address of a dead peer. If another cluster
-    /// with the same name and key starts a node at that address, the two clusters merge and tasks
-    /// move between them.
-    pub fn builder(cluster: impl Into<String>) -> NodeBuilder {
-        NodeBuilder::new(cluster.into())
-    }
-
     /// Starts a task, or joins the existing run with this name. A run that has ended is also
     /// joined, for as long as it is retained.
     ///
@@ -425,125 +411,6 @@ impl Node {
         self.send(Command::Rebalance(how)).await
     }
 
-    /// Returns a future that completes when your server should stop accepting connections.
-    ///
-    /// The future completes [`NodeBuilder::accept_delay`] (5 s by default) after a drain begins, or
-    /// when the node closes. The delay gives load balancers time to stop sending traffic. The
-    /// future does not keep the node alive.
-    ///
-    /// Use it as in `axum::serve(..).with_graceful_shutdown(node.stop_accepting())`.
-    pub fn stop_accepting(&self) -> impl Future<Output = ()> + Send + 'static {
-        let mut views = self.0.board.views();
-        let delay = self.0.accept_delay;
-        async move {
-            let ended = match views.wait_for(|view| view.draining || view.closed).await {
-                Ok(view) => view.closed,
-                Err(_) => true,
-            };
-            if !ended {
-                // A node that closes meanwhile has nothing left to accept for.
-                let closed = views.wait_for(|view| view.closed);
-                let _ = timeout(delay, closed).await;
-            }
-        }
-    }
-
-    /// Waits for the trigger, then hands over all tasks within the drain budget. The node continues
-    /// to serve lookups and gossip until you call [`Node::leave`].
-    ///
-    /// The trigger is any future, or [`signal::term_or_int()`](crate::signal::term_or_int). A
-    /// second and a third signal shorten the drain; see [`Trigger`]. The command
-    /// [`NodeOrder::Drain`] from any node also triggers the drain.
-    ///
-    /// Dropping the future before the trigger fires has no effect. If you drop it later, the drain
-    /// continues and you receive no report.
-    pub async fn drain_on(&self, trigger: impl Trigger) -> DrainReport {
-        let mut signals = trigger.signals().fuse();
-        let mut views = self.0.board.views();
-        // When the first signal came. A trigger that can fire no more is not one that has fired.
-        let mut begun = tokio::select! {
-            biased;
-            Some(_) = signals.next() => Some(Instant::now()),
-            _ = views.wait_for(|view| view.ordered_to_drain) => None,
-        };
-        let budget = self.0.drain_budget;
-        let drained = self.request(|reply| Command::Drain { budget, reply });
-        tokio::pin!(drained);
-        // The second one, which is delivered twice as well.
-        let mut hurried: Option<(Option<Signal>, Instant)> = None;
-        loop {
-            tokio::select! {
-                biased;
-                report = &mut drained => return report.unwrap_or_else(|_| self.0.board.report()),
-                Some(signal) = signals.next() => {
-                    let command = match hurried {
-                        Some((of, at)) if of == signal && at.elapsed() < SAME_SIGNAL => continue,
-                        Some(_) => Command::Abort { signal },
-                        None if begun.get_or_insert_with(Instant::now).elapsed() < SAME_SIGNAL => continue,
-                        None => {
-                            hurried = Some((signal, Instant::now()));
-                            Command::Hurry { signal }
-                        }
-                    };
-                    if self.send(command).await.is_err() {
-                        return self.0.board.report();
-                    }
-                }
-            }
-        }
-    }
-
-    /// Hands over all tasks now, within the drain budget. A second call waits for the same drain,
-    /// or returns the report of the completed drain.
-    pub async fn drain(&self) -> DrainReport {
-        self.drain_on(std::future::ready(())).await
-    }
-
-    /// Makes the current drain stop waiting for steps to finish. Running steps are interrupted, and
-    /// their tasks are handed over with their last committed state.
-    ///
-    /// # Errors
-    /// The node is closed.
-    pub async fn hurry(&self) -> Result<(), NodeClosed> {
-        self.send(Command::Hurry { signal: None }).await
-    }
-
-    /// Drains this node as [`Node::drain`] does, notifies its peers, and closes the node.
-    ///
-    /// After the drain, the notification takes at most 1 s, and a busy disk can add up to 10 s. The
-    /// node's address is free when the call returns. The process keeps running. Do not return this
-    /// method's error from `main` with `?`, because the process would then not exit with
-    /// [`DrainReport::code`].
-    ///
-    /// # Errors
-    /// After [`LeaveError::Unstoppable`], the node remains a member, because its peers would
-    /// otherwise start tasks that still run here. After any other error the node is closed: either
-    /// a peer did not acknowledge the notification, or the node was already closed.
-    pub async fn leave(&self) -> Result<(), LeaveError> {
-        // One that is under way, or over, gives its report.
-        self.drain().await;
-        let goodbye = match self.request(|reply| Command::Leave { reply }).await {
-            Ok(Err(running)) => return Err(LeaveError::Unstoppable(running)),
-            Ok(Ok(goodbye)) => Ok(goodbye),
-            Err(closed) => Err(closed),
-        };
-        self.0.running.join().await;
-        // Another call of this may have been the first.
-        let goodbye = goodbye.or_else(|closed| self.0.board.goodbye().ok_or(closed))?;
-        if goodbye.heard < goodbye.told {
-            return Err(LeaveError::Unheard { heard: goodbye.heard, told: goodbye.told });
-        }
-        Ok(())
-    }
-
-    /// Closes the node at once without notifying its peers, to imitate a crash in tests. The peers
-    /// take over its tasks when they detect the failure.
-    pub async fn close(&self) {
-        // Closed already: nothing to ask for.
-        let _ = self.send(Command::Close).await;
-        self.0.running.join().await;
-    }
-
     /// Checks that the node's own thread responds, without contacting other nodes. Use this method
     /// for a liveness probe.
     ///
@@ -551,6 +418,11 @@ impl Node {
     /// The node is closed.
     pub async fn ping(&self) -> Result<(), NodeClosed> {
         self.request(|reply| Command::Ping { reply }).await
+    }
+
+    /// Describes the guarantees of this node's configuration. See [`NodeBuilder::explain`].
+    pub fn explain(&self) -> Vec<String> {
+        self.0.promises.sentences()
     }
 
     /// Returns a reference that does not keep the node alive.
@@ -611,12 +483,6 @@ impl Node {
     fn fresh_uuid(&self) -> Uuid {
         fresh_uuid(self.0.clock.wall_ms())
     }
-}
-
-/// A version 7 uuid of that time, from the clock seam so that a simulation replays.
-pub(crate) fn fresh_uuid(wall_ms: u64) -> Uuid {
-    let (seconds, millis) = (wall_ms / 1000, wall_ms % 1000);
-    Uuid::new_v7(Timestamp::from_unix(NoContext, seconds, millis as u32 * 1_000_000))
 }
 
 #[cfg(test)]

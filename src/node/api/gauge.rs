@@ -7,8 +7,8 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use crate::node::WeakNode;
-use crate::node::control::inspect::inactive::task_state;
 use crate::node::shared::metrics;
+use crate::node::shared::records::task_state;
 use crate::node::shared::samples::minute_of;
 use crate::store::{State, Stats};
 

@@ -16,7 +16,7 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
-pub use self::signals::{Sending, SignalError};
+pub use self::signals::Sending;
 use crate::node::Node;
 use crate::node::shared::command::Command;
 use crate::node::shared::error::{HandleError, NodeClosed, OutputError};

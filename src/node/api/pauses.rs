@@ -1,88 +1,16 @@
 //! Pauses and rates for the whole cluster (Rule 34). A ledger keeps them if there is one, and
 //! otherwise the nodes exchange them.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-
-use tokio::sync::watch;
-
 use crate::error::one_line;
 use crate::inspect::Happened;
+use crate::node::Node;
+use crate::node::shared::error::ControlError;
 use crate::node::wire::question::Question;
-use crate::node::{Node, NodeClosed};
 use crate::rules::compat::Feature;
 use crate::rules::controls::{ControlChange, Controls, Target};
-use crate::rules::ids::{InvalidName, Kind, Name, NodeId};
+use crate::rules::ids::Name;
 use crate::rules::limits;
 use crate::rules::rates::Rate;
-use crate::store::StoreError;
-use crate::store::client::Client;
-
-/// Why a pause or a rate was not changed.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum ControlError {
-    /// The key is invalid.
-    #[error("the key is not allowed: {0}")]
-    InvalidKey(#[from] InvalidName),
-    /// The library's own kinds, such as the queue, cannot be paused as a whole.
-    #[error(
-        "the kind {0} belongs to the library, and cannot be paused: pause your own kinds, or one schedule"
-    )]
-    InternalKind(Kind),
-    /// The cluster has [`Controls::MAX`] pauses and rates.
-    #[error(
-        "the cluster has {} pauses and rates, which is the limit: remove one first",
-        Controls::MAX
-    )]
-    TooMany,
-    /// This live node runs a release of handover that would ignore the pause or the rate.
-    #[error(
-        "pauses and rates cannot be set while the node {0} runs an older release of handover: finish the deploy first"
-    )]
-    OlderNode(NodeId),
-    /// The store did not answer. The change may have been applied, and is safe to repeat.
-    #[error(transparent)]
-    Store(#[from] StoreError),
-    /// This node was closed.
-    #[error(transparent)]
-    Closed(#[from] NodeClosed),
-}
-
-/// The controls that this node obeys.
-#[derive(Debug, Default)]
-pub(crate) struct CurrentControls {
-    controls: watch::Sender<Arc<Controls>>,
-    /// Their version in the ledger.
-    version: AtomicU64,
-}
-
-impl CurrentControls {
-    pub(crate) fn get(&self) -> Arc<Controls> {
-        self.controls.borrow().clone()
-    }
-
-    pub(crate) fn subscribe(&self) -> watch::Receiver<Arc<Controls>> {
-        self.controls.subscribe()
-    }
-
-    pub(crate) fn version(&self) -> u64 {
-        self.version.load(Ordering::Relaxed)
-    }
-
-    /// Reads the controls from the ledger. If a slow read overwrites a newer one, the version
-    /// differs from that of the next poll, which then reads again.
-    pub(crate) async fn refresh(&self, client: &Client) -> Result<(), StoreError> {
-        client.controls().await.map(|(version, controls)| self.set(version, controls))
-    }
-
-    pub(crate) fn set(&self, version: u64, controls: Controls) {
-        self.controls.send_if_modified(|current| {
-            self.version.store(version, Ordering::Relaxed);
-            std::mem::replace(current, Arc::new(controls)) != *current
-        });
-    }
-}
 
 impl Node {
     /// Pauses all present and future tasks of a kind or a key, in the whole cluster.

@@ -1,15 +1,13 @@
 //! Calls that wait for their turn under a rate. One background task for each key reserves the turns
 //! for all of this node's steps, so a step that is not being polled delays no other step.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::error::{Classify, Error, Result};
-use crate::inspect::{Overview, ThrottleInfo};
 use crate::node::shared::board::Board;
 use crate::node::wire::question::{Question, Reply};
 use crate::node::{Node, NodeClosed, WeakNode};
@@ -23,59 +21,12 @@ const BACKOFF: [Duration; 2] = [Duration::from_millis(20), Duration::from_secs(1
 /// The longest time between two looks at a key's waiting calls.
 const REVIEW: Duration = Duration::from_secs(60);
 
-/// The waiting calls of each key, the oldest first. A key is present while its task runs.
-#[derive(Debug, Default)]
-pub(crate) struct Lanes(Mutex<BTreeMap<Name, VecDeque<WaitingCall>>>);
-
-#[derive(Debug)]
-struct WaitingCall {
-    rate: Rate,
-    /// Gets the time until which the call may use its turn.
-    turn: oneshot::Sender<Instant>,
-}
-
-impl Lanes {
-    /// The keys with waiting calls, for the operator.
-    pub(in crate::node) fn describe(&self) -> Vec<ThrottleInfo> {
-        let describe = |(key, calls): (&Name, &VecDeque<WaitingCall>)| {
-            let waiting = calls.iter().filter(|call| !call.turn.is_closed()).count();
-            Some(ThrottleInfo { key: key.clone(), rate: calls.front()?.rate, waiting })
-        };
-        self.lock().iter().filter_map(describe).take(Overview::MAX_THROTTLES).collect()
-    }
-
-    fn join(&self, node: &Node, key: &Name, rate: Rate) -> oneshot::Receiver<Instant> {
-        let (turn, granted) = oneshot::channel();
-        let mut lanes = self.lock();
-        let calls = lanes.entry(key.clone()).or_insert_with(|| {
-            tokio::spawn(serve(node.downgrade(), node.0.board.clone(), key.clone()));
-            VecDeque::new()
-        });
-        calls.push_back(WaitingCall { rate, turn });
-        granted
-    }
-
-    /// The first call's rate and the number of calls. Removes a key that has none.
-    fn demand(&self, key: &Name) -> Option<(Rate, usize)> {
-        let mut lanes = self.lock();
-        let calls = lanes.get_mut(key)?;
-        calls.retain(|call| !call.turn.is_closed());
-        let demand = calls.front().map(|first| (first.rate, calls.len()));
-        if demand.is_none() {
-            lanes.remove(key);
-        }
-        demand
-    }
-
-    fn grant(&self, key: &Name, until: Instant) {
-        if let Some(calls) = self.lock().get_mut(key) {
-            while calls.pop_front().is_some_and(|call| call.turn.send(until).is_err()) {}
-        }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Name, VecDeque<WaitingCall>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+/// Adds a call to those that wait for a key.
+fn join(node: &Node, key: &Name, rate: Rate) -> oneshot::Receiver<Instant> {
+    let board = &node.0.board;
+    board.lanes.join(key, rate, || {
+        tokio::spawn(serve(node.downgrade(), board.clone(), key.clone()));
+    })
 }
 
 /// Reserves and grants turns until no call of the key waits.
@@ -162,7 +113,7 @@ impl Cx {
         let turn = async {
             loop {
                 // The node ends with its last handle, so none is held during the wait.
-                let turn = self.node().map(|node| node.0.board.lanes.join(&node, &key, rate))?;
+                let turn = self.node().map(|node| join(&node, &key, rate))?;
                 if turn.await.map_err(|_| NodeClosed)? > Instant::now() {
                     return Ok(());
                 }

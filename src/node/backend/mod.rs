@@ -12,8 +12,8 @@ use std::time::Duration;
 use tokio::time::timeout;
 use uuid::Uuid;
 
-use crate::node::control::external::ended;
 use crate::node::shared::error::{HandleError, NodeClosed, RunError};
+use crate::node::shared::records::ended;
 use crate::node::{Handle, Node};
 use crate::registry::TaskState;
 use crate::rules::claim::{RunContext, Spec};
@@ -284,7 +284,7 @@ impl Node {
         if self.0.detached.is_some() {
             return Ok(None);
         }
-        self.read(move |control| control.machine.older_node(feature)).await
+        self.read(move |control| control.machine().older_node(feature)).await
     }
 
     async fn make_record(&self, client: &Client, write: Write) -> Result<(Uuid, Kind), RunError> {

@@ -6,9 +6,10 @@ use tokio::time::{Instant, timeout};
 use uuid::Uuid;
 
 use super::summary;
-use crate::node::control::inspect::inactive::task_state;
 use crate::node::shared::error::RunError;
-use crate::node::{Handle, Node, fresh_uuid};
+use crate::node::shared::fresh_uuid;
+use crate::node::shared::records::task_state;
+use crate::node::{Handle, Node};
 use crate::registry::Entry;
 use crate::rules::claim::Spec;
 use crate::rules::ids::{Name, RunId};
@@ -49,7 +50,7 @@ impl Node {
             if run.uuid != spec.run.uuid {
                 let of = name.clone();
                 spec = self
-                    .read(move |control| control.machine.spec_of(&of, run).cloned())
+                    .read(move |control| control.machine().spec_of(&of, run).cloned())
                     .await?
                     .unwrap_or(spec);
             }

@@ -4,9 +4,8 @@ use std::net::SocketAddr;
 
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::node::control::Control;
+use super::Control;
 use crate::node::shared::event::NodeEvent;
-use crate::node::startup::seeds::Named;
 use crate::rules::time::Time;
 
 pub(crate) struct Discovery {
@@ -55,5 +54,68 @@ impl Control {
     /// See [`Named::lack_nodes`].
     pub(crate) fn lacks_nodes(&self) -> bool {
         self.discovery.named.lack_nodes(self.address, |address| self.peers.is_linked_at(address))
+    }
+}
+
+/// The nodes that the seeds' name stands for.
+#[derive(Debug)]
+pub(crate) struct Named {
+    pub(crate) addresses: Vec<SocketAddr>,
+    /// How many others this node needs before it can be up.
+    pub(crate) needs: usize,
+}
+
+impl Named {
+    /// Whether no datagram from this address can reach a seed. One of IPv6 may stand for both families.
+    pub(crate) fn are_of_another_family(&self, own: SocketAddr) -> bool {
+        own.is_ipv4()
+            && !self.addresses.is_empty()
+            && self.addresses.iter().all(SocketAddr::is_ipv6)
+    }
+
+    /// Whether this node waits for others that are not there yet. Only a name that stands for this node too is known to
+    /// stand for all, and who is not linked may be there and be cut off.
+    pub(crate) fn lack_nodes(
+        &self,
+        own: SocketAddr,
+        is_linked: impl Fn(SocketAddr) -> bool,
+    ) -> bool {
+        let others = || self.addresses.iter().filter(|address| **address != own);
+        self.addresses.contains(&own)
+            && others().count() < self.needs
+            && others().all(|other| is_linked(*other))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn seeds_of_ipv6_alone_are_out_of_reach_from_ipv4() {
+        let far = |seeds: &[&str], own: &str| {
+            let addresses = seeds.iter().map(|seed| seed.parse().unwrap()).collect();
+            Named { addresses, needs: 1 }.are_of_another_family(own.parse().unwrap())
+        };
+        assert!(far(&["[fdaa::3]:7946"], "0.0.0.0:7946"));
+        assert!(!far(&["[fdaa::3]:7946", "10.0.0.3:7946"], "0.0.0.0:7946"));
+        assert!(!far(&["10.0.0.3:7946"], "[::]:7946"));
+        assert!(!far(&[], "0.0.0.0:7946"));
+    }
+
+    #[test]
+    fn nodes_are_lacked_only_where_all_that_there_are_are_known() {
+        let at = |port| SocketAddr::from(([127, 0, 0, 1], port));
+        let lacks = |needs, ports: &[u16], linked: &[u16]| {
+            let named = Named { addresses: ports.iter().copied().map(at).collect(), needs };
+            named.lack_nodes(at(1), |other| linked.contains(&other.port()))
+        };
+        assert!(lacks(1, &[1], &[]), "the first of all");
+        assert!(!lacks(1, &[], &[]), "the name service may be away");
+        assert!(!lacks(1, &[2], &[2]), "this node is not in it yet");
+        assert!(!lacks(1, &[1, 2], &[2]), "there are enough: it will be up soon");
+        assert!(lacks(2, &[1, 2], &[2]), "the second of five");
+        assert!(!lacks(2, &[1, 2], &[]), "it may be cut off");
     }
 }

@@ -7,15 +7,13 @@ use tokio::sync::oneshot;
 
 use crate::inspect::DrainProgress;
 use crate::inspect::words::ms;
-use crate::node::shared::drain::DrainReport;
+use crate::node::shared::drain::{DrainReport, WIND_UP};
 use crate::rules::claim::{Claim, Phase};
 use crate::rules::ids::{Name, NodeId};
 use crate::rules::io::CutStep;
 use crate::rules::time::Time;
 use crate::signal::Signal;
 
-/// After the budget, how long pushing last commits and publishing releases may take.
-pub(crate) const WIND_UP: Duration = Duration::from_secs(3);
 /// The same after a second signal.
 const HURRIED_WIND_UP: Duration = Duration::from_millis(500);
 

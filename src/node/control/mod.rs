@@ -18,6 +18,8 @@ pub(super) mod pauses;
 pub(super) mod peers;
 pub(super) mod pending;
 pub(super) mod queries;
+mod reach;
+mod reads;
 pub(super) mod registrations;
 mod requests;
 mod shedding;
@@ -59,7 +61,6 @@ use crate::node::shared::board::Board;
 use crate::node::shared::command::Farewell;
 use crate::node::shared::event::NodeEvent;
 use crate::node::shared::metrics;
-use crate::node::startup::builder::LastResort;
 use crate::rules::claim::Phase;
 use crate::rules::ids::SessionId;
 use crate::rules::io::Event;
@@ -78,7 +79,10 @@ pub(super) const FLUSH: Duration = Duration::from_secs(5);
 /// How often the gauges are set, the tasks' runtime is looked at, and the address book is saved if it has changed.
 pub(super) const GAUGES: Duration = Duration::from_secs(1);
 
-/// The state of a running node. The control loop alone owns it; each folder of `node` adds the
+/// Ends the process.
+pub(crate) type LastResort = Arc<dyn Fn() + Send + Sync>;
+
+/// The state of a running node. The control loop alone owns it; each file of this folder adds the
 /// methods for its own part.
 pub(super) struct Control {
     pub(super) cluster: String,
@@ -93,7 +97,7 @@ pub(super) struct Control {
     pub(super) links: Links,
     pub(super) runner: Runner,
 
-    // The state of the other folders.
+    // The state of the concerns beside tasks.
     pub(super) discovery: Discovery,
     pub(super) names: Registrations,
     /// The external store, if the node has one.
@@ -102,7 +106,7 @@ pub(super) struct Control {
     pub(super) inspection: Inspection,
     pub(super) controls: Exchange,
 
-    // The state of this folder.
+    // The state of the loop itself.
     pub(super) checkpoints: Checkpoints,
     pub(super) peers: Peers,
     pub(super) calls: Calls,

@@ -7,8 +7,8 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-use crate::node::control::Control;
-use crate::node::control::queries::Asker;
+use super::Control;
+use super::queries::Asker;
 use crate::node::wire::Query;
 use crate::node::wire::question::Question;
 use crate::rules::compat::Feature;
@@ -37,7 +37,7 @@ pub(in crate::node) struct Exchange {
 
 impl Control {
     /// Returns the new settings, and the write to this node's disk.
-    pub(crate) fn change_controls(
+    pub(super) fn change_controls(
         &mut self,
         change: &ControlChange,
     ) -> (Settings, Option<JoinHandle<()>>) {
@@ -119,7 +119,7 @@ impl Control {
     }
 
     /// The node that gives out the turns in a cluster without a ledger: the oldest reachable one.
-    pub(crate) fn pacing_node(&self) -> &SessionId {
+    pub(super) fn pacing_node(&self) -> &SessionId {
         self.peers_with(Feature::Controls).next().map_or(&self.me, |oldest| oldest.min(&self.me))
     }
 

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::node::backend::inbox::INBOX;
+use crate::node::shared::INBOX;
 use crate::node::shared::status::PeerStatus;
 use crate::rules::ids::{NodeId, SessionId};
 use crate::rules::io::Gone;

@@ -6,94 +6,24 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
+use super::Control;
 use crate::clock::Clock;
 use crate::link::Class;
-use crate::node::control::Control;
 use crate::node::shared::metrics;
+use crate::node::shared::names::{Granted, Wish};
 use crate::node::wire::{self, Wire};
 use crate::post::Office;
 use crate::rate::Seldom;
 use crate::registry::Directory;
 use crate::rules::ids::{Name, NodeId, SessionId};
 use crate::rules::io::Gone;
-use crate::rules::names::{
-    self, Action, Consent, Event, Meta, Reach, Refusal, Registrar, Resolver, Rounds, Scope, Why,
-};
+use crate::rules::names::{self, Action, Consent, Event, Reach, Registrar, Rounds, Scope, Why};
 use crate::rules::record::NodeState;
 use crate::rules::time::Time;
 use crate::rules::timing::Timing;
 
 /// Names that are let go of in one turn: a million would hold everything up.
 const RELEASED: usize = 4_096;
-
-/// What has become of the names of one call. Whoever has stopped waiting for it, however late, holds nothing.
-#[derive(Debug)]
-pub(crate) struct Granted {
-    directory: Arc<Directory>,
-    /// Those that are held, since `born`.
-    names: Vec<Name>,
-    pub(crate) born: u64,
-    pub(crate) refused: Vec<(Name, Refusal)>,
-}
-
-impl Granted {
-    /// Whether that is where they are held.
-    pub(crate) fn is_in(&self, directory: &Arc<Directory>) -> bool {
-        Arc::ptr_eq(&self.directory, directory)
-    }
-
-    /// The names are the caller's from now on: it releases them.
-    pub(crate) fn take(&mut self) -> Vec<Name> {
-        std::mem::take(&mut self.names)
-    }
-}
-
-impl Drop for Granted {
-    fn drop(&mut self) {
-        self.take().into_iter().for_each(|name| self.directory.release(name, self.born));
-    }
-}
-
-/// What handles ask of a scope.
-#[derive(Debug)]
-pub(crate) enum Wish {
-    Register {
-        names: Vec<(Name, Meta)>,
-        consent: Consent,
-        reply: oneshot::Sender<Option<Granted>>,
-    },
-    Update {
-        name: Name,
-        born: u64,
-        meta: Meta,
-        reply: oneshot::Sender<()>,
-    },
-    Reach {
-        peers: usize,
-        reply: oneshot::Sender<()>,
-    },
-    /// Wait until this node knows what the others hold.
-    Know {
-        reply: oneshot::Sender<()>,
-    },
-    Resolve {
-        by: Resolver,
-    },
-    /// Take part in it, if this node does not yet.
-    Join {
-        reply: oneshot::Sender<(Arc<Directory>, Arc<Office>)>,
-    },
-    /// Take part in it no longer.
-    Quit {
-        /// In this life of it.
-        of: Arc<Directory>,
-        reply: oneshot::Sender<()>,
-    },
-    /// Which nodes do.
-    Nodes {
-        reply: oneshot::Sender<Vec<NodeId>>,
-    },
-}
 
 /// All of them.
 #[derive(Debug)]

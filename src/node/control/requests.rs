@@ -9,15 +9,15 @@ use super::draining::{Draining, Keepers};
 use super::pending::{Pending, Whom};
 use super::queries::{Asker, Handle};
 use super::shedding::Start;
+use super::{Control, Ending};
 use crate::checkpoint::Request;
 use crate::inspect::Happened;
 use crate::inspect::words::ms;
-use crate::node::control::{Control, Ending};
 use crate::node::shared::command::Command;
 use crate::node::shared::drain::DrainReport;
 use crate::node::shared::event::NodeEvent;
-use crate::node::shared::metrics;
 use crate::node::shared::status::{KindStatus, RunningTask, Status};
+use crate::node::shared::{INBOX, metrics};
 use crate::node::wire::{Answer, Query, Wire};
 use crate::registry::{Entry, TaskState};
 use crate::rules::archive::Body;
@@ -363,7 +363,7 @@ impl Control {
             }
         }
         // The user has not registered this kind.
-        kinds.retain(|kind, _| kind.as_str() != crate::node::backend::inbox::INBOX);
+        kinds.retain(|kind, _| kind.as_str() != INBOX);
         kinds
     }
 }

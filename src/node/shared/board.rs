@@ -1,5 +1,6 @@
 //! What the control loop shows to handles: written by it alone, read without waiting.
 
+use std::any::Any;
 use std::collections::VecDeque;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -7,15 +8,14 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use tokio::sync::{broadcast, watch};
 
 use super::command::Goodbye;
+use super::controls::CurrentControls;
 use super::drain::DrainReport;
 use super::event::{Events, NodeEvent};
+use super::lanes::Lanes;
 use super::samples::Samples;
 use super::status::PeerStatus;
 use crate::inspect::log::Record;
 use crate::inspect::{DrainProgress, Happening};
-use crate::node::ScheduleSource;
-use crate::node::api::pauses::CurrentControls;
-use crate::node::api::throttle::Lanes;
 use crate::post::{Office, Offices};
 use crate::registry::{Directory, Registry};
 use crate::rules::names::Scope;
@@ -68,7 +68,8 @@ pub(crate) struct Board {
     pub(crate) controls: CurrentControls,
     pub(crate) lanes: Lanes,
     pub(crate) samples: Samples,
-    pub(crate) schedules: Mutex<Option<Arc<dyn ScheduleSource>>>,
+    /// An `Arc<dyn ScheduleSource>`. That trait names `Node`, which is built on this module.
+    pub(crate) schedules: Mutex<Option<Box<dyn Any + Send>>>,
     view: watch::Sender<View>,
     /// None once the node has closed, which ends the readers' streams.
     events: Mutex<Option<Told>>,

@@ -5,10 +5,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
+use super::control_loop::Read;
 use super::drain::DrainReport;
+use super::names::Wish;
 use super::status::Status;
-use crate::node::control::registrations::Wish;
-use crate::node::wire::question::Read;
 use crate::node::wire::{Answer, Query};
 use crate::rules::branch::Header;
 use crate::rules::claim::{Spec, Want};

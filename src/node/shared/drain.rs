@@ -1,40 +1,16 @@
-//! Draining: what starts it, what hurries it, and the report it ends with.
+//! The report of a drain.
 
 use std::process::ExitCode;
 use std::time::Duration;
 
-use futures_core::stream::BoxStream;
-use futures_util::{FutureExt, StreamExt, stream};
 use serde::Serialize;
 
 use crate::rules::ids::Name;
 use crate::rules::io::CutStep;
-use crate::signal::{Signal, Signals};
+use crate::signal::Signal;
 
-/// The event that starts a drain: any future, or the process's signals.
-///
-/// A future starts the drain when it completes. With [`crate::signal::term_or_int`], the first
-/// signal starts the drain, the second interrupts running steps, and the third ends the drain at
-/// once.
-///
-/// Process groups deliver signals twice, so duplicates are ignored. A duplicate is any signal
-/// within 1 s of the first, or a repeat of the second signal within 1 s.
-pub trait Trigger {
-    /// Returns the stream of signals. The first item starts the drain.
-    fn signals(self) -> BoxStream<'static, Option<Signal>>;
-}
-
-impl<F: Future + Send + 'static> Trigger for F {
-    fn signals(self) -> BoxStream<'static, Option<Signal>> {
-        stream::once(self.map(|_| None)).boxed()
-    }
-}
-
-impl Trigger for Signals {
-    fn signals(self) -> BoxStream<'static, Option<Signal>> {
-        self.map(Some).boxed()
-    }
-}
+/// After the budget, how long pushing last commits and publishing releases may take.
+pub(crate) const WIND_UP: Duration = Duration::from_secs(3);
 
 /// The result of a drain.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]

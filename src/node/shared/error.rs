@@ -6,11 +6,17 @@ use std::path::PathBuf;
 
 use crate::checkpoint::directory::DirectoryError;
 use crate::gossip::OwnRecordTooLarge;
+use crate::inspect::Unanswered;
+use crate::inspect::words::list;
 use crate::net::InvalidLimit;
 use crate::registry::TaskState;
+use crate::rules::controls::Controls;
 use crate::rules::ids::{InvalidName, Kind, Name, NodeId};
+use crate::rules::inbox::{MAX_INBOX_BYTES, MAX_SIGNALS};
 use crate::rules::mode::Mode;
 use crate::rules::timing::InvalidTiming;
+use crate::store::StoreError;
+use crate::task::signals::InvalidSignal;
 use crate::task::{EncodeError, RegisterError};
 
 /// The reason why a node did not start. Nothing is left running or listening.
@@ -134,7 +140,7 @@ pub enum StartError {
     },
     /// The store belongs to another cluster, or did not answer.
     #[error(transparent)]
-    Store(#[from] crate::store::StoreError),
+    Store(#[from] StoreError),
     /// `start` was called outside a tokio runtime.
     #[error(
         "a node must start inside a tokio runtime, where its tasks will run: call `start` from \
@@ -226,7 +232,7 @@ pub enum RunError {
     #[error(
         "{0}; the task may have been started: call again with the same name to start or join it"
     )]
-    Store(#[from] crate::store::StoreError),
+    Store(#[from] StoreError),
     /// [`Node::enqueue`](crate::Node::enqueue) was called on a node that has no queue for this
     /// kind. Nothing was started.
     #[error(
@@ -312,7 +318,7 @@ pub enum HandleError {
     Closed(#[from] NodeClosed),
     /// [`AnyTask::move_to`](crate::AnyTask::move_to) was given a node that is not in the cluster.
     #[error(transparent)]
-    Node(crate::NodeError),
+    Node(NodeError),
 }
 
 impl HandleError {
@@ -435,5 +441,106 @@ fn listed(names: &[Name]) -> String {
         (1, _) => format!("{shown} is"),
         (_, 0) => format!("{shown} are"),
         _ => format!("{shown} and {more} more are"),
+    }
+}
+
+/// Why a query or a command for a node failed.
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+#[non_exhaustive]
+pub enum NodeError {
+    /// No live node has this id.
+    #[error("no live node is called {asked:?}: the nodes are {}", list(.known))]
+    Unknown {
+        /// The id that was asked for.
+        asked: String,
+        /// The ids of the live nodes.
+        known: Vec<NodeId>,
+    },
+    /// The node did not confirm the command. After [`Unanswered::TimedOut`], the node may still
+    /// execute the command.
+    #[error("{node} {}: send the command to that node directly, or try again", .why.text())]
+    Unanswered {
+        /// The node.
+        node: NodeId,
+        /// Why the node did not answer.
+        why: Unanswered,
+    },
+    /// This node was closed.
+    #[error(transparent)]
+    Closed(#[from] NodeClosed),
+}
+
+/// Why a pause or a rate was not changed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ControlError {
+    /// The key is invalid.
+    #[error("the key is not allowed: {0}")]
+    InvalidKey(#[from] InvalidName),
+    /// The library's own kinds, such as the queue, cannot be paused as a whole.
+    #[error(
+        "the kind {0} belongs to the library, and cannot be paused: pause your own kinds, or one schedule"
+    )]
+    InternalKind(Kind),
+    /// The cluster has [`Controls::MAX`] pauses and rates.
+    #[error(
+        "the cluster has {} pauses and rates, which is the limit: remove one first",
+        Controls::MAX
+    )]
+    TooMany,
+    /// This live node runs a release of handover that would ignore the pause or the rate.
+    #[error(
+        "pauses and rates cannot be set while the node {0} runs an older release of handover: finish the deploy first"
+    )]
+    OlderNode(NodeId),
+    /// The store did not answer. The change may have been applied, and is safe to repeat.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// This node was closed.
+    #[error(transparent)]
+    Closed(#[from] NodeClosed),
+}
+
+/// Why a signal was not sent.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum SignalError {
+    /// The signal's name, key or value is invalid.
+    #[error(transparent)]
+    Invalid(#[from] InvalidSignal),
+    /// The task is unknown or of another kind, the handle's run was replaced, the store is
+    /// unavailable, or the node is closed.
+    #[error(transparent)]
+    Task(#[from] HandleError),
+    /// The run has finished, was cancelled, or can no longer be retried.
+    #[error("the task has ended, and reads no more signals: start a new run first")]
+    Ended,
+    /// The run has too many unread signals.
+    #[error(
+        "the task's inbox is full, at {MAX_SIGNALS} unread signals or {} MiB: try again later, and \
+         check that the task reads its signals",
+        MAX_INBOX_BYTES >> 20
+    )]
+    Full,
+    /// No confirmation came within `call_timeout`. The signal may have been stored.
+    #[error("the signal was not confirmed in time, and may be stored: repeat it with the same key")]
+    TimedOut,
+    /// This live node runs a release of handover that has no signals.
+    #[error(
+        "signals cannot be used while the node {0} runs an older release of handover: finish the \
+         deploy first"
+    )]
+    OlderNode(NodeId),
+    /// [`Sending::or_start`](crate::tasks::Sending::or_start) could not start the task.
+    #[error(transparent)]
+    Start(#[from] RunError),
+    /// Without a store: the task that keeps the inbox could not be started.
+    #[error("the task's inbox cannot be started: {0}")]
+    Inbox(RunError),
+}
+
+impl From<NodeClosed> for SignalError {
+    fn from(closed: NodeClosed) -> Self {
+        Self::Task(closed.into())
     }
 }

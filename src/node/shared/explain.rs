@@ -4,9 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::node::control::draining::WIND_UP;
-use crate::node::startup::builder::Config;
-use crate::node::{Node, NodeBuilder, StartError};
+use super::drain::WIND_UP;
 use crate::rules::ids::Kind;
 use crate::rules::machine::OnLostState;
 use crate::rules::mode::{Mode, Voters};
@@ -20,73 +18,26 @@ const STORED: &str = "The store keeps each checkpoint, so tasks survive a stop o
                       once. The store keeps an ended run for seven days, unless the kind has its \
                       own retention.";
 
-impl NodeBuilder {
-    /// Describes the guarantees of this configuration: how soon tasks are taken over, how long a
-    /// task can run twice, how much work a crash repeats, and which grace period the process needs.
-    /// Each returned string covers one topic. The wording may change between releases. The method
-    /// opens no socket and no file.
-    ///
-    /// ```
-    /// let promises = handover::Node::builder("shop").node_id("shop-0").explain()?;
-    /// assert!(promises.iter().any(|text| text.contains("within 13.2 s")));
-    /// # Ok::<(), handover::StartError>(())
-    /// ```
-    ///
-    /// # Errors
-    /// Returns the error with which [`NodeBuilder::start`] would refuse these settings. `start` can
-    /// still fail for other reasons, such as a port that is in use.
-    pub fn explain(self) -> Result<Vec<String>, StartError> {
-        Ok(Promises::of(&self.0.check()?).sentences())
-    }
-}
-
-impl Node {
-    /// Describes the guarantees of this node's configuration. See [`NodeBuilder::explain`].
-    pub fn explain(&self) -> Vec<String> {
-        self.0.promises.sentences()
-    }
-}
-
 /// The settings that the promises depend on.
 pub(crate) struct Promises {
-    timing: Timing,
-    mode: Mode,
-    store_grace: Duration,
-    kind_modes: BTreeMap<Kind, Mode>,
-    retentions: BTreeMap<Kind, Duration>,
-    voters: Voters,
-    known_dead: bool,
-    replicas: usize,
-    data_dir: Option<PathBuf>,
-    drain_budget: Duration,
-    accept_delay: Duration,
-    checkpoint_interval: Duration,
-    checkpoint_bytes: usize,
-    on_lost_state: OnLostState,
+    pub(crate) timing: Timing,
+    pub(crate) mode: Mode,
+    pub(crate) store_grace: Duration,
+    pub(crate) kind_modes: BTreeMap<Kind, Mode>,
+    pub(crate) retentions: BTreeMap<Kind, Duration>,
+    pub(crate) voters: Voters,
+    pub(crate) known_dead: bool,
+    pub(crate) replicas: usize,
+    pub(crate) data_dir: Option<PathBuf>,
+    pub(crate) drain_budget: Duration,
+    pub(crate) accept_delay: Duration,
+    pub(crate) checkpoint_interval: Duration,
+    pub(crate) checkpoint_bytes: usize,
+    pub(crate) on_lost_state: OnLostState,
 }
 
 impl Promises {
-    pub(crate) fn of(config: &Config) -> Self {
-        let settings = &config.settings;
-        Self {
-            timing: config.timing.clone(),
-            mode: settings.mode(),
-            store_grace: settings.store_grace,
-            kind_modes: settings.kinds.modes(),
-            retentions: settings.kinds.retentions(),
-            voters: config.voters.clone(),
-            known_dead: settings.known_dead,
-            replicas: settings.replicas,
-            data_dir: settings.data_dir.clone(),
-            drain_budget: settings.drain_budget,
-            accept_delay: settings.accept_delay,
-            checkpoint_interval: settings.checkpoint_interval,
-            checkpoint_bytes: settings.checkpoint_bytes,
-            on_lost_state: settings.on_lost_state,
-        }
-    }
-
-    fn sentences(&self) -> Vec<String> {
+    pub(crate) fn sentences(&self) -> Vec<String> {
         let mode = self.mode;
         let mut all = vec![
             format!("The mode is {mode}: {}.", meaning(mode)),

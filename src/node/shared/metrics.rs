@@ -7,7 +7,6 @@ use metrics::{
 };
 
 use super::drain::DrainReport;
-use crate::node::control::telemetry::tally::Arrival;
 use crate::registry::TaskState;
 use crate::rules::archive::Archive;
 use crate::rules::ids::Kind;
@@ -17,6 +16,17 @@ use crate::rules::mode::Mode;
 use crate::rules::overload::Overload;
 use crate::rules::reason::StartReason;
 use crate::store::Stats;
+
+/// What is known of a task that came to run here after running elsewhere.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) struct Arrival {
+    /// It had moved lately.
+    pub(crate) again: bool,
+    /// How long nobody ran it.
+    pub(crate) gap: Option<Duration>,
+    /// The share of the run's work so far that has to be done again.
+    pub(crate) redone: Option<f64>,
+}
 
 /// Describes every metric to the recorder. Doing it again changes nothing.
 pub(crate) fn describe() {

@@ -7,12 +7,9 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use crate::node::Node;
-use crate::node::control::Control;
-use crate::node::control::queries::Asker;
 use crate::node::wire::{Answer, Query};
-use crate::rules::compat::Feature;
 use crate::rules::ids::{Kind, Name, RunId};
-use crate::rules::{limits, placement};
+use crate::rules::limits;
 
 /// A push waits up to 100 ms, and a round of gossip replaces a lost push.
 const PATIENCE: Duration = Duration::from_millis(500);
@@ -40,7 +37,7 @@ impl Node {
         }
         self.await_recent_start(name).await;
         let (of, name) = (name.clone(), name.clone());
-        match self.read(move |control| control.machine.kind_of(&of, run).cloned()).await.ok()? {
+        match self.read(move |control| control.machine().kind_of(&of, run).cloned()).await.ok()? {
             None => timeout(PATIENCE, self.ask_witness(Query::Kind { name, run })).await.ok()?,
             known => known,
         }
@@ -52,24 +49,10 @@ impl Node {
 
     async fn ask_witness(&self, query: Query) -> Option<Kind> {
         let (reply, answer) = oneshot::channel();
-        self.read(|control| control.ask_witness(query, Asker::Handle(reply))).await.ok()?;
+        self.read(|control| control.ask_witness(query, reply)).await.ok()?;
         match answer.await.ok()?? {
             Answer::Kind(kind) => Some(kind),
             _ => None,
-        }
-    }
-}
-
-impl Control {
-    /// The first peer of the rendezvous order is a witness, or the owner.
-    fn ask_witness(&mut self, query: Query, asker: Asker) {
-        let Some(name) = query.name() else { return };
-        let peers = self.machine.members().iter();
-        let peers = peers
-            .filter(|(_, peer)| peer.is_live() && peer.linked && peer.supports(Feature::Witnesses));
-        let order = placement::rendezvous(name, peers.map(|(session, _)| session));
-        if let Some(witness) = order.first().copied().cloned() {
-            self.ask_of(&witness, query, asker);
         }
     }
 }

@@ -1,80 +1,24 @@
-//! Describing a node.
+//! The builder: one method for each setting.
 
-use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ipnet::IpNet;
-
-use crate::clock::{SharedClock, SystemClock};
+use super::boot;
+use super::seeds::Seeds;
+use super::settings::Settings;
+use crate::clock::SharedClock;
 use crate::key::{Key, Keyring};
-use crate::net::{Network, NetworkLimits, SystemNetwork};
+use crate::net::{Network, NetworkLimits};
 use crate::node::Node;
 use crate::node::shared::error::StartError;
 use crate::node::shared::executor::Executor;
-use crate::node::startup::boot;
-use crate::node::startup::seeds::Seeds;
-use crate::rules::ids::{Label, NodeId};
-use crate::rules::limits;
 use crate::rules::machine::OnLostState;
-use crate::rules::mode::{Mode, Voters};
-use crate::rules::placement::Rebalancing;
-use crate::rules::placement::Strategy;
+use crate::rules::mode::Mode;
+use crate::rules::placement::{Rebalancing, Strategy};
 use crate::rules::timing::Timing;
 use crate::store::Store;
-use crate::task::{Job, Kinds, RegisterError};
-
-/// Ends the process.
-pub(crate) type LastResort = Arc<dyn Fn() + Send + Sync>;
-
-/// What a user says of a node, unchecked.
-pub(crate) struct Settings {
-    pub(crate) cluster: String,
-    pub(crate) node_id: Option<String>,
-    pub(crate) listen: String,
-    pub(crate) advertise: Option<String>,
-    pub(crate) seeds: Seeds,
-    pub(crate) keyring: Option<Keyring>,
-    pub(crate) data_dir: Option<PathBuf>,
-    pub(crate) kinds: Kinds,
-    pub(crate) bad_task: Option<RegisterError>,
-    pub(crate) revision: Option<String>,
-    pub(crate) rollout: Option<u64>,
-    /// None for the mode's preset.
-    pub(crate) timing: Option<Timing>,
-    /// None for `external` with a store, and `available` without.
-    pub(crate) chosen_mode: Option<Mode>,
-    pub(crate) store: Option<Arc<dyn Store>>,
-    pub(crate) store_grace: Duration,
-    pub(crate) voters: Vec<String>,
-    pub(crate) last_resort: LastResort,
-    pub(crate) end_if_blocked: bool,
-    pub(crate) replicas: usize,
-    pub(crate) drain_budget: Duration,
-    pub(crate) accept_delay: Duration,
-    pub(crate) call_timeout: Duration,
-    pub(crate) max_running: u32,
-    pub(crate) transfer_slots: usize,
-    pub(crate) checkpoint_interval: Duration,
-    pub(crate) checkpoint_bytes: usize,
-    pub(crate) max_names: usize,
-    pub(crate) max_ended_bytes: usize,
-    pub(crate) max_registrations: usize,
-    pub(crate) known_dead: bool,
-    pub(crate) event_backlog: usize,
-    pub(crate) on_lost_state: OnLostState,
-    pub(crate) labels: Vec<String>,
-    pub(crate) zone: Option<String>,
-    pub(crate) host: Option<String>,
-    pub(crate) strategy: Strategy,
-    pub(crate) rebalancing: Option<Rebalancing>,
-    pub(crate) network_limits: NetworkLimits,
-    pub(crate) advertised_within: Vec<String>,
-    pub(crate) network: Arc<dyn Network>,
-    pub(crate) clock: SharedClock,
-    pub(crate) executor: Executor,
-}
+use crate::task::Job;
 
 /// The settings of a node. Call [`NodeBuilder::start`] to start the node.
 #[must_use = "a node starts with `start().await`"]
@@ -89,54 +33,20 @@ impl std::fmt::Debug for NodeBuilder {
     }
 }
 
-impl NodeBuilder {
-    pub(crate) fn new(cluster: String) -> Self {
-        Self(Settings {
-            cluster,
-            node_id: None,
-            listen: "127.0.0.1:0".into(),
-            advertise: None,
-            seeds: Seeds::None,
-            keyring: None,
-            data_dir: None,
-            kinds: Kinds::default(),
-            bad_task: None,
-            revision: None,
-            rollout: None,
-            timing: None,
-            chosen_mode: None,
-            store: None,
-            store_grace: Duration::from_secs(60),
-            voters: Vec::new(),
-            last_resort: Arc::new(|| std::process::abort()),
-            end_if_blocked: false,
-            replicas: 2,
-            drain_budget: Duration::from_secs(25),
-            accept_delay: Duration::from_secs(5),
-            call_timeout: Duration::from_secs(30),
-            max_running: 10_000,
-            transfer_slots: crate::rules::window::SLOTS,
-            checkpoint_interval: Duration::from_secs(1),
-            checkpoint_bytes: 1 << 20,
-            max_names: 100_000,
-            max_ended_bytes: crate::rules::archive::DEFAULT_BUDGET,
-            max_registrations: 2_000_000,
-            known_dead: true,
-            event_backlog: 4096,
-            on_lost_state: OnLostState::default(),
-            labels: Vec::new(),
-            zone: None,
-            host: None,
-            strategy: Strategy::default(),
-            rebalancing: None,
-            network_limits: NetworkLimits::default(),
-            advertised_within: Vec::new(),
-            network: Arc::new(SystemNetwork),
-            clock: Arc::new(SystemClock),
-            executor: Executor::default(),
-        })
+impl Node {
+    /// Returns a builder for a node of the named cluster. Nodes of different clusters never
+    /// communicate.
+    ///
+    /// Give each cluster its own name or [key](NodeBuilder::key), including the clusters of tests
+    /// that run in parallel. A node keeps probing the address of a dead peer. If another cluster
+    /// with the same name and key starts a node at that address, the two clusters merge and tasks
+    /// move between them.
+    pub fn builder(cluster: impl Into<String>) -> NodeBuilder {
+        NodeBuilder(Settings::new(cluster.into()))
     }
+}
 
+impl NodeBuilder {
     /// Sets the node's id, which should stay the same across restarts. Default: the host name.
     ///
     /// The id has at most 64 bytes and no control characters. Do not give two running processes the
@@ -558,6 +468,24 @@ impl NodeBuilder {
         self
     }
 
+    /// Describes the guarantees of this configuration: how soon tasks are taken over, how long a
+    /// task can run twice, how much work a crash repeats, and which grace period the process needs.
+    /// Each returned string covers one topic. The wording may change between releases. The method
+    /// opens no socket and no file.
+    ///
+    /// ```
+    /// let promises = handover::Node::builder("shop").node_id("shop-0").explain()?;
+    /// assert!(promises.iter().any(|text| text.contains("within 13.2 s")));
+    /// # Ok::<(), handover::StartError>(())
+    /// ```
+    ///
+    /// # Errors
+    /// Returns the error with which [`NodeBuilder::start`] would refuse these settings. `start` can
+    /// still fail for other reasons, such as a port that is in use.
+    pub fn explain(self) -> Result<Vec<String>, StartError> {
+        Ok(self.0.check()?.promises().sentences())
+    }
+
     /// Opens the sockets and the data directory, and starts looking for peers.
     ///
     /// The call returns as soon as the node listens. Use [`Node::wait_ready`] to wait until it has
@@ -572,157 +500,4 @@ impl NodeBuilder {
         let checked = self.0.check()?;
         boot::start(checked).await
     }
-}
-
-/// A node's settings, checked.
-pub(crate) struct Config {
-    pub(crate) settings: Settings,
-    pub(crate) timing: Timing,
-    pub(crate) voters: Voters,
-    pub(crate) node_id: NodeId,
-    pub(crate) labels: Vec<Label>,
-    pub(crate) listen: SocketAddr,
-    pub(crate) advertise: Option<SocketAddr>,
-    pub(crate) advertised_within: Vec<IpNet>,
-    pub(crate) keyring: Keyring,
-}
-
-impl Settings {
-    pub(crate) fn mode(&self) -> Mode {
-        let default = if self.store.is_some() { Mode::External } else { Mode::default() };
-        self.chosen_mode.unwrap_or(default)
-    }
-
-    /// Everything that can be told without touching the outside.
-    pub(crate) fn check(mut self) -> Result<Config, StartError> {
-        if let Some(error) = self.bad_task.take() {
-            return Err(error.into());
-        }
-        crate::rules::ids::check_cluster(&self.cluster)?;
-        let node_id = match &self.node_id {
-            Some(id) => NodeId::new(id)?,
-            None => host_name()?,
-        };
-        let labels = self.labels.iter().map(Label::new).collect::<Result<Vec<_>, _>>()?;
-        if labels.len() > limits::OF_ONE {
-            return Err(StartError::TooManyLabels { limit: limits::OF_ONE });
-        }
-        let modes: Vec<Mode> = self.kinds.modes().into_values().chain([self.mode()]).collect();
-        // What `quorum` needs is right for the others too, and voters keep time with those that they vote for.
-        let is_quorum = modes.contains(&Mode::Quorum) || !self.voters.is_empty();
-        let preset = if is_quorum { Mode::Quorum } else { self.mode() };
-        let timing = self.timing.take().unwrap_or_else(|| Timing::of_mode(preset));
-        timing.check()?;
-        let voters = self.voters.iter().map(NodeId::new).collect::<Result<Voters, _>>()?;
-        for mode in modes {
-            timing.check_mode(mode)?;
-            check_mode(mode, &voters, self.store.is_some())?;
-        }
-        self.network_limits.check()?;
-        let advertised_within = self
-            .advertised_within
-            .iter()
-            .map(|text| parse_network(text))
-            .collect::<Result<_, _>>()?;
-        let listen = parse("listen", &self.listen)?;
-        let advertise = match &self.advertise {
-            Some(text) => Some(one_host(parse("advertise", text)?)?),
-            None => None,
-        };
-        if let Seeds::Addresses(seeds) = &self.seeds {
-            seeds.iter().try_for_each(|seed| check_seed(*seed))?;
-        }
-        if self.seeds == Seeds::Store && self.store.is_none() {
-            let (name, why) = ("Seeds::Store".to_owned(), "the node has no `store`".to_owned());
-            return Err(StartError::InvalidSeed { name, why });
-        }
-        let keyring = match self.keyring.take() {
-            Some(keyring) => keyring,
-            // No secret, and the same for all: what keeps clusters apart is their name.
-            None if listen.ip().is_loopback() => Key::derived("loopback").into(),
-            None => return Err(StartError::ListenWithoutKey(listen)),
-        };
-        Ok(Config {
-            settings: self,
-            timing,
-            voters,
-            node_id,
-            labels,
-            listen,
-            advertise,
-            advertised_within,
-            keyring,
-        })
-    }
-}
-
-/// Whether this build does what a mode promises.
-fn check_mode(mode: Mode, voters: &Voters, has_store: bool) -> Result<(), StartError> {
-    match mode {
-        Mode::Available | Mode::Lonely => Ok(()),
-        Mode::Quorum if !voters.is_empty() => Ok(()),
-        Mode::Quorum => Err(StartError::Mode {
-            mode,
-            why: "no voters are configured: set the same `voters` on every node",
-        }),
-        Mode::External if has_store => Ok(()),
-        Mode::External => {
-            Err(StartError::Mode { mode, why: "no store is configured: set the node's `store`" })
-        }
-        _ => Err(StartError::Mode {
-            mode,
-            why: "this build does not implement the mode: choose another mode",
-        }),
-    }
-}
-
-fn parse(what: &'static str, text: &str) -> Result<SocketAddr, StartError> {
-    text.parse().map_err(|error: std::net::AddrParseError| StartError::InvalidAddress {
-        what,
-        text: text.to_owned(),
-        why: error.to_string(),
-    })
-}
-
-/// Peers that are told of any other address look for this node in vain, and nobody says why.
-fn one_host(address: SocketAddr) -> Result<SocketAddr, StartError> {
-    match no_host(address.ip().to_canonical()) {
-        None => Ok(address),
-        Some(why) => Err(StartError::UnreachableAdvertised { address, why }),
-    }
-}
-
-fn check_seed(seed: SocketAddr) -> Result<(), StartError> {
-    let no_port = (seed.port() == 0).then_some("its port is 0");
-    match no_host(seed.ip().to_canonical()).or(no_port) {
-        None => Ok(()),
-        Some(why) => Err(StartError::InvalidSeed { name: seed.to_string(), why: why.to_owned() }),
-    }
-}
-
-/// What an address is that no single host can be reached by.
-fn no_host(ip: IpAddr) -> Option<&'static str> {
-    match ip {
-        _ if ip.is_unspecified() => Some("a wildcard address that other nodes cannot send to"),
-        _ if ip.is_multicast() => Some("a multicast address"),
-        IpAddr::V4(ip) if ip.is_broadcast() => Some("the broadcast address"),
-        _ => None,
-    }
-}
-
-fn parse_network(text: &str) -> Result<IpNet, StartError> {
-    let network = text.parse().or_else(|error: ipnet::AddrParseError| {
-        // One address is a network of one.
-        text.parse::<IpAddr>().map(IpNet::from).map_err(|_| error)
-    });
-    network.map_err(|error| StartError::InvalidNetwork {
-        text: text.to_owned(),
-        why: error.to_string(),
-    })
-}
-
-fn host_name() -> Result<NodeId, StartError> {
-    let name = rustix::system::uname();
-    let name = name.nodename().to_string_lossy();
-    NodeId::new(name.as_ref()).map_err(|error| StartError::NoHostName(error.to_string()))
 }

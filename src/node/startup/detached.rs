@@ -12,7 +12,6 @@ use crate::link::Mailer;
 use crate::node::shared::board::Board;
 use crate::node::shared::command::Command;
 use crate::node::shared::executor::Running;
-use crate::node::shared::explain::Promises;
 use crate::node::wire::{Answer, Query};
 use crate::node::{Executor, Inner, Node, SignalError, StartError};
 use crate::post::Office;
@@ -59,7 +58,7 @@ impl Detached {
         board.update(|view| !std::mem::replace(&mut view.ready, true));
         let inner = Inner {
             cluster: config.settings.cluster.clone(),
-            promises: Promises::of(&config),
+            promises: config.promises(),
             session,
             address: config.listen,
             clock,

@@ -4,7 +4,7 @@ use std::{env, fs};
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::builder::Settings;
+use super::settings::Settings;
 use crate::node::shared::executor::Executor;
 use crate::rules::ids::{HostName, InvalidName, Zone};
 use crate::rules::location::Location;

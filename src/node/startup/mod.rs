@@ -1,9 +1,11 @@
-//! From checked settings to a running control loop: the data directory, the revision, the seeds.
+//! From the builder to a running node. This folder builds all the others.
 
 pub(super) mod boot;
 pub(super) mod builder;
+mod config;
 #[cfg(any(test, feature = "testing"))]
 pub(crate) mod detached;
 mod location;
 pub(super) mod revision;
 pub(super) mod seeds;
+mod settings;

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::node::control::FLUSH;
-use crate::node::control::draining::WIND_UP;
+use crate::node::shared::drain::WIND_UP;
 use crate::rules::machine::GOODBYE;
 use crate::rules::mode::Mode;
 

@@ -5,35 +5,23 @@
 #[cfg(test)]
 mod tests;
 
-use std::fmt;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
-use tokio::sync::oneshot;
-use tokio::time::timeout;
 
 use crate::inspect::{
-    NodeReport, Overview, StopCheck, TaskInfo, TaskQuery, ThrottleInfo, Trouble, Unanswered,
-    Verdict,
+    NodeReport, Overview, Rest, StopCheck, TaskInfo, TaskQuery, ThrottleInfo, Trouble, Verdict,
 };
-use crate::node::api::inspect::NodeOrder;
-use crate::node::api::inspect::kinds::OwnCount;
-use crate::node::control::Control;
-use crate::node::control::queries::Asker;
-use crate::node::shared::command::Command;
-use crate::node::wire::{Answer, Query};
-use crate::node::{Node, NodeClosed};
-use crate::rules::compat::Feature;
+use crate::registry::TaskState;
 use crate::rules::controls::Settings;
-use crate::rules::ids::{Name, NodeId, SessionId};
+use crate::rules::ids::{Kind, Name, NodeId, SessionId};
 use crate::rules::later::{self, grows};
 use crate::rules::limits;
 use crate::rules::rates::{Permits, Rate};
 use crate::store::Sample;
 
-/// How long a node is given to answer.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(1);
+/// How long a [`Question::Promise`] holds.
+pub(crate) const HOLDS: Duration = Duration::from_secs(60);
 /// Bound on the names in [`Reply::Troubled`]: the default of `max_names`.
 pub(crate) const MAX_TROUBLED: usize = 100_000;
 /// Bound on the counts in a [`Brief`], and on the samples in a reply.
@@ -136,124 +124,41 @@ pub(crate) struct Brief {
     pub(crate) throttles: Vec<ThrottleInfo>,
 }
 
-/// The answer of one node, or why there is none.
-pub(super) type Asked = Result<Reply, Unanswered>;
-
-/// Code that runs on the control loop, between two events.
-pub(crate) struct Read(Box<dyn FnOnce(&mut Control) + Send>);
-
-impl Read {
-    pub(in crate::node) fn new<R: Send + 'static>(
-        read: impl FnOnce(&mut Control) -> R + Send + 'static,
-        reply: oneshot::Sender<R>,
-    ) -> Self {
-        Self(Box::new(move |control| {
-            // The caller may have stopped waiting.
-            if !reply.is_closed() {
-                let _ = reply.send(read(control));
-            }
-        }))
-    }
-
-    pub(in crate::node) fn run(self, control: &mut Control) {
-        self.0(control);
-    }
+/// A command that [`Node::order`](crate::Node::order) sends to any node of the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self", rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum NodeOrder {
+    /// The node accepts no new tasks, as after [`Node::cordon`](crate::Node::cordon).
+    Cordon,
+    /// The node accepts tasks again, as after [`Node::uncordon`](crate::Node::uncordon).
+    Uncordon,
+    /// The node drains, as on SIGTERM. Its [`Node::drain_on`](crate::Node::drain_on) returns the
+    /// report, after which most programs leave the cluster and exit. A drain cannot be undone.
+    Drain,
+    /// A command from a newer release. This release does not execute it.
+    #[doc(hidden)]
+    Later,
 }
 
-impl fmt::Debug for Read {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Read")
-    }
+grows!(NodeOrder, "later");
+
+/// The number of one node's tasks that have the same kind and state.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct OwnCount {
+    pub(crate) kind: Kind,
+    #[serde(deserialize_with = "later::known")]
+    pub(crate) state: TaskState,
+    #[serde(deserialize_with = "later::known")]
+    pub(crate) rest: Rest,
+    pub(crate) tasks: u32,
 }
 
-impl Node {
-    /// Runs a closure on the control loop. Keep it short: everything else waits meanwhile.
-    pub(in crate::node) async fn read<R: Send + 'static>(
-        &self,
-        read: impl FnOnce(&mut Control) -> R + Send + 'static,
-    ) -> Result<R, NodeClosed> {
-        self.request(|reply| Command::Read(Read::new(read, reply))).await
-    }
-
-    /// Asks one session, which may be this node's own.
-    pub(in crate::node) async fn inquire(
-        &self,
-        to: SessionId,
-        question: Question,
-    ) -> Result<Asked, NodeClosed> {
-        let (asker, answer) = oneshot::channel();
-        let sent = self.read(move |control| {
-            if to == control.me {
-                let reply = control.inspect(question);
-                let _ = asker.send(reply.map(|reply| Answer::Inspected(Box::new(reply))));
-            } else {
-                control.reaches(&to)?;
-                control.ask_of(&to, Query::Inspect(Box::new(question)), Asker::Handle(asker));
-            }
-            Ok(())
-        });
-        if let Err(unanswered) = sent.await? {
-            return Ok(Err(unanswered));
-        }
-        Ok(match timeout(PATIENCE, answer).await {
-            Ok(Ok(Some(Answer::Inspected(reply)))) => Ok(*reply),
-            _ => Err(Unanswered::TimedOut),
-        })
-    }
-
-    /// Asks several sessions at once. The answers come in the order of the questions.
-    pub(crate) async fn inquire_all(
-        &self,
-        questions: impl IntoIterator<Item = (SessionId, Question)>,
-    ) -> Result<Vec<Asked>, NodeClosed> {
-        let asked = questions.into_iter().map(|(to, question)| self.inquire(to, question));
-        join_all(asked).await.into_iter().collect()
-    }
-
-    /// Asks this node and the peers that have a feature. Omits those that do not answer.
-    pub(in crate::node) async fn inquire_with(
-        &self,
-        feature: Feature,
-        question: Question,
-    ) -> Result<Vec<Reply>, NodeClosed> {
-        let all = self
-            .read(move |it| Vec::from_iter(it.peers_with(feature).chain([&it.me]).cloned()))
-            .await?;
-        let questions: Vec<_> = all.into_iter().map(|to| (to, question.clone())).collect();
-        Ok(self.inquire_all(questions).await?.into_iter().flatten().collect())
-    }
-
-    /// This node's session and those of the nodes that are there, the oldest first.
-    pub(crate) async fn present(&self) -> Result<Vec<SessionId>, NodeClosed> {
-        self.read(|control| {
-            let present = control.machine.members().iter().filter(|(_, peer)| peer.is_present());
-            let mut all: Vec<SessionId> = present.map(|(session, _)| session.clone()).collect();
-            all.push(control.me.clone());
-            all.sort_unstable();
-            all
-        })
-        .await
-    }
-}
-
-impl Control {
-    /// The reachable peers whose release has a feature, the oldest first.
-    pub(in crate::node) fn peers_with(&self, feature: Feature) -> impl Iterator<Item = &SessionId> {
-        self.peers.sessions().filter(move |session| self.reaches_with(session, feature))
-    }
-
-    pub(in crate::node) fn reaches_with(&self, peer: &SessionId, feature: Feature) -> bool {
-        self.reaches(peer).is_ok()
-            && self.machine.record_of(peer).is_some_and(|it| it.supports(feature))
-    }
-
-    /// Whether another session can be asked.
-    pub(crate) fn reaches(&self, session: &SessionId) -> Result<(), Unanswered> {
-        let peer = self.machine.members().get(session).filter(|peer| peer.gone.is_none());
-        match &peer.ok_or(Unanswered::Gone)?.record {
-            Some(record) if !record.supports(Feature::Inspection) => Err(Unanswered::OldRelease),
-            Some(_) if self.peers.is_linked(session) => Ok(()),
-            _ => Err(Unanswered::NoLink),
-        }
-    }
+/// A task's trouble, with the key under which it is grouped with others: its reason, its remedy and its kind.
+pub(crate) fn keyed(task: TaskInfo) -> (String, Trouble) {
+    // One reason can have several remedies: the command's verb tells them apart.
+    let verb = task.why.command.as_ref().and_then(|command| command.split(' ').nth(1));
+    let kind = task.kind.as_ref().map_or("", |kind| kind.as_str());
+    let key = format!("{} {} {kind}", task.why.reason, verb.unwrap_or_default());
+    (key, Trouble { task: Some(task.name), node: Some(task.node), why: task.why, alike: 0 })
 }

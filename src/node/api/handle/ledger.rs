@@ -187,7 +187,7 @@ impl<T> Handle<T> {
             Want::Pause => Action::Pause,
             Want::Cancel => {
                 let (name, run) = (name.clone(), self.active(name).map(|entry| entry.run));
-                let kind = self.node.read(move |it| it.machine.kind_of(&name, run?).cloned());
+                let kind = self.node.read(move |it| it.machine().kind_of(&name, run?).cloned());
                 let own = kind.await?.map(|kind| self.node.retention_of(&kind));
                 Action::Cancel { retention: own.unwrap_or(crate::store::client::retention(None)) }
             }

@@ -8,59 +8,15 @@ use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
 use super::{Handle, RETRY};
-use crate::node::shared::error::{HandleError, NodeClosed, RunError};
+use crate::node::shared::error::{HandleError, RunError, SignalError};
 use crate::rules::compat::Feature;
-use crate::rules::ids::{Name, NodeId};
-use crate::rules::inbox::{MAX_INBOX_BYTES, MAX_SIGNALS, StoredSignal};
+use crate::rules::ids::Name;
+use crate::rules::inbox::StoredSignal;
 use crate::store::client::Client;
 use crate::store::{Action, Answer, Command, Enqueue, INBOX_FULL, Status};
 use crate::task::Job;
 use crate::task::signals::{InvalidSignal, Signal, with_key};
 use crate::task::yielding::yielding;
-
-/// Why a signal was not sent.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum SignalError {
-    /// The signal's name, key or value is invalid.
-    #[error(transparent)]
-    Invalid(#[from] InvalidSignal),
-    /// The task is unknown or of another kind, the handle's run was replaced, the store is
-    /// unavailable, or the node is closed.
-    #[error(transparent)]
-    Task(#[from] HandleError),
-    /// The run has finished, was cancelled, or can no longer be retried.
-    #[error("the task has ended, and reads no more signals: start a new run first")]
-    Ended,
-    /// The run has too many unread signals.
-    #[error(
-        "the task's inbox is full, at {MAX_SIGNALS} unread signals or {} MiB: try again later, and \
-         check that the task reads its signals",
-        MAX_INBOX_BYTES >> 20
-    )]
-    Full,
-    /// No confirmation came within `call_timeout`. The signal may have been stored.
-    #[error("the signal was not confirmed in time, and may be stored: repeat it with the same key")]
-    TimedOut,
-    /// This live node runs a release of handover that has no signals.
-    #[error(
-        "signals cannot be used while the node {0} runs an older release of handover: finish the \
-         deploy first"
-    )]
-    OlderNode(NodeId),
-    /// [`Sending::or_start`] could not start the task.
-    #[error(transparent)]
-    Start(#[from] RunError),
-    /// Without a store: the task that keeps the inbox could not be started.
-    #[error("the task's inbox cannot be started: {0}")]
-    Inbox(RunError),
-}
-
-impl From<NodeClosed> for SignalError {
-    fn from(closed: NodeClosed) -> Self {
-        Self::Task(closed.into())
-    }
-}
 
 /// A signal that is sent when you `await` it. See [`Handle::signal`].
 #[must_use = "a signal is sent only when you `await` it"]

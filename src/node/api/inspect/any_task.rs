@@ -3,11 +3,11 @@
 use serde::Serialize;
 use tokio::time::timeout;
 
+use super::inactive::archived;
 use crate::checkpoint::envelope;
 use crate::inspect::scope::children_prefix;
 use crate::inspect::{Happened, TaskInfo, Unanswered, Why};
-use crate::node::control::inspect::inactive::archived;
-use crate::node::wire::question::PATIENCE;
+use crate::node::shared::inquiry::PATIENCE;
 use crate::node::{Handle, HandleError, Node, Sending, SignalError};
 use crate::registry::TaskState;
 use crate::rules::branch::Header;

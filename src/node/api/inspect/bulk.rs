@@ -5,12 +5,13 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use tokio::time::Instant;
 
-use super::selection::{Row, Selection, Source, is_in_ledger};
+use super::selection::{Row, Selection, Source};
 use crate::inspect::bulk::Pass;
 use crate::inspect::words::count;
 use crate::inspect::{
     BulkCommand, BulkCursor, BulkPreview, BulkProgress, Happened, Sort, TaskQuery,
 };
+use crate::node::shared::records::is_in_ledger;
 use crate::node::{Handle, HandleError, Node, RunError};
 use crate::registry::Entry;
 use crate::rules::compat::Feature;

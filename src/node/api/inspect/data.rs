@@ -64,7 +64,7 @@ impl AnyTask {
             return Ok(Some(record.work.args.clone()));
         }
         let (name, run) = (info.name.clone(), info.run);
-        let known = self.node.read(move |it| match it.machine.spec_of(&name, run) {
+        let known = self.node.read(move |it| match it.machine().spec_of(&name, run) {
             Some(spec) => Some(spec.args.clone()),
             None => it.body_of(&name, run).map(|body| body.args),
         });

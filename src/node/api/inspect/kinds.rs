@@ -2,56 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
-
-use super::selection::is_in_ledger;
 use crate::inspect::{KindCounts, Rest, Trends, Window};
-use crate::node::control::Control;
-use crate::node::control::inspect::inactive::task_state;
+use crate::node::shared::records::task_state;
 use crate::node::shared::samples::minute_of;
-use crate::node::wire::question::{Question, Reply};
+use crate::node::wire::question::{OwnCount, Question, Reply};
 use crate::node::{Node, RunError};
 use crate::registry::TaskState;
 use crate::rules::compat::Feature;
 use crate::rules::ids::Kind;
-use crate::rules::later;
 use crate::store::{Count, Sample, State, Stats};
-
-/// The number of one node's tasks that have the same kind and state.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct OwnCount {
-    kind: Kind,
-    #[serde(deserialize_with = "later::known")]
-    state: TaskState,
-    #[serde(deserialize_with = "later::known")]
-    pub(crate) rest: Rest,
-    pub(crate) tasks: u32,
-}
-
-impl Control {
-    /// Counts the tasks that this node holds, and that no ledger counts. Each registered kind occurs.
-    pub(crate) fn count_own(&self) -> Vec<OwnCount> {
-        let config = self.machine.config();
-        let registered =
-            config.record.kinds.keys().map(|kind| ((kind, TaskState::Running, Rest::Awake), 0));
-        let mut counts: BTreeMap<_, u32> = registered.collect();
-        for own in self.machine.all_own() {
-            let Some(entry) = self.board.registry.get(&own.claim().name) else { continue };
-            let is_counted = entry.retired.is_some() || (config.has_ledger && is_in_ledger(&entry));
-            if entry.session == self.me && !entry.expired && !is_counted {
-                let rest = self.runner.read_account(&entry.name, Rest::of).unwrap_or_default();
-                *counts.entry((own.kind(), entry.state, rest)).or_default() += 1;
-            }
-        }
-        let count = |((kind, state, rest), tasks): ((&Kind, _, _), _)| OwnCount {
-            kind: kind.clone(),
-            state,
-            rest,
-            tasks,
-        };
-        counts.into_iter().map(count).collect()
-    }
-}
 
 impl Node {
     /// Adds up the nodes' counts and those of the tasks that no node has.

@@ -3,10 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::selection::{Row, Selected, Selection, Source, is_in_ledger};
+use super::inactive::archived;
+use super::selection::{Row, Selected, Selection, Source};
 use crate::inspect::scope::children_prefix;
 use crate::inspect::{TaskInfo, TaskPage, TaskQuery, Unanswered};
-use crate::node::control::inspect::inactive::archived;
+use crate::node::shared::records::is_in_ledger;
 use crate::node::wire::question::{Question, Reply};
 use crate::node::{Node, NodeClosed, RunError};
 use crate::registry::{Entry, TaskState};
@@ -171,7 +172,7 @@ impl Node {
             let describe = |(name, owner, state): (Name, SessionId, TaskState)| {
                 let why = control.reaches(&owner).err().unwrap_or(Unanswered::TimedOut);
                 let seems_well =
-                    state == TaskState::Running && control.machine.holdup(&name).is_none();
+                    state == TaskState::Running && control.machine().holdup(&name).is_none();
                 if seems_well { None } else { control.describe(&name, Some(why)) }
             };
             tasks.into_iter().filter_map(describe).filter(|task| task.why.needs_you).collect()

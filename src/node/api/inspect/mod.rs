@@ -3,7 +3,9 @@
 mod any_task;
 mod bulk;
 mod data;
-pub(crate) mod kinds;
+mod history;
+pub(super) mod inactive;
+mod kinds;
 mod listing;
 mod overview;
 mod schedules;
@@ -11,5 +13,5 @@ mod selection;
 mod stopping;
 
 pub use self::any_task::AnyTask;
+pub use self::history::Happenings;
 pub use self::schedules::ScheduleSource;
-pub use self::stopping::{NodeError, NodeOrder};

@@ -6,32 +6,17 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::selection::is_in_ledger;
 use super::stopping::unknown;
 use crate::inspect::summary::{self, Resting, grouped};
-use crate::inspect::{HistoryQuery, NodeInfo, Overview, Rest, ThrottleInfo, Unanswered, Verdict};
-use crate::node::control::Control;
-use crate::node::control::inspect::answers::keyed;
-use crate::node::control::inspect::inactive::task_state;
-use crate::node::wire::question::{PATIENCE, Question, Reply};
+use crate::inspect::{HistoryQuery, Overview, Rest, ThrottleInfo, Unanswered};
+use crate::node::shared::control_loop::Roll;
+use crate::node::shared::inquiry::PATIENCE;
+use crate::node::shared::records::{is_in_ledger, task_state};
+use crate::node::wire::question::{Question, Reply, keyed};
 use crate::node::{Node, NodeClosed};
 use crate::registry::TaskState;
-use crate::rules::ids::{NodeId, SessionId};
-use crate::rules::io::Gone;
-use crate::rules::record::{NodeRecord, NodeState};
+use crate::rules::ids::SessionId;
 use crate::store::{Count, State};
-
-/// The nodes as gossip tells of them.
-struct Roll {
-    nodes: Vec<(SessionId, NodeInfo)>,
-    deploy: Option<String>,
-    /// Every node that is up is full.
-    full: bool,
-    /// The nodes that do not answer, while nobody hears this one.
-    missed: Vec<NodeId>,
-    /// Tasks go on where their node is cut off.
-    twice: bool,
-}
 
 impl Node {
     /// Returns the problems that need an operator, and the state of each node. The method asks
@@ -179,55 +164,4 @@ fn busiest(mut throttles: Vec<ThrottleInfo>) -> Vec<ThrottleInfo> {
     sums.sort_by_key(|it| Reverse(it.waiting));
     sums.truncate(Overview::MAX_THROTTLES);
     sums
-}
-
-impl Control {
-    fn roll(&self) -> Roll {
-        let info = |session: &SessionId, state, gone: Option<Gone>, record: Option<&NodeRecord>| {
-            NodeInfo {
-                node: session.node.clone(),
-                revision: record.map(|record| record.revision.clone()),
-                state,
-                gone,
-                labels: record.map(|record| record.labels.clone()).unwrap_or_default(),
-                zone: record.and_then(|record| record.location.zone.clone()).map(String::from),
-                host: record.and_then(|record| record.location.host.clone()).map(String::from),
-                tasks: 0,
-                max_running: record.map(|record| record.max_running),
-                stop: Verdict::Unknown,
-                stop_text: String::new(),
-                report: None,
-                unanswered: None,
-            }
-        };
-        let (own, state) = (&self.machine.config().record, self.machine.state());
-        let mut nodes = vec![(self.me.clone(), info(&self.me, state, None, Some(own)))];
-        let (mut records, mut full) = (vec![own], state != NodeState::Up || self.machine.is_full());
-        for shown in self.peers.shown(self.machine.members()) {
-            // An earlier process of this very node has been replaced.
-            if shown.gone.is_some() && shown.session.node == self.me.node {
-                continue;
-            }
-            let peer = self.machine.members().get(&shown.session);
-            let record = peer.and_then(|peer| peer.record.as_ref());
-            if shown.gone.is_none() {
-                records.extend(record);
-                // A node whose runtime is blocked says that it is full, too.
-                let at_limit = shown.full
-                    && record.is_some_and(|record| shown.running >= record.max_running)
-                    && peer.is_some_and(|peer| peer.blocking.is_empty());
-                full &= shown.state != NodeState::Up || at_limit;
-            }
-            nodes.push((
-                shown.session.clone(),
-                info(&shown.session, shown.state, shown.gone, record),
-            ));
-        }
-        nodes.sort_by(|(a, _), (b, _)| (&a.node, a).cmp(&(&b.node, b)));
-        // A node that has died again and again is shown once.
-        nodes.dedup_by(|later, earlier| later.1.gone.is_some() && later.0.node == earlier.0.node);
-        let (missed, twice) =
-            (self.inspection.symptoms.missed().to_vec(), self.machine.goes_on_alone());
-        Roll { nodes, deploy: summary::deploy(&records), full, missed, twice }
-    }
 }

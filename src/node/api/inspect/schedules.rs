@@ -55,10 +55,12 @@ impl Node {
     /// For `handover-schedule` only.
     #[doc(hidden)]
     pub fn set_schedule_source(&self, source: Arc<dyn ScheduleSource>) {
-        *self.0.board.schedules.lock().unwrap_or_else(PoisonError::into_inner) = Some(source);
+        *self.0.board.schedules.lock().unwrap_or_else(PoisonError::into_inner) =
+            Some(Box::new(source));
     }
 
     fn schedule_source(&self) -> Option<Arc<dyn ScheduleSource>> {
-        self.0.board.schedules.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        let source = self.0.board.schedules.lock().unwrap_or_else(PoisonError::into_inner);
+        source.as_ref()?.downcast_ref().cloned()
     }
 }

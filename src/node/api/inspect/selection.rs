@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::inspect::scope::{Scope, time_of};
 use crate::inspect::{BulkCommand, Rest, Sort, TaskQuery};
-use crate::node::control::Control;
-use crate::node::control::inspect::inactive::task_state;
+use crate::node::shared::control_loop::ControlLoop;
+use crate::node::shared::records::task_state;
 use crate::node::wire::question::{Question, Reply};
 use crate::node::{Node, NodeClosed};
 use crate::registry::{Entry, TaskState};
@@ -50,12 +50,6 @@ impl Row {
     const fn node(&self) -> Option<&NodeId> {
         if let Source::Owner(owner) = &self.source { Some(&owner.node) } else { None }
     }
-}
-
-/// Whether a ledger lists and counts this task, so that the entry would be a second mention.
-pub(super) fn is_in_ledger(entry: &Entry) -> bool {
-    let is_held = matches!(entry.state, TaskState::Paused | TaskState::Quarantined);
-    entry.in_store && (is_held || !entry.is_active())
 }
 
 /// A query, narrowed to the tasks that a bulk command has yet to change.
@@ -200,10 +194,10 @@ impl Node {
             || selection.command.is_some()
         {
             let scope = scope.clone();
-            let with_kinds = move |control: &mut Control| {
+            let with_kinds = move |control: &mut dyn ControlLoop| {
                 rows.retain_mut(|row| {
-                    let spec = control.machine.spec_of(&row.name, row.run);
-                    row.kind = control.machine.kind_of(&row.name, row.run).cloned();
+                    let spec = control.machine().spec_of(&row.name, row.run);
+                    row.kind = control.machine().kind_of(&row.name, row.run).cloned();
                     scope.has_key(spec.and_then(Spec::key))
                 });
                 rows
@@ -256,11 +250,12 @@ impl Node {
 
     /// The future entries of the tasks that pause after their step. A resume must not miss them.
     async fn pausing(&self) -> Result<BTreeMap<Name, Entry>, NodeClosed> {
-        self.read(|control| {
+        let registry = self.0.board.registry.clone();
+        self.read(move |control| {
             let mut pausing = BTreeMap::new();
-            control.board.registry.scan(|it| {
+            registry.scan(|it| {
                 if BulkCommand::Pause.applies_to(it.state, false)
-                    && control.machine.run_wanted(&it.name, Want::Pause) == Some(it.run)
+                    && control.machine().run_wanted(&it.name, Want::Pause) == Some(it.run)
                 {
                     pausing
                         .insert(it.name.clone(), Entry { state: TaskState::Paused, ..it.clone() });

@@ -1,62 +1,11 @@
 //! Asking whether a node may be stopped, and giving it orders.
 
-use serde::{Deserialize, Serialize};
-use tokio::sync::oneshot;
-
 use crate::inspect::words::{list, ms};
 use crate::inspect::{DrainProgress, Happened, Obstacle, StopCheck, Unanswered, Verdict};
-use crate::node::control::Control;
-use crate::node::control::inspect::promises::HOLDS;
-use crate::node::wire::question::{Question, Reply};
+use crate::node::shared::error::NodeError;
+use crate::node::wire::question::{HOLDS, NodeOrder, Question, Reply};
 use crate::node::{Node, NodeClosed};
 use crate::rules::ids::{NodeId, SessionId};
-use crate::rules::io::Event;
-use crate::rules::later::grows;
-
-/// A command that [`Node::order`] sends to any node of the cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(remote = "Self", rename_all = "snake_case")]
-#[non_exhaustive]
-pub enum NodeOrder {
-    /// The node accepts no new tasks, as after [`Node::cordon`].
-    Cordon,
-    /// The node accepts tasks again, as after [`Node::uncordon`].
-    Uncordon,
-    /// The node drains, as on SIGTERM. Its [`Node::drain_on`] returns the report, after which most
-    /// programs leave the cluster and exit. A drain cannot be undone.
-    Drain,
-    /// A command from a newer release. This release does not execute it.
-    #[doc(hidden)]
-    Later,
-}
-
-grows!(NodeOrder, "later");
-
-/// Why a query or a command for a node failed.
-#[derive(Clone, Debug, PartialEq, thiserror::Error)]
-#[non_exhaustive]
-pub enum NodeError {
-    /// No live node has this id.
-    #[error("no live node is called {asked:?}: the nodes are {}", list(.known))]
-    Unknown {
-        /// The id that was asked for.
-        asked: String,
-        /// The ids of the live nodes.
-        known: Vec<NodeId>,
-    },
-    /// The node did not confirm the command. After [`Unanswered::TimedOut`], the node may still
-    /// execute the command.
-    #[error("{node} {}: send the command to that node directly, or try again", .why.text())]
-    Unanswered {
-        /// The node.
-        node: NodeId,
-        /// Why the node did not answer.
-        why: Unanswered,
-    },
-    /// This node was closed.
-    #[error(transparent)]
-    Closed(#[from] NodeClosed),
-}
 
 impl Node {
     /// Checks whether the given node may be stopped now, using a dry run of its drain. The verdict
@@ -221,21 +170,4 @@ pub(super) fn unknown(node: NodeId, why: Unanswered) -> StopCheck {
         advice,
     ));
     check
-}
-
-impl Control {
-    /// None for an order that this build does not know.
-    pub(crate) fn obey(&mut self, order: NodeOrder) -> Option<()> {
-        tracing::info!(target: "handover::node", session = %self.me, ?order, "received a command");
-        match order {
-            NodeOrder::Cordon => self.feed(Event::Cordon(true)),
-            NodeOrder::Uncordon => self.feed(Event::Cordon(false)),
-            NodeOrder::Drain => {
-                self.drain(self.shutdown.drain_budget, oneshot::channel().0);
-                self.board.update(|view| !std::mem::replace(&mut view.ordered_to_drain, true));
-            }
-            NodeOrder::Later => return None,
-        }
-        Some(())
-    }
 }

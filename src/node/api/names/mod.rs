@@ -17,9 +17,9 @@ use serde::Serialize;
 
 use crate::codec;
 use crate::node::Node;
-use crate::node::control::registrations::Wish;
 use crate::node::shared::command::Command;
 use crate::node::shared::error::NodeClosed;
+use crate::node::shared::names::Wish;
 use crate::post::Office;
 use crate::registry::{Directory, NameWatch, Registered};
 use crate::rules::ids::{InvalidName, Name, NodeId, SessionId};

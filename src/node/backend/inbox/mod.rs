@@ -14,9 +14,11 @@ use uuid::Uuid;
 
 pub(crate) use self::task::InboxTask;
 use self::task::{InboxReply, InboxRequest};
+use crate::node::Node;
+use crate::node::shared::INBOX;
 use crate::node::shared::board::Board;
+use crate::node::shared::error::{RunError, SignalError};
 use crate::node::shared::mail::PATIENCE;
-use crate::node::{Node, RunError, SignalError};
 use crate::post::Body;
 use crate::registry::TaskState;
 use crate::rules::claim::Spec;
@@ -24,8 +26,6 @@ use crate::rules::ids::{InvalidName, Name};
 use crate::rules::inbox::{StoredSignal, Wanted};
 use crate::task::signals::Inboxes;
 
-/// The kind of inboxes. An inbox is named `handover.inbox/RUN`.
-pub(crate) const INBOX: &str = "handover.inbox";
 /// The first and the longest pause before a signal is sent again.
 const RESEND: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(200)];
 /// The time after which a reader renews its request to be notified.

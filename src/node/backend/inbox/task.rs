@@ -10,8 +10,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep_until};
 
-use super::INBOX;
 use crate::error::Result;
+use crate::node::shared::INBOX;
 use crate::post::Request;
 use crate::registry::TaskState;
 use crate::rules::ids::Name;

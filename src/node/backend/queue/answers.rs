@@ -186,7 +186,7 @@ impl Kept {
             }
             (.., Some(entry)) => {
                 let Entry { name, run, .. } = entry;
-                let kind = node.read(move |control| control.machine.kind_of(&name, run).cloned());
+                let kind = node.read(move |control| control.machine().kind_of(&name, run).cloned());
                 // Without a reply the caller asks again, and gossip has brought the kind by then.
                 let Ok(Some(kind)) = kind.await else { return };
                 Some(Found { started: true, ..Found::ready(run.uuid, kind) })

@@ -8,11 +8,11 @@ use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::QUEUE;
 use super::answers::Unsaved;
 use super::gates::Gates;
 use crate::error::Result;
 use crate::node::Node;
+use crate::node::shared::QUEUE;
 use crate::node::shared::command::Command;
 use crate::node::shared::error::{NodeClosed, RunError};
 use crate::registry::{Change, Entry, TaskEvent, TaskState};

@@ -9,11 +9,13 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use uuid::Uuid;
 
+use super::Keeper;
 use super::messages::{Ask, Found};
-use super::{Keeper, QUEUE};
 use crate::inspect::scope::{Scope, time_of};
+use crate::node::Node;
+use crate::node::shared::QUEUE;
 use crate::node::shared::error::RunError;
-use crate::node::{MailError, Node};
+use crate::node::shared::mail::MailError;
 use crate::registry::TaskState;
 use crate::rules::ids::{Kind, Name, RunId};
 use crate::rules::later::grows;

@@ -17,6 +17,7 @@ use uuid::Uuid;
 pub(in crate::node) use self::keeper::Keeper;
 use self::messages::{Ask, Child, Follow, Found};
 use crate::node::Node;
+use crate::node::shared::QUEUE;
 use crate::node::shared::error::{HandleError, NodeClosed, RunError};
 use crate::node::shared::mail::PATIENCE;
 use crate::registry::TaskState;
@@ -26,8 +27,6 @@ use crate::rules::queue::Waiter;
 use crate::store::{Enqueue, Record, Stage, Summary};
 use crate::task::yielding::yielding;
 
-/// The name of the task, and of its kind.
-pub(in crate::node) const QUEUE: &str = "handover.queue";
 /// The delay before a message to the queue is sent again.
 const RESEND: Duration = Duration::from_millis(20);
 
@@ -111,7 +110,8 @@ impl Node {
         let Some(live) = self.registry().get(name).filter(|it| !it.state.is_ended()) else {
             return Ok(None);
         };
-        let cancelled = self.read(move |control| control.machine.cancelled_run(&live.name)).await?;
+        let cancelled =
+            self.read(move |control| control.machine().cancelled_run(&live.name)).await?;
         Ok(cancelled.map(|run| run.uuid).filter(|run| *run == live.run.uuid))
     }
 

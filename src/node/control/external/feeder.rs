@@ -9,12 +9,13 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use uuid::Uuid;
 
-use super::{ended, retention};
+use super::retention;
 use crate::clock::SharedClock;
 use crate::node::control::Control;
 use crate::node::shared::board::Board;
 use crate::node::shared::command::Command;
-use crate::node::wire::question::Read;
+use crate::node::shared::control_loop::{ControlLoop, Read};
+use crate::node::shared::records::ended;
 use crate::node::wire::{Answer, Query};
 use crate::registry::{Entry, TaskState};
 use crate::rules::absence::{Absences, Heard};
@@ -447,7 +448,8 @@ impl Feeder {
         &self,
         read: impl FnOnce(&mut Control) -> R + Send + 'static,
     ) -> Option<R> {
-        self.request(|reply| Command::Read(Read::new(read, reply))).await
+        let read = |control: &mut dyn ControlLoop| Control::behind(control).map(read);
+        self.request(|reply| Command::Read(Read::new(read, reply))).await?
     }
 
     /// None once the node has ended.

@@ -11,11 +11,13 @@ use tokio_util::task::AbortOnDropHandle;
 use uuid::Uuid;
 
 use self::feeder::Feeder;
+use super::Control;
 use crate::clock::SharedClock;
 use crate::inspect::Why;
-use crate::node::control::Control;
+use crate::node::shared::QUEUE;
 use crate::node::shared::board::Board;
 use crate::node::shared::command::Command;
+use crate::node::shared::records::ended;
 use crate::rules::claim::{Claim, Phase, Spec, Want};
 use crate::rules::ids::{Kind, Name};
 use crate::rules::io::{Cause, Event, Origin, Stop};
@@ -157,7 +159,7 @@ impl Control {
     /// Whether a task that this node has stopped needs no node to keep it: the store has its newest state, or it is a queue in
     /// which nothing waits.
     pub(super) fn needs_no_keeper(&self, claim: &Claim) -> bool {
-        if claim.name.as_str() == crate::node::backend::queue::QUEUE {
+        if claim.name.as_str() == QUEUE {
             return self
                 .checkpoints
                 .progress
@@ -189,9 +191,4 @@ impl Control {
 
 fn retention(config: &MachineConfig, kind: &Kind) -> Duration {
     client::retention(config.record.retention.get(kind).copied())
-}
-
-/// An end that gossip knows of, and that no holder of the task has written.
-pub(crate) const fn ended(end: End, retention: Duration) -> Change {
-    Change::End { held: None, end, checkpoint: None, retention }
 }

@@ -2,6 +2,8 @@
 
 use std::cmp::Reverse;
 
+use tokio::sync::oneshot;
+
 use crate::inspect::scope::children_prefix;
 use crate::inspect::summary::grouped;
 use crate::inspect::verdict::Prospect;
@@ -12,12 +14,15 @@ use crate::inspect::{
     Unanswered, Verdict,
 };
 use crate::node::control::Control;
-use crate::node::wire::question::{Brief, MAX_COUNTS, MAX_TROUBLED, Question, Reply};
+use crate::node::wire::question::{
+    Brief, MAX_COUNTS, MAX_TROUBLED, NodeOrder, Question, Reply, keyed,
+};
 use crate::registry::TaskState;
 use crate::rules::claim::{Claim, Phase, Spec};
 use crate::rules::controls::Target;
 use crate::rules::family;
 use crate::rules::ids::Name;
+use crate::rules::io::Event;
 use crate::rules::machine::{Depth, Own};
 use crate::rules::mode::Mode;
 
@@ -286,13 +291,19 @@ impl Control {
         }
         check
     }
-}
 
-/// A task's trouble, with the key under which it is grouped with others: its reason, its remedy and its kind.
-pub(crate) fn keyed(task: TaskInfo) -> (String, Trouble) {
-    // One reason can have several remedies: the command's verb tells them apart.
-    let verb = task.why.command.as_ref().and_then(|command| command.split(' ').nth(1));
-    let kind = task.kind.as_ref().map_or("", |kind| kind.as_str());
-    let key = format!("{} {} {kind}", task.why.reason, verb.unwrap_or_default());
-    (key, Trouble { task: Some(task.name), node: Some(task.node), why: task.why, alike: 0 })
+    /// None for an order that this build does not know.
+    pub(crate) fn obey(&mut self, order: NodeOrder) -> Option<()> {
+        tracing::info!(target: "handover::node", session = %self.me, ?order, "received a command");
+        match order {
+            NodeOrder::Cordon => self.feed(Event::Cordon(true)),
+            NodeOrder::Uncordon => self.feed(Event::Cordon(false)),
+            NodeOrder::Drain => {
+                self.drain(self.shutdown.drain_budget, oneshot::channel().0);
+                self.board.update(|view| !std::mem::replace(&mut view.ordered_to_drain, true));
+            }
+            NodeOrder::Later => return None,
+        }
+        Some(())
+    }
 }

@@ -1,14 +1,14 @@
-//! The edge of [`crate::inspect`]: asking all nodes, answering them, and keeping the history.
+//! The control thread's part of [`crate::inspect`]: it answers questions, and keeps the history.
 //!
 //! No part of it runs unless somebody asks, except [`history`], which records rare events.
 
-pub(crate) mod answers;
+mod answers;
 mod history;
-pub(crate) mod inactive;
-pub(crate) mod promises;
+mod inactive;
+mod overview;
+mod promises;
 mod troubles;
 
-pub use self::history::Happenings;
 use crate::rules::ids::SessionId;
 use crate::rules::time::Time;
 

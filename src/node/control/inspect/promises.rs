@@ -4,17 +4,14 @@
 //! session at a time, so two askers that share a single node cannot both succeed.
 
 use std::collections::VecDeque;
-use std::time::Duration;
 
 use crate::inspect::words::ms;
 use crate::node::control::Control;
-use crate::node::wire::question::Reply;
+use crate::node::wire::question::{HOLDS, Reply};
 use crate::rules::ids::{NodeId, SessionId};
 use crate::rules::members::Peer;
 use crate::rules::time::Time;
 
-/// How long a yes holds.
-pub(crate) const HOLDS: Duration = Duration::from_secs(60);
 /// Bound on the tickets: a script may ask again and again.
 const MAX: usize = 64;
 

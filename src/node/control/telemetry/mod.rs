@@ -2,7 +2,8 @@
 
 pub(super) mod conflicts;
 pub(super) mod notices;
-pub(crate) mod tally;
+mod outcomes;
+pub(super) mod tally;
 
 use self::conflicts::Conflicts;
 use self::tally::Tally;

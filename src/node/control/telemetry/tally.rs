@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::node::shared::metrics;
+use crate::node::shared::metrics::{self, Arrival};
 use crate::registry::TaskState;
 use crate::rules::branch::Header;
 use crate::rules::claim::{Claim, Phase};
@@ -88,17 +88,6 @@ impl Lost {
             None => self.stopped.since(self.seen),
         }
     }
-}
-
-/// What is known of a task that came to run here after running elsewhere.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(crate) struct Arrival {
-    /// It had moved lately.
-    pub(crate) again: bool,
-    /// How long nobody ran it.
-    pub(crate) gap: Option<Duration>,
-    /// The share of the run's work so far that has to be done again.
-    pub(crate) redone: Option<f64>,
 }
 
 /// The facts of a move, as far as one of its two nodes has measured them.
@@ -368,7 +357,7 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
-    use crate::node::fresh_uuid;
+    use crate::node::shared::fresh_uuid;
     use crate::rules::deaths::Deaths;
     use crate::rules::ids::NodeId;
     use crate::rules::lease::Epoch;

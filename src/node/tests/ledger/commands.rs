@@ -85,7 +85,12 @@ async fn a_cancel_in_the_store_reaches_a_waiting_parent_and_its_children_within_
         shop.cancel("import").await;
         sleep(Duration::from_secs(1)).await;
         for node in [&a, &b] {
-            assert_eq!(node.read(|it| it.runner.running()).await.unwrap(), 0);
+            assert_eq!(
+                node.read(|it| control::Control::behind(it).unwrap().runner.running())
+                    .await
+                    .unwrap(),
+                0
+            );
         }
         assert_eq!(parent.output().await.unwrap_err(), OutputError::Cancelled);
         assert_eq!(b.overview().await.unwrap().tasks["cancelled"], 4);

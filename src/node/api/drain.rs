@@ -1,0 +1,163 @@
+//! Stopping a node: the trigger, the drain, and the goodbye.
+
+use std::future::Future;
+use std::time::Duration;
+
+use futures_core::stream::BoxStream;
+use futures_util::{FutureExt, StreamExt, stream};
+use tokio::time::{Instant, timeout};
+
+use crate::node::Node;
+use crate::node::shared::command::Command;
+use crate::node::shared::drain::DrainReport;
+use crate::node::shared::error::{LeaveError, NodeClosed};
+use crate::signal::{Signal, Signals};
+
+/// Process groups deliver a signal twice: a second one this soon is the same one.
+const SAME_SIGNAL: Duration = Duration::from_secs(1);
+
+/// The event that starts a drain: any future, or the process's signals.
+///
+/// A future starts the drain when it completes. With [`crate::signal::term_or_int`], the first
+/// signal starts the drain, the second interrupts running steps, and the third ends the drain at
+/// once.
+///
+/// Process groups deliver signals twice, so duplicates are ignored. A duplicate is any signal
+/// within 1 s of the first, or a repeat of the second signal within 1 s.
+pub trait Trigger {
+    /// Returns the stream of signals. The first item starts the drain.
+    fn signals(self) -> BoxStream<'static, Option<Signal>>;
+}
+
+impl<F: Future + Send + 'static> Trigger for F {
+    fn signals(self) -> BoxStream<'static, Option<Signal>> {
+        stream::once(self.map(|_| None)).boxed()
+    }
+}
+
+impl Trigger for Signals {
+    fn signals(self) -> BoxStream<'static, Option<Signal>> {
+        self.map(Some).boxed()
+    }
+}
+
+impl Node {
+    /// Returns a future that completes when your server should stop accepting connections.
+    ///
+    /// The future completes [`NodeBuilder::accept_delay`] (5 s by default) after a drain begins, or
+    /// when the node closes. The delay gives load balancers time to stop sending traffic. The
+    /// future does not keep the node alive.
+    ///
+    /// Use it as in `axum::serve(..).with_graceful_shutdown(node.stop_accepting())`.
+    pub fn stop_accepting(&self) -> impl Future<Output = ()> + Send + 'static {
+        let mut views = self.0.board.views();
+        let delay = self.0.accept_delay;
+        async move {
+            let ended = match views.wait_for(|view| view.draining || view.closed).await {
+                Ok(view) => view.closed,
+                Err(_) => true,
+            };
+            if !ended {
+                // A node that closes meanwhile has nothing left to accept for.
+                let closed = views.wait_for(|view| view.closed);
+                let _ = timeout(delay, closed).await;
+            }
+        }
+    }
+
+    /// Waits for the trigger, then hands over all tasks within the drain budget. The node continues
+    /// to serve lookups and gossip until you call [`Node::leave`].
+    ///
+    /// The trigger is any future, or [`signal::term_or_int()`](crate::signal::term_or_int). A
+    /// second and a third signal shorten the drain; see [`Trigger`]. The command
+    /// [`NodeOrder::Drain`] from any node also triggers the drain.
+    ///
+    /// Dropping the future before the trigger fires has no effect. If you drop it later, the drain
+    /// continues and you receive no report.
+    pub async fn drain_on(&self, trigger: impl Trigger) -> DrainReport {
+        let mut signals = trigger.signals().fuse();
+        let mut views = self.0.board.views();
+        // When the first signal came. A trigger that can fire no more is not one that has fired.
+        let mut begun = tokio::select! {
+            biased;
+            Some(_) = signals.next() => Some(Instant::now()),
+            _ = views.wait_for(|view| view.ordered_to_drain) => None,
+        };
+        let budget = self.0.drain_budget;
+        let drained = self.request(|reply| Command::Drain { budget, reply });
+        tokio::pin!(drained);
+        // The second one, which is delivered twice as well.
+        let mut hurried: Option<(Option<Signal>, Instant)> = None;
+        loop {
+            tokio::select! {
+                biased;
+                report = &mut drained => return report.unwrap_or_else(|_| self.0.board.report()),
+                Some(signal) = signals.next() => {
+                    let command = match hurried {
+                        Some((of, at)) if of == signal && at.elapsed() < SAME_SIGNAL => continue,
+                        Some(_) => Command::Abort { signal },
+                        None if begun.get_or_insert_with(Instant::now).elapsed() < SAME_SIGNAL => continue,
+                        None => {
+                            hurried = Some((signal, Instant::now()));
+                            Command::Hurry { signal }
+                        }
+                    };
+                    if self.send(command).await.is_err() {
+                        return self.0.board.report();
+                    }
+                }
+            }
+        }
+    }
+
+    /// Hands over all tasks now, within the drain budget. A second call waits for the same drain,
+    /// or returns the report of the completed drain.
+    pub async fn drain(&self) -> DrainReport {
+        self.drain_on(std::future::ready(())).await
+    }
+
+    /// Makes the current drain stop waiting for steps to finish. Running steps are interrupted, and
+    /// their tasks are handed over with their last committed state.
+    ///
+    /// # Errors
+    /// The node is closed.
+    pub async fn hurry(&self) -> Result<(), NodeClosed> {
+        self.send(Command::Hurry { signal: None }).await
+    }
+
+    /// Drains this node as [`Node::drain`] does, notifies its peers, and closes the node.
+    ///
+    /// After the drain, the notification takes at most 1 s, and a busy disk can add up to 10 s. The
+    /// node's address is free when the call returns. The process keeps running. Do not return this
+    /// method's error from `main` with `?`, because the process would then not exit with
+    /// [`DrainReport::code`].
+    ///
+    /// # Errors
+    /// After [`LeaveError::Unstoppable`], the node remains a member, because its peers would
+    /// otherwise start tasks that still run here. After any other error the node is closed: either
+    /// a peer did not acknowledge the notification, or the node was already closed.
+    pub async fn leave(&self) -> Result<(), LeaveError> {
+        // One that is under way, or over, gives its report.
+        self.drain().await;
+        let goodbye = match self.request(|reply| Command::Leave { reply }).await {
+            Ok(Err(running)) => return Err(LeaveError::Unstoppable(running)),
+            Ok(Ok(goodbye)) => Ok(goodbye),
+            Err(closed) => Err(closed),
+        };
+        self.0.running.join().await;
+        // Another call of this may have been the first.
+        let goodbye = goodbye.or_else(|closed| self.0.board.goodbye().ok_or(closed))?;
+        if goodbye.heard < goodbye.told {
+            return Err(LeaveError::Unheard { heard: goodbye.heard, told: goodbye.told });
+        }
+        Ok(())
+    }
+
+    /// Closes the node at once without notifying its peers, to imitate a crash in tests. The peers
+    /// take over its tasks when they detect the failure.
+    pub async fn close(&self) {
+        // Closed already: nothing to ask for.
+        let _ = self.send(Command::Close).await;
+        self.0.running.join().await;
+    }
+}

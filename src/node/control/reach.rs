@@ -1,0 +1,28 @@
+//! Which peers can be asked a question.
+
+use super::Control;
+use crate::inspect::Unanswered;
+use crate::rules::compat::Feature;
+use crate::rules::ids::SessionId;
+
+impl Control {
+    /// The reachable peers whose release has a feature, the oldest first.
+    pub(crate) fn peers_with(&self, feature: Feature) -> impl Iterator<Item = &SessionId> {
+        self.peers.sessions().filter(move |session| self.reaches_with(session, feature))
+    }
+
+    pub(crate) fn reaches_with(&self, peer: &SessionId, feature: Feature) -> bool {
+        self.reaches(peer).is_ok()
+            && self.machine.record_of(peer).is_some_and(|it| it.supports(feature))
+    }
+
+    /// Whether another session can be asked.
+    pub(crate) fn reaches(&self, session: &SessionId) -> Result<(), Unanswered> {
+        let peer = self.machine.members().get(session).filter(|peer| peer.gone.is_none());
+        match &peer.ok_or(Unanswered::Gone)?.record {
+            Some(record) if !record.supports(Feature::Inspection) => Err(Unanswered::OldRelease),
+            Some(_) if self.peers.is_linked(session) => Ok(()),
+            _ => Err(Unanswered::NoLink),
+        }
+    }
+}

@@ -1,0 +1,33 @@
+//! Counts the ends and the failed attempts of this node's tasks.
+
+use crate::node::control::Control;
+use crate::node::shared::metrics;
+use crate::node::shared::samples::minute_of;
+use crate::rules::ids::{Kind, Name};
+use crate::rules::io::Outcome;
+use crate::store::Stats;
+
+impl Control {
+    pub(in crate::node) fn count_end(&self, name: &Name, outcome: &Outcome) {
+        let finished = u64::from(matches!(outcome, Outcome::Done(_)));
+        let stats = Stats { finished, failed: 1 - finished, ..Stats::default() };
+        self.machine.own(name).inspect(|own| self.count(own.kind(), stats));
+    }
+
+    /// Also creates each kind's counters at zero, without which an alert would miss the first failure.
+    pub(in crate::node) fn count_failed_attempts(&self) {
+        for (kind, meter) in self.runner.meters() {
+            self.count(
+                kind,
+                Stats { failed_attempts: meter.take_failed_attempts(), ..Stats::default() },
+            );
+        }
+    }
+
+    fn count(&self, kind: &Kind, stats: Stats) {
+        if !kind.is_internal() {
+            metrics::outcomes(kind, &stats);
+            self.board.samples.add(kind, minute_of(self.clock.wall_ms()), stats);
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! What code outside the control thread may ask of that thread, besides the commands that wait for
+//! other nodes.
+
+use std::any::Any;
+use std::fmt;
+
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+
+use crate::inspect::{Happened, History, HistoryQuery, NodeInfo, TaskInfo, Unanswered, Why};
+use crate::node::wire::question::Question;
+use crate::node::wire::{Answer, Query};
+use crate::rules::archive::Body;
+use crate::rules::compat::Feature;
+use crate::rules::controls::{ControlChange, Settings};
+use crate::rules::ids::{Kind, Name, NodeId, RunId, SessionId};
+use crate::rules::machine::Machine;
+use crate::store::Summary;
+
+/// The control thread, as a [`Read`] sees it. Every method returns at once.
+pub(crate) trait ControlLoop: Any {
+    /// The decisions about tasks and members. Only a command changes them.
+    fn machine(&self) -> &Machine;
+
+    /// The result of a retired run, within its retention.
+    fn body_of(&self, name: &Name, run: RunId) -> Option<Body>;
+
+    // Questions to other nodes.
+
+    /// This node's session and those of the nodes that are there, the oldest first.
+    fn present(&self) -> Vec<SessionId>;
+
+    /// The reachable peers that support a feature, and then this node.
+    fn sessions_with(&self, feature: Feature) -> Vec<SessionId>;
+
+    /// Whether another session can be asked.
+    fn reaches(&self, session: &SessionId) -> Result<(), Unanswered>;
+
+    /// Sends a question to one session, which may be this node's own.
+    fn inquire(
+        &mut self,
+        to: &SessionId,
+        question: Question,
+        reply: oneshot::Sender<Option<Answer>>,
+    ) -> Result<(), Unanswered>;
+
+    /// Sends a query to a witness of its name, or to the name's owner (Rule 13).
+    fn ask_witness(&mut self, query: Query, reply: oneshot::Sender<Option<Answer>>);
+
+    // Pauses and rates that the nodes keep.
+
+    /// Returns the new settings, and the write to this node's disk.
+    fn change_controls(&mut self, change: &ControlChange) -> (Settings, Option<JoinHandle<()>>);
+
+    /// The node that gives out the turns of rates.
+    fn pacing_node(&self) -> &SessionId;
+
+    // Inspection.
+
+    /// Adds an entry to the history of the cluster.
+    fn record(&mut self, task: Option<Name>, what: Happened);
+
+    fn history(&self, query: &HistoryQuery) -> History;
+
+    fn roll(&self) -> Roll;
+
+    /// A task as this node knows it. `unanswered` says why its owner has not described it.
+    fn describe(&self, name: &Name, unanswered: Option<Unanswered>) -> Option<TaskInfo>;
+
+    /// Describes tasks that no node has.
+    fn describe_inactive(&self, runs: Vec<Summary>) -> Vec<TaskInfo>;
+
+    /// Why a task of this kind that may start has not started.
+    fn admission(&self, kind: &Kind) -> Why;
+}
+
+/// Code that runs on the control thread, between two events.
+pub(crate) struct Read(Box<Reader>);
+
+type Reader = dyn FnOnce(&mut dyn ControlLoop) + Send;
+
+impl Read {
+    pub(crate) fn new<R: Send + 'static>(
+        read: impl FnOnce(&mut dyn ControlLoop) -> R + Send + 'static,
+        reply: oneshot::Sender<R>,
+    ) -> Self {
+        Self(Box::new(move |control| {
+            // The caller may have stopped waiting.
+            if !reply.is_closed() {
+                let _ = reply.send(read(control));
+            }
+        }))
+    }
+
+    pub(crate) fn run(self, control: &mut dyn ControlLoop) {
+        self.0(control);
+    }
+}
+
+impl fmt::Debug for Read {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Read")
+    }
+}
+
+/// The nodes as gossip tells of them.
+pub(crate) struct Roll {
+    pub(crate) nodes: Vec<(SessionId, NodeInfo)>,
+    pub(crate) deploy: Option<String>,
+    /// Every node that is up is full.
+    pub(crate) full: bool,
+    /// The nodes that do not answer, while nobody hears this one.
+    pub(crate) missed: Vec<NodeId>,
+    /// Tasks go on where their node is cut off.
+    pub(crate) twice: bool,
+}

@@ -1,0 +1,29 @@
+//! Relates the store's records to the cluster's view of tasks.
+
+use std::time::Duration;
+
+use crate::registry::{Entry, TaskState};
+use crate::store::{Change, End, State};
+
+/// The state under which the cluster shows a state of the store.
+pub(crate) const fn task_state(state: State) -> TaskState {
+    match state {
+        State::Paused => TaskState::Paused,
+        State::Quarantined => TaskState::Quarantined,
+        State::Finished => TaskState::Finished,
+        State::Failed => TaskState::Failed,
+        State::Cancelled => TaskState::Cancelled,
+        State::Waiting => TaskState::Waiting,
+    }
+}
+
+/// Whether a ledger lists and counts this task, so that the entry would be a second mention.
+pub(crate) fn is_in_ledger(entry: &Entry) -> bool {
+    let is_held = matches!(entry.state, TaskState::Paused | TaskState::Quarantined);
+    entry.in_store && (is_held || !entry.is_active())
+}
+
+/// An end that gossip knows of, and that no holder of the task has written.
+pub(crate) const fn ended(end: End, retention: Duration) -> Change {
+    Change::End { held: None, end, checkpoint: None, retention }
+}

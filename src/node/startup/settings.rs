@@ -1,0 +1,120 @@
+//! The settings of a node as the user gave them, and their defaults.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::seeds::Seeds;
+use crate::clock::{SharedClock, SystemClock};
+use crate::key::Keyring;
+use crate::net::{Network, NetworkLimits, SystemNetwork};
+use crate::node::control::LastResort;
+use crate::node::shared::executor::Executor;
+use crate::rules::machine::OnLostState;
+use crate::rules::mode::Mode;
+use crate::rules::placement::{Rebalancing, Strategy};
+use crate::rules::timing::Timing;
+use crate::store::Store;
+use crate::task::{Kinds, RegisterError};
+
+/// What a user says of a node, unchecked.
+pub(crate) struct Settings {
+    pub(crate) cluster: String,
+    pub(crate) node_id: Option<String>,
+    pub(crate) listen: String,
+    pub(crate) advertise: Option<String>,
+    pub(crate) seeds: Seeds,
+    pub(crate) keyring: Option<Keyring>,
+    pub(crate) data_dir: Option<PathBuf>,
+    pub(crate) kinds: Kinds,
+    pub(crate) bad_task: Option<RegisterError>,
+    pub(crate) revision: Option<String>,
+    pub(crate) rollout: Option<u64>,
+    /// None for the mode's preset.
+    pub(crate) timing: Option<Timing>,
+    /// None for `external` with a store, and `available` without.
+    pub(crate) chosen_mode: Option<Mode>,
+    pub(crate) store: Option<Arc<dyn Store>>,
+    pub(crate) store_grace: Duration,
+    pub(crate) voters: Vec<String>,
+    pub(crate) last_resort: LastResort,
+    pub(crate) end_if_blocked: bool,
+    pub(crate) replicas: usize,
+    pub(crate) drain_budget: Duration,
+    pub(crate) accept_delay: Duration,
+    pub(crate) call_timeout: Duration,
+    pub(crate) max_running: u32,
+    pub(crate) transfer_slots: usize,
+    pub(crate) checkpoint_interval: Duration,
+    pub(crate) checkpoint_bytes: usize,
+    pub(crate) max_names: usize,
+    pub(crate) max_ended_bytes: usize,
+    pub(crate) max_registrations: usize,
+    pub(crate) known_dead: bool,
+    pub(crate) event_backlog: usize,
+    pub(crate) on_lost_state: OnLostState,
+    pub(crate) labels: Vec<String>,
+    pub(crate) zone: Option<String>,
+    pub(crate) host: Option<String>,
+    pub(crate) strategy: Strategy,
+    pub(crate) rebalancing: Option<Rebalancing>,
+    pub(crate) network_limits: NetworkLimits,
+    pub(crate) advertised_within: Vec<String>,
+    pub(crate) network: Arc<dyn Network>,
+    pub(crate) clock: SharedClock,
+    pub(crate) executor: Executor,
+}
+
+impl Settings {
+    pub(crate) fn new(cluster: String) -> Self {
+        Self {
+            cluster,
+            node_id: None,
+            listen: "127.0.0.1:0".into(),
+            advertise: None,
+            seeds: Seeds::None,
+            keyring: None,
+            data_dir: None,
+            kinds: Kinds::default(),
+            bad_task: None,
+            revision: None,
+            rollout: None,
+            timing: None,
+            chosen_mode: None,
+            store: None,
+            store_grace: Duration::from_secs(60),
+            voters: Vec::new(),
+            last_resort: Arc::new(|| std::process::abort()),
+            end_if_blocked: false,
+            replicas: 2,
+            drain_budget: Duration::from_secs(25),
+            accept_delay: Duration::from_secs(5),
+            call_timeout: Duration::from_secs(30),
+            max_running: 10_000,
+            transfer_slots: crate::rules::window::SLOTS,
+            checkpoint_interval: Duration::from_secs(1),
+            checkpoint_bytes: 1 << 20,
+            max_names: 100_000,
+            max_ended_bytes: crate::rules::archive::DEFAULT_BUDGET,
+            max_registrations: 2_000_000,
+            known_dead: true,
+            event_backlog: 4096,
+            on_lost_state: OnLostState::default(),
+            labels: Vec::new(),
+            zone: None,
+            host: None,
+            strategy: Strategy::default(),
+            rebalancing: None,
+            network_limits: NetworkLimits::default(),
+            advertised_within: Vec::new(),
+            network: Arc::new(SystemNetwork),
+            clock: Arc::new(SystemClock),
+            executor: Executor::default(),
+        }
+    }
+
+    pub(crate) fn mode(&self) -> Mode {
+        let default = if self.store.is_some() { Mode::External } else { Mode::default() };
+        self.chosen_mode.unwrap_or(default)
+    }
+}
