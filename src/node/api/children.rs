@@ -2,11 +2,15 @@
 
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::time::timeout;
 
 use crate::error::{Error, Result};
-use crate::node::shared::error::{NodeClosed, OutputError, RunError};
-use crate::node::{Handle, Inner, Node};
+use crate::node::backend::Inner;
+use crate::node::backend::starts::NewRun;
+use crate::node::backend::task::TaskRef;
+use crate::node::shared::error::{OutputError, RunError};
+use crate::node::{Handle, Node};
 use crate::registry::TaskState;
 use crate::rules::family::{self, Bond};
 use crate::rules::ids::Name;
@@ -43,8 +47,7 @@ impl Cx {
     /// # Errors
     /// The node is closing.
     pub fn node(&self) -> Result<Node> {
-        let inner = self.host().and_then(|host| host.downcast::<Inner>().ok());
-        Ok(Node(inner.ok_or(NodeClosed)?))
+        Ok(Node(Inner::of(self)?))
     }
 
     /// Starts a child of this run, or joins the child that an earlier attempt started with the same
@@ -101,7 +104,7 @@ impl Cx {
     /// }
     /// ```
     pub async fn child<T: Job>(&self, key: impl AsRef<str>, args: T::Args) -> Result<Handle<T>> {
-        self.start_child(Bond::Attached, key.as_ref(), &args).await
+        self.typed_child(Bond::Attached, key.as_ref(), &args).await
     }
 
     /// Like [`Cx::child`], but the child keeps running when this task is cancelled. The child's
@@ -114,7 +117,7 @@ impl Cx {
         key: impl AsRef<str>,
         args: T::Args,
     ) -> Result<Handle<T>> {
-        self.start_child(Bond::Detached, key.as_ref(), &args).await
+        self.typed_child(Bond::Detached, key.as_ref(), &args).await
     }
 
     /// Waits for the output of a child, or of any other task. Cancel-safe.
@@ -144,41 +147,55 @@ impl Cx {
         }
     }
 
-    async fn start_child<T: Job>(
+    async fn typed_child<T: Job>(
         &self,
         bond: Bond,
         key: &str,
         args: &T::Args,
     ) -> Result<Handle<T>> {
-        let name = match family::child(self.task(), self.run(), bond, key) {
-            Ok(Some(name)) => name,
-            Ok(None) => {
-                return Err(Error::fatal(format!(
-                    "the key {key:?} looks like the name of a child: choose another key"
-                )));
-            }
-            Err(error) => {
-                return Err(Error::fatal(format!(
-                    "the key {key:?} does not form a valid name for a child: {error}"
-                )));
-            }
-        };
-        let (mut aside, mut pause) = (None, ROOM[0]);
-        // A start that is under way may finish first, so that it does not race with its repetition.
-        while !self.is_leaving() {
-            match Box::pin(self.node()?.start_child(self, &name, args)).await {
-                Err(RunError::Full) => {
-                    aside.get_or_insert_with(|| {
-                        self.waiting(Wait::Child(ChildWait { name: name.clone(), for_room: true }))
-                    });
-                }
-                // The drain has not found a node for this task yet either. That is no failure.
-                Err(RunError::NotUp(_)) if self.draining() => {}
-                started => return Ok(started?),
-            }
-            let _ = timeout(pause, self.leaving()).await;
-            pause = (pause * 2).min(ROOM[1]);
+        let name = self.child_name(bond, key)?;
+        let (node, task) = self.start_child(&name, NewRun::of::<T>(name.as_str(), args)).await?;
+        Ok(Handle::new(&node, Ok(task)))
+    }
+
+    fn child_name(&self, bond: Bond, key: &str) -> Result<Name> {
+        match family::child(self.task(), self.run(), bond, key) {
+            Ok(Some(name)) => Ok(name),
+            Ok(None) => Err(Error::fatal(format!(
+                "the key {key:?} looks like the name of a child: choose another key"
+            ))),
+            Err(error) => Err(Error::fatal(format!(
+                "the key {key:?} does not form a valid name for a child: {error}"
+            ))),
         }
-        Err(Error::moved())
+    }
+
+    /// Tries until the child has started, or this task leaves its node.
+    fn start_child<'a>(
+        &'a self,
+        name: &'a Name,
+        new: NewRun<'a>,
+    ) -> BoxFuture<'a, Result<(Node, TaskRef)>> {
+        Box::pin(async move {
+            let (mut aside, mut pause) = (None, ROOM[0]);
+            let for_room = || Wait::Child(ChildWait { name: name.clone(), for_room: true });
+            // A start that is under way may finish first, so that it does not race with its repetition.
+            while !self.is_leaving() {
+                let node = self.node()?;
+                match node.backend().run_child(self, new).await {
+                    Err(RunError::Full) => {
+                        aside.get_or_insert_with(|| self.waiting(for_room()));
+                    }
+                    // The drain has not found a node for this task yet either. That is no failure.
+                    Err(RunError::NotUp(_)) if self.draining() => {}
+                    started => return Ok((node, started?)),
+                }
+                // The node ends with its last handle, so none is held during the pause.
+                drop(node);
+                let _ = timeout(pause, self.leaving()).await;
+                pause = (pause * 2).min(ROOM[1]);
+            }
+            Err(Error::moved())
+        })
     }
 }

@@ -50,8 +50,8 @@ impl Node {
     ///
     /// Use it as in `axum::serve(..).with_graceful_shutdown(node.stop_accepting())`.
     pub fn stop_accepting(&self) -> impl Future<Output = ()> + Send + 'static {
-        let mut views = self.0.board.views();
-        let delay = self.0.accept_delay;
+        let mut views = self.local().board.views();
+        let delay = self.local().accept_delay;
         async move {
             let ended = match views.wait_for(|view| view.draining || view.closed).await {
                 Ok(view) => view.closed,
@@ -76,22 +76,22 @@ impl Node {
     /// continues and you receive no report.
     pub async fn drain_on(&self, trigger: impl Trigger) -> DrainReport {
         let mut signals = trigger.signals().fuse();
-        let mut views = self.0.board.views();
+        let mut views = self.local().board.views();
         // When the first signal came. A trigger that can fire no more is not one that has fired.
         let mut begun = tokio::select! {
             biased;
             Some(_) = signals.next() => Some(Instant::now()),
             _ = views.wait_for(|view| view.ordered_to_drain) => None,
         };
-        let budget = self.0.drain_budget;
-        let drained = self.request(|reply| Command::Drain { budget, reply });
+        let budget = self.local().drain_budget;
+        let drained = self.local().request(|reply| Command::Drain { budget, reply });
         tokio::pin!(drained);
         // The second one, which is delivered twice as well.
         let mut hurried: Option<(Option<Signal>, Instant)> = None;
         loop {
             tokio::select! {
                 biased;
-                report = &mut drained => return report.unwrap_or_else(|_| self.0.board.report()),
+                report = &mut drained => return report.unwrap_or_else(|_| self.local().board.report()),
                 Some(signal) = signals.next() => {
                     let command = match hurried {
                         Some((of, at)) if of == signal && at.elapsed() < SAME_SIGNAL => continue,
@@ -102,8 +102,8 @@ impl Node {
                             Command::Hurry { signal }
                         }
                     };
-                    if self.send(command).await.is_err() {
-                        return self.0.board.report();
+                    if self.local().send(command).await.is_err() {
+                        return self.local().board.report();
                     }
                 }
             }
@@ -122,7 +122,7 @@ impl Node {
     /// # Errors
     /// The node is closed.
     pub async fn hurry(&self) -> Result<(), NodeClosed> {
-        self.send(Command::Hurry { signal: None }).await
+        self.local().send(Command::Hurry { signal: None }).await
     }
 
     /// Drains this node as [`Node::drain`] does, notifies its peers, and closes the node.
@@ -139,14 +139,14 @@ impl Node {
     pub async fn leave(&self) -> Result<(), LeaveError> {
         // One that is under way, or over, gives its report.
         self.drain().await;
-        let goodbye = match self.request(|reply| Command::Leave { reply }).await {
+        let goodbye = match self.local().request(|reply| Command::Leave { reply }).await {
             Ok(Err(running)) => return Err(LeaveError::Unstoppable(running)),
             Ok(Ok(goodbye)) => Ok(goodbye),
             Err(closed) => Err(closed),
         };
-        self.0.running.join().await;
+        self.local().running.join().await;
         // Another call of this may have been the first.
-        let goodbye = goodbye.or_else(|closed| self.0.board.goodbye().ok_or(closed))?;
+        let goodbye = goodbye.or_else(|closed| self.local().board.goodbye().ok_or(closed))?;
         if goodbye.heard < goodbye.told {
             return Err(LeaveError::Unheard { heard: goodbye.heard, told: goodbye.told });
         }
@@ -157,7 +157,7 @@ impl Node {
     /// take over its tasks when they detect the failure.
     pub async fn close(&self) {
         // Closed already: nothing to ask for.
-        let _ = self.send(Command::Close).await;
-        self.0.running.join().await;
+        let _ = self.local().send(Command::Close).await;
+        self.local().running.join().await;
     }
 }

@@ -22,8 +22,10 @@ pub(in crate::node) async fn gauge(node: WeakNode) {
     let mut shown = BTreeMap::new();
     loop {
         sleep(INTERVAL).await;
-        let Some(node) = node.upgrade().filter(|node| !node.0.board.view().closed) else { return };
-        let Ok(Ok(counts)) = timeout(PATIENCE, node.count_inactive()).await else { continue };
+        let Some(node) = node.upgrade().filter(|node| !node.local().board.view().closed) else {
+            return;
+        };
+        let Ok(Ok(counts)) = timeout(PATIENCE, node.backend().count()).await else { continue };
         let before = std::mem::take(&mut shown);
         for count in counts.into_iter().chain(node.count_archived()) {
             if count.state == State::Waiting {
@@ -31,7 +33,11 @@ pub(in crate::node) async fn gauge(node: WeakNode) {
                     backlog: count.runs.saturating_sub(count.sleeping) as u64,
                     ..Stats::default()
                 };
-                node.0.board.samples.add(&count.kind, minute_of(node.0.clock.wall_ms()), stats);
+                node.local().board.samples.add(
+                    &count.kind,
+                    minute_of(node.local().clock.wall_ms()),
+                    stats,
+                );
             }
             *shown.entry((count.kind, task_state(count.state))).or_default() += count.runs;
         }
@@ -39,10 +45,8 @@ pub(in crate::node) async fn gauge(node: WeakNode) {
             metrics::inactive(kind, *state, 0);
         }
         shown.iter().for_each(|((kind, state), runs)| metrics::inactive(kind, *state, *runs));
-        let (board, client) = (node.0.board.clone(), node.0.store.clone());
+        let saving = node.backend().save_samples();
         drop(node);
-        if let Some(client) = client {
-            board.samples.flush(&client).await;
-        }
+        saving.await;
     }
 }

@@ -1,4 +1,5 @@
-//! What users hold and call: the builder, handles of tasks, reports, events and errors.
+//! What users hold and call. All of it runs on the caller's runtime, and reaches the rest of the
+//! node through `Node::local` and `Node::backend`.
 
 pub(super) mod children;
 pub(super) mod drain;
@@ -7,5 +8,7 @@ pub(super) mod gauge;
 pub(super) mod handle;
 pub(super) mod inspect;
 pub(super) mod names;
-pub(super) mod pauses;
-pub(super) mod throttle;
+pub(super) mod node;
+mod pauses;
+mod starts;
+mod throttle;

@@ -1,11 +1,9 @@
-//! Pauses and rates for the whole cluster (Rule 34). A ledger keeps them if there is one, and
-//! otherwise the nodes exchange them.
+//! Pauses and rates for the whole cluster (Rule 34). `Backend::change_controls` records them.
 
 use crate::error::one_line;
 use crate::inspect::Happened;
 use crate::node::Node;
 use crate::node::shared::error::ControlError;
-use crate::node::wire::question::Question;
 use crate::rules::compat::Feature;
 use crate::rules::controls::{ControlChange, Controls, Target};
 use crate::rules::ids::Name;
@@ -78,32 +76,23 @@ impl Node {
 
     /// Returns the pauses and rates that this node obeys. Reads from memory.
     pub fn controls(&self) -> Controls {
-        Controls::clone(&self.0.board.controls.get())
+        Controls::clone(&self.local().board.controls.get())
     }
 
     async fn control(&self, order: String, change: ControlChange) -> Result<(), ControlError> {
         let is_removal =
             matches!(change, ControlChange::Resume(_) | ControlChange::SetRate(_, None));
-        if let Some(node) = self.older_node(Feature::Controls).await?.filter(|_| !is_removal) {
+        if let Some(node) =
+            self.local().older_node(Feature::Controls).await?.filter(|_| !is_removal)
+        {
             return Err(ControlError::OlderNode(node));
         }
-        if !self.0.board.controls.get().has_capacity_for(&change) {
+        if !self.local().board.controls.get().has_capacity_for(&change) {
             return Err(ControlError::TooMany);
         }
-        if let Some(client) = self.ledger() {
-            client.control(&change).await?;
-            self.0.board.controls.refresh(client).await?;
-        } else {
-            let (settings, saving) =
-                self.read(move |control| control.change_controls(&change)).await?;
-            self.inquire_with(Feature::Controls, Question::Settings(settings)).await?;
-            if let Some(saving) = saving {
-                // A failure is logged, and the peers have the change.
-                let _ = saving.await;
-            }
-        }
+        self.backend().change_controls(change).await?;
         // The change stands, even if this node has closed since.
-        let _ = self.record(None, Happened::Ordered { order, node: None }).await;
+        let _ = self.local().record(None, Happened::Ordered { order, node: None }).await;
         Ok(())
     }
 }

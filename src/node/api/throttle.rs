@@ -9,7 +9,6 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::error::{Classify, Error, Result};
 use crate::node::shared::board::Board;
-use crate::node::wire::question::{Question, Reply};
 use crate::node::{Node, NodeClosed, WeakNode};
 use crate::rules::ids::Name;
 use crate::rules::rates::{Permits, Rate, TOLERANCE};
@@ -23,7 +22,7 @@ const REVIEW: Duration = Duration::from_secs(60);
 
 /// Adds a call to those that wait for a key.
 fn join(node: &Node, key: &Name, rate: Rate) -> oneshot::Receiver<Instant> {
-    let board = &node.0.board;
+    let board = &node.local().board;
     board.lanes.join(key, rate, || {
         tokio::spawn(serve(node.downgrade(), board.clone(), key.clone()));
     })
@@ -67,15 +66,7 @@ async fn serve(node: WeakNode, board: Arc<Board>, key: Name) {
 }
 
 async fn reserve(node: &WeakNode, key: &Name, rate: Rate, wanted: u32) -> Option<Permits> {
-    let node = node.upgrade()?;
-    if let Some(client) = node.ledger() {
-        return client.reserve(key, rate, wanted).await.ok();
-    }
-    let pacing = node.read(|control| control.pacing_node().clone()).await.ok()?;
-    match node.inquire(pacing, Question::Reserve { key: key.clone(), rate, wanted }).await {
-        Ok(Ok(Reply::Reserved(permits))) => Some(permits),
-        _ => None,
-    }
+    node.upgrade()?.backend().reserve(key, rate, wanted).await
 }
 
 impl Cx {
@@ -106,7 +97,7 @@ impl Cx {
     pub async fn throttle(&self, key: impl AsRef<str>, rate: Rate) -> Result<()> {
         let key = Name::new(key).fatal()?;
         #[cfg(any(test, feature = "testing"))]
-        if self.node()?.0.detached.is_some() {
+        if self.node()?.local().detached.is_some() {
             return Ok(());
         }
         let _waiting = self.waiting(Wait::Rate(key.clone()));

@@ -1,139 +1,156 @@
-//! `run` and `rerun` of a kind in the mode `external`. The store may have a run that no node knows.
+//! What the two backends with a store share: its requests, and `run` of a kind in the mode
+//! `external`, for which the store may have a run that no node knows.
 
-use std::time::Duration;
+use std::pin::pin;
+use std::sync::Arc;
 
-use tokio::time::{Instant, timeout};
+use async_trait::async_trait;
+use tokio::time::timeout;
 use uuid::Uuid;
 
-use super::summary;
-use crate::node::shared::error::RunError;
+use super::task::TaskRef;
+use super::{Backend, cluster};
+use crate::node::shared::error::{NodeClosed, RunError};
 use crate::node::shared::fresh_uuid;
-use crate::node::shared::records::task_state;
-use crate::node::{Handle, Node};
+use crate::node::shared::local::LocalNode;
 use crate::registry::Entry;
 use crate::rules::claim::Spec;
-use crate::rules::ids::{Name, RunId};
+use crate::rules::ids::{Kind, Name, RunId};
 use crate::rules::limits;
-use crate::store::client::Client;
-use crate::store::{Change, Enqueue, Status, Summary, Work, Write};
-use crate::task::Job;
+use crate::rules::mode::Mode;
+use crate::store::client::{Client, Request};
+use crate::store::{Answer, Change, Enqueue, Record, Summary, Work, Write};
+use crate::task::yielding::yielding;
 
-/// The longest pause between two looks at a cancelled run whose step has not stopped yet.
-const STOPPING: Duration = Duration::from_millis(200);
+/// A node's way to its store.
+pub(super) struct StoreAccess {
+    pub(super) node: Arc<LocalNode>,
+    pub(super) client: Arc<Client>,
+}
 
-impl Node {
-    pub(in crate::node) async fn start_stored<T: Job>(
-        &self,
-        client: &Client,
-        mut spec: Spec,
-        again: bool,
-    ) -> Result<Handle<T>, RunError> {
-        let name = spec.name.clone();
-        match self.previous_run(client, &name, again).await? {
-            Some(Summary { run, status, .. }) if again && status.is_ended() => {
-                // The store knows the later run by its id, whatever the clocks say.
-                let after = RunId { number: 0, uuid: run }.started_unix_ms().map_or(0, |ms| ms + 1);
-                spec.run.uuid = spec.run.uuid.max(fresh_uuid(after));
-            }
-            Some(summary) => return self.join(client, spec, summary).await,
-            None => {}
-        }
-        // Gossip cannot carry these args, so the record has to exist before a node starts the task.
-        if spec.args.len() > limits::ARGS {
-            let run = self.submit(spec, Enqueue { again, ..Enqueue::default() }).await?;
-            return Ok(Handle::joined(self.clone(), name, run, None));
-        }
-        let run = self.place(spec.clone(), again).await?;
-        // Also of a run that is joined: the call that started it may have failed right here.
-        let has_left = |entry: Entry| entry.run.uuid == run.uuid && !entry.is_active();
-        if !self.registry().get(&name).is_some_and(has_left) {
-            if run.uuid != spec.run.uuid {
-                let of = name.clone();
-                spec = self
-                    .read(move |control| control.machine().spec_of(&of, run).cloned())
-                    .await?
-                    .unwrap_or(spec);
-            }
-            let write =
-                Write { name: name.clone(), run: run.uuid, change: Change::Start(Work::of(&spec)) };
-            if self.make_record(client, write).await?.0 != run.uuid {
-                return Err(RunError::Superseded);
-            }
-        }
-        Ok(Handle::new(self.clone(), Ok(name), Some(run)))
+impl StoreAccess {
+    /// Whether new tasks of a kind go to the store. It takes only kinds in the mode `external`,
+    /// which this node assumes for a kind that it does not register.
+    pub(super) fn takes(&self, kind: &Kind) -> bool {
+        let mode = self.node.kinds.get(kind).map(|kind| kind.mode.unwrap_or(self.node.mode));
+        mode.is_none_or(|mode| mode == Mode::External)
     }
+
+    /// Whether `run` has to ask the store about a kind.
+    fn decides(&self, kind: &Kind) -> bool {
+        let is_known = self.node.kinds.get(kind).is_some() || self.node.mode == Mode::External;
+        is_known && self.takes(kind)
+    }
+
+    pub(super) async fn enqueue(&self, spec: Spec, how: Enqueue) -> Result<(Uuid, Kind), RunError> {
+        if !self.takes(&spec.kind) {
+            return Err(RunError::NoQueue(spec.kind));
+        }
+        let change = Change::Enqueue(Work::of(&spec), how);
+        self.make_record(Write { name: spec.name, run: spec.run.uuid, change }).await
+    }
+
+    pub(super) async fn record(&self, name: &Name) -> Result<Option<Record>, RunError> {
+        Ok(yielding(pin!(self.client.read(name))).await?)
+    }
+
+    /// The run of a name that a node has now.
+    pub(super) fn active_run(&self, name: &Name) -> Option<Uuid> {
+        self.node.registry().get(name).filter(Entry::is_active).map(|it| it.run.uuid)
+    }
+
+    async fn make_record(&self, write: Write) -> Result<(Uuid, Kind), RunError> {
+        match self.ask(write).await? {
+            Answer::Run(run, kind) => Ok((run, kind)),
+            _ => Err(RunError::TimedOut),
+        }
+    }
+
+    /// Sends a user's request to the store, and waits for `call_timeout` at most.
+    pub(super) async fn ask(&self, request: impl Into<Request>) -> Result<Answer, RunError> {
+        let mut views = self.node.board.views();
+        let asking =
+            pin!(timeout(self.node.call_timeout, self.client.ask_for_user(request.into())));
+        tokio::select! {
+            biased;
+            _ = views.wait_for(|view| view.closed) => Err(NodeClosed.into()),
+            answer = yielding(asking) => {
+                answer.map_err(|_| self.client.trouble().map_or(RunError::TimedOut, RunError::Store))
+            }
+        }
+    }
+}
+
+/// The parts of `run` that depend on whether the store has a ledger.
+#[async_trait]
+pub(super) trait StoreBackend: Backend {
+    fn store(&self) -> &StoreAccess;
 
     /// The store's run of a name, unless gossip has a later run that the store has yet to record.
-    /// With `again`, waits until a run that was cancelled or has ended has stopped on its node.
-    async fn previous_run(
-        &self,
-        client: &Client,
-        name: &Name,
-        again: bool,
-    ) -> Result<Option<Summary>, RunError> {
-        let mut changes = self.registry().changes_of(name);
-        let until = Instant::now() + self.0.call_timeout;
-        loop {
-            let found = match client.has_ledger() {
-                true => client.describe(name).await?,
-                false => client.read(name).await?.map(|record| summary(name.clone(), record)),
-            };
-            let active = self.registry().get(name).filter(Entry::is_active).map(|it| it.run.uuid);
-            let found = found.filter(|found| active.is_none_or(|run| run <= found.run));
-            let is_stopping = |it: &Summary| {
-                it.status == Status::Cancelling || (it.status.is_ended() && active.is_some())
-            };
-            if !(again && client.has_ledger() && found.as_ref().is_some_and(is_stopping)) {
-                return Ok(found);
-            }
-            if Instant::now() >= until {
-                let why = "the name's previous run was cancelled or has ended, and has not stopped";
-                return Err(RunError::Refused(why.to_owned()));
-            }
-            if let Ok(Err(_)) = timeout(STOPPING, changes.next()).await {
-                return Err(crate::NodeClosed.into());
-            }
-        }
-    }
+    async fn previous_run(&self, name: &Name, again: bool) -> Result<Option<Summary>, RunError>;
 
-    pub(super) async fn join<T: Job>(
-        &self,
-        client: &Client,
-        asked: Spec,
-        Summary { name, run, kind, status, .. }: Summary,
-    ) -> Result<Handle<T>, RunError> {
-        if kind != asked.kind {
-            return Err(RunError::OtherKind { name, running: kind, asked: asked.kind });
-        }
-        if client.has_ledger() {
-            let end = status.state().filter(|_| status.is_ended()).map(task_state);
-            if status.state().is_none() {
-                self.until_gossiped(&name, run).await;
-            }
-            return Ok(Handle::joined(self.clone(), name, run, end));
-        }
-        // A task that waits keeps its place in the queue. Others are shown to the cluster, so that all orders reach them.
-        if (status == Status::Active || status.is_ended())
-            && let Some(record) = client.read(&name).await?.filter(|record| record.run == run)
-            && let Ok(spec) = record.work.into_spec(name.clone(), run)
-        {
-            let is_other = self.registry().get(&name).is_some_and(|entry| entry.run.uuid != run);
-            match self.place(spec, is_other).await {
-                Ok(placed) if placed.uuid == run => {
-                    return Ok(Handle::new(self.clone(), Ok(name), Some(placed)));
-                }
-                Err(closed @ RunError::Closed(_)) => return Err(closed),
-                _ => {}
-            }
-        }
-        Ok(Handle::stored(self.clone(), name, run))
-    }
+    /// Joins a run of the store, which has the right kind.
+    async fn join_run(&self, summary: Summary) -> Result<TaskRef, RunError>;
 
-    /// Gives gossip the time to bring a run that a node has, so that `whereis` finds it after `run`.
-    async fn until_gossiped(&self, name: &Name, run: Uuid) {
-        let mut changes = self.registry().changes_of(name);
-        let is_known = || self.registry().get(name).is_some_and(|entry| entry.run.uuid == run);
-        let known = async { while !is_known() && changes.next().await.is_ok() {} };
-        let _ = timeout(self.0.convergence, known).await;
+    /// Joins a run of the store, unless it has another kind than `asked`.
+    async fn join(&self, asked: Spec, summary: Summary) -> Result<TaskRef, RunError> {
+        if summary.kind != asked.kind {
+            let (name, running) = (summary.name, summary.kind);
+            return Err(RunError::OtherKind { name, running, asked: asked.kind });
+        }
+        self.join_run(summary).await
     }
+}
+
+/// [`Backend::start`] with a store.
+pub(super) async fn start(
+    backend: &dyn StoreBackend,
+    spec: Spec,
+    again: bool,
+) -> Result<TaskRef, RunError> {
+    match backend.store().decides(&spec.kind) {
+        true => yielding(pin!(start_stored(backend, spec, again))).await,
+        false => cluster::start(backend.node(), spec, again).await,
+    }
+}
+
+async fn start_stored(
+    backend: &dyn StoreBackend,
+    mut spec: Spec,
+    again: bool,
+) -> Result<TaskRef, RunError> {
+    let (store, name) = (backend.store(), spec.name.clone());
+    let node = &store.node;
+    match backend.previous_run(&name, again).await? {
+        Some(Summary { run, status, .. }) if again && status.is_ended() => {
+            // The store knows the later run by its id, whatever the clocks say.
+            let after = RunId { number: 0, uuid: run }.started_unix_ms().map_or(0, |ms| ms + 1);
+            spec.run.uuid = spec.run.uuid.max(fresh_uuid(after));
+        }
+        Some(summary) => return backend.join(spec, summary).await,
+        None => {}
+    }
+    // Gossip cannot carry these args, so the record has to exist before a node starts the task.
+    if spec.args.len() > limits::ARGS {
+        let run = backend.as_dyn().submit(spec, Enqueue { again, ..Enqueue::default() }).await?;
+        return Ok(TaskRef::joined(node, name, run, None));
+    }
+    let run = node.place(spec.clone(), again).await?;
+    // Also of a run that is joined: the call that started it may have failed right here.
+    let has_left = |entry: Entry| entry.run.uuid == run.uuid && !entry.is_active();
+    if !node.registry().get(&name).is_some_and(has_left) {
+        if run.uuid != spec.run.uuid {
+            let of = name.clone();
+            spec = node
+                .read(move |control| control.machine().spec_of(&of, run).cloned())
+                .await?
+                .unwrap_or(spec);
+        }
+        let write =
+            Write { name: name.clone(), run: run.uuid, change: Change::Start(Work::of(&spec)) };
+        if store.make_record(write).await?.0 != run.uuid {
+            return Err(RunError::Superseded);
+        }
+    }
+    Ok(TaskRef::placed(node, name, run))
 }

@@ -6,10 +6,10 @@ use bytes::Bytes;
 use serde::Serialize;
 
 use super::pending::{Pending, Written};
+use super::{Control, Ending};
 use crate::checkpoint::{Request, Write};
 use crate::gossip::Table;
 use crate::link::Class;
-use crate::node::control::{Control, Ending};
 use crate::node::shared::command::Goodbye;
 use crate::node::shared::metrics;
 use crate::node::wire::{self, Wire};
@@ -156,10 +156,7 @@ impl Control {
                     let _ = caller.send(result);
                 }
             }
-            Action::Drained => match (self.awaits_store(), &mut self.external) {
-                (true, Some(stored)) => stored.ends_drain = true,
-                _ => self.finish_drain(None),
-            },
+            Action::Drained => self.on_drained(),
             Action::Stays { running } => {
                 let replies = std::mem::take(&mut self.shutdown.goodbye);
                 tokio::spawn(async move {

@@ -274,9 +274,7 @@ impl Control {
             tracing::warn!(target: "handover::drain", "the drain budget is spent: running steps are dropped, and the remaining tasks are released");
             self.feed(Event::DrainNow);
         }
-        let is_stored =
-            self.external.as_ref().is_some_and(|it| it.ends_drain) && !self.awaits_store();
-        if is_stored
+        if self.is_drain_stored()
             || self.shutdown.draining.as_ref().is_some_and(|draining| draining.is_hopeless(now))
         {
             self.finish_drain(None);
@@ -384,9 +382,7 @@ impl Control {
             .map(Own::claim)
             .any(|claim| claim.phase == Phase::Running && claim.terms.mode == Mode::Quorum);
         let closures = self.runner.cancel_all();
-        if let Some(stored) = self.external.take().filter(|_| left) {
-            stored.leave(&self.board).await;
-        }
+        self.close_store(left).await;
         let deserted = self.shutdown.ending == Some(Ending::Deserted);
         if deserted {
             self.board.close();

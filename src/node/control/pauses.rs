@@ -22,7 +22,7 @@ const REPAIR: Duration = Duration::from_secs(10);
 /// The least time between two reports that a kind's steps have become long or short.
 const STEP_REPORTS: Duration = Duration::from_secs(60);
 
-/// This folder's part of the control loop's state.
+/// This file's part of the control loop's state.
 #[derive(Default)]
 pub(in crate::node) struct Exchange {
     settings: Settings,

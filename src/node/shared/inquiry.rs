@@ -9,8 +9,8 @@ use tokio::time::timeout;
 use super::command::Command;
 use super::control_loop::{ControlLoop, Read};
 use super::error::NodeClosed;
+use super::local::LocalNode;
 use crate::inspect::{Happened, Unanswered};
-use crate::node::Node;
 use crate::node::wire::Answer;
 use crate::node::wire::question::{Question, Reply};
 use crate::rules::compat::Feature;
@@ -22,7 +22,7 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(1);
 /// The answer of one node, or why there is none.
 pub(crate) type Asked = Result<Reply, Unanswered>;
 
-impl Node {
+impl LocalNode {
     /// Runs a closure on the control loop. Keep it short: everything else waits meanwhile.
     pub(crate) async fn read<R: Send + 'static>(
         &self,

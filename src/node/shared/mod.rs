@@ -12,6 +12,7 @@ pub(super) mod executor;
 pub(super) mod explain;
 pub(super) mod inquiry;
 pub(super) mod lanes;
+pub(super) mod local;
 pub(super) mod mail;
 pub(super) mod metrics;
 pub(super) mod names;

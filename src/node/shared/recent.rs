@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use crate::node::Node;
+use super::local::LocalNode;
 use crate::node::wire::{Answer, Query};
 use crate::rules::ids::{Kind, Name, RunId};
 use crate::rules::limits;
@@ -14,7 +14,7 @@ use crate::rules::limits;
 /// A push waits up to 100 ms, and a round of gossip replaces a lost push.
 const PATIENCE: Duration = Duration::from_millis(500);
 
-impl Node {
+impl LocalNode {
     /// If this node does not know the name and a witness does, waits for the owner's next push.
     pub(crate) async fn await_recent_start(&self, name: &Name) {
         let is_unknown = || self.registry().get(name).is_none();
@@ -44,7 +44,7 @@ impl Node {
     }
 
     fn may_have_witnesses(&self) -> bool {
-        self.0.board.view().peers.len() > limits::ALWAYS_ASKED
+        self.board.view().peers.len() > limits::ALWAYS_ASKED
     }
 
     async fn ask_witness(&self, query: Query) -> Option<Kind> {

@@ -57,9 +57,9 @@ impl Samples {
         listed(periods)
     }
 
-    /// Moves the numbers to the ledger, if there is one. If only the answer is lost, they count twice.
+    /// Moves the numbers to the ledger. If only the answer is lost, they count twice.
     pub(in crate::node) async fn flush(&self, client: &Client) {
-        if !client.has_ledger() || client.trouble().is_some() {
+        if client.trouble().is_some() {
             return;
         }
         let samples = listed(std::mem::take(&mut *self.lock()));

@@ -17,6 +17,8 @@ use super::seeds::{Seeds, announce};
 use crate::clock;
 use crate::gossip::{Gossip, GossipConfig, GossipError, GossipEvent, GossipLimits};
 use crate::link::{LinkConfig, LinkError, LinkEvent, LinkLimits, Links};
+use crate::node::Node;
+use crate::node::backend::Inner;
 use crate::node::control::blocking::Runtime;
 use crate::node::control::calls::Calls;
 use crate::node::control::checkpoints::Checkpoints;
@@ -33,8 +35,8 @@ use crate::node::shared::board::Board;
 use crate::node::shared::command::Command;
 use crate::node::shared::error::StartError;
 use crate::node::shared::executor::{Executor, Running};
+use crate::node::shared::local::LocalNode;
 use crate::node::shared::{fresh_uuid, metrics};
-use crate::node::{Inner, Node};
 use crate::post::Offices;
 use crate::rules::archive::Archive;
 use crate::rules::ids::SessionId;
@@ -104,7 +106,7 @@ pub(crate) async fn start(mut config: Config) -> Result<Node, StartError> {
             )));
         }
     };
-    let inner = Arc::new(Inner {
+    let local = LocalNode {
         cluster,
         promises,
         session: up.session,
@@ -122,11 +124,12 @@ pub(crate) async fn start(mut config: Config) -> Result<Node, StartError> {
         dead_after,
         kinds,
         mode,
-        store: up.store,
+
         running,
         #[cfg(any(test, feature = "testing"))]
         detached: None,
-    });
+    };
+    let inner = Arc::new(Inner::new(local, up.store));
     let weak = Arc::downgrade(&inner);
     host.get_or_init(|| weak);
     let node = Node(inner);

@@ -4,16 +4,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::clock::SharedClock;
 use crate::link::Mailer;
+use crate::node::backend::Inner;
 use crate::node::shared::board::Board;
 use crate::node::shared::command::Command;
 use crate::node::shared::executor::Running;
+use crate::node::shared::local::{LocalNode, SignalRequest};
 use crate::node::wire::{Answer, Query};
-use crate::node::{Executor, Inner, Node, SignalError, StartError};
+use crate::node::{Executor, Node, SignalError, StartError};
 use crate::post::Office;
 use crate::rules::branch::Progress;
 use crate::rules::claim::{Spec, Want};
@@ -31,8 +33,6 @@ pub(crate) trait Cluster {
     fn output(&self, name: &Name) -> Option<Bytes>;
     fn progress(&self, name: &Name) -> Option<Progress>;
 }
-
-pub(crate) type SignalRequest = (Name, StoredSignal, oneshot::Sender<Result<(), SignalError>>);
 
 /// See the module.
 pub(crate) struct Detached {
@@ -56,7 +56,7 @@ impl Detached {
         let board = Arc::new(Board::new(64));
         board.offices.connect(session.clone(), Mailer::default());
         board.update(|view| !std::mem::replace(&mut view.ready, true));
-        let inner = Inner {
+        let local = LocalNode {
             cluster: config.settings.cluster.clone(),
             promises: config.promises(),
             session,
@@ -74,18 +74,18 @@ impl Detached {
             dead_after: Duration::ZERO,
             kinds: Arc::new(kinds),
             mode: config.settings.mode(),
-            store: None,
+
             running: Running::spawn(Executor::Current, async {}).map_err(StartError::Thread)?,
             detached: Some(to_signals),
         };
-        Ok(Self { node: Node(Arc::new(inner)), commands, signals })
+        Ok(Self { node: Node(Arc::new(Inner::new(local, None))), commands, signals })
     }
 
     /// The node and its mailboxes, as a runner needs them.
     pub(crate) fn host(&self) -> (Host, Arc<Office>) {
         let (host, weak) = (Host::default(), Arc::downgrade(&self.node.0));
         host.get_or_init(|| weak);
-        (host, Arc::clone(&self.node.0.board.tasks))
+        (host, Arc::clone(&self.node.local().board.tasks))
     }
 
     /// Waits for a request of a task. Cancel-safe.

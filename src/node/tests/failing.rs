@@ -206,7 +206,7 @@ async fn tasks_stop_at_the_next_boundary_when_the_control_thread_has_died() {
 
     clock.kills.store(true, Ordering::Relaxed);
     let died = Instant::now();
-    timeout(SOON, a.0.running.join()).await.expect("the thread has ended");
+    timeout(SOON, a.local().running.join()).await.expect("the thread has ended");
     let stopped_at = here.load(Ordering::Relaxed);
     assert!(died.elapsed() < timing().silence_floor, "long before the permit would have lapsed");
     until("the other node has taken it over", || there.load(Ordering::Relaxed) > 20).await;
@@ -330,7 +330,7 @@ async fn outlives_the_control_thread<T: Task<Args = ()>>(task: T, ended: Arc<Ato
     assert_eq!(timeout(SOON, gone).await.expect("it falls silent"), Gone::Silent);
     assert!(a.run::<T>("another", ()).await.is_err(), "nobody waits for it");
     drop(may_end);
-    timeout(SOON, a.0.running.join()).await.expect("the thread has ended");
+    timeout(SOON, a.local().running.join()).await.expect("the thread has ended");
     std::net::TcpListener::bind(a.address()).expect("nothing listens any more");
     b.close().await;
 }
@@ -407,7 +407,7 @@ async fn tasks_run_on_through_a_panic_of_gossip() {
         while early.next().now_or_never().is_some() {}
     }
 
-    a.send(Command::DoomGossip).await.unwrap();
+    a.local().send(Command::DoomGossip).await.unwrap();
     let restarted = async {
         loop {
             if let Some(NodeEvent::GossipRestarted { why }) = by_a.next().await {

@@ -141,5 +141,5 @@ fn sleeper(rest_s: u64) -> Plan {
 
 /// The number of tasks that a node's state machine knows.
 async fn known(node: &Node) -> usize {
-    node.read(|control| control.machine().names()).await.unwrap()
+    node.local().read(|control| control.machine().names()).await.unwrap()
 }

@@ -5,6 +5,9 @@
 //! Most tests run on a paused clock and a network in memory: see [`builder`]. Tests of real
 //! sockets, blocking code or the control thread use [`real_builder`] and run in real time.
 
+use std::fmt;
+use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -12,11 +15,17 @@ use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use observer::cluster_name;
 use serde::{Deserialize, Serialize};
-use tokio::time::{sleep, timeout};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep, timeout};
+use uuid::Uuid;
 
 use super::*;
+use crate::node::shared::command::Command;
+use crate::registry::Entry;
 use crate::registry::TaskState;
-use crate::rules::ids::Kind;
+use crate::rules::ids::{Kind, Name, RunId, SessionId};
+use crate::rules::nodes::Nodes;
+use crate::rules::record::NodeState;
 use crate::rules::timing::Timing;
 use crate::signal::Signal;
 use crate::task::{Cx, Step, Task};

@@ -152,7 +152,8 @@ async fn a_process_answers_from_every_node_and_who_calls_nobody_is_told_why() {
 #[tokio::test(start_paused = true)]
 async fn what_is_sent_to_a_node_that_is_gone_leaves_nothing_behind() {
     let [a, b, c] = cluster().await;
-    let (gone, office, to) = (b.session().clone(), &a.0.board.office, Name::new("x").unwrap());
+    let (gone, office, to) =
+        (b.session().clone(), &a.local().board.office, Name::new("x").unwrap());
     b.leave().await.unwrap();
     let is_there = || a.peers().iter().any(|peer| peer.session == gone && peer.gone.is_none());
     until("it is gone", || !is_there()).await;
@@ -376,7 +377,7 @@ async fn a_message_that_was_forwarded_once_goes_no_further() {
         let body = Body::new(said.to_owned()).encoded().unwrap();
         let to = Name::new("mover").unwrap();
         let letter = Letter::Post { to, body, call: None, number: None, from };
-        a.0.board.offices.receive(c.session(), wire::encode(&(Scope::All, letter)).unwrap());
+        a.local().board.offices.receive(c.session(), wire::encode(&(Scope::All, letter)).unwrap());
     };
     post("forwarded", Some(c.session().clone()));
     // What came first to a would arrive first.

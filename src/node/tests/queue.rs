@@ -90,8 +90,11 @@ async fn cancelled_task_that_the_other_side_of_a_partition_started_is_cancelled_
     a.task("job").cancel().await.unwrap();
     // The other side's copy of the queue would start the run in this way.
     let (name, kind) = (Name::new("job").unwrap(), Kind::new(Count::KIND).unwrap());
-    let args = b.0.kinds.encode_args(&ENDLESS).unwrap();
-    b.place(Spec { name, run, kind, args, nodes: None, context: None }, true).await.unwrap();
+    let args = b.local().kinds.encode_args(&ENDLESS).unwrap();
+    b.local()
+        .place(Spec { name, run, kind, args, nodes: None, context: None }, true)
+        .await
+        .unwrap();
     let is_cancelled =
         || b.get::<Count>("job").state().is_some_and(|it| it == TaskState::Cancelled);
     until("the run is cancelled", is_cancelled).await;
@@ -132,7 +135,7 @@ async fn listing_of_long_names_spans_several_messages_in_order() {
     use crate::store::{self, Filter, State, Status};
 
     let [a, b] = cluster(NodeBuilder::queue).await;
-    assert_eq!(a.count_queue().await.unwrap(), [], "the queue has not started");
+    assert_eq!(a.backend().count().await.unwrap(), [], "the queue has not started");
     let names: Vec<_> = (0..400).map(|number| format!("{number:0250}")).collect();
     let enqueued = names.iter().map(|name| a.enqueue::<Count>(name, ONCE, in_an_hour()));
     futures_util::future::try_join_all(enqueued).await.unwrap();
@@ -141,16 +144,16 @@ async fn listing_of_long_names_spans_several_messages_in_order() {
 
     for node in [&a, &b] {
         let filter = Filter { prefix: "0".into(), offset: 10, limit: 380, ..Filter::default() };
-        let listing = node.list_queue(&filter).await.unwrap();
+        let listing = node.backend().list(&filter).await.unwrap();
         let listed: Vec<_> = listing.runs.iter().map(|run| run.name.to_string()).collect();
         assert_eq!((listing.total, listed.as_slice()), (400, &names[10..390]));
         assert!(matches!(listing.runs[0].status, Status::Scheduled(_)));
 
         let last = Filter { descending: true, limit: 1, ..Filter::default() };
-        let last = node.list_queue(&last).await.unwrap();
+        let last = node.backend().list(&last).await.unwrap();
         assert_eq!((last.total, &last.runs[0].status), (401, &Status::Cancelled));
         let count = |kind, state, runs| store::Count::new(Kind::new(kind).unwrap(), state, runs);
-        let counts = node.count_queue().await.unwrap();
+        let counts = node.backend().count().await.unwrap();
         assert!(counts.contains(&count("asked", State::Cancelled, 1)), "{counts:?}");
         assert!(
             counts.contains(&store::Count { sleeping: 400, ..count("count", State::Waiting, 400) }),

@@ -491,7 +491,8 @@ async fn what_a_dead_nodes_runs_have_brought_is_read_from_any_other() {
 async fn whoever_waits_for_a_run_of_which_nothing_is_known_any_more_is_told_so() {
     let a = start("a", None).await;
     let run = RunId { number: 1, uuid: Uuid::nil() };
-    let gone = Handle::<Count>::new(a.clone(), Name::new("long/ago"), Some(run));
+    let task = backend::task::TaskRef::placed(a.local(), Name::new("long/ago").unwrap(), run);
+    let gone = Handle::<Count>::new(&a, Ok(task));
     assert_eq!(timeout(SOON, gone.output()).await.unwrap().unwrap_err(), OutputError::Gone);
     assert_eq!(timeout(SOON, gone.state_changes().next()).await.unwrap(), None);
     a.leave().await.unwrap();

@@ -1,29 +1,35 @@
 //! Sends durable signals.
 
 use std::fmt;
+use std::pin::pin;
 
 use futures_util::future::BoxFuture;
 use serde::Serialize;
-use tokio::time::{Instant, sleep, timeout};
-use uuid::Uuid;
+use tokio::time::timeout;
 
-use super::{Handle, RETRY};
+use super::Handle;
+use crate::node::api::node::Node;
+use crate::node::backend::starts::NewRun;
+use crate::node::backend::task::TaskRef;
 use crate::node::shared::error::{HandleError, RunError, SignalError};
 use crate::rules::compat::Feature;
-use crate::rules::ids::Name;
+use crate::rules::ids::InvalidName;
 use crate::rules::inbox::StoredSignal;
-use crate::store::client::Client;
-use crate::store::{Action, Answer, Command, Enqueue, INBOX_FULL, Status};
+use crate::rules::nodes::Nodes;
+use crate::store::Enqueue;
 use crate::task::Job;
 use crate::task::signals::{InvalidSignal, Signal, with_key};
 use crate::task::yielding::yielding;
+
+/// Starts or joins the task that a signal is for.
+type Start = BoxFuture<'static, Result<TaskRef, RunError>>;
 
 /// A signal that is sent when you `await` it. See [`Handle::signal`].
 #[must_use = "a signal is sent only when you `await` it"]
 pub struct Sending<T> {
     to: Handle<T>,
     signal: Result<StoredSignal, InvalidSignal>,
-    start: Option<BoxFuture<'static, Result<Handle<T>, RunError>>>,
+    start: Option<Start>,
 }
 
 impl<T> Sending<T> {
@@ -44,10 +50,12 @@ impl<T> Sending<T> {
         let (node, name) = (self.to.node.clone(), self.to.name());
         let start = async move {
             let name = name?;
-            match node.submit(node.spec::<T>(name.as_str(), &args)?, Enqueue::default()).await {
-                Err(RunError::NoQueue(_)) => node.run(name.as_str(), args).await,
-                run => Ok(Handle::stored(node, name, run?)),
-            }
+            let (backend, new) = (node.backend(), NewRun::of::<T>(name.as_str(), &args));
+            let started = match backend.run_later(new, Enqueue::default()).await {
+                Err(RunError::NoQueue(_)) => backend.run(new, false, Nodes::all()).await,
+                enqueued => enqueued,
+            };
+            Ok(started?.of_kind(T::kind()))
         };
         Self { start: Some(Box::pin(start)), ..self }
     }
@@ -58,19 +66,28 @@ impl<T: 'static> IntoFuture for Sending<T> {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(async move {
-            let signal = self.signal?;
-            if let Some(node) = self.to.node.older_node(Feature::Signals).await? {
-                return Err(SignalError::OlderNode(node));
-            }
-            let to = match self.start {
-                Some(start) => start.await?,
-                None => self.to,
-            };
-            let mut sending = Box::pin(timeout(to.node.0.call_timeout, to.store_signal(signal)));
-            yielding(sending.as_mut()).await.unwrap_or(Err(SignalError::TimedOut))
-        })
+        send(self.to.node, self.to.task, self.signal, self.start)
     }
+}
+
+fn send(
+    node: Node,
+    task: Result<TaskRef, InvalidName>,
+    signal: Result<StoredSignal, InvalidSignal>,
+    start: Option<Start>,
+) -> BoxFuture<'static, Result<(), SignalError>> {
+    Box::pin(async move {
+        let signal = signal?;
+        if let Some(older) = node.local().older_node(Feature::Signals).await? {
+            return Err(SignalError::OlderNode(older));
+        }
+        let task = match start {
+            Some(start) => start.await?,
+            None => task.map_err(HandleError::from)?,
+        };
+        let sending = timeout(task.node.call_timeout, node.backend().signal(&task, &signal));
+        yielding(pin!(sending)).await.unwrap_or(Err(SignalError::TimedOut))
+    })
 }
 
 impl<T> fmt::Debug for Sending<T> {
@@ -100,71 +117,5 @@ impl<T> Handle<T> {
     /// ```
     pub fn signal<V: Serialize>(&self, signal: Signal<V>, value: V) -> Sending<T> {
         Sending { to: self.clone(), signal: signal.encode(&value, None), start: None }
-    }
-
-    async fn store_signal(&self, signal: StoredSignal) -> Result<(), SignalError> {
-        let name = self.name().map_err(HandleError::from)?;
-        let unknown_at = Instant::now() + self.node.hearsay_of(self.run);
-        loop {
-            if let Some(client) = self.node.ledger() {
-                match (self.summary(client, &name).await?, self.entry()) {
-                    (Some(it), _) => {
-                        return self.signal_in_ledger(client, name, it.run, signal).await;
-                    }
-                    (None, None) if self.node.kinds().are_all_external(self.node.0.mode) => {
-                        return Err(HandleError::Unknown.into());
-                    }
-                    _ => {}
-                }
-            }
-            if let Some((run, has_ended)) = self.run_outside_ledger(&name).await? {
-                return self.node.post_signal((&name, run), has_ended, &signal).await;
-            }
-            if Instant::now() >= unknown_at {
-                let is_other = |run| self.uuid().is_some_and(|own| own != run);
-                return Err(match self.node.registry().get(&name) {
-                    Some(entry) if is_other(entry.run.uuid) => HandleError::Superseded.into(),
-                    _ => HandleError::Unknown.into(),
-                });
-            }
-            sleep(RETRY).await;
-        }
-    }
-
-    async fn signal_in_ledger(
-        &self,
-        client: &Client,
-        name: Name,
-        run: Uuid,
-        signal: StoredSignal,
-    ) -> Result<(), SignalError> {
-        match self.node.ask_store(client, Command::new(name, run, Action::Signal(signal))).await {
-            Ok(Answer::Run(..)) => Ok(()),
-            Ok(Answer::Ended(..)) => Err(SignalError::Ended),
-            Ok(answer) if answer == INBOX_FULL => Err(SignalError::Full),
-            Ok(_) => Err(HandleError::Superseded.into()),
-            Err(RunError::Closed(closed)) => Err(closed.into()),
-            Err(_) => Err(SignalError::TimedOut),
-        }
-    }
-
-    /// The handle's run in gossip or in the queue, and whether that run has ended for good.
-    async fn run_outside_ledger(&self, name: &Name) -> Result<Option<(Uuid, bool)>, HandleError> {
-        let has_ledger = self.node.ledger().is_some();
-        let is_meant = |run| self.uuid().is_none_or(|own| own == run);
-        if !has_ledger
-            && let Some(summary) = self.node.inactive(name).await?.filter(|it| is_meant(it.run))
-        {
-            if self.kind.is_some_and(|kind| kind != summary.kind.as_str()) {
-                let (name, running) = (summary.name, summary.kind);
-                return Err(HandleError::OtherKind { name, running, asked: self.asked()? });
-            }
-            let has_ended = matches!(summary.status, Status::Finished | Status::Cancelled);
-            return Ok(Some((summary.run, has_ended)));
-        }
-        let entry = self.entry().filter(|it| is_meant(it.run.uuid) && !(has_ledger && it.in_store));
-        let Some(entry) = entry else { return Ok(None) };
-        self.check_kind(name).await?;
-        Ok(Some((entry.run.uuid, entry.is_final())))
     }
 }

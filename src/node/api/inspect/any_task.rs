@@ -4,9 +4,9 @@ use serde::Serialize;
 use tokio::time::timeout;
 
 use super::inactive::archived;
-use crate::checkpoint::envelope;
 use crate::inspect::scope::children_prefix;
 use crate::inspect::{Happened, TaskInfo, Unanswered, Why};
+use crate::node::backend::task::TaskRef;
 use crate::node::shared::inquiry::PATIENCE;
 use crate::node::{Handle, HandleError, Node, Sending, SignalError};
 use crate::registry::TaskState;
@@ -55,9 +55,7 @@ impl AnyTask {
         // A paused sleeper comes to a node when its sleep ends, and only then learns of the pause.
         let may_be_paused = matches!(info.why.reason.as_str(), "starting" | "waits_for_store");
         if (info.children_prefix.is_none() || may_be_paused)
-            && self.node.registry().get(&info.name).is_some_and(|it| it.in_store && it.is_active())
-            && let Some(client) = self.node.ledger().filter(|client| client.trouble().is_none())
-            && let Ok(Ok(Some(summary))) = timeout(PATIENCE, client.describe(&info.name)).await
+            && let Some(summary) = self.node.backend().row_of_active(&info.name).await
         {
             if summary.has_children {
                 info.children_prefix = children_prefix(&info.name, info.run);
@@ -73,28 +71,17 @@ impl AnyTask {
     }
 
     /// The header of the checkpoint of a task that has no loop.
-    async fn last_header(&self, TaskInfo { name, run, state, .. }: &TaskInfo) -> Option<Header> {
-        let is_stored =
-            self.node.registry().get(name).is_none_or(|it| it.in_store && !it.is_active());
-        match (state, self.node.ledger().filter(|_| is_stored)) {
-            (TaskState::Finished | TaskState::Cancelled, _) => None,
-            (_, Some(client)) => Some(
-                envelope::decode(&client.checkpoint(name, run.uuid).await.ok()??.bytes).ok()?.0,
-            ),
-            // Only a flow's error begins like that, and the state of another task may be huge.
-            (TaskState::Failed, None)
-                if self.node.registry().get(name)?.note.starts_with("step \"") =>
-            {
-                Some(self.handle().last_state(name, *run, 0).await.ok()???.0)
-            }
-            _ => None,
+    async fn last_header(&self, info: &TaskInfo) -> Option<Header> {
+        match info.state {
+            TaskState::Finished | TaskState::Cancelled => None,
+            _ => self.node.backend().last_header(&self.task().ok()?, info).await,
         }
     }
 
     pub(crate) async fn describe(&self) -> Result<TaskInfo, HandleError> {
         let name = self.name.clone()?;
         let retired = || archived(self.node.registry().get(&name)?);
-        if let Some(summary) = self.node.inactive(&name).await?.or_else(retired) {
+        if let Some(summary) = self.node.backend().inactive(&name).await?.or_else(retired) {
             return self
                 .node
                 .describe_inactive(vec![summary])
@@ -102,7 +89,7 @@ impl AnyTask {
                 .pop()
                 .ok_or(HandleError::Unknown);
         }
-        self.node.await_recent_start(&name).await;
+        self.node.local().await_recent_start(&name).await;
         let mut owner = self.node.registry().get(&name).ok_or(HandleError::Unknown)?.session;
         let mut hops = 1;
         loop {
@@ -110,12 +97,12 @@ impl AnyTask {
             let info = info.ok_or(HandleError::Unknown)?;
             // The task has left its node for the store meanwhile, and only the store knows what it waits for.
             if info.state == TaskState::Waiting
-                && let Some(client) = self.node.ledger()
-                && let Ok(Ok(Some(summary))) = timeout(PATIENCE, client.describe(&name)).await
+                && let Some(summary) = self.node.backend().row(&name).await
             {
                 return Ok(self.node.describe_inactive(vec![summary]).await?.pop().unwrap_or(info));
             }
-            let next = self.node.present().await?.into_iter().rfind(|at| at.node == info.node);
+            let next =
+                self.node.local().present().await?.into_iter().rfind(|at| at.node == info.node);
             match next.filter(|_| info.unanswered == Some(Unanswered::Moved) && hops < HOPS) {
                 Some(next) => (owner, hops) = (next, hops + 1),
                 None => return Ok(info),
@@ -181,11 +168,12 @@ impl AnyTask {
     /// The same as for [`Handle::retry`]. Also returns [`HandleError::Refused`] if the task is
     /// running or waiting.
     pub async fn retry(&self) -> Result<(), HandleError> {
-        let doing = match self.node.inactive(&self.name.clone()?).await?.map(|it| it.status) {
-            Some(status) if status.state() == Some(State::Waiting) => Some("waiting"),
-            Some(_) => None,
-            None => (self.handle().state() == Some(TaskState::Running)).then_some("running"),
-        };
+        let doing =
+            match self.node.backend().inactive(&self.name.clone()?).await?.map(|it| it.status) {
+                Some(status) if status.state() == Some(State::Waiting) => Some("waiting"),
+                Some(_) => None,
+                None => (self.handle().state() == Some(TaskState::Running)).then_some("running"),
+            };
         if let Some(doing) = doing {
             return Err(HandleError::Refused(format!(
                 "the run has not failed, it is {doing}; if it waits after a failed attempt, pause \
@@ -207,14 +195,18 @@ impl AnyTask {
         self.note("move to", NodeId::new(node).ok()).await
     }
 
-    pub(super) fn handle(&self) -> Handle<()> {
-        Handle::of_any_kind(self.node.clone(), self.name.clone())
+    pub(super) fn task(&self) -> Result<TaskRef, InvalidName> {
+        Ok(TaskRef::named(self.node.local(), self.name.clone()?))
+    }
+
+    fn handle(&self) -> Handle<()> {
+        Handle::of_any_kind(self.node.clone(), self.task())
     }
 
     async fn note(&self, order: &str, node: Option<NodeId>) -> Result<(), HandleError> {
         let what = Happened::Ordered { order: order.to_owned(), node };
         // The order stands, even if this node has closed since.
-        let _ = self.node.record(Some(self.name.clone()?), what).await;
+        let _ = self.node.local().record(Some(self.name.clone()?), what).await;
         Ok(())
     }
 }

@@ -2,28 +2,21 @@
 
 use std::time::Duration;
 
-use futures_util::{StreamExt, stream};
 use tokio::time::Instant;
 
-use super::selection::{Row, Selection, Source};
+use super::selection::{Row, Selection};
 use crate::inspect::bulk::Pass;
 use crate::inspect::words::count;
 use crate::inspect::{
     BulkCommand, BulkCursor, BulkPreview, BulkProgress, Happened, Sort, TaskQuery,
 };
-use crate::node::shared::records::is_in_ledger;
-use crate::node::{Handle, HandleError, Node, RunError};
+use crate::node::backend::bulk::AT_ONCE;
+use crate::node::{Node, RunError};
 use crate::registry::Entry;
-use crate::rules::compat::Feature;
 use crate::rules::ids::Name;
-use crate::store::client::retention;
-use crate::store::{Action, Applied, Filter};
+use crate::store::Filter;
 
 const SAMPLE: usize = 10;
-/// The number of runs that one statement changes in a ledger.
-const LEDGER_BATCH: usize = 2000;
-/// The number of other tasks that get the command at once.
-const AT_ONCE: usize = 256;
 /// A batch begins no further work after this time.
 const BATCH_TIME: Duration = Duration::from_millis(500);
 
@@ -60,7 +53,7 @@ impl Node {
         command: BulkCommand,
         query: &TaskQuery,
     ) -> Result<BulkProgress, RunError> {
-        let next = Some(BulkCursor::start(self.0.clock.wall_ms()));
+        let next = Some(BulkCursor::start(self.local().clock.wall_ms()));
         let mut progress = BulkProgress { next, ..BulkProgress::default() };
         while let Some(cursor) = progress.next.take() {
             progress.add(self.bulk_batch(command, query, cursor).await?);
@@ -77,20 +70,21 @@ impl Node {
         command: BulkCommand,
         query: &TaskQuery,
     ) -> Result<BulkPreview, RunError> {
-        let cursor = BulkCursor::start(self.0.clock.wall_ms());
+        let cursor = BulkCursor::start(self.local().clock.wall_ms());
         let selection = selection(command, query, &cursor);
         let filter = selection.backlog_filter(0, SAMPLE);
-        let has_ledger = self.ledger().is_some();
+
         let is_elsewhere = |it: &Entry| {
-            it.expired || (has_ledger && is_in_ledger(it) && (filter.is_some() || !it.is_active()))
+            it.expired || (self.backend().lists(it) && (filter.is_some() || !it.is_active()))
         };
         let selected = self.select(&selection, is_elsewhere, SAMPLE).await?;
         let (mut rows, mut total) = (selected.rows, selected.total);
         if let Some(filter) = filter {
-            let mut runs = self.list_inactive(&filter).await?.runs;
+            let mut runs = self.backend().list(&filter).await?.runs;
             let internal = runs.extract_if(.., |run| run.kind.is_internal()).count();
             total += self
-                .list_inactive(&Filter { limit: 0, ..filter })
+                .backend()
+                .list(&Filter { limit: 0, ..filter })
                 .await?
                 .total
                 .saturating_sub(internal);
@@ -112,13 +106,7 @@ impl Node {
         query: &TaskQuery,
         cursor: BulkCursor,
     ) -> Result<BulkProgress, RunError> {
-        // An older node would take the failure in its memory for the newer fact, and store it again.
-        if command == BulkCommand::Retry
-            && self.ledger().is_some()
-            && let Some(node) = self.older_node(Feature::StoreRetries).await?
-        {
-            return Err(RunError::OlderNode { feature: "a retry by filter", node });
-        }
+        self.backend().check_bulk(command).await?;
         let (began, mut progress) =
             (Instant::now(), BulkProgress { next: Some(cursor), ..BulkProgress::default() });
         while let Some(cursor) = progress.next.take_if(|_| began.elapsed() < BATCH_TIME) {
@@ -128,7 +116,7 @@ impl Node {
                     self.command_on_nodes(command, &selection, &mut progress).await?
                 }
                 (pass, Some(filter)) => {
-                    self.command_backlog(command, filter, pass, &mut progress).await?
+                    self.backend().command_all(command, filter, pass, &mut progress).await?
                 }
                 (_, None) => None,
             };
@@ -141,44 +129,9 @@ impl Node {
                 count(progress.changed, "task", "tasks")
             );
             // The command stands, even if this node has closed since.
-            let _ = self.record(None, Happened::Ordered { order, node: None }).await;
+            let _ = self.local().record(None, Happened::Ordered { order, node: None }).await;
         }
         Ok(progress)
-    }
-
-    /// Returns the last name that got the command, or `None` at the end of the pass.
-    async fn command_backlog(
-        &self,
-        command: BulkCommand,
-        filter: Filter,
-        pass: Pass,
-        progress: &mut BulkProgress,
-    ) -> Result<Option<Name>, RunError> {
-        let Some(client) = self.ledger() else {
-            let rows = self.list_inactive(&filter).await?.runs.into_iter().map(Row::of).collect();
-            return Ok(self.command_each(command, rows, pass, progress).await);
-        };
-        let action = match command {
-            BulkCommand::Retry => Action::Retry,
-            BulkCommand::Pause => Action::Pause,
-            BulkCommand::Resume => Action::Resume,
-            BulkCommand::Cancel => Action::Cancel {
-                retention: filter
-                    .kinds
-                    .first()
-                    .map_or(retention(None), |kind| self.retention_of(kind)),
-            },
-        };
-        let Applied { changed, locked, last } =
-            client.apply_all(&Filter { limit: LEDGER_BATCH, ..filter }, &action).await?;
-        progress.changed += changed;
-        if locked > 0 && pass == Pass::BacklogAgain {
-            progress.fail(
-                locked,
-                [format!("a transaction has locked {}", count(locked, "task", "tasks"))],
-            );
-        }
-        Ok(last)
     }
 
     async fn command_on_nodes(
@@ -188,45 +141,11 @@ impl Node {
         progress: &mut BulkProgress,
     ) -> Result<Option<Name>, RunError> {
         let is_elsewhere =
-            |it: &Entry| it.expired || (self.ledger().is_some() && it.in_store && !it.is_active());
+            |it: &Entry| it.expired || (self.backend().has_row(it) && !it.is_active());
         let mut rows = self.select(selection, is_elsewhere, AT_ONCE).await?.rows;
         rows.sort_unstable_by(|a, b| selection.compare(a, b));
         rows.truncate(AT_ONCE);
-        Ok(self.command_each(command, rows, Pass::Nodes, progress).await)
-    }
-
-    async fn command_each(
-        &self,
-        command: BulkCommand,
-        rows: Vec<Row>,
-        pass: Pass,
-        progress: &mut BulkProgress,
-    ) -> Option<Name> {
-        let last = rows.get(AT_ONCE - 1).map(|row| row.name.clone());
-        let commands: Vec<_> =
-            rows.into_iter().map(|row| Box::pin(self.command_one(command, row))).collect();
-        let mut results = stream::iter(commands).buffered(AT_ONCE);
-        while let Some((name, result)) = results.next().await {
-            match result {
-                Ok(()) => progress.changed += 1,
-                Err(HandleError::Ended | HandleError::Cancelled | HandleError::Superseded) => {}
-                // A later pass finds the task again.
-                Err(_) if pass == Pass::Backlog => {}
-                Err(error) => progress.fail(1, [format!("{name}: {error}")]),
-            }
-        }
-        last
-    }
-
-    async fn command_one(&self, command: BulkCommand, row: Row) -> (Name, Result<(), HandleError>) {
-        let task = Handle::of_any_kind(self.clone(), Ok(row.name.clone()));
-        let result = match (command, row.source) {
-            (BulkCommand::Cancel, Source::Backlog(summary)) => self.cancel_inactive(*summary).await,
-            (BulkCommand::Cancel, _) => task.cancel().await,
-            (BulkCommand::Retry, _) => task.retry().await,
-            (BulkCommand::Pause, _) => task.pause().await,
-            (BulkCommand::Resume, _) => task.resume().await,
-        };
-        (row.name, result)
+        let rows = rows.into_iter().map(|row| (row.name, None)).collect();
+        Ok(self.backend().command_each(command, rows, Pass::Nodes, progress).await)
     }
 }

@@ -3,13 +3,11 @@
 use bytes::Bytes;
 
 use super::AnyTask;
-use crate::checkpoint::envelope;
 use crate::inspect::data::to_json;
 use crate::inspect::{TaskData, TaskInfo};
 use crate::node::HandleError;
-use crate::node::wire::{Answer, Query};
+use crate::node::wire::Query;
 use crate::registry::TaskState;
-use crate::rules::compat::Feature;
 use crate::store::{End, MAX_PAYLOAD, Record, Stage};
 
 impl AnyTask {
@@ -21,7 +19,8 @@ impl AnyTask {
     /// The same as for [`AnyTask::info`]. Also fails if the store or the queue does not answer.
     pub async fn data(&self) -> Result<TaskData, HandleError> {
         let info = self.describe().await?;
-        let record = self.node.record_of(&info.name, Some(info.run.uuid)).await.map_err(refused)?;
+        let record = self.node.backend().record(&info.name, Some(info.run.uuid)).await;
+        let record = record.map_err(|error| HandleError::Refused(error.to_string()))?;
         let record = record.filter(|record| record.run == info.run.uuid);
         let mut notes = Vec::new();
         let mut show = |bytes: Option<Bytes>, missing: &str| {
@@ -47,7 +46,7 @@ impl AnyTask {
             _ => (
                 None,
                 show(
-                    self.state(&info, record.is_some()).await?,
+                    self.node.backend().state(&self.task()?, &info, record.is_some()).await?,
                     "the state is missing: the task has no checkpoint yet, the checkpoint exceeds 1 MiB, or its node did not answer",
                 ),
             ),
@@ -64,7 +63,7 @@ impl AnyTask {
             return Ok(Some(record.work.args.clone()));
         }
         let (name, run) = (info.name.clone(), info.run);
-        let known = self.node.read(move |it| match it.machine().spec_of(&name, run) {
+        let known = self.node.local().read(move |it| match it.machine().spec_of(&name, run) {
             Some(spec) => Some(spec.args.clone()),
             None => it.body_of(&name, run).map(|body| body.args),
         });
@@ -78,36 +77,7 @@ impl AnyTask {
     ) -> Result<Option<Bytes>, HandleError> {
         match record.map(|record| record.stage) {
             Some(Stage::Ended(End::Finished(output))) => Ok(Some(output)),
-            _ => self.fetch(Query::Output { name: info.name.clone(), run: info.run }).await,
+            _ => self.task()?.fetch(Query::Output { name: info.name.clone(), run: info.run }).await,
         }
     }
-
-    async fn state(&self, info: &TaskInfo, has_record: bool) -> Result<Option<Bytes>, HandleError> {
-        let (name, run) = (info.name.clone(), info.run);
-        let checkpoint = match self.node.ledger().filter(|_| has_record) {
-            Some(client) => {
-                client.checkpoint(&name, run.uuid).await.map_err(refused)?.map(|it| it.bytes)
-            }
-            None if info.state == TaskState::Failed => {
-                self.fetch(Query::Output { name, run }).await?
-            }
-            None if self.node.older_node(Feature::Reports).await?.is_some() => None,
-            None => return self.fetch(Query::State { name, run }).await,
-        };
-        Ok(checkpoint.and_then(|bytes| envelope::decode(&bytes).ok()).map(|(_, state)| state))
-    }
-
-    /// Asks the task's holder, and then a node with a copy.
-    async fn fetch(&self, query: Query) -> Result<Option<Bytes>, HandleError> {
-        for attempt in 0..2 {
-            if let Some(Answer::Output(bytes)) = self.handle().ask(query.clone(), attempt).await? {
-                return Ok(Some(bytes));
-            }
-        }
-        Ok(None)
-    }
-}
-
-fn refused(error: impl ToString) -> HandleError {
-    HandleError::Refused(error.to_string())
 }

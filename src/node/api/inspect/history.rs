@@ -26,13 +26,13 @@ impl Node {
     /// Fails if the node was closed.
     pub async fn history(&self, query: &HistoryQuery) -> Result<History, NodeClosed> {
         let query = query.clone();
-        self.read(move |control| control.history(&query)).await
+        self.local().read(move |control| control.history(&query)).await
     }
 
     /// Returns a stream of the history entries that reach this node after the call. The stream has
     /// a bounded buffer, and ends when the node closes.
     pub fn happenings(&self) -> Happenings {
-        Happenings(BroadcastStream::new(self.0.board.happenings()))
+        Happenings(BroadcastStream::new(self.local().board.happenings()))
     }
 }
 

@@ -37,18 +37,20 @@ impl Node {
         &self,
         runs: Vec<Summary>,
     ) -> Result<Vec<TaskInfo>, NodeClosed> {
-        self.read(|control| control.describe_inactive(runs)).await
+        self.local().read(|control| control.describe_inactive(runs)).await
     }
 
     /// The kinds with waiting tasks that no node can take.
     pub(super) async fn stranded_kinds(&self, counts: &[Count]) -> Result<Vec<Count>, NodeClosed> {
         let mut waiting = counts.to_vec();
-        self.read(move |control| {
-            waiting
-                .retain(|it| it.state == State::Waiting && control.admission(&it.kind).needs_you);
-            waiting
-        })
-        .await
+        self.local()
+            .read(move |control| {
+                waiting.retain(|it| {
+                    it.state == State::Waiting && control.admission(&it.kind).needs_you
+                });
+                waiting
+            })
+            .await
     }
 
     /// One trouble for each kind with failed tasks, or with tasks that no node can take.
@@ -65,7 +67,8 @@ impl Node {
             let (kinds, states) = (vec![kind.clone()], vec![state]);
             let filter =
                 Filter { kinds, states, limit: 1, ignores_total: true, ..Filter::default() };
-            let mut first = self.list_inactive(&filter).await.map(|it| it.runs).unwrap_or_default();
+            let mut first =
+                self.backend().list(&filter).await.map(|it| it.runs).unwrap_or_default();
             if first.is_empty() && state == State::Failed {
                 let failures = failures.get_or_insert_with(|| self.archived_failures());
                 first.extend(failures.remove(&kind));
@@ -75,7 +78,8 @@ impl Node {
         if counts.iter().any(|count| count.state == State::Waiting) {
             let states = vec![State::Waiting];
             let filter = Filter { states, with_note: true, limit: 1, ..Filter::default() };
-            let Listing { runs, total, .. } = self.list_inactive(&filter).await.unwrap_or_default();
+            let Listing { runs, total, .. } =
+                self.backend().list(&filter).await.unwrap_or_default();
             troubles.extend(self.group(runs, total).await?);
         }
         let runs: usize = hidden.iter().map(|count| count.runs).sum();

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use crate::inspect::{KindCounts, Rest, Trends, Window};
+use crate::node::backend::Sampled;
 use crate::node::shared::records::task_state;
 use crate::node::shared::samples::minute_of;
-use crate::node::wire::question::{OwnCount, Question, Reply};
+use crate::node::wire::question::OwnCount;
 use crate::node::{Node, RunError};
 use crate::registry::TaskState;
-use crate::rules::compat::Feature;
 use crate::rules::ids::Kind;
 use crate::store::{Count, Sample, State, Stats};
 
@@ -19,7 +19,7 @@ impl Node {
         own: Vec<OwnCount>,
         inactive: &[Count],
     ) -> BTreeMap<Kind, KindCounts> {
-        let (controls, now_ms) = (self.0.board.controls.get(), self.0.clock.wall_ms());
+        let (controls, now_ms) = (self.local().board.controls.get(), self.local().clock.wall_ms());
         let mut kinds = BTreeMap::<Kind, KindCounts>::new();
         for OwnCount { kind, state, rest, tasks } in own {
             kinds.entry(kind).or_default().count(state, rest, tasks as usize);
@@ -52,22 +52,9 @@ impl Node {
             Window::Hour => (60, 1),
             Window::Day => (96, 15),
         };
-        let first =
-            (minute_of(self.0.clock.wall_ms()) / minutes).saturating_sub(periods - 1) * minutes;
-        let mut samples = Vec::new();
-        match self.ledger() {
-            Some(client) => samples = client.samples(first, minutes).await?,
-            None => {
-                for reply in self
-                    .inquire_with(Feature::Reports, Question::Samples { first, minutes })
-                    .await?
-                {
-                    if let Reply::Samples(theirs) = reply {
-                        samples.extend(theirs);
-                    }
-                }
-            }
-        }
+        let first = (minute_of(self.local().clock.wall_ms()) / minutes).saturating_sub(periods - 1)
+            * minutes;
+        let Sampled { samples, from_store } = self.backend().samples(first, minutes).await?;
         let (mut kinds, periods) = (BTreeMap::new(), periods as usize);
         for Sample { kind, minute, stats } in samples {
             let series = kinds.entry(kind).or_insert_with(|| vec![Stats::default(); periods]);
@@ -76,6 +63,6 @@ impl Node {
                 .add(&stats);
         }
         let (first_unix_ms, period_ms) = (u64::from(first) * 60_000, u64::from(minutes) * 60_000);
-        Ok(Trends { first_unix_ms, period_ms, periods, kinds, from_store: self.ledger().is_some() })
+        Ok(Trends { first_unix_ms, period_ms, periods, kinds, from_store })
     }
 }

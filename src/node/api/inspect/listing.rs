@@ -7,7 +7,6 @@ use super::inactive::archived;
 use super::selection::{Row, Selected, Selection, Source};
 use crate::inspect::scope::children_prefix;
 use crate::inspect::{TaskInfo, TaskPage, TaskQuery, Unanswered};
-use crate::node::shared::records::is_in_ledger;
 use crate::node::wire::question::{Question, Reply};
 use crate::node::{Node, NodeClosed, RunError};
 use crate::registry::{Entry, TaskState};
@@ -42,9 +41,9 @@ impl Node {
                 Err(RunError::TimedOut) => (None, Some("the request timed out".to_owned())),
                 Err(error) => (None, Some(error.to_string())),
             };
-        let has_ledger = self.ledger().is_some() && backlog.is_some();
+        let is_listed = |entry: &Entry| backlog.is_some() && self.backend().lists(entry);
         let Selected { mut rows, mut total, parents, not_asked } =
-            self.select(&selection, |entry| has_ledger && is_in_ledger(entry), end).await?;
+            self.select(&selection, is_listed, end).await?;
         let Listing { runs, total: in_backlog, .. } = backlog.unwrap_or_default();
         let in_memory: BTreeSet<Name> = rows.iter().map(|row| row.name.clone()).collect();
         // A name whose last run has ended and whose next run is queued is listed as waiting.
@@ -80,15 +79,15 @@ impl Node {
     ) -> Result<Option<Listing>, RunError> {
         let Some(filter) = selection.backlog_filter(offset, limit) else { return Ok(None) };
         let query = &selection.query;
-        let mut listing = self.list_inactive(&filter).await?;
+        let mut listing = self.backend().list(&filter).await?;
         if query.failing && filter.states.contains(&State::Waiting) {
-            let counts = self.count_inactive().await.unwrap_or_default();
+            let counts = self.backend().count().await.unwrap_or_default();
             let stranded = self.stranded_kinds(&counts).await?.into_iter().map(|count| count.kind);
             let kinds: Vec<Kind> =
                 stranded.filter(|kind| query.kind.as_ref().is_none_or(|it| it == kind)).collect();
             let filter = Filter { kinds, states: vec![State::Waiting], with_note: false, ..filter };
             if !filter.kinds.is_empty()
-                && let Ok(Listing { mut runs, total }) = self.list_inactive(&filter).await
+                && let Ok(Listing { mut runs, total }) = self.backend().list(&filter).await
             {
                 let found = runs.len();
                 runs.retain(|run| run.note.is_empty());
@@ -135,7 +134,7 @@ impl Node {
         let questions: Vec<_> =
             by_owner.into_iter().map(|(to, names)| (to, Question::Tasks(names))).collect();
         let (mut said, mut silent) = (BTreeMap::new(), BTreeMap::new());
-        for (owner, answer) in owners.into_iter().zip(self.inquire_all(questions).await?) {
+        for (owner, answer) in owners.into_iter().zip(self.local().inquire_all(questions).await?) {
             match answer {
                 Ok(Reply::Tasks(theirs)) => {
                     said.extend(theirs.into_iter().map(|task| (task.name.clone(), task)));
@@ -143,13 +142,15 @@ impl Node {
                 other => drop(silent.insert(owner, other.err().unwrap_or(Unanswered::TimedOut))),
             }
         }
-        self.read(move |control| {
-            let describe = |(name, owner): (Name, SessionId)| {
-                said.remove(&name).or_else(|| control.describe(&name, silent.get(&owner).copied()))
-            };
-            tasks.into_iter().filter_map(describe).collect()
-        })
-        .await
+        self.local()
+            .read(move |control| {
+                let describe = |(name, owner): (Name, SessionId)| {
+                    said.remove(&name)
+                        .or_else(|| control.describe(&name, silent.get(&owner).copied()))
+                };
+                tasks.into_iter().filter_map(describe).collect()
+            })
+            .await
     }
 
     /// The tasks that need a person, as far as gossip tells, among those whose owners have not answered.
@@ -159,7 +160,7 @@ impl Node {
     ) -> Result<Vec<TaskInfo>, NodeClosed> {
         let mut tasks = Vec::new();
         let is_over = |entry: &Entry| {
-            let is_listed = entry.expired || (entry.in_store && self.ledger().is_some());
+            let is_listed = entry.expired || self.backend().has_row(entry);
             !entry.is_active() && (entry.state != TaskState::Failed || is_listed)
         };
         self.registry().scan(|entry| {
@@ -168,15 +169,16 @@ impl Node {
             }
         });
         tasks.sort_unstable_by(|a, b| a.0.as_str().cmp(b.0.as_str()));
-        self.read(move |control| {
-            let describe = |(name, owner, state): (Name, SessionId, TaskState)| {
-                let why = control.reaches(&owner).err().unwrap_or(Unanswered::TimedOut);
-                let seems_well =
-                    state == TaskState::Running && control.machine().holdup(&name).is_none();
-                if seems_well { None } else { control.describe(&name, Some(why)) }
-            };
-            tasks.into_iter().filter_map(describe).filter(|task| task.why.needs_you).collect()
-        })
-        .await
+        self.local()
+            .read(move |control| {
+                let describe = |(name, owner, state): (Name, SessionId, TaskState)| {
+                    let why = control.reaches(&owner).err().unwrap_or(Unanswered::TimedOut);
+                    let seems_well =
+                        state == TaskState::Running && control.machine().holdup(&name).is_none();
+                    if seems_well { None } else { control.describe(&name, Some(why)) }
+                };
+                tasks.into_iter().filter_map(describe).filter(|task| task.why.needs_you).collect()
+            })
+            .await
     }
 }

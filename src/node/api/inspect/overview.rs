@@ -11,7 +11,7 @@ use crate::inspect::summary::{self, Resting, grouped};
 use crate::inspect::{HistoryQuery, Overview, Rest, ThrottleInfo, Unanswered};
 use crate::node::shared::control_loop::Roll;
 use crate::node::shared::inquiry::PATIENCE;
-use crate::node::shared::records::{is_in_ledger, task_state};
+use crate::node::shared::records::task_state;
 use crate::node::wire::question::{Question, Reply, keyed};
 use crate::node::{Node, NodeClosed};
 use crate::registry::TaskState;
@@ -27,12 +27,12 @@ impl Node {
     /// Fails if the node was closed.
     pub async fn overview(&self) -> Result<Overview, NodeClosed> {
         let Roll { nodes, deploy, full, missed, twice } =
-            self.read(|control| control.roll()).await?;
+            self.local().read(|control| control.roll()).await?;
         let questions: Vec<_> = nodes.iter().map(|(to, _)| (to.clone(), Question::Brief)).collect();
-        let counting = timeout(PATIENCE, self.count_inactive());
-        let (answers, counts) = tokio::join!(self.inquire_all(questions), counting);
+        let counting = timeout(PATIENCE, self.backend().count());
+        let (answers, counts) = tokio::join!(self.local().inquire_all(questions), counting);
         let (answers, counts) = (answers?, counts.ok().and_then(Result::ok));
-        let has_ledger = self.ledger().is_some() && counts.is_some();
+
         let backlog_unknown = counts.is_none();
         let mut counts = counts.unwrap_or_default();
         counts.extend(self.count_archived());
@@ -44,10 +44,11 @@ impl Node {
         let mut parked = 0;
         self.registry().scan(|entry| {
             *held.entry(entry.session.nonce).or_default() += usize::from(entry.is_active());
-            if has_ledger && is_in_ledger(entry) {
+            if !backlog_unknown && self.backend().lists(entry) {
                 return;
             }
-            parked += usize::from(entry.in_store && entry.state == TaskState::Parked);
+            parked +=
+                usize::from(self.backend().has_row(entry) && entry.state == TaskState::Parked);
             // A claim says `running` until another node has taken the task over.
             let is_ownerless = match entry.state {
                 TaskState::Released => true,
@@ -105,9 +106,12 @@ impl Node {
             troubles.push((key, trouble));
         }
         // Other troubles, such as an outage of the store, already tell the operator to look.
-        if needs_you == 0 && self.ledger().is_some() && !has_ledger {
+        if needs_you == 0
+            && backlog_unknown
+            && let Some(trouble) = self.backend().trouble_without_counts()
+        {
             needs_you = 1;
-            troubles.push((String::new(), summary::uncounted()));
+            troubles.push((String::new(), trouble));
         }
         // A node's trouble is often the cause of its tasks'.
         troubles.sort_by_key(|(_, trouble)| trouble.task.is_some());
@@ -131,8 +135,8 @@ impl Node {
             held: on_nodes(Rest::Held),
         };
         Ok(Overview {
-            cluster: self.0.cluster.clone(),
-            now_unix_ms: self.0.clock.wall_ms(),
+            cluster: self.local().cluster.clone(),
+            now_unix_ms: self.local().clock.wall_ms(),
             view: summary::view(&me, &infos, &missed),
             seen_by: me,
             summary: summary::summary(&owned, ownerless, &resting, needs_you),

@@ -34,7 +34,7 @@ impl Node {
     /// The node is closed.
     pub async fn schedules(&self) -> Result<Vec<ScheduleInfo>, RunError> {
         let Some(source) = self.schedule_source() else { return Ok(Vec::new()) };
-        source.describe(self, self.0.clock.wall_ms()).await
+        source.describe(self, self.local().clock.wall_ms()).await
     }
 
     /// Starts an extra run of a schedule, as if the present second were an occurrence, even if the
@@ -44,9 +44,10 @@ impl Node {
     /// The same as for [`Node::enqueue`]. If you drop the future, the run may still start.
     pub async fn run_schedule(&self, name: &str) -> Result<Option<Name>, RunError> {
         let Some(source) = self.schedule_source() else { return Ok(None) };
-        let run = source.run(self, name, self.0.clock.wall_ms()).await?;
+        let run = source.run(self, name, self.local().clock.wall_ms()).await?;
         if run.is_some() {
-            self.record(run.clone(), Happened::Ordered { order: "run now".to_owned(), node: None })
+            self.local()
+                .record(run.clone(), Happened::Ordered { order: "run now".to_owned(), node: None })
                 .await?;
         }
         Ok(run)
@@ -55,12 +56,12 @@ impl Node {
     /// For `handover-schedule` only.
     #[doc(hidden)]
     pub fn set_schedule_source(&self, source: Arc<dyn ScheduleSource>) {
-        *self.0.board.schedules.lock().unwrap_or_else(PoisonError::into_inner) =
+        *self.local().board.schedules.lock().unwrap_or_else(PoisonError::into_inner) =
             Some(Box::new(source));
     }
 
     fn schedule_source(&self) -> Option<Arc<dyn ScheduleSource>> {
-        let source = self.0.board.schedules.lock().unwrap_or_else(PoisonError::into_inner);
+        let source = self.local().board.schedules.lock().unwrap_or_else(PoisonError::into_inner);
         source.as_ref()?.downcast_ref().cloned()
     }
 }

@@ -202,7 +202,7 @@ impl Node {
                 });
                 rows
             };
-            rows = self.read(with_kinds).await?;
+            rows = self.local().read(with_kinds).await?;
         }
         rows.retain(|row| selection.has_kind(row.kind.as_ref()));
         let mut selected = Selected { total: rows.len(), rows, parents, not_asked };
@@ -250,26 +250,30 @@ impl Node {
 
     /// The future entries of the tasks that pause after their step. A resume must not miss them.
     async fn pausing(&self) -> Result<BTreeMap<Name, Entry>, NodeClosed> {
-        let registry = self.0.board.registry.clone();
-        self.read(move |control| {
-            let mut pausing = BTreeMap::new();
-            registry.scan(|it| {
-                if BulkCommand::Pause.applies_to(it.state, false)
-                    && control.machine().run_wanted(&it.name, Want::Pause) == Some(it.run)
-                {
-                    pausing
-                        .insert(it.name.clone(), Entry { state: TaskState::Paused, ..it.clone() });
-                }
-            });
-            pausing
-        })
-        .await
+        let registry = self.local().board.registry.clone();
+        self.local()
+            .read(move |control| {
+                let mut pausing = BTreeMap::new();
+                registry.scan(|it| {
+                    if BulkCommand::Pause.applies_to(it.state, false)
+                        && control.machine().run_wanted(&it.name, Want::Pause) == Some(it.run)
+                    {
+                        pausing.insert(
+                            it.name.clone(),
+                            Entry { state: TaskState::Paused, ..it.clone() },
+                        );
+                    }
+                });
+                pausing
+            })
+            .await
     }
 
     /// The times of the ends that are in gossip, which only their publishers know.
     async fn ends(&self) -> Result<BTreeMap<Name, u64>, NodeClosed> {
         let ends = |reply| if let Reply::Ends(ends) = reply { ends } else { Vec::new() };
         Ok(self
+            .local()
             .inquire_with(Feature::Reports, Question::Ends)
             .await?
             .into_iter()
@@ -280,7 +284,7 @@ impl Node {
     /// The tasks on nodes that are not awake.
     async fn resting(&self) -> Result<BTreeMap<Name, Rest>, NodeClosed> {
         let mut resting = BTreeMap::new();
-        for reply in self.inquire_with(Feature::Reports, Question::Resting).await? {
+        for reply in self.local().inquire_with(Feature::Reports, Question::Resting).await? {
             if let Reply::Resting { sleeping, held } = reply {
                 resting.extend(sleeping.into_iter().map(|name| (name, Rest::Sleeping)));
                 resting.extend(held.into_iter().map(|name| (name, Rest::Held)));
@@ -292,9 +296,9 @@ impl Node {
     /// The names of the tasks on nodes that fail or need the operator, and the nodes that did not say.
     async fn troubled(&self) -> Result<(BTreeSet<Name>, Vec<NodeId>), NodeClosed> {
         let (mut names, mut answered, mut silent) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
-        let all = self.present().await?;
+        let all = self.local().present().await?;
         let questions: Vec<_> = all.iter().map(|to| (to.clone(), Question::Troubled)).collect();
-        for (session, answer) in all.into_iter().zip(self.inquire_all(questions).await?) {
+        for (session, answer) in all.into_iter().zip(self.local().inquire_all(questions).await?) {
             match answer {
                 Ok(Reply::Troubled(theirs)) => {
                     names.extend(theirs);

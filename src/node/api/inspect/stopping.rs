@@ -27,7 +27,7 @@ impl Node {
         if first.verdict != Verdict::Yes {
             return Ok(first);
         }
-        let ticket = self.fresh_uuid().as_u128() as u64;
+        let ticket = self.local().fresh_uuid().as_u128() as u64;
         let (obstacle, not_voting) = self.gather_promises(&session, ticket, &all).await?;
         // Another node may have begun to drain since the first dry run, and so given up its own promise.
         let mut check = self.check_stop(&session).await?;
@@ -51,7 +51,9 @@ impl Node {
         if check.verdict == Verdict::Yes {
             check.reserved_ms = Some(ms(HOLDS));
         } else {
-            self.inquire_all(all.into_iter().map(|to| (to, Question::Withdraw { ticket }))).await?;
+            self.local()
+                .inquire_all(all.into_iter().map(|to| (to, Question::Withdraw { ticket })))
+                .await?;
         }
         Ok(check)
     }
@@ -75,18 +77,19 @@ impl Node {
         let (session, _) = self.session_of(node.as_ref()).await?;
         let node = session.node.clone();
         let word = format!("{order:?}").to_lowercase();
-        if let Err(why) = self.inquire(session, Question::Order(order)).await? {
+        if let Err(why) = self.local().inquire(session, Question::Order(order)).await? {
             return Err(NodeError::Unanswered { node, why });
         }
         // A node that has drained itself may be closed by now.
-        let _ = self.record(None, Happened::Ordered { order: word, node: Some(node) }).await;
+        let _ =
+            self.local().record(None, Happened::Ordered { order: word, node: Some(node) }).await;
         Ok(())
     }
 
     /// Returns the progress of this node's drain, or `None` if no drain has begun. The value is
     /// read from memory, and is at most 50 ms old.
     pub fn drain_progress(&self) -> Option<DrainProgress> {
-        self.0.board.drain_progress()
+        self.local().board.drain_progress()
     }
 
     /// The oldest live session of a node, and all live sessions.
@@ -94,7 +97,7 @@ impl Node {
         &self,
         node: &str,
     ) -> Result<(SessionId, Vec<SessionId>), NodeError> {
-        let all = self.present().await?;
+        let all = self.local().present().await?;
         match all.iter().find(|session| session.node.as_str() == node) {
             Some(session) => Ok((session.clone(), all)),
             None => {
@@ -106,7 +109,7 @@ impl Node {
     }
 
     async fn check_stop(&self, session: &SessionId) -> Result<StopCheck, NodeClosed> {
-        Ok(match self.inquire(session.clone(), Question::Stop).await? {
+        Ok(match self.local().inquire(session.clone(), Question::Stop).await? {
             Ok(Reply::Stop(check)) => *check,
             other => unknown(session.node.clone(), other.err().unwrap_or(Unanswered::TimedOut)),
         })
@@ -125,7 +128,7 @@ impl Node {
             let (now, later) = all.split_at(if has_first { all.len() } else { 1 });
             let ask = |of: &SessionId| (of.clone(), Question::Promise { to: to.clone(), ticket });
             let questions: Vec<_> = now.iter().map(ask).collect();
-            for (of, answer) in now.iter().zip(self.inquire_all(questions).await?) {
+            for (of, answer) in now.iter().zip(self.local().inquire_all(questions).await?) {
                 match answer {
                     Ok(Reply::Promised { votes }) => {
                         has_first = true;

@@ -65,7 +65,7 @@ pub struct Names {
 impl Names {
     /// Those of all nodes.
     pub(crate) fn common(node: &Node) -> Self {
-        let (node, board) = (node.clone(), &node.0.board);
+        let (node, board) = (node.clone(), &node.local().board);
         let (directory, office) = (board.names.clone(), board.office.clone());
         Self { node, scope: Scope::All, directory, office }
     }
@@ -81,7 +81,7 @@ impl Names {
     pub async fn scope(&self, name: impl AsRef<str>) -> Result<Self, RegisterNameError> {
         let scope = Scope::Joined(Name::new(name)?);
         let join = |reply| Command::Names(scope.clone(), Wish::Join { reply });
-        let (directory, office) = self.node.request(join).await?;
+        let (directory, office) = self.node.local().request(join).await?;
         Ok(Self { node: self.node.clone(), scope, directory, office })
     }
 
@@ -94,7 +94,7 @@ impl Names {
     /// The node is closed.
     pub async fn quit(self) -> Result<(), NodeClosed> {
         let of = self.directory.clone();
-        self.node.request(|reply| self.wish(Wish::Quit { of, reply })).await
+        self.node.local().request(|reply| self.wish(Wish::Quit { of, reply })).await
     }
 
     /// Returns the sorted ids of the nodes in this registry, including this node. A node that has
@@ -103,7 +103,7 @@ impl Names {
     /// # Errors
     /// The node is closed.
     pub async fn nodes(&self) -> Result<Vec<NodeId>, NodeClosed> {
-        self.node.request(|reply| self.wish(Wish::Nodes { reply })).await
+        self.node.local().request(|reply| self.wish(Wish::Nodes { reply })).await
     }
 
     fn wish(&self, wish: Wish) -> Command {
@@ -120,7 +120,7 @@ impl Names {
 
     /// Numbers those that join groups here.
     pub(super) fn next_member(&self) -> u64 {
-        self.node.0.board.members.fetch_add(1, Ordering::Relaxed)
+        self.node.local().board.members.fetch_add(1, Ordering::Relaxed)
     }
 
     pub(crate) fn me(&self) -> &SessionId {
@@ -217,7 +217,7 @@ impl Names {
         while wanted.peek().is_some() {
             let names: Vec<(Name, Meta)> = wanted.by_ref().take(AT_ONCE).collect();
             let register = |reply| self.wish(Wish::Register { names, consent, reply });
-            let granted = self.node.request(register).await?;
+            let granted = self.node.local().request(register).await?;
             let mut granted = granted.ok_or(RegisterNameError::NotReady)?;
             if !granted.is_in(&self.directory) {
                 // The scope was left, and joined again by others.
@@ -248,7 +248,7 @@ impl Names {
     /// The same as for [`Node::wait_ready`](crate::Node::wait_ready).
     pub async fn ready(&self) -> Result<(), NodeClosed> {
         self.node.wait_ready().await?;
-        self.node.request(|reply| self.wish(Wish::Know { reply })).await
+        self.node.local().request(|reply| self.wish(Wish::Know { reply })).await
     }
 
     /// Returns a name's holder and metadata, without allocating. Returns `None` if the name is free
@@ -310,7 +310,8 @@ impl Names {
     /// # Errors
     /// The node is closed.
     pub async fn visible_to(&self, peers: usize) -> Result<(), NodeClosed> {
-        yielding(pin!(self.node.request(|reply| self.wish(Wish::Reach { peers, reply })))).await
+        yielding(pin!(self.node.local().request(|reply| self.wish(Wish::Reach { peers, reply }))))
+            .await
     }
 
     /// Returns an upper bound on how stale this node's record of a name is, excluding network
@@ -322,7 +323,8 @@ impl Names {
     /// age includes that silent period.
     pub fn age(&self, of: &Registered) -> Duration {
         let behind = of.0.holder.behind_since();
-        let age = |since| self.node.0.clock.boot().since(since) + self.node.0.dead_after;
+        let age =
+            |since| self.node.local().clock.boot().since(since) + self.node.local().dead_after;
         behind.map_or(Duration::ZERO, age)
     }
 
@@ -354,7 +356,7 @@ impl Names {
                 true
             })
         };
-        self.node.send(self.wish(Wish::Resolve { by: Resolver(Arc::new(keeps)) })).await
+        self.node.local().send(self.wish(Wish::Resolve { by: Resolver(Arc::new(keeps)) })).await
     }
 }
 
@@ -424,7 +426,7 @@ impl Held {
         let meta = encode(meta)?;
         let (name, born) = (self.name.clone(), self.born);
         let update = |reply| self.names.wish(Wish::Update { name, born, meta, reply });
-        Ok(self.names.node.request(update).await?)
+        Ok(self.names.node.local().request(update).await?)
     }
 
     /// By what the order of holders goes.

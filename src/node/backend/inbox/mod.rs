@@ -6,6 +6,7 @@
 
 mod task;
 
+use std::pin::pin;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -14,10 +15,13 @@ use uuid::Uuid;
 
 pub(crate) use self::task::InboxTask;
 use self::task::{InboxReply, InboxRequest};
-use crate::node::Node;
+use super::Backend;
+use super::starts::NewRun;
+use super::task::TaskRef;
 use crate::node::shared::INBOX;
 use crate::node::shared::board::Board;
 use crate::node::shared::error::{RunError, SignalError};
+use crate::node::shared::local::LocalNode;
 use crate::node::shared::mail::PATIENCE;
 use crate::post::Body;
 use crate::registry::TaskState;
@@ -25,6 +29,7 @@ use crate::rules::claim::Spec;
 use crate::rules::ids::{InvalidName, Name};
 use crate::rules::inbox::{StoredSignal, Wanted};
 use crate::task::signals::Inboxes;
+use crate::task::yielding::yielding;
 
 /// The first and the longest pause before a signal is sent again.
 const RESEND: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(200)];
@@ -35,59 +40,61 @@ fn inbox_of(run: Uuid) -> Result<Name, InvalidName> {
     Name::new(format!("{INBOX}/{run}"))
 }
 
-impl Node {
-    /// Adds a signal to a run's inbox, and retries until the inbox has answered. If the run has
-    /// ended, only a repetition of an earlier signal succeeds.
-    pub(crate) async fn post_signal(
-        &self,
-        (task, run): (&Name, Uuid),
-        has_ended: bool,
-        signal: &StoredSignal,
-    ) -> Result<(), SignalError> {
-        #[cfg(any(test, feature = "testing"))]
-        if let Some(bench) = &self.0.detached {
-            let (reply, answer) = tokio::sync::oneshot::channel();
-            let _ = bench.send((task.clone(), signal.clone(), reply)).await;
-            return answer.await.map_err(|_| super::NodeClosed)?;
-        }
-        let (name, mut pause) = (inbox_of(run).map_err(RunError::from)?, RESEND[0]);
-        let inbox = self.get::<InboxTask>(name.as_str());
-        loop {
-            match inbox.state() {
-                Some(TaskState::Finished) if has_ended || self.has_finished(task, run) => {
-                    let is_known = inbox.output().await.is_ok_and(|ids| ids.contains(&signal.id));
-                    return is_known.then_some(()).ok_or(SignalError::Ended);
-                }
-                Some(state) if !state.is_ended() => {}
-                _ if has_ended => return Err(SignalError::Ended),
-                _ => {
-                    let mut spec = self.spec::<InboxTask>(name.as_str(), task)?;
-                    // Inboxes that start on both sides of a partition are then one run, and merge.
-                    spec.run.uuid = run;
-                    match self.place(spec, true).await {
-                        Ok(_) | Err(RunError::NotUp(_) | RunError::Superseded) => {}
-                        Err(error) => return Err(SignalError::Inbox(error)),
-                    }
-                }
-            }
-            // The inbox of an ended run is about to finish, and its output has the answer.
-            if !has_ended {
-                let request = InboxRequest::Send(signal.clone());
-                match self.0.board.ask_inbox(run, request, PATIENCE).await {
-                    Ok(Some(InboxReply { is_full: true, .. })) => return Err(SignalError::Full),
-                    Ok(Some(_)) => return Ok(()),
-                    Ok(None) | Err(_) => {}
-                }
-            }
-            self.ping().await?;
-            sleep(pause).await;
-            pause = (pause * 2).min(RESEND[1]);
-        }
+/// Adds a signal to a run's inbox, and retries until the inbox has answered. If the run has
+/// ended, only a repetition of an earlier signal succeeds.
+pub(super) async fn post_signal(
+    backend: &dyn Backend,
+    (task, run): (&Name, Uuid),
+    has_ended: bool,
+    signal: &StoredSignal,
+) -> Result<(), SignalError> {
+    let node = backend.node();
+    #[cfg(any(test, feature = "testing"))]
+    if let Some(bench) = &node.detached {
+        let (reply, answer) = tokio::sync::oneshot::channel();
+        let _ = bench.send((task.clone(), signal.clone(), reply)).await;
+        return answer.await.map_err(|_| crate::node::shared::error::NodeClosed)?;
     }
+    let (name, mut pause) = (inbox_of(run).map_err(RunError::from)?, RESEND[0]);
+    let inbox = TaskRef::named(node, name.clone()).of_kind(INBOX);
+    loop {
+        match inbox.state() {
+            Some(TaskState::Finished) if has_ended || has_finished(node, task, run) => {
+                let output = yielding(pin!(backend.output(&inbox))).await.ok();
+                let ids: Option<Vec<i64>> =
+                    output.and_then(|it| node.kinds.decode_output(&it).ok());
+                let is_known = ids.is_some_and(|ids| ids.contains(&signal.id));
+                return is_known.then_some(()).ok_or(SignalError::Ended);
+            }
+            Some(state) if !state.is_ended() => {}
+            _ if has_ended => return Err(SignalError::Ended),
+            _ => {
+                let mut spec = backend.spec(NewRun::of::<InboxTask>(name.as_str(), task))?;
+                // Inboxes that start on both sides of a partition are then one run, and merge.
+                spec.run.uuid = run;
+                match node.place(spec, true).await {
+                    Ok(_) | Err(RunError::NotUp(_) | RunError::Superseded) => {}
+                    Err(error) => return Err(SignalError::Inbox(error)),
+                }
+            }
+        }
+        // The inbox of an ended run is about to finish, and its output has the answer.
+        if !has_ended {
+            let request = InboxRequest::Send(signal.clone());
+            match node.board.ask_inbox(run, request, PATIENCE).await {
+                Ok(Some(InboxReply { is_full: true, .. })) => return Err(SignalError::Full),
+                Ok(Some(_)) => return Ok(()),
+                Ok(None) | Err(_) => {}
+            }
+        }
+        node.ping().await?;
+        sleep(pause).await;
+        pause = (pause * 2).min(RESEND[1]);
+    }
+}
 
-    fn has_finished(&self, task: &Name, run: Uuid) -> bool {
-        self.registry().get(task).is_some_and(|it| it.run.uuid == run && it.is_final())
-    }
+fn has_finished(node: &LocalNode, task: &Name, run: Uuid) -> bool {
+    node.registry().get(task).is_some_and(|it| it.run.uuid == run && it.is_final())
 }
 
 impl Board {

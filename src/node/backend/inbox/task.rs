@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep_until};
 
 use crate::error::Result;
+use crate::node::backend::Inner;
 use crate::node::shared::INBOX;
 use crate::post::Request;
 use crate::registry::TaskState;
@@ -75,7 +76,7 @@ impl Task for InboxTask {
         state: &mut InboxState,
     ) -> Result<Step<Vec<i64>>> {
         // The node ends with its last handle, so none is held while the step waits.
-        let board = Arc::clone(&cx.node()?.0.board);
+        let board = Arc::clone(&Inner::of(cx)?.local.board);
         let mut changes = board.registry.changes_of(task);
         let mut audit = Instant::now() + AUDIT;
         loop {
@@ -173,14 +174,14 @@ impl InboxState {
 
     /// Whether the run has ended in the queue, was replaced, or is lost.
     async fn is_orphaned(&mut self, cx: &Cx, task: &Name) -> Result<bool> {
-        let (node, run) = (cx.node()?, cx.run().uuid);
+        let (node, run) = (Inner::of(cx)?, cx.run().uuid);
         let since = self.missing_since.take().unwrap_or_else(Instant::now);
-        let entry = node.registry().get(task);
+        let entry = node.local.registry().get(task);
         if entry.as_ref().is_some_and(|it| it.run.uuid == run && it.state != TaskState::Superseded)
         {
             return Ok(false);
         }
-        Ok(match node.record_of(task, Some(run)).await {
+        Ok(match node.backend.record(task, Some(run)).await {
             Ok(Some(record)) if record.run == run => {
                 matches!(record.stage, Stage::Ended(End::Finished(_) | End::Cancelled))
             }

@@ -5,10 +5,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::keeper::Kept;
-use super::listing;
 use super::messages::{Ask, Child, Found};
-use crate::node::Node;
+use super::{cancelled_run, listing};
 use crate::node::shared::error::NodeClosed;
+use crate::node::shared::local::LocalNode;
 use crate::post::Request;
 use crate::registry::Entry;
 use crate::rules::queue::Waiter;
@@ -54,7 +54,7 @@ impl Unsaved {
 impl Kept {
     pub(super) async fn serve(
         &mut self,
-        node: &Node,
+        node: &LocalNode,
         request: Request<Ask>,
     ) -> Result<(), NodeClosed> {
         let ask = &request.message;
@@ -88,7 +88,7 @@ impl Kept {
 
     async fn add(
         &mut self,
-        node: &Node,
+        node: &LocalNode,
         ask: &Ask,
         waiter: Waiter,
         again: bool,
@@ -105,7 +105,7 @@ impl Kept {
         let live = known.as_ref().filter(|it| !it.state.is_ended()).map(|it| it.run.uuid);
         let is_cancelled = again
             && live.is_some()
-            && (live == follow.cancelled || live == node.cancelled_run(name).await?);
+            && (live == follow.cancelled || live == cancelled_run(node, name).await?);
         if live.is_none() && self.queue.is_follow_up(name) {
             // No run is before the waiting task, so the call joins that task, as it does in a store.
         } else if follow.any_run || is_cancelled {
@@ -119,7 +119,11 @@ impl Kept {
 
     /// Adds a child unless its parent can start it. Returns the time within which a checkpoint must
     /// be made, or `None` if the reply needs none.
-    fn add_child(&mut self, node: &Node, Child { spec, is_refused }: &Child) -> Option<Duration> {
+    fn add_child(
+        &mut self,
+        node: &LocalNode,
+        Child { spec, is_refused }: &Child,
+    ) -> Option<Duration> {
         let grace = CHILD_GRACE * self.queue.waiting() as u32;
         if self.queue.get(&spec.name).is_some() {
             return self.unsaved.due.map(|_| grace);
@@ -134,13 +138,13 @@ impl Kept {
         })
     }
 
-    pub(super) async fn answer_saved(&mut self, node: &Node) {
+    pub(super) async fn answer_saved(&mut self, node: &LocalNode) {
         for request in std::mem::take(&mut self.unsaved.saving) {
             self.answer(node, request).await;
         }
     }
 
-    pub(super) async fn answer_started_children(&mut self, node: &Node) {
+    pub(super) async fn answer_started_children(&mut self, node: &LocalNode) {
         for request in std::mem::take(&mut self.unsaved.requests) {
             match request.message.child.is_some() && self.queue.get(&request.message.name).is_none()
             {
@@ -151,7 +155,7 @@ impl Kept {
         self.unsaved.due = self.unsaved.due.filter(|_| !self.unsaved.requests.is_empty());
     }
 
-    async fn answer(&mut self, node: &Node, request: Request<Ask>) {
+    async fn answer(&mut self, node: &LocalNode, request: Request<Ask>) {
         let (ask, name) = (&request.message, &request.message.name);
         let known = node.registry().get(name);
         let joined = known.clone().filter(|entry| joins(entry, ask));
@@ -173,7 +177,7 @@ impl Kept {
             (Some(waiter), ..) => {
                 let is_read = ask.add.is_none() && ask.child.is_none();
                 let args = if is_read { waiter.spec.args.clone() } else { Default::default() };
-                Some(Found { args, ..listing::found(&self.queue, waiter, node.0.clock.wall_ms()) })
+                Some(Found { args, ..listing::found(&self.queue, waiter, node.clock.wall_ms()) })
             }
             (_, Some((run, kind)), _) => {
                 Some(Found { cancelled: true, ..Found::ready(run, kind.clone()) })

@@ -9,12 +9,14 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::answers::Unsaved;
+use super::cancelled_run;
 use super::gates::Gates;
 use crate::error::Result;
-use crate::node::Node;
+use crate::node::backend::Inner;
 use crate::node::shared::QUEUE;
 use crate::node::shared::command::Command;
 use crate::node::shared::error::{NodeClosed, RunError};
+use crate::node::shared::local::LocalNode;
 use crate::registry::{Change, Entry, TaskEvent, TaskState};
 use crate::rules::claim::Want;
 use crate::rules::family::{self, Bond};
@@ -88,11 +90,11 @@ impl Task for Keeper {
     }
 
     async fn step(&self, cx: &mut Cx, (): &(), kept: &mut Kept) -> Result<Step<()>> {
-        kept.answer_saved(&cx.node()?).await;
+        kept.answer_saved(&Inner::of(cx)?.local).await;
         // The node ends with its last handle, so none is held while the step waits.
         let mut changes = match kept.changes.take() {
             Some(changes) => changes,
-            None => cx.node()?.registry().subscribe(),
+            None => Inner::of(cx)?.local.registry().subscribe(),
         };
         let (idle, mut has_changed) = (Instant::now() + IDLE, false);
         while !has_changed && !kept.unsaved.is_due() && Instant::now() < idle {
@@ -104,24 +106,25 @@ impl Task for Keeper {
                 request = cx.receive() => (None, request),
                 () = sleep_until(wake) => (None, None),
             };
-            let node = cx.node()?;
+            let inner = Inner::of(cx)?;
+            let node = &*inner.local;
             let more = std::iter::from_fn(|| changes.try_recv().ok().map(Ok));
             for change in change.into_iter().chain(more) {
                 match change {
-                    Ok(change) => has_changed |= kept.follow(&node, &change),
+                    Ok(change) => has_changed |= kept.follow(node, &change),
                     // The next audit finds the changes that were missed.
                     Err(RecvError::Lagged(_)) => {}
                     Err(RecvError::Closed) => return Err(NodeClosed.into()),
                 }
             }
             if Instant::now() >= kept.pace.next_pass {
-                has_changed |= kept.audit(&node).await;
-                has_changed |= kept.start_due(cx, &node).await?;
-                kept.answer_started_children(&node).await;
+                has_changed |= kept.audit(node).await;
+                has_changed |= kept.start_due(cx, node).await?;
+                kept.answer_started_children(node).await;
             }
             let requests = first.into_iter().chain(std::iter::from_fn(|| cx.try_receive()));
             for request in requests.take(AT_ONCE) {
-                kept.serve(&node, request).await?;
+                kept.serve(node, request).await?;
             }
         }
         kept.changes = Some(changes);
@@ -149,12 +152,12 @@ impl Task for Keeper {
 
 impl Kept {
     /// Updates the queue with the registry's run of a name. Returns whether the queue has changed.
-    pub(super) fn observe(&mut self, node: &Node, name: &Name) -> bool {
+    pub(super) fn observe(&mut self, node: &LocalNode, name: &Name) -> bool {
         self.queue.observe(name, seen(node, name))
     }
 
     /// Handles a change in the registry. Returns whether the queue has changed.
-    fn follow(&mut self, node: &Node, Change { name, event }: &Change) -> bool {
+    fn follow(&mut self, node: &LocalNode, Change { name, event }: &Change) -> bool {
         if let Some(TaskEvent::Finished { state: TaskState::Cancelled, .. }) = event
             && let Some(now) = node.registry().get(name)
             && now.state != TaskState::Cancelled
@@ -170,7 +173,7 @@ impl Kept {
     }
 
     /// Compares the whole queue with the registry, if that is due. Returns whether it has changed.
-    async fn audit(&mut self, node: &Node) -> bool {
+    async fn audit(&mut self, node: &LocalNode) -> bool {
         if Instant::now() < self.pace.next_audit {
             return false;
         }
@@ -180,7 +183,7 @@ impl Kept {
     }
 
     /// Cancels the runs that the other side of a partition started while this side cancelled them.
-    async fn repeat_cancellations(&mut self, node: &Node) {
+    async fn repeat_cancellations(&mut self, node: &LocalNode) {
         let live = self.queue.cancelled_runs().filter_map(|(name, run, _)| {
             node.registry().get(name).filter(|it| it.run.uuid == run && !it.state.is_ended())
         });
@@ -193,10 +196,10 @@ impl Kept {
 
     /// Starts tasks in the order of their turns, and plans the next pass. Returns whether any task
     /// has left the queue.
-    async fn start_due(&mut self, cx: &Cx, node: &Node) -> Result<bool, NodeClosed> {
-        let (now_ms, before) = (node.0.clock.wall_ms(), self.queue.waiting());
+    async fn start_due(&mut self, cx: &Cx, node: &LocalNode) -> Result<bool, NodeClosed> {
+        let (now_ms, before) = (node.clock.wall_ms(), self.queue.waiting());
         let next_ms = self.queue.advance(now_ms);
-        let (controls, now) = (|| node.0.board.controls.get(), || node.0.clock.boot());
+        let (controls, now) = (|| node.board.controls.get(), || node.clock.boot());
         self.gates.reopen(&mut self.queue, &controls(), now());
         let (mut refused, mut repeated) = (BTreeSet::new(), BTreeSet::new());
         let end = Instant::now() + PASS;
@@ -239,7 +242,7 @@ impl Kept {
                 Ok(run) => {
                     self.queue.observe(&name, Some(Seen::Live(run.uuid)));
                     key.iter().for_each(|key| self.gates.started(key, &controls(), now()));
-                    node.0.board.samples.started(&kind, now_ms, waited);
+                    node.board.samples.started(&kind, now_ms, waited);
                 }
                 // A slot that was freed while the refusal travelled must not go to the next kind.
                 Err(RunError::Full) if repeated.insert(kind.clone()) => {}
@@ -261,7 +264,7 @@ impl Kept {
     }
 }
 
-fn seen(node: &Node, name: &Name) -> Option<Seen> {
+fn seen(node: &LocalNode, name: &Name) -> Option<Seen> {
     let Entry { run, state, .. } = node.registry().get(name)?;
     Some(match state {
         TaskState::Cancelled => Seen::Cancelled(run.uuid),
@@ -272,13 +275,13 @@ fn seen(node: &Node, name: &Name) -> Option<Seen> {
 
 /// Whether a task is an attached descendant of a run that was cancelled. That run may still be in
 /// its last step, while its cancelled children already free their slots.
-async fn has_cancelled_ancestor(node: &Node, name: &Name) -> Result<bool, NodeClosed> {
+async fn has_cancelled_ancestor(node: &LocalNode, name: &Name) -> Result<bool, NodeClosed> {
     let attached = family::ancestors(name).take_while(|(_, bond)| *bond == Bond::Attached);
     for (parent, _) in attached {
         let known = node.registry().get(&parent.name);
         let is_cancelled = match known.filter(|it| family::tag(it.run) == parent.run) {
             Some(known) if known.state.is_ended() => known.state == TaskState::Cancelled,
-            Some(known) => node.cancelled_run(&known.name).await? == Some(known.run.uuid),
+            Some(known) => cancelled_run(node, &known.name).await? == Some(known.run.uuid),
             None => false,
         };
         if is_cancelled {

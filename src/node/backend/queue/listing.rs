@@ -9,12 +9,12 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use super::Keeper;
+use super::QueueBackend;
 use super::messages::{Ask, Found};
 use crate::inspect::scope::{Scope, time_of};
-use crate::node::Node;
 use crate::node::shared::QUEUE;
 use crate::node::shared::error::RunError;
+use crate::node::shared::local::LocalNode;
 use crate::node::shared::mail::MailError;
 use crate::registry::TaskState;
 use crate::rules::ids::{Kind, Name, RunId};
@@ -86,9 +86,9 @@ struct Tally {
     due_since_ms: Option<u64>,
 }
 
-impl Node {
+impl QueueBackend {
     /// Lists the queue's tasks, as [`Ledger::list`](crate::store::Ledger::list) does a store's.
-    pub(in crate::node) async fn list_queue(&self, filter: &Filter) -> Result<Listing, RunError> {
+    pub(super) async fn list_queue(&self, filter: &Filter) -> Result<Listing, RunError> {
         let wants = |state| filter.states.is_empty() || filter.states.contains(&state);
         let mut selection = Selection {
             scope: Scope::of(filter),
@@ -125,7 +125,7 @@ impl Node {
     }
 
     /// Counts the queue's tasks, as [`Ledger::counts`](crate::store::Ledger::counts) does a store's.
-    pub(in crate::node) async fn count_queue(&self) -> Result<Vec<Count>, RunError> {
+    pub(super) async fn count_queue(&self) -> Result<Vec<Count>, RunError> {
         let page = self.query_queue(Query::Count, Instant::now() + PATIENCE).await?;
         let state = |is_cancelled| if is_cancelled { State::Cancelled } else { State::Waiting };
         Ok(page
@@ -142,18 +142,17 @@ impl Node {
             .collect())
     }
 
-    /// Returns an empty page if the queue's task does not run, or runs on a node of 466079c.
+    /// Returns an empty page if the queue's task does not run, or runs on a node that lacks listings.
     async fn query_queue(&self, query: Query, until: Instant) -> Result<Page, RunError> {
-        let queue = self.get::<Keeper>(QUEUE);
         let is_stopped = |state: TaskState| {
             state.is_ended()
                 || matches!(state, TaskState::Paused | TaskState::Parked | TaskState::Quarantined)
         };
-        if queue.state().is_none_or(is_stopped) {
+        if self.queue.state().is_none_or(is_stopped) {
             return Ok(Page::default());
         }
         let ask = Ask { query: Some(query), ..Ask::read(Name::new(QUEUE)?, None) };
-        match queue.call(until.saturating_duration_since(Instant::now()), ask).await {
+        match self.call(until.saturating_duration_since(Instant::now()), ask).await {
             Ok(page) => Ok(page),
             // An older task replies as if to a read, which is no page.
             Err(MailError::Refused { .. }) => Ok(Page::default()),
@@ -183,7 +182,7 @@ struct Row<'a> {
 }
 
 /// One row for each name whose newest run only the queue knows.
-fn rows<'a>(queue: &'a Queue, node: &'a Node) -> impl Iterator<Item = Row<'a>> {
+fn rows<'a>(queue: &'a Queue, node: &'a LocalNode) -> impl Iterator<Item = Row<'a>> {
     let is_live = |name| node.registry().get(name).is_some_and(|it| !it.state.is_ended());
     let waiting = queue.waiters().filter_map(move |waiter| {
         let (name, run, kind) = (&waiter.spec.name, waiter.spec.run.uuid, &waiter.spec.kind);
@@ -200,7 +199,7 @@ fn rows<'a>(queue: &'a Queue, node: &'a Node) -> impl Iterator<Item = Row<'a>> {
     waiting.chain(cancelled)
 }
 
-pub(super) fn answer(queue: &Queue, node: &Node, query: &Query) -> Page {
+pub(super) fn answer(queue: &Queue, node: &LocalNode, query: &Query) -> Page {
     match query {
         Query::List(selection) => list(queue, node, selection),
         Query::Unknown => Page::default(),
@@ -208,8 +207,8 @@ pub(super) fn answer(queue: &Queue, node: &Node, query: &Query) -> Page {
     }
 }
 
-fn count(queue: &Queue, node: &Node) -> Page {
-    let (controls, now_ms) = (node.0.board.controls.get(), node.0.clock.wall_ms());
+fn count(queue: &Queue, node: &LocalNode) -> Page {
+    let (controls, now_ms) = (node.board.controls.get(), node.clock.wall_ms());
     let is_gated = |key| controls.paused_keys.contains_key(key) || controls.rates.contains_key(key);
     let mut counts = BTreeMap::<_, Tally>::new();
     for row in rows(queue, node) {
@@ -230,8 +229,8 @@ fn count(queue: &Queue, node: &Node) -> Page {
     Page { counts: fitting(counts, |(kind, ..)| kind.as_str().len()), ..Page::default() }
 }
 
-fn list(queue: &Queue, node: &Node, selection: &Selection) -> Page {
-    let now_ms = node.0.clock.wall_ms();
+fn list(queue: &Queue, node: &LocalNode, selection: &Selection) -> Page {
+    let now_ms = node.clock.wall_ms();
     let Selection { scope, sleeping, kinds, waiting, cancelled, offset, limit, .. } = selection;
     let matches = |row: &Row<'_>| {
         (if row.waiter.is_some() { *waiting } else { *cancelled })

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::listing::Query;
+use crate::node::shared::records::summary;
 use crate::rules::claim::Spec;
 use crate::rules::ids::{Kind, Name};
 use crate::rules::queue::Waiter;
@@ -92,7 +93,7 @@ impl Found {
     }
 
     pub(super) fn into_summary(self, name: Name) -> Summary {
-        Summary { key: self.key.clone(), ..crate::node::backend::summary(name, self.into_record()) }
+        Summary { key: self.key.clone(), ..summary(name, self.into_record()) }
     }
 
     pub(super) fn into_record(self) -> Record {

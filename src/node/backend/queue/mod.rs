@@ -1,6 +1,7 @@
 //! The queue that the nodes keep in a cluster without a store: the calls that reach its task.
 
 mod answers;
+mod children;
 mod gates;
 mod keeper;
 mod listing;
@@ -9,43 +10,51 @@ mod messages;
 mod released;
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
 pub(in crate::node) use self::keeper::Keeper;
-use self::messages::{Ask, Child, Follow, Found};
-use crate::node::Node;
+use self::messages::{Ask, Follow, Found};
+use super::messages::Errand;
+use super::starts::NewRun;
+use super::task::TaskRef;
+use super::{AsBackend, Backend};
 use crate::node::shared::QUEUE;
 use crate::node::shared::error::{HandleError, NodeClosed, RunError};
-use crate::node::shared::mail::PATIENCE;
+use crate::node::shared::local::LocalNode;
+use crate::node::shared::mail::{MailError, PATIENCE};
+use crate::post::{Body, Message};
 use crate::registry::TaskState;
 use crate::rules::claim::Spec;
 use crate::rules::ids::{Kind, Name, RunId};
+use crate::rules::nodes::Nodes;
 use crate::rules::queue::Waiter;
-use crate::store::{Enqueue, Record, Stage, Summary};
+use crate::store::{Count, Enqueue, Filter, Listing, Record, Stage, Summary};
+use crate::task::Cx;
 use crate::task::yielding::yielding;
 
 /// The delay before a message to the queue is sent again.
 const RESEND: Duration = Duration::from_millis(20);
 
-impl Node {
-    /// Whether tasks wait in the queue that the nodes keep.
-    pub(super) fn has_queue(&self) -> bool {
-        self.0.store.is_none()
-            && Kind::new(QUEUE).is_ok_and(|kind| self.0.kinds.get(&kind).is_some())
+/// A cluster without a store whose nodes keep a queue. Only tasks that wait there are special.
+pub(super) struct QueueBackend {
+    queue: TaskRef,
+}
+
+#[async_trait]
+impl Backend for QueueBackend {
+    fn node(&self) -> &Arc<LocalNode> {
+        &self.queue.node
     }
 
-    /// Adds a task to the queue, or joins its name's run. Returns that run and its kind.
-    pub(super) async fn enqueue_in_queue(
-        &self,
-        spec: Spec,
-        how: Enqueue,
-    ) -> Result<(Uuid, Kind), RunError> {
+    async fn enqueue(&self, spec: Spec, how: Enqueue) -> Result<(Uuid, Kind), RunError> {
         let (name, run) = (spec.name.clone(), spec.run.uuid);
         // The queue's node may not have received the cancellation yet.
-        let cancelled = if how.again { self.cancelled_run(&name).await? } else { None };
+        let cancelled = if how.again { cancelled_run(self.node(), &name).await? } else { None };
         let follow = (how.follow_up || cancelled.is_some())
             .then_some(Follow { any_run: how.follow_up, cancelled });
         let (not_before_ms, limit) =
@@ -56,44 +65,31 @@ impl Node {
         Ok((found.run, found.kind))
     }
 
-    /// Offers a child to the queue. Returns the child's record if the queue has or knows it.
-    ///
-    /// `None` means that the caller should start the child itself: no task is ahead of the child,
-    /// or the queue cannot take it. Set `is_refused` once such a start has found all nodes full.
-    pub(super) async fn enqueue_child_in_queue(
-        &self,
-        spec: Spec,
-        is_refused: bool,
-    ) -> Result<Option<Record>, RunError> {
-        let state = self.get::<Keeper>(QUEUE).state();
-        if matches!(state, Some(TaskState::Paused | TaskState::Parked | TaskState::Quarantined)) {
-            return Ok(None);
+    async fn start_child(&self, cx: &Cx, new: NewRun<'_>, spec: Spec) -> Result<TaskRef, RunError> {
+        if let Some(child) = self.offer_child(cx, spec.clone(), false).await? {
+            return Ok(child);
         }
-        let read = Ask::read(spec.name.clone(), None);
-        match self.ask_queue(Ask { child: Some(Child { spec, is_refused }), ..read }).await {
-            Err(RunError::TimedOut) => Ok(None),
-            found => Ok(found?.map(Found::into_record)),
+        match self.as_dyn().run(new, false, Nodes::all()).await {
+            Err(RunError::Full) => self.offer_child(cx, spec, true).await?.ok_or(RunError::Full),
+            started => started,
         }
     }
 
-    /// Returns the queue's record of a name. `run` is the run that the caller means, if any.
-    pub(super) async fn queued_record(
-        &self,
-        name: &Name,
-        run: Option<Uuid>,
-    ) -> Result<Option<Record>, RunError> {
+    async fn record(&self, name: &Name, run: Option<Uuid>) -> Result<Option<Record>, RunError> {
         Ok(self.ask_queue(Ask::read(name.clone(), run)).await?.map(Found::into_record))
     }
 
-    pub(super) async fn queued_summary(&self, name: &Name) -> Result<Option<Summary>, RunError> {
-        Ok(self
-            .ask_queue(Ask::read(name.clone(), None))
-            .await?
-            .map(|it| it.into_summary(name.clone())))
+    async fn describe(
+        &self,
+        name: &Name,
+        known: Option<Uuid>,
+    ) -> Result<Option<Summary>, RunError> {
+        let found = self.ask_queue(Ask::read(name.clone(), None)).await?;
+        Ok(found.filter(|it| Some(it.run) != known).map(|it| it.into_summary(name.clone())))
     }
 
-    /// Cancels a run that waits in the queue.
-    pub(super) async fn cancel_queued(&self, name: Name, run: Uuid) -> Result<(), HandleError> {
+    async fn cancel_inactive(&self, summary: Summary) -> Result<(), HandleError> {
+        let Summary { name, run, .. } = summary;
         let found = self.ask_queue(Ask { cancel: true, ..Ask::read(name, Some(run)) }).await;
         match found.map(|found| found.map(|it| it.into_record().stage)) {
             Ok(Some(Stage::Ended(_))) => Ok(()),
@@ -105,19 +101,30 @@ impl Node {
         }
     }
 
-    /// The live run of a name, if this node knows that it is being cancelled.
-    async fn cancelled_run(&self, name: &Name) -> Result<Option<Uuid>, NodeClosed> {
-        let Some(live) = self.registry().get(name).filter(|it| !it.state.is_ended()) else {
-            return Ok(None);
-        };
-        let cancelled =
-            self.read(move |control| control.machine().cancelled_run(&live.name)).await?;
-        Ok(cancelled.map(|run| run.uuid).filter(|run| *run == live.run.uuid))
+    async fn list(&self, filter: &Filter) -> Result<Listing, RunError> {
+        self.list_queue(filter).await
+    }
+
+    async fn count(&self) -> Result<Vec<Count>, RunError> {
+        self.count_queue().await
+    }
+}
+
+impl QueueBackend {
+    /// `None` unless the node has registered the queue's task.
+    pub(super) fn new(node: &Arc<LocalNode>) -> Option<Self> {
+        node.kinds.get(&Kind::new(QUEUE).ok()?)?;
+        Some(Self { queue: TaskRef::named(node, Name::new(QUEUE).ok()?) })
+    }
+
+    /// Sends a message to the queue's task once.
+    async fn call<R: Message>(&self, patience: Duration, ask: Ask) -> Result<R, MailError> {
+        self.as_dyn().send(&self.queue, Errand::Call, patience, Body::new(ask)).await
     }
 
     /// Asks the queue, wherever it is, and starts it for the first task.
     async fn ask_queue(&self, ask: Ask) -> Result<Option<Found>, RunError> {
-        let queue = self.get::<Keeper>(QUEUE);
+        let (node, queue) = (self.node(), &self.queue);
         let asking = async {
             loop {
                 if queue.state().is_none_or(TaskState::is_ended) {
@@ -127,17 +134,17 @@ impl Node {
                     // It fails while this node joins; the call below fails then too.
                     let _ = self.start_queue().await;
                 }
-                if let Ok(found) = queue.call(PATIENCE, ask.clone()).await {
+                if let Ok(found) = self.call(PATIENCE, ask.clone()).await {
                     return Ok(found);
                 }
-                self.ping().await?;
+                node.ping().await?;
                 sleep(RESEND).await;
             }
         };
-        if self.0.board.view().closed {
+        if node.board.view().closed {
             return Err(NodeClosed.into());
         }
-        let asking = pin!(timeout(self.0.call_timeout, asking));
+        let asking = pin!(timeout(node.call_timeout, asking));
         yielding(asking).await.map_err(|_| RunError::TimedOut)?
     }
 
@@ -146,7 +153,16 @@ impl Node {
         // and are merged.
         let run = RunId { number: 0, uuid: Uuid::nil() };
         let (name, kind, args) =
-            (Name::new(QUEUE)?, Kind::new(QUEUE)?, self.0.kinds.encode_args(&())?);
-        self.place(Spec { name, run, kind, args, nodes: None, context: None }, true).await
+            (Name::new(QUEUE)?, Kind::new(QUEUE)?, self.node().kinds.encode_args(&())?);
+        self.node().place(Spec { name, run, kind, args, nodes: None, context: None }, true).await
     }
+}
+
+/// The live run of a name, if this node knows that it is being cancelled.
+async fn cancelled_run(node: &LocalNode, name: &Name) -> Result<Option<Uuid>, NodeClosed> {
+    let Some(live) = node.registry().get(name).filter(|it| !it.state.is_ended()) else {
+        return Ok(None);
+    };
+    let cancelled = node.read(move |control| control.machine().cancelled_run(&live.name)).await?;
+    Ok(cancelled.map(|run| run.uuid).filter(|run| *run == live.run.uuid))
 }

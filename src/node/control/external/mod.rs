@@ -37,7 +37,7 @@ pub(crate) struct Stored {
     /// A task has stopped here, which makes room.
     freed: Arc<Notify>,
     /// The drain has nothing left to move, and waits until the store has the last states.
-    pub(super) ends_drain: bool,
+    ends_drain: bool,
     feeder: AbortOnDropHandle<()>,
     _writer: AbortOnDropHandle<()>,
 }
@@ -63,11 +63,15 @@ impl Stored {
     }
 
     /// Gives up all runs that this session keeps, so that the next node finds them at once.
-    pub(crate) async fn leave(self, board: &Board) {
+    async fn leave(self, board: &Board) {
         self.feeder.abort();
         let poll = Poll { evict: vec![self.client.session.clone()], ..Poll::default() };
-        let both =
-            async { tokio::join!(self.client.poll(&poll), board.samples.flush(&self.client)) };
+        let flush = async {
+            if self.client.has_ledger() {
+                board.samples.flush(&self.client).await;
+            }
+        };
+        let both = async { tokio::join!(self.client.poll(&poll), flush) };
         let _ = timeout(FAREWELL, both).await;
     }
 }
@@ -148,8 +152,28 @@ impl Control {
         }
     }
 
+    /// The drain has nothing left to move. It ends now, or once the store has the last states.
+    pub(super) fn on_drained(&mut self) {
+        match (self.awaits_store(), &mut self.external) {
+            (true, Some(stored)) => stored.ends_drain = true,
+            _ => self.finish_drain(None),
+        }
+    }
+
+    /// Whether a drain has waited for the store, and need wait no longer.
+    pub(super) fn is_drain_stored(&self) -> bool {
+        self.external.as_ref().is_some_and(|it| it.ends_drain) && !self.awaits_store()
+    }
+
+    /// Stops talking to the store. A node that has `left` first gives up its runs there.
+    pub(super) async fn close_store(&mut self, left: bool) {
+        if let Some(stored) = self.external.take().filter(|_| left) {
+            stored.leave(&self.board).await;
+        }
+    }
+
     /// Whether a drain has to wait for the store. It does without a store that is away, if other nodes have copies.
-    pub(super) fn awaits_store(&self) -> bool {
+    fn awaits_store(&self) -> bool {
         self.external.as_ref().is_some_and(|Stored { client, .. }| {
             let is_alone = self.peers.staying(self.machine.members()).next().is_none();
             !client.is_idle() && (client.trouble().is_none() || is_alone)

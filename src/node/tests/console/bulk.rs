@@ -16,7 +16,8 @@ async fn retries_once_each_task_that_failed_since_a_time() {
         it.enqueue("old", 3, failing.clone(), Enqueue::default()).await;
         it.enqueue("slow", 1, Order { work_ms: 8000, ..failing.clone() }, Enqueue::default()).await;
         sleep(SECOND * 5).await;
-        let tonight = TaskQuery { since_unix_ms: Some(it.node().0.clock.wall_ms()), ..imports() };
+        let tonight =
+            TaskQuery { since_unix_ms: Some(it.node().local().clock.wall_ms()), ..imports() };
         // More tasks than the cluster has slots.
         it.enqueue("new", 40, failing, Enqueue::default()).await;
         it.enqueue("fine", 2, Order::default(), Enqueue::default()).await;

@@ -7,7 +7,7 @@ use crate::store::Stats;
 #[tokio::test(start_paused = true)]
 async fn shows_the_times_and_the_data_of_tasks_in_every_stage() {
     with_both(async |it| {
-        let begun_ms = it.node().0.clock.wall_ms();
+        let begun_ms = it.node().local().clock.wall_ms();
         let two_steps = Order { steps: 2, work_ms: 1000, ..Order::default() };
         it.enqueue("done", 1, Order { steps: 4, ..two_steps.clone() }, keyed("k")).await;
         it.enqueue("failed", 1, Order { fails: true, ..two_steps.clone() }, keyed("k")).await;
@@ -137,7 +137,7 @@ async fn a_new_node_knows_that_a_fresh_step_of_a_slow_kind_outlasts_its_drain() 
 #[tokio::test(start_paused = true)]
 async fn a_task_keeps_its_time_key_and_output_after_it_has_left_gossip() {
     with_both(async |it| {
-        let begun_ms = it.node().0.clock.wall_ms();
+        let begun_ms = it.node().local().clock.wall_ms();
         it.enqueue("old", 1, Order { work_ms: 2000, ..Order::default() }, keyed("k")).await;
         sleep(SECOND * 5).await;
         // Each node retires only its own ends, so these tasks must take long enough to reach all nodes.

@@ -86,7 +86,8 @@ async fn a_cancel_in_the_store_reaches_a_waiting_parent_and_its_children_within_
         sleep(Duration::from_secs(1)).await;
         for node in [&a, &b] {
             assert_eq!(
-                node.read(|it| control::Control::behind(it).unwrap().runner.running())
+                node.local()
+                    .read(|it| control::Control::behind(it).unwrap().runner.running())
                     .await
                     .unwrap(),
                 0

@@ -1,0 +1,76 @@
+//! Moves a task to the node that the caller names.
+
+use std::pin::pin;
+
+use futures_util::future::BoxFuture;
+use tokio::time::{sleep, timeout};
+
+use crate::node::Node;
+use crate::node::backend::task::{ASK_DEADLINE, RETRY, TaskRef, command_result};
+use crate::node::shared::command::Command;
+use crate::node::shared::error::HandleError;
+use crate::registry::TaskState;
+use crate::rules::ids::NodeId;
+use crate::rules::io::CallError;
+use crate::rules::message::Refusal;
+use crate::rules::record::NodeState;
+use crate::task::yielding::yielding;
+
+pub(super) fn move_to<'a>(
+    here: &'a Node,
+    task: &'a TaskRef,
+    node: NodeId,
+) -> BoxFuture<'a, Result<(), HandleError>> {
+    Box::pin(async move {
+        let name = &task.name;
+        let there = || {
+            let entry = task.entry()?;
+            (entry.session.node == node && entry.state == TaskState::Running).then_some(())
+        };
+        here.backend().check_move(task).await?;
+        task.node.await_recent_start(name).await;
+        let moving = async {
+            loop {
+                let (name, run, to) = (name.clone(), task.run, node.clone());
+                let ask = |reply| Command::Move { name, run, node: to, reply };
+                match task.node.call(ask).await? {
+                    Some(Err(CallError::NoNode(why))) => return Err(not_taken(here, &node, &why)),
+                    answer => command_result(answer)?,
+                }
+                // What was said to its holder may be lost, and so may an offer.
+                for _ in 0..ASK_DEADLINE.as_millis() / RETRY.as_millis() {
+                    if there().is_some() {
+                        return Ok(());
+                    }
+                    sleep(RETRY).await;
+                }
+            }
+        };
+        let moving = pin!(timeout(task.node.call_timeout, moving));
+        yielding(moving).await.unwrap_or(Err(HandleError::TimedOut))
+    })
+}
+
+/// Why a move to this node was refused, and the next step.
+fn not_taken(here: &Node, node: &NodeId, why: &Refusal) -> HandleError {
+    let peers = here.peers().into_iter().filter(|peer| peer.gone.is_none());
+    let mut states = peers
+        .map(|peer| (peer.session.node, peer.state))
+        .chain([(here.session().node.clone(), here.state())]);
+    let state = states.find(|(id, _)| id == node).map(|(_, state)| state);
+    let why = match (why, state) {
+        (_, None) => "is not a live node: check the id",
+        (Refusal::NotUp, Some(NodeState::Cordoned)) => "is cordoned: uncordon it first",
+        (Refusal::NotUp, _) => "is starting or stopping: choose another node",
+        (Refusal::Excluded, _) => {
+            "lacks a label that the task requires, or is not among the task's allowed nodes: \
+             choose another node"
+        }
+        (Refusal::Full, _) => "is full: choose another node, or raise its `max_running`",
+        (Refusal::Incompatible, _) => {
+            "does not run the task's kind, or cannot read its state: choose another node"
+        }
+        (other, _) => return HandleError::Refused(format!("{node} refuses the task: {other}")),
+    };
+    HandleError::Refused(format!("the task was not moved, because {node} {why}"))
+}

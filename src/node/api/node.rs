@@ -1,0 +1,264 @@
+//! The node: its lookups, its state, and the commands about itself.
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::sync::{Arc, Weak};
+
+use super::names::Names;
+use crate::node::Handle;
+use crate::node::backend::task::TaskRef;
+use crate::node::backend::{Backend, Inner};
+use crate::node::shared::board::View;
+use crate::node::shared::command::Command;
+use crate::node::shared::error::NodeClosed;
+use crate::node::shared::event::Events;
+use crate::node::shared::local::LocalNode;
+use crate::node::shared::status::{PeerStatus, Status};
+use crate::registry::{Entry, Registry, Watch};
+use crate::rules::ids::{Name, SessionId};
+use crate::rules::placement::Rebalancing;
+use crate::rules::record::NodeState;
+use crate::task::Job;
+use crate::task::yielding::yield_if_draining;
+
+/// A member of the cluster. A node starts, finds and watches tasks, and hands its own tasks over
+/// when it shuts down.
+///
+/// Cloning is cheap, and all clones refer to the same node. Dropping the last clone ends the node
+/// as if its process had been killed, so call [`Node::leave`] first.
+///
+/// No method panics. You can cancel any method by dropping its future, but a request that was
+/// already sent may still take effect.
+#[derive(Clone)]
+pub struct Node(pub(crate) Arc<Inner>);
+
+/// A reference that does not keep its [`Node`] alive. Use it in background work that should end
+/// with the node.
+#[derive(Clone, Debug)]
+pub struct WeakNode(Weak<Inner>);
+
+impl WeakNode {
+    /// Returns the node, or `None` if the node's last clone has been dropped.
+    pub fn upgrade(&self) -> Option<Node> {
+        self.0.upgrade().map(Node)
+    }
+}
+
+impl fmt::Debug for Node {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Node")
+            .field("cluster", &self.local().cluster)
+            .field("session", &self.local().session)
+            .field("address", &self.local().address)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Node {
+    /// Returns a handle to the current or future run with this name, without contacting any node.
+    /// If the name is invalid or the task is of another kind, the handle's methods report the
+    /// error.
+    pub fn get<T: Job>(&self, name: &str) -> Handle<T> {
+        Handle::new(self, Name::new(name).map(|name| TaskRef::named(self.local(), name)))
+    }
+
+    /// Returns this node's record of where the named task is. Reads from memory and never waits.
+    /// For registered names, use [`Node::names`] instead.
+    ///
+    /// `None` means that *this node* does not know the name. The task may still exist, because
+    /// gossip may not have delivered its record yet, especially to a node that is not ready. A task
+    /// found on this node's disk is reported as [`TaskState::Stored`](crate::TaskState::Stored)
+    /// from startup until the node has received its peers' records. To make sure that a task runs,
+    /// call [`Node::run`], which joins the task if it exists.
+    ///
+    /// With eight or more nodes, a task that another node has started can be missing for about
+    /// 100 ms. [`AnyTask::info`](crate::AnyTask::info) finds such a task.
+    pub fn whereis(&self, name: &str) -> Option<Entry> {
+        self.registry().get(&Name::new(name).ok()?)
+    }
+
+    /// Returns the tasks whose names start with `prefix`, sorted by name: all unfinished tasks that
+    /// this node knows, and the last 10,000 or so that it has seen end. [`Node::whereis`] also
+    /// finds older ends. Every entry is copied, so this method is intended for operators and tools.
+    pub fn list(&self, prefix: &str) -> Vec<Entry> {
+        self.registry().list(prefix)
+    }
+
+    /// Streams future events of the tasks whose names start with `prefix`.
+    ///
+    /// The buffer is bounded. A reader that falls behind receives
+    /// [`TaskEvent::Lagged`](crate::TaskEvent::Lagged) with a snapshot of the current entries. The
+    /// stream ends when the node closes.
+    pub fn watch(&self, prefix: impl Into<String>) -> Watch {
+        Watch::new(self.local().board.registry.clone(), prefix.into())
+    }
+
+    /// Streams this node's future events.
+    ///
+    /// The first caller also receives the events since startup, such as damage found in the data
+    /// directory. The buffer is bounded, and the stream ends when the node closes.
+    pub fn events(&self) -> Events {
+        self.local().board.events()
+    }
+
+    /// Like [`Node::events`], but streams only future events. The events since startup remain
+    /// available to the first caller of [`Node::events`].
+    pub fn later_events(&self) -> Events {
+        self.local().board.later_events()
+    }
+
+    /// Returns this node's session, which identifies the current lifetime of its process.
+    pub fn session(&self) -> &SessionId {
+        &self.local().session
+    }
+
+    /// Returns the address at which other nodes reach this node.
+    pub fn address(&self) -> SocketAddr {
+        self.local().address
+    }
+
+    /// Returns this node's lifecycle state.
+    pub fn state(&self) -> NodeState {
+        self.local().board.view().state
+    }
+
+    /// Returns whether this node is ready for traffic.
+    ///
+    /// A ready node has joined its cluster and received its peers' records, or is deliberately
+    /// alone. It is neither draining nor self-fenced. Use this method for a readiness probe, never
+    /// for a liveness probe.
+    pub fn is_ready(&self) -> bool {
+        self.local().board.view().ready
+    }
+
+    /// Returns whether a platform that starts or replaces nodes one at a time may proceed to the
+    /// next node.
+    ///
+    /// The result is true if this node is ready, or is waiting for nodes that do not exist yet. Use
+    /// it for the readiness probe of a Kubernetes StatefulSet. A StatefulSet creates the second pod
+    /// only after the first is ready, but the first node of a `quorum` cannot become ready alone.
+    ///
+    /// A voter casts no votes during the first
+    /// [`Timing::silence_floor`](crate::Timing::silence_floor) after it starts, and the next node
+    /// should not restart in that time. This method requires [`Seeds::Dns`] with a name that
+    /// resolves to all nodes, ready or not, including this one.
+    pub fn may_next_start(&self) -> bool {
+        let view = self.local().board.view();
+        (view.ready && view.votes) || (view.lacks_nodes && !view.is_over())
+    }
+
+    /// Waits until [`Node::is_ready`] is true, which can take a minute. Cancel-safe.
+    ///
+    /// Run this concurrently with [`Node::drain_on`], so that the process reacts to a stop signal
+    /// that arrives during the wait.
+    ///
+    /// # Errors
+    /// The node is closed or draining, and will never become ready. In a step of a task, a drain
+    /// interrupts the step instead, which costs no attempt.
+    pub async fn wait_ready(&self) -> Result<(), NodeClosed> {
+        self.wait_for(1).await
+    }
+
+    /// Waits until this node is ready and knows at least `nodes` active nodes, including itself.
+    /// Cancel-safe.
+    ///
+    /// An active node has joined, and is neither leaving nor self-fenced. Tasks can be placed on an
+    /// active node unless it is cordoned.
+    ///
+    /// # Errors
+    /// The same as for [`Node::wait_ready`].
+    pub async fn wait_for(&self, nodes: usize) -> Result<(), NodeClosed> {
+        let there = |view: &View| {
+            view.ready && view.peers.iter().filter(|peer| peer.takes_part()).count() + 1 >= nodes
+        };
+        let mut views = self.local().board.views();
+        if views.wait_for(|view| there(view) || view.is_over()).await.is_ok_and(|it| !it.is_over())
+        {
+            return Ok(());
+        }
+        yield_if_draining().await;
+        Err(NodeClosed)
+    }
+
+    /// Returns the last known status of the other nodes. The list includes peers that are gone;
+    /// [`PeerStatus::gone`] marks them.
+    pub fn peers(&self) -> Vec<PeerStatus> {
+        self.local().board.view().peers.to_vec()
+    }
+
+    /// Returns this node's full status, which can be serialized as JSON.
+    ///
+    /// # Errors
+    /// The node is closed.
+    pub async fn status(&self) -> Result<Status, NodeClosed> {
+        self.local().request(|reply| Command::Status { reply }).await
+    }
+
+    /// Stops this node from accepting new tasks, which is useful at the start of a deploy.
+    ///
+    /// Running tasks continue, and `run` still works but places tasks on other nodes. This node
+    /// still keeps other nodes' checkpoints if no node that is up can keep them. The call returns
+    /// once this node has the command. Its peers learn of the change within one round of gossip.
+    ///
+    /// # Errors
+    /// The node is closed.
+    pub async fn cordon(&self) -> Result<(), NodeClosed> {
+        self.local().send(Command::Cordon(true)).await
+    }
+
+    /// Lets this node accept tasks again after [`Node::cordon`]. Has no effect once a drain has
+    /// begun.
+    ///
+    /// # Errors
+    /// The node is closed.
+    pub async fn uncordon(&self) -> Result<(), NodeClosed> {
+        self.local().send(Command::Cordon(false)).await
+    }
+
+    /// Moves tasks away from this node until other nodes have a similar load. Returns at once.
+    ///
+    /// Each task moves with its state at the end of a step, after it has run here for the time that
+    /// `how` requires. To rebalance whenever a node joins, use [`NodeBuilder::rebalance`].
+    ///
+    /// # Errors
+    /// The node is closed.
+    pub async fn rebalance(&self, how: Rebalancing) -> Result<(), NodeClosed> {
+        self.local().send(Command::Rebalance(how)).await
+    }
+
+    /// Checks that the node's own thread responds, without contacting other nodes. Use this method
+    /// for a liveness probe.
+    ///
+    /// # Errors
+    /// The node is closed.
+    pub async fn ping(&self) -> Result<(), NodeClosed> {
+        self.local().ping().await
+    }
+
+    /// Describes the guarantees of this node's configuration. See [`NodeBuilder::explain`].
+    pub fn explain(&self) -> Vec<String> {
+        self.local().promises.sentences()
+    }
+
+    /// Returns a reference that does not keep the node alive.
+    pub fn downgrade(&self) -> WeakNode {
+        WeakNode(Arc::downgrade(&self.0))
+    }
+
+    /// Returns the cluster-wide registry of names, groups, processes and locks.
+    pub fn names(&self) -> Names {
+        Names::common(self)
+    }
+
+    pub(crate) fn local(&self) -> &Arc<LocalNode> {
+        &self.0.local
+    }
+
+    pub(crate) fn backend(&self) -> &dyn Backend {
+        &*self.0.backend
+    }
+
+    pub(crate) fn registry(&self) -> &Registry {
+        &self.local().board.registry
+    }
+}

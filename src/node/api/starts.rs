@@ -1,0 +1,120 @@
+//! Starts and enqueues tasks.
+
+use crate::node::backend::starts::NewRun;
+use crate::node::shared::error::RunError;
+use crate::node::{Handle, Node};
+use crate::rules::nodes::Nodes;
+use crate::store::Enqueue;
+use crate::task::Job;
+
+impl Node {
+    /// Starts a task, or joins the existing run with this name. A run that has ended is also
+    /// joined, for as long as it is retained.
+    ///
+    /// The cluster chooses the node that runs the task. The call returns once a second node knows
+    /// of the task, if the cluster has a second node. By then, [`Node::whereis`] on this node finds
+    /// the task, unless the call has joined a run that only the store has.
+    ///
+    /// The name alone identifies the task. A call that joins a run does not change the run, and its
+    /// `args` are ignored even if they differ from the original arguments.
+    ///
+    /// Joining a task of another kind is an error. The check uses this node's knowledge, so the
+    /// error is guaranteed only once this node knows the run. Simultaneous calls on several nodes
+    /// can all return the single run that was started.
+    ///
+    /// # Errors
+    /// See [`RunError`]. After any error except `TimedOut`, `Store`, `Superseded` and `Closed`,
+    /// nothing was started. If you drop the future, the task may still start; calling again joins
+    /// it.
+    pub async fn run<T: Job>(
+        &self,
+        name: impl AsRef<str>,
+        args: T::Args,
+    ) -> Result<Handle<T>, RunError> {
+        self.start::<T>(name.as_ref(), &args, false, Nodes::all()).await
+    }
+
+    /// Like [`Node::run`], but restricts the task to `nodes` for the whole run. If the call joins
+    /// an existing run, that run keeps its own restriction.
+    ///
+    /// # Errors
+    /// The same as for [`Node::run`].
+    pub async fn run_on<T: Job>(
+        &self,
+        name: impl AsRef<str>,
+        args: T::Args,
+        nodes: Nodes,
+    ) -> Result<Handle<T>, RunError> {
+        self.start::<T>(name.as_ref(), &args, false, nodes).await
+    }
+
+    /// Like [`Node::run`], but starts a new run if the last run with this name has ended.
+    ///
+    /// The new run uses these `args`, may be of another kind, and may be placed on any node. A run
+    /// that has not ended is joined, even while it is being cancelled. To replace such a run, wait
+    /// for its end first.
+    ///
+    /// # Errors
+    /// The same as for [`Node::run`].
+    pub async fn rerun<T: Job>(
+        &self,
+        name: impl AsRef<str>,
+        args: T::Args,
+    ) -> Result<Handle<T>, RunError> {
+        self.start::<T>(name.as_ref(), &args, true, Nodes::all()).await
+    }
+
+    /// Like [`Node::rerun`], but restricts the new run to `nodes`. The restriction of the previous
+    /// run does not carry over.
+    ///
+    /// # Errors
+    /// The same as for [`Node::run`].
+    pub async fn rerun_on<T: Job>(
+        &self,
+        name: impl AsRef<str>,
+        args: T::Args,
+        nodes: Nodes,
+    ) -> Result<Handle<T>, RunError> {
+        self.start::<T>(name.as_ref(), &args, true, nodes).await
+    }
+
+    /// Adds a task to a queue, where it waits until its conditions are met and a node has capacity.
+    ///
+    /// The call returns once the task is saved in the [store](crate::NodeBuilder::store). Without a
+    /// store, it returns once the task is in the nodes' [queue](crate::NodeBuilder::queue), with a
+    /// copy on a second node if there is one. If the name already has a run, the call joins that
+    /// run without changing it, as [`Node::run`] does.
+    ///
+    /// This node does not need to register the task's kind. With a store, the nodes that run the
+    /// kind must use [`Mode::External`](crate::Mode::External) for it.
+    ///
+    /// While the task is queued, [`Handle::output`] waits and [`Handle::state`] returns `None`.
+    /// [`Handle::cancel`] removes the task from the queue, and
+    /// [`AnyTask::why`](crate::AnyTask::why) explains what the task is waiting for.
+    ///
+    /// # Errors
+    /// Returns [`RunError::NoQueue`], [`RunError::QueueFull`] or [`RunError::OlderNode`], or an
+    /// error for an invalid name, invalid arguments, or an existing run of another kind. After
+    /// `TimedOut` or `Store`, or if you drop the future, the task may still have been enqueued;
+    /// calling again joins it.
+    pub async fn enqueue<T: Job>(
+        &self,
+        name: impl AsRef<str>,
+        args: T::Args,
+        how: Enqueue,
+    ) -> Result<Handle<T>, RunError> {
+        let task = self.backend().run_later(NewRun::of::<T>(name.as_ref(), &args), how).await?;
+        Ok(Handle::new(self, Ok(task)))
+    }
+
+    async fn start<T: Job>(
+        &self,
+        name: &str,
+        args: &T::Args,
+        again: bool,
+        nodes: Nodes,
+    ) -> Result<Handle<T>, RunError> {
+        let task = self.backend().run(NewRun::of::<T>(name, args), again, nodes).await?;
+        Ok(Handle::new(self, Ok(task)))
+    }
+}

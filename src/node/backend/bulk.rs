@@ -1,0 +1,58 @@
+//! A command by filter for the tasks that no single statement can change.
+
+use futures_util::{StreamExt, stream};
+
+use super::Backend;
+use super::task::TaskRef;
+use crate::inspect::bulk::Pass;
+use crate::inspect::{BulkCommand, BulkProgress};
+use crate::node::shared::error::HandleError;
+use crate::rules::claim::Want;
+use crate::rules::ids::Name;
+use crate::store::Summary;
+
+/// The number of tasks that get the command at once.
+pub(crate) const AT_ONCE: usize = 256;
+
+impl dyn Backend {
+    /// Gives a command to each task. A task that no node has comes with its summary. Returns the last
+    /// name if there may be more tasks.
+    pub(crate) async fn command_each(
+        &self,
+        command: BulkCommand,
+        rows: Vec<(Name, Option<Summary>)>,
+        pass: Pass,
+        progress: &mut BulkProgress,
+    ) -> Option<Name> {
+        let last = rows.get(AT_ONCE - 1).map(|(name, _)| name.clone());
+        let commands: Vec<_> =
+            rows.into_iter().map(|row| Box::pin(self.command_one(command, row))).collect();
+        let mut results = stream::iter(commands).buffered(AT_ONCE);
+        while let Some((name, result)) = results.next().await {
+            match result {
+                Ok(()) => progress.changed += 1,
+                Err(HandleError::Ended | HandleError::Cancelled | HandleError::Superseded) => {}
+                // A later pass finds the task again.
+                Err(_) if pass == Pass::Backlog => {}
+                Err(error) => progress.fail(1, [format!("{name}: {error}")]),
+            }
+        }
+        last
+    }
+
+    async fn command_one(
+        &self,
+        command: BulkCommand,
+        (name, inactive): (Name, Option<Summary>),
+    ) -> (Name, Result<(), HandleError>) {
+        let task = TaskRef::named(self.node(), name);
+        let result = match (command, inactive) {
+            (BulkCommand::Cancel, Some(summary)) => self.cancel_inactive(summary).await,
+            (BulkCommand::Cancel, None) => self.command(&task, Want::Cancel).await,
+            (BulkCommand::Retry, _) => self.retry(&task).await,
+            (BulkCommand::Pause, _) => self.command(&task, Want::Pause).await,
+            (BulkCommand::Resume, _) => self.command(&task, Want::Run).await,
+        };
+        (task.name, result)
+    }
+}

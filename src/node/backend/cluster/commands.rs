@@ -1,0 +1,109 @@
+//! Pause, resume, cancel and retry of one task without a ledger.
+//!
+//! The control thread's machine keeps the command (`core/src/machine/run/desire.rs`), and the owner
+//! shows a pause as the phase of its claim. A task that is still queued can only be cancelled.
+
+use tokio::time::sleep;
+use uuid::Uuid;
+
+use crate::node::backend::Backend;
+use crate::node::backend::task::{ATTEMPTS, RETRY, TaskRef, command_result};
+use crate::node::shared::command::Command;
+use crate::node::shared::error::HandleError;
+use crate::registry::TaskState;
+use crate::rules::claim::Want;
+use crate::rules::ids::Name;
+use crate::store::{End, Record, Stage, Status, Summary};
+
+pub(crate) async fn command(
+    backend: &dyn Backend,
+    task: &TaskRef,
+    want: Want,
+) -> Result<(), HandleError> {
+    if (task.run.is_none() || task.stored.is_some())
+        && let Some(summary) = backend.inactive(&task.name).await?
+    {
+        return command_inactive(backend, task, summary, want).await;
+    }
+    command_in_gossip(task, want).await
+}
+
+/// Gives a command to a run that a node has. The control thread's machine records the command, and
+/// sends it to the owner and to a second node (Rule 23).
+pub(crate) async fn command_in_gossip(task: &TaskRef, want: Want) -> Result<(), HandleError> {
+    let name = task.name.clone();
+    task.check_kind().await?;
+    let run = match (task.stored, task.node.registry().get(&name)) {
+        (Some(run), Some(entry)) if run != entry.run.uuid => {
+            return Err(HandleError::Superseded);
+        }
+        // The number of a run changes when it comes back from the store.
+        (_, Some(entry)) if task.uuid() == Some(entry.run.uuid) => Some(entry.run),
+        _ => task.run,
+    };
+    let answer = task.node.call(|reply| Command::Want { name, run, want, reply }).await?;
+    command_result(answer)
+}
+
+/// Gives a command to a run that only the queue has, or a store without a ledger.
+async fn command_inactive(
+    backend: &dyn Backend,
+    task: &TaskRef,
+    summary: Summary,
+    want: Want,
+) -> Result<(), HandleError> {
+    if task.stored.is_some_and(|run| run != summary.run) {
+        return Err(HandleError::Superseded);
+    }
+    task.check_kind_of(&summary)?;
+    match (want, &summary.status) {
+        (Want::Cancel, _) => backend.cancel_inactive(summary).await,
+        (_, Status::Cancelled) => Err(HandleError::Cancelled),
+        (_, status) if status.is_ended() => Err(HandleError::Ended),
+        _ => Err(HandleError::queued()),
+    }
+}
+
+/// Continues a failed run from the last state that the nodes have.
+pub(crate) async fn retry(backend: &dyn Backend, task: &TaskRef) -> Result<(), HandleError> {
+    let name = task.name.clone();
+    task.check_kind().await?;
+    for attempt in 0..ATTEMPTS {
+        let entry = task.node.registry().get(&name).ok_or(HandleError::Unknown)?;
+        let run = entry.run;
+        if task.run.is_some_and(|asked| asked.is_replaced_by(run)) {
+            return Err(HandleError::Superseded);
+        }
+        match entry.state {
+            TaskState::Failed if entry.expired => return Err(HandleError::Gone),
+            TaskState::Failed => {}
+            TaskState::Finished => return Err(HandleError::Ended),
+            TaskState::Cancelled => return Err(HandleError::Cancelled),
+            TaskState::Superseded => return Err(HandleError::Superseded),
+            state @ (TaskState::Paused | TaskState::Parked | TaskState::Quarantined) => {
+                return Err(HandleError::not_failed(state, &entry.note));
+            }
+            // `run` has just joined a failed run of the store, and gossip has yet to learn of the failure.
+            _ if has_failed(backend, &name, run.uuid).await => {
+                sleep(RETRY).await;
+                continue;
+            }
+            // It goes on: somebody else has retried it.
+            _ => return Ok(()),
+        }
+        let Some(last) = task.last_state(run, attempt).await? else {
+            sleep(RETRY).await;
+            continue;
+        };
+        let last = last.map(Box::new);
+        let retry = |reply| Command::Retry { name, run, last, reply };
+        return command_result(task.node.call(retry).await?);
+    }
+    Err(HandleError::Gone)
+}
+
+/// Whether the store has this run as failed. False without the store's answer.
+async fn has_failed(backend: &dyn Backend, name: &Name, run: Uuid) -> bool {
+    let is_failed = |it: Record| it.run == run && matches!(it.stage, Stage::Ended(End::Failed(_)));
+    backend.record(name, Some(run)).await.is_ok_and(|it| it.is_some_and(is_failed))
+}

@@ -1,0 +1,39 @@
+//! Pauses of kinds and keys, and rates, without a ledger (Rule 34).
+//!
+//! Each node keeps all of them, also in its data directory, and merges those of its peers:
+//! `src/node/control/pauses.rs`.
+
+use crate::node::shared::error::ControlError;
+use crate::node::shared::local::LocalNode;
+use crate::node::wire::question::{Question, Reply};
+use crate::rules::compat::Feature;
+use crate::rules::controls::ControlChange;
+use crate::rules::ids::Name;
+use crate::rules::rates::{Permits, Rate};
+
+pub(crate) async fn change_controls(
+    node: &LocalNode,
+    change: ControlChange,
+) -> Result<(), ControlError> {
+    let (settings, saving) = node.read(move |control| control.change_controls(&change)).await?;
+    node.inquire_with(Feature::Controls, Question::Settings(settings)).await?;
+    if let Some(saving) = saving {
+        // A failure is logged, and the peers have the change.
+        let _ = saving.await;
+    }
+    Ok(())
+}
+
+/// Asks the one node that gives out the turns.
+pub(crate) async fn reserve(
+    node: &LocalNode,
+    key: &Name,
+    rate: Rate,
+    wanted: u32,
+) -> Option<Permits> {
+    let pacing = node.read(|control| control.pacing_node().clone()).await.ok()?;
+    match node.inquire(pacing, Question::Reserve { key: key.clone(), rate, wanted }).await {
+        Ok(Ok(Reply::Reserved(permits))) => Some(permits),
+        _ => None,
+    }
+}

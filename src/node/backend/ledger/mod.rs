@@ -1,0 +1,288 @@
+//! A store with a [`Ledger`](crate::store::Ledger). The task's row decides, in every stage of a run.
+//! Kinds in another mode than `external` have no row, and use the cluster's code.
+
+mod commands;
+mod ends;
+mod starts;
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use tokio::time::timeout;
+use uuid::Uuid;
+
+use super::messages::Wake;
+use super::signals::signal_in_gossip;
+use super::starts::NewRun;
+use super::store::{self, StoreAccess, StoreBackend};
+use super::task::TaskRef;
+use super::{AsBackend, Backend, Sampled, cluster};
+use crate::checkpoint::envelope;
+use crate::inspect::bulk::Pass;
+use crate::inspect::summary::uncounted;
+use crate::inspect::words::count;
+use crate::inspect::{BulkCommand, BulkProgress, TaskInfo, Trouble};
+use crate::node::shared::error::{ControlError, HandleError, OutputError, RunError, SignalError};
+use crate::node::shared::inquiry::PATIENCE;
+use crate::node::shared::local::LocalNode;
+use crate::registry::Entry;
+use crate::rules::branch::Header;
+use crate::rules::claim::{Spec, Want};
+use crate::rules::compat::Feature;
+use crate::rules::controls::ControlChange;
+use crate::rules::ids::{Kind, Name};
+use crate::rules::inbox::StoredSignal;
+use crate::rules::nodes::Nodes;
+use crate::rules::rates::{Permits, Rate};
+use crate::store::client::retention;
+use crate::store::{
+    Action, Answer, Applied, Command, Count, Enqueue, Filter, INBOX_FULL, Listing, MAX_PAYLOAD,
+    Record, State, Status, Summary,
+};
+use crate::task::Cx;
+use crate::task::codec::Limits;
+
+/// The number of runs that one statement changes in a ledger.
+const LEDGER_BATCH: usize = 2000;
+
+pub(super) struct LedgerBackend(pub(super) StoreAccess);
+
+#[async_trait]
+impl Backend for LedgerBackend {
+    fn node(&self) -> &Arc<LocalNode> {
+        &self.0.node
+    }
+
+    // Starts.
+
+    fn limits(&self, kind: &Kind) -> Limits {
+        match self.0.takes(kind) {
+            true => Limits { args: MAX_PAYLOAD, ..Limits::default() },
+            false => self.0.node.kinds.limits(),
+        }
+    }
+
+    async fn start(&self, spec: Spec, again: bool) -> Result<TaskRef, RunError> {
+        store::start(self, spec, again).await
+    }
+
+    async fn enqueue(&self, spec: Spec, how: Enqueue) -> Result<(Uuid, Kind), RunError> {
+        self.0.enqueue(spec, how).await
+    }
+
+    async fn start_child(&self, cx: &Cx, new: NewRun<'_>, spec: Spec) -> Result<TaskRef, RunError> {
+        // A store cancels a waiting child only if it has a record of the parent.
+        if !(self.0.takes(&spec.kind) && self.0.takes(&cx.shared().spec.kind)) {
+            return self.as_dyn().run(new, false, Nodes::all()).await;
+        }
+        let name = spec.name.clone();
+        if let Some(summary) = self.0.client.describe(&name).await? {
+            return self.join(spec, summary).await;
+        }
+        let run = self.as_dyn().submit(spec, Enqueue::default()).await?;
+        Ok(TaskRef::joined(&self.0.node, name, run, None))
+    }
+
+    // One task.
+
+    async fn record(&self, name: &Name, _: Option<Uuid>) -> Result<Option<Record>, RunError> {
+        self.0.record(name).await
+    }
+
+    async fn describe(&self, name: &Name, _: Option<Uuid>) -> Result<Option<Summary>, RunError> {
+        Ok(self.0.client.describe(name).await?)
+    }
+
+    async fn ended_record(&self, task: &TaskRef) -> Result<Option<Record>, OutputError> {
+        self.wait_for_end(task).await
+    }
+
+    async fn command(&self, task: &TaskRef, want: Want) -> Result<(), HandleError> {
+        self.pause_resume_or_cancel(task, want).await
+    }
+
+    async fn retry(&self, task: &TaskRef) -> Result<(), HandleError> {
+        match self.retry_in_ledger(task).await? {
+            true => Ok(()),
+            false => cluster::commands::retry(self, task).await,
+        }
+    }
+
+    async fn check_move(&self, task: &TaskRef) -> Result<(), HandleError> {
+        if self.as_dyn().inactive(&task.name).await?.is_some_and(|it| !it.status.is_ended()) {
+            let text = "the task was not moved, because it waits in the store and is on no node";
+            return Err(HandleError::Refused(text.to_owned()));
+        }
+        Ok(())
+    }
+
+    async fn try_signal(&self, task: &TaskRef, signal: &StoredSignal) -> Result<bool, SignalError> {
+        let run = match (self.summary(task).await?, task.entry()) {
+            (Some(summary), _) => summary.run,
+            (None, None) if task.node.kinds.are_all_external(task.node.mode) => {
+                return Err(HandleError::Unknown.into());
+            }
+            (None, entry) => {
+                return signal_in_gossip(self, task, entry.filter(|it| !it.in_store), signal).await;
+            }
+        };
+        let command = Command::new(task.name.clone(), run, Action::Signal(signal.clone()));
+        match self.0.ask(command).await {
+            Ok(Answer::Run(..)) => Ok(true),
+            Ok(Answer::Ended(..)) => Err(SignalError::Ended),
+            Ok(answer) if answer == INBOX_FULL => Err(SignalError::Full),
+            Ok(_) => Err(HandleError::Superseded.into()),
+            Err(RunError::Closed(closed)) => Err(closed.into()),
+            Err(_) => Err(SignalError::TimedOut),
+        }
+    }
+
+    async fn wake(&self, task: &TaskRef) -> Option<Wake> {
+        let summary = match self.summary(task).await {
+            Ok(Some(summary)) => summary,
+            Ok(None) => return Some(Wake::Unknown),
+            Err(HandleError::Refused(_)) => return Some(Wake::Coming),
+            Err(_) => return Some(Wake::Never),
+        };
+        if matches!(summary.status, Status::Sleeping(_)) {
+            self.0.client.send(Command::new(summary.name, summary.run, Action::Wake), drop);
+        }
+        let comes = summary.status.state().is_none_or(|state| state == State::Waiting);
+        Some(if comes { Wake::Coming } else { Wake::Never })
+    }
+
+    // Many tasks.
+
+    async fn check_bulk(&self, command: BulkCommand) -> Result<(), RunError> {
+        // An older node would take the failure in its memory for the newer fact, and store it again.
+        if command == BulkCommand::Retry
+            && let Some(node) = self.0.node.older_node(Feature::StoreRetries).await?
+        {
+            return Err(RunError::OlderNode { feature: "a retry by filter", node });
+        }
+        Ok(())
+    }
+
+    async fn command_all(
+        &self,
+        command: BulkCommand,
+        filter: Filter,
+        pass: Pass,
+        progress: &mut BulkProgress,
+    ) -> Result<Option<Name>, RunError> {
+        let action = match command {
+            BulkCommand::Retry => Action::Retry,
+            BulkCommand::Pause => Action::Pause,
+            BulkCommand::Resume => Action::Resume,
+            BulkCommand::Cancel => Action::Cancel {
+                retention: filter
+                    .kinds
+                    .first()
+                    .map_or(retention(None), |kind| self.0.node.retention_of(kind)),
+            },
+        };
+        let Applied { changed, locked, last } =
+            self.0.client.apply_all(&Filter { limit: LEDGER_BATCH, ..filter }, &action).await?;
+        progress.changed += changed;
+        if locked > 0 && pass == Pass::BacklogAgain {
+            progress.fail(
+                locked,
+                [format!("a transaction has locked {}", count(locked, "task", "tasks"))],
+            );
+        }
+        Ok(last)
+    }
+
+    /// Writes the change to the ledger: `Ledger::control`. The other nodes see a new version of the
+    /// controls in their next poll.
+    async fn change_controls(&self, change: ControlChange) -> Result<(), ControlError> {
+        self.0.client.control(&change).await?;
+        Ok(self.0.node.board.controls.refresh(&self.0.client).await?)
+    }
+
+    async fn reserve(&self, key: &Name, rate: Rate, wanted: u32) -> Option<Permits> {
+        self.0.client.reserve(key, rate, wanted).await.ok()
+    }
+
+    // Inspection.
+
+    async fn list(&self, filter: &Filter) -> Result<Listing, RunError> {
+        self.0.client.trouble().map_or(Ok(()), Err)?;
+        Ok(self.0.client.list(filter).await?)
+    }
+
+    async fn count(&self) -> Result<Vec<Count>, RunError> {
+        self.0.client.trouble().map_or(Ok(()), Err)?;
+        Ok(self.0.client.counts().await?)
+    }
+
+    fn trouble_without_counts(&self) -> Option<Trouble> {
+        Some(uncounted())
+    }
+
+    fn has_row(&self, entry: &Entry) -> bool {
+        entry.in_store
+    }
+
+    async fn row(&self, name: &Name) -> Option<Summary> {
+        timeout(PATIENCE, self.0.client.describe(name)).await.ok()?.ok()?
+    }
+
+    async fn row_of_active(&self, name: &Name) -> Option<Summary> {
+        self.0.node.registry().get(name).filter(|it| it.in_store && it.is_active())?;
+        if self.0.client.trouble().is_some() { None } else { self.row(name).await }
+    }
+
+    async fn state(
+        &self,
+        task: &TaskRef,
+        info: &TaskInfo,
+        has_record: bool,
+    ) -> Result<Option<Bytes>, HandleError> {
+        if !has_record {
+            return cluster::inspect::state(task, info).await;
+        }
+        let checkpoint = self.0.client.checkpoint(&info.name, info.run.uuid).await;
+        let checkpoint = checkpoint.map_err(|error| HandleError::Refused(error.to_string()))?;
+        Ok(checkpoint.and_then(|it| cluster::inspect::state_in(&it.bytes)))
+    }
+
+    async fn last_header(&self, task: &TaskRef, info: &TaskInfo) -> Option<Header> {
+        if task.node.registry().get(&info.name).is_some_and(|it| !it.in_store || it.is_active()) {
+            return cluster::inspect::last_header(task, info).await;
+        }
+        let checkpoint = self.0.client.checkpoint(&info.name, info.run.uuid).await.ok()??;
+        Some(envelope::decode(&checkpoint.bytes).ok()?.0)
+    }
+
+    async fn samples(&self, first: u32, minutes: u32) -> Result<Sampled, RunError> {
+        Ok(Sampled { samples: self.0.client.samples(first, minutes).await?, from_store: true })
+    }
+
+    fn save_samples(&self) -> BoxFuture<'static, ()> {
+        let (board, client) = (self.0.node.board.clone(), self.0.client.clone());
+        Box::pin(async move { board.samples.flush(&client).await })
+    }
+}
+
+impl LedgerBackend {
+    /// The store's summary of the caller's run.
+    async fn summary(&self, task: &TaskRef) -> Result<Option<Summary>, HandleError> {
+        let (client, name) = (&self.0.client, &task.name);
+        if task.node.registry().get(name).is_some_and(|it| !it.in_store && it.is_active()) {
+            return Ok(None);
+        }
+        let described = client.describe(name).await;
+        let Some(summary) = described.map_err(|error| HandleError::Refused(error.to_string()))?
+        else {
+            return Ok(None);
+        };
+        match task.uuid() {
+            Some(run) if task.stored.is_some() && run > summary.run => Err(HandleError::queued()),
+            Some(run) if run != summary.run => Err(HandleError::Superseded),
+            _ => task.check_kind_of(&summary).map(|()| Some(summary)),
+        }
+    }
+}

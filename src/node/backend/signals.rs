@@ -1,0 +1,60 @@
+//! Finds the run that a signal is for. Without a ledger, the signal goes to the run's inbox task.
+
+use tokio::time::{Instant, sleep};
+
+use super::Backend;
+use super::inbox::post_signal;
+use super::task::{RETRY, TaskRef};
+use crate::node::shared::error::{HandleError, SignalError};
+use crate::registry::Entry;
+use crate::rules::inbox::StoredSignal;
+use crate::store::Status;
+
+impl dyn Backend {
+    /// Stores a signal. Waits for gossip to bring a run that this node does not know.
+    pub(crate) async fn signal(
+        &self,
+        task: &TaskRef,
+        signal: &StoredSignal,
+    ) -> Result<(), SignalError> {
+        let unknown_at = Instant::now() + task.node.hearsay_of(task.run);
+        while !self.try_signal(task, signal).await? {
+            if Instant::now() >= unknown_at {
+                return Err(match task.node.registry().get(&task.name) {
+                    Some(entry) if !task.means(entry.run.uuid) => HandleError::Superseded.into(),
+                    _ => HandleError::Unknown.into(),
+                });
+            }
+            sleep(RETRY).await;
+        }
+        Ok(())
+    }
+}
+
+/// Signals a run that waits in the backend, or that gossip knows.
+pub(super) async fn try_signal(
+    backend: &dyn Backend,
+    task: &TaskRef,
+    signal: &StoredSignal,
+) -> Result<bool, SignalError> {
+    let Some(summary) = backend.inactive(&task.name).await?.filter(|it| task.means(it.run)) else {
+        return signal_in_gossip(backend, task, task.entry(), signal).await;
+    };
+    task.check_kind_of(&summary)?;
+    let has_ended = matches!(summary.status, Status::Finished | Status::Cancelled);
+    post_signal(backend, (&task.name, summary.run), has_ended, signal).await?;
+    Ok(true)
+}
+
+/// Signals the run of `entry`. Returns false if that is not the run that the caller means.
+pub(super) async fn signal_in_gossip(
+    backend: &dyn Backend,
+    task: &TaskRef,
+    entry: Option<Entry>,
+    signal: &StoredSignal,
+) -> Result<bool, SignalError> {
+    let Some(entry) = entry.filter(|it| task.means(it.run.uuid)) else { return Ok(false) };
+    task.check_kind().await?;
+    post_signal(backend, (&task.name, entry.run.uuid), entry.is_final(), signal).await?;
+    Ok(true)
+}

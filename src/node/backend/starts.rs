@@ -1,0 +1,113 @@
+//! The steps of `run`, `enqueue` and `child` that all backends share. None of them is generic, so a
+//! program compiles them once and not for each kind of task.
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use serde::Serialize;
+use uuid::Uuid;
+
+use super::Backend;
+use super::task::TaskRef;
+use crate::node::shared::error::RunError;
+use crate::rules::claim::{RunContext, Spec};
+use crate::rules::compat::Feature;
+use crate::rules::family::{self, Bond};
+use crate::rules::ids::{Kind, Name, RunId};
+use crate::rules::limits;
+use crate::rules::nodes::Nodes;
+use crate::store::Enqueue;
+use crate::task::codec::{self, Limits};
+use crate::task::yielding::is_internal_step;
+use crate::task::{Cx, EncodeError, Job, Value};
+
+/// The name, kind and arguments of a run that a caller wants.
+#[derive(Clone, Copy)]
+pub(crate) struct NewRun<'a> {
+    name: &'a str,
+    kind: &'static str,
+    args: &'a dyn Args,
+}
+
+impl<'a> NewRun<'a> {
+    pub(crate) fn of<T: Job>(name: &'a str, args: &'a T::Args) -> Self {
+        Self { name, kind: T::kind(), args }
+    }
+}
+
+/// Arguments of any type. The backend decides how large they may be.
+trait Args: Sync {
+    fn encode(&self, limits: &Limits) -> Result<Bytes, EncodeError>;
+}
+
+impl<A: Serialize + Sync> Args for A {
+    fn encode(&self, limits: &Limits) -> Result<Bytes, EncodeError> {
+        codec::encode(self, Value::Args, limits)
+    }
+}
+
+/// The run that a call has started or joined.
+type Started<'a> = BoxFuture<'a, Result<TaskRef, RunError>>;
+
+impl dyn Backend {
+    /// Starts a run on one of `nodes`, or joins the name's run.
+    pub(crate) fn run<'a>(&'a self, new: NewRun<'a>, again: bool, nodes: Nodes) -> Started<'a> {
+        Box::pin(async move {
+            let nodes = (nodes != Nodes::all()).then(|| Box::new(nodes));
+            self.start(Spec { nodes, ..self.spec(new)? }, again).await
+        })
+    }
+
+    /// Enqueues a run, or joins the name's run.
+    pub(crate) fn run_later<'a>(&'a self, new: NewRun<'a>, how: Enqueue) -> Started<'a> {
+        Box::pin(async move {
+            let spec = self.spec(new)?;
+            let name = spec.name.clone();
+            Ok(TaskRef::stored(self.node(), name, self.submit(spec, how).await?))
+        })
+    }
+
+    /// Starts, enqueues or joins a child of the task that `cx` belongs to. Returns
+    /// [`RunError::Full`] only if the child has no place to wait in.
+    pub(crate) fn run_child<'a>(&'a self, cx: &'a Cx, new: NewRun<'a>) -> Started<'a> {
+        Box::pin(async move {
+            let name = &Name::new(new.name)?;
+            let is_attached =
+                family::parent_of(name).is_some_and(|(_, bond)| bond == Bond::Attached);
+            cx.shared().account.lock().has_children |= is_attached;
+            if self.node().registry().get(name).is_some() {
+                return self.run(new, false, Nodes::all()).await;
+            }
+            self.start_child(cx, new, self.spec(new)?).await
+        })
+    }
+
+    /// The spec of a new run that may be placed on any node.
+    pub(super) fn spec(&self, new: NewRun<'_>) -> Result<Spec, RunError> {
+        let (name, kind) = (Name::new(new.name)?, Kind::new(new.kind)?);
+        let args = new.args.encode(&self.limits(&kind))?;
+        let run = RunId { number: 0, uuid: self.node().fresh_uuid() };
+        // A schedule lives for years, and all its runs would share one trace.
+        let trace = crate::trace::current().filter(|_| !kind.is_internal() && !is_internal_step());
+        Ok(Spec { name, run, kind, args, nodes: None, context: RunContext::boxed(None, trace) })
+    }
+
+    /// Enqueues a run. Returns the id of the run that the name has then.
+    pub(super) async fn submit(&self, spec: Spec, how: Enqueue) -> Result<Uuid, RunError> {
+        let node = self.node();
+        #[cfg(any(test, feature = "testing"))]
+        if node.detached.is_some() {
+            return Ok(node.place(spec, how.again).await?.uuid);
+        }
+        let (name, asked) = (spec.name.clone(), spec.kind.clone());
+        let large = (spec.args.len() > limits::ARGS)
+            .then_some((Feature::LargePayloads, "a task with args over 4 KiB"));
+        if let Some((needed, feature)) =
+            how.follow_up.then_some((Feature::FollowUps, "a follow-up")).or(large)
+            && let Some(node) = node.older_node(needed).await?
+        {
+            return Err(RunError::OlderNode { feature, node });
+        }
+        let (run, running) = self.enqueue(spec, how).await?;
+        if running == asked { Ok(run) } else { Err(RunError::OtherKind { name, running, asked }) }
+    }
+}

@@ -1,0 +1,211 @@
+//! The task that a call means, and what gossip and the task's nodes know of it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::timeout;
+use uuid::Uuid;
+
+use crate::node::shared::command::Command;
+use crate::node::shared::error::{HandleError, NodeClosed};
+use crate::node::shared::local::LocalNode;
+use crate::node::wire::{Answer, Query};
+use crate::registry::{Entry, TaskState};
+use crate::rules::branch::Header;
+use crate::rules::ids::{InvalidName, Kind, Name, RunId};
+use crate::rules::io::CallError;
+use crate::store::Summary;
+use crate::task::unpack_last;
+
+/// How long one node is given to answer a question about a task.
+pub(crate) const ASK_DEADLINE: Duration = Duration::from_secs(1);
+/// The same for the last state of a failed run, which can be long.
+pub(crate) const STATE_DEADLINE: Duration = Duration::from_secs(10);
+/// How often a question is asked before "nobody knows" is believed.
+pub(crate) const ATTEMPTS: usize = 6;
+/// Between attempts: a task that is moving has arrived by then.
+pub(crate) const RETRY: Duration = Duration::from_millis(100);
+/// How often the kind of a task is asked for before its order or its output: its holder, then a replica.
+const KNOW_THE_KIND: usize = 2;
+
+/// A task by its name, and perhaps one run of it. This is a `Handle` without its Rust type.
+#[derive(Clone)]
+pub(crate) struct TaskRef {
+    pub(crate) node: Arc<LocalNode>,
+    pub(crate) name: Name,
+    /// The kind that the task must have; none for any.
+    pub(crate) kind: Option<&'static str>,
+    pub(crate) run: Option<RunId>,
+    /// In the place of `run`, for a run that only the store or the queue knew when it was named.
+    pub(super) stored: Option<Uuid>,
+    /// The run's state in the store when `run` joined it, if the run had ended.
+    joined: Option<TaskState>,
+}
+
+impl TaskRef {
+    /// Whichever run has the name at the time of each call.
+    pub(crate) fn named(node: &Arc<LocalNode>, name: Name) -> Self {
+        Self { node: node.clone(), name, kind: None, run: None, stored: None, joined: None }
+    }
+
+    /// A run that the cluster has.
+    pub(crate) fn placed(node: &Arc<LocalNode>, name: Name, run: RunId) -> Self {
+        Self { run: Some(run), ..Self::named(node, name) }
+    }
+
+    /// A run that waits in the store or the queue.
+    pub(super) fn stored(node: &Arc<LocalNode>, name: Name, run: Uuid) -> Self {
+        Self { stored: Some(run), ..Self::named(node, name) }
+    }
+
+    /// As [`Self::stored`], for a caller that expects the run's id.
+    pub(super) fn joined(
+        node: &Arc<LocalNode>,
+        name: Name,
+        run: Uuid,
+        end: Option<TaskState>,
+    ) -> Self {
+        let known = node.registry().get(&name).map(|entry| entry.run);
+        let id = known.filter(|known| known.uuid == run).unwrap_or(RunId { number: 1, uuid: run });
+        Self { run: Some(id), joined: end, ..Self::stored(node, name, run) }
+    }
+
+    pub(crate) fn of_kind(self, kind: &'static str) -> Self {
+        Self { kind: Some(kind), ..self }
+    }
+
+    /// The id of the run in the store or the queue.
+    pub(super) fn uuid(&self) -> Option<Uuid> {
+        self.stored.or(self.run.map(|run| run.uuid))
+    }
+
+    /// Whether the caller means this run.
+    pub(super) fn means(&self, run: Uuid) -> bool {
+        self.uuid().is_none_or(|own| own == run)
+    }
+
+    /// This node's record of the task.
+    pub(crate) fn entry(&self) -> Option<Entry> {
+        let entry = self.node.registry().get(&self.name)?;
+        match self.run {
+            // Gossip of our own run has not come round yet.
+            Some(run) if entry.run < run && entry.run.uuid != run.uuid => None,
+            _ if self.stored.is_some_and(|run| run != entry.run.uuid) => None,
+            _ => Some(entry),
+        }
+    }
+
+    /// The entry of the run, if a node has the run now.
+    pub(super) fn active(&self) -> Option<Entry> {
+        self.node.registry().get(&self.name).filter(|it| self.means(it.run.uuid) && it.is_active())
+    }
+
+    pub(crate) fn state(&self) -> Option<TaskState> {
+        let Some(entry) = self.entry() else { return self.joined };
+        Some(match self.run {
+            Some(run) if entry.run.uuid != run.uuid => TaskState::Superseded,
+            _ => entry.state,
+        })
+    }
+
+    /// What a failed run goes on from: none if nobody answers who has it, and nothing if it had no state yet.
+    pub(super) async fn last_state(
+        &self,
+
+        run: RunId,
+        attempt: usize,
+    ) -> Result<Option<Option<(Header, Bytes)>>, HandleError> {
+        let query = Query::Output { name: self.name.clone(), run };
+        match self.ask_for(STATE_DEADLINE, query, attempt).await? {
+            Some(Answer::Output(packed)) => {
+                unpack_last(&packed).map(Some).map_err(HandleError::Refused)
+            }
+            _ => Ok(None),
+        }
+    }
+
+    pub(super) async fn check_kind(&self) -> Result<(), HandleError> {
+        self.node.await_recent_start(&self.name).await;
+        let Some(running) = self.other_kind().await? else {
+            return Ok(());
+        };
+        let asked = self.asked().map_err(|error| HandleError::Refused(error.to_string()))?;
+        Err(HandleError::OtherKind { name: self.name.clone(), running, asked })
+    }
+
+    /// Fails if a run that no node has is of another kind than the caller means.
+    pub(super) fn check_kind_of(&self, summary: &Summary) -> Result<(), HandleError> {
+        if self.kind.is_none_or(|kind| kind == summary.kind.as_str()) {
+            return Ok(());
+        }
+        let (name, running) = (summary.name.clone(), summary.kind.clone());
+        Err(HandleError::OtherKind { name, running, asked: self.asked()? })
+    }
+
+    /// The kind of the task, if it is known to be another one than this handle's. What `run` has returned is
+    /// of the right kind; a handle made from a name alone may not be.
+    pub(super) async fn other_kind(&self) -> Result<Option<Kind>, NodeClosed> {
+        let unchecked = self.entry().map(|entry| entry.run).filter(|_| self.run.is_none());
+        let (Some(run), Some(kind)) = (unchecked, self.kind) else {
+            return Ok(None);
+        };
+        for attempt in 0..KNOW_THE_KIND {
+            let query = Query::Kind { name: self.name.clone(), run };
+            if let Some(Answer::Kind(running)) = self.ask(query, attempt).await? {
+                return Ok(Some(running).filter(|running| running.as_str() != kind));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The kind that this handle is for.
+    pub(super) fn asked(&self) -> Result<Kind, InvalidName> {
+        Kind::new(self.kind.unwrap_or_default())
+    }
+
+    pub(crate) async fn ask(
+        &self,
+        query: Query,
+        attempt: usize,
+    ) -> Result<Option<Answer>, NodeClosed> {
+        self.ask_for(ASK_DEADLINE, query, attempt).await
+    }
+
+    /// Asks the task's holder, and then a node with a copy.
+    pub(crate) async fn fetch(&self, query: Query) -> Result<Option<Bytes>, HandleError> {
+        for attempt in 0..2 {
+            if let Some(Answer::Output(bytes)) = self.ask(query.clone(), attempt).await? {
+                return Ok(Some(bytes));
+            }
+        }
+        Ok(None)
+    }
+
+    pub(super) async fn ask_for(
+        &self,
+        patience: Duration,
+        query: Query,
+        attempt: usize,
+    ) -> Result<Option<Answer>, NodeClosed> {
+        let asked = self.node.request(|reply| Command::Ask { query, attempt, reply });
+        match timeout(patience, asked).await {
+            Ok(answer) => answer,
+            Err(_) => Ok(None),
+        }
+    }
+}
+
+/// The result of a command, from the control thread's answer. `None` is a timeout.
+pub(crate) fn command_result(answer: Option<Result<RunId, CallError>>) -> Result<(), HandleError> {
+    match answer {
+        None => Err(HandleError::TimedOut),
+        Some(Ok(_)) => Ok(()),
+        Some(Err(CallError::Unknown)) => Err(HandleError::Unknown),
+        Some(Err(CallError::Ended)) => Err(HandleError::Ended),
+        Some(Err(CallError::Superseded)) => Err(HandleError::Superseded),
+        Some(Err(CallError::Cancelled)) => Err(HandleError::Cancelled),
+        Some(Err(CallError::NotReady)) => Err(HandleError::NotReady),
+        Some(Err(other)) => Err(HandleError::Refused(other.to_string())),
+    }
+}

@@ -1,0 +1,158 @@
+//! This node as its callers reach it: the channel to the control thread, the board and the settings.
+
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, timeout};
+use uuid::Uuid;
+
+use super::board::Board;
+use super::command::Command;
+use super::error::{NodeClosed, RunError};
+use super::executor::Running;
+use super::explain::Promises;
+use super::fresh_uuid;
+use crate::clock::SharedClock;
+use crate::registry::Registry;
+use crate::rules::claim::Spec;
+use crate::rules::compat::Feature;
+use crate::rules::ids::{Kind, NodeId, RunId, SessionId};
+use crate::rules::io::CallError;
+use crate::rules::message::Refusal;
+use crate::rules::mode::Mode;
+use crate::store::client::retention;
+use crate::task::Kinds;
+use crate::task::yielding::yielding;
+
+/// A signal that a task sends in `handover::testing`, and the reply.
+#[cfg(any(test, feature = "testing"))]
+pub(crate) type SignalRequest = (
+    crate::rules::ids::Name,
+    crate::rules::inbox::StoredSignal,
+    oneshot::Sender<Result<(), super::error::SignalError>>,
+);
+
+/// The callers' end of the control thread. That thread ends when this value is dropped.
+pub(crate) struct LocalNode {
+    pub(crate) cluster: String,
+    pub(crate) promises: Promises,
+    pub(crate) session: SessionId,
+    pub(crate) address: SocketAddr,
+    pub(crate) clock: SharedClock,
+    pub(crate) commands: mpsc::Sender<Command>,
+    pub(crate) board: Arc<Board>,
+    pub(crate) drain_budget: Duration,
+    pub(crate) accept_delay: Duration,
+    pub(crate) call_timeout: Duration,
+    pub(crate) started: Instant,
+    /// How long after its start a node may find names on its disk.
+    pub(crate) booting: Duration,
+    /// How long any node compares what it has found on its disk with what others have, before it goes on with that.
+    pub(crate) comparing: Duration,
+    pub(crate) convergence: Duration,
+    /// After which a link that says nothing is cut.
+    pub(crate) dead_after: Duration,
+    pub(crate) kinds: Arc<Kinds>,
+    /// The mode of kinds that have none of their own.
+    pub(crate) mode: Mode,
+    pub(crate) running: Running,
+    /// Set for a node of `handover::testing`, which takes the signals that tasks send.
+    #[cfg(any(test, feature = "testing"))]
+    pub(crate) detached: Option<mpsc::Sender<SignalRequest>>,
+}
+
+impl LocalNode {
+    pub(crate) fn registry(&self) -> &Registry {
+        &self.board.registry
+    }
+
+    pub(crate) async fn ping(&self) -> Result<(), NodeClosed> {
+        self.request(|reply| Command::Ping { reply }).await
+    }
+
+    /// How long a name that exists may be unknown here: until gossip has brought it, or, in a young
+    /// node, until what was found on disk has been compared with what others have.
+    pub(crate) fn hearsay(&self) -> Duration {
+        let young = self.booting.saturating_sub(self.started.elapsed());
+        self.convergence + young
+    }
+
+    /// The same for a run that is known to exist: another node may only just have found it on its disk.
+    pub(crate) fn hearsay_of(&self, run: Option<RunId>) -> Duration {
+        run.map_or_else(|| self.hearsay(), |_| self.convergence + self.comparing)
+    }
+
+    /// Asks the control loop and waits for its answer.
+    pub(crate) async fn request<R>(
+        &self,
+        command: impl FnOnce(oneshot::Sender<R>) -> Command,
+    ) -> Result<R, NodeClosed> {
+        let (reply, answer) = oneshot::channel();
+        self.send(command(reply)).await?;
+        answer.await.map_err(|_| NodeClosed)
+    }
+
+    /// As [`Self::request`], for calls that depend on other nodes; none when no answer came in time.
+    pub(crate) async fn call<R>(
+        &self,
+        command: impl FnOnce(oneshot::Sender<R>) -> Command,
+    ) -> Result<Option<R>, NodeClosed> {
+        match yielding(pin!(timeout(self.call_timeout, self.request(command)))).await {
+            Ok(answer) => answer.map(Some),
+            Err(_) => Ok(None),
+        }
+    }
+
+    pub(crate) async fn send(&self, command: Command) -> Result<(), NodeClosed> {
+        self.commands.send(command).await.map_err(|_| NodeClosed)
+    }
+
+    pub(crate) fn fresh_uuid(&self) -> Uuid {
+        fresh_uuid(self.clock.wall_ms())
+    }
+
+    /// Has the cluster start a run, or join the one that it knows.
+    pub(crate) async fn place(&self, spec: Spec, again: bool) -> Result<RunId, RunError> {
+        let (name, kind, own) = (spec.name.clone(), spec.kind.clone(), spec.run.uuid);
+        let answer = self.call(|reply| Command::Run { spec, again, reply }).await?;
+        match answer {
+            None => Err(RunError::TimedOut),
+            Some(Ok(run)) if run.uuid == own => Ok(run),
+            Some(Ok(run)) => match Box::pin(self.kind_of_joined(&name, run)).await {
+                Some(running) if running != kind => {
+                    Err(RunError::OtherKind { name, running, asked: kind })
+                }
+                _ => Ok(run),
+            },
+            Some(Err(CallError::NoNode(Refusal::Incompatible))) => Err(RunError::UnknownKind(kind)),
+            Some(Err(CallError::NoNode(Refusal::Excluded))) => Err(RunError::Excluded(kind)),
+            Some(Err(CallError::NoNode(Refusal::Full))) => Err(RunError::Full),
+            Some(Err(CallError::NoNode(Refusal::TooManyNames))) => Err(RunError::TooManyNames),
+            Some(Err(CallError::NoNode(Refusal::NotUp))) => Err(RunError::NotUp(kind)),
+            Some(Err(CallError::NoNode(other))) => Err(RunError::Refused(other.to_string())),
+            Some(Err(CallError::OtherKind(running))) => {
+                Err(RunError::OtherKind { name, running, asked: kind })
+            }
+            Some(Err(CallError::NotReady)) => Err(RunError::NotReady),
+            Some(Err(CallError::Superseded)) => Err(RunError::Superseded),
+            Some(Err(other)) => Err(RunError::Refused(other.to_string())),
+        }
+    }
+
+    /// How long the store keeps an ended run of a kind.
+    pub(crate) fn retention_of(&self, kind: &Kind) -> Duration {
+        retention(self.kinds.get(kind).and_then(|kind| kind.times.retention))
+    }
+
+    /// A live node whose release lacks a feature.
+    pub(crate) async fn older_node(&self, feature: Feature) -> Result<Option<NodeId>, NodeClosed> {
+        #[cfg(any(test, feature = "testing"))]
+        if self.detached.is_some() {
+            return Ok(None);
+        }
+        self.read(move |control| control.machine().older_node(feature)).await
+    }
+}
