@@ -44,9 +44,9 @@ impl Trigger for Signals {
 impl Node {
     /// Returns a future that completes when your server should stop accepting connections.
     ///
-    /// The future completes [`NodeBuilder::accept_delay`] (5 s by default) after a drain begins, or
-    /// when the node closes. The delay gives load balancers time to stop sending traffic. The
-    /// future does not keep the node alive.
+    /// The future completes [`NodeBuilder::accept_delay`](crate::NodeBuilder::accept_delay) (5 s by
+    /// default) after a drain begins, or when the node closes. The delay gives load balancers time
+    /// to stop sending traffic. The future does not keep the node alive.
     ///
     /// Use it as in `axum::serve(..).with_graceful_shutdown(node.stop_accepting())`.
     pub fn stop_accepting(&self) -> impl Future<Output = ()> + Send + 'static {
@@ -70,7 +70,7 @@ impl Node {
     ///
     /// The trigger is any future, or [`signal::term_or_int()`](crate::signal::term_or_int). A
     /// second and a third signal shorten the drain; see [`Trigger`]. The command
-    /// [`NodeOrder::Drain`] from any node also triggers the drain.
+    /// [`NodeOrder::Drain`](crate::NodeOrder::Drain) from any node also triggers the drain.
     ///
     /// Dropping the future before the trigger fires has no effect. If you drop it later, the drain
     /// continues and you receive no report.

@@ -140,8 +140,8 @@ impl Node {
     ///
     /// A voter casts no votes during the first
     /// [`Timing::silence_floor`](crate::Timing::silence_floor) after it starts, and the next node
-    /// should not restart in that time. This method requires [`Seeds::Dns`] with a name that
-    /// resolves to all nodes, ready or not, including this one.
+    /// should not restart in that time. This method requires [`Seeds::Dns`](crate::Seeds::Dns) with
+    /// a name that resolves to all nodes, ready or not, including this one.
     pub fn may_next_start(&self) -> bool {
         let view = self.local().board.view();
         (view.ready && view.votes) || (view.lacks_nodes && !view.is_over())
@@ -218,7 +218,8 @@ impl Node {
     /// Moves tasks away from this node until other nodes have a similar load. Returns at once.
     ///
     /// Each task moves with its state at the end of a step, after it has run here for the time that
-    /// `how` requires. To rebalance whenever a node joins, use [`NodeBuilder::rebalance`].
+    /// `how` requires. To rebalance whenever a node joins, use
+    /// [`NodeBuilder::rebalance`](crate::NodeBuilder::rebalance).
     ///
     /// # Errors
     /// The node is closed.
@@ -235,7 +236,8 @@ impl Node {
         self.local().ping().await
     }
 
-    /// Describes the guarantees of this node's configuration. See [`NodeBuilder::explain`].
+    /// Describes the guarantees of this node's configuration. See
+    /// [`NodeBuilder::explain`](crate::NodeBuilder::explain).
     pub fn explain(&self) -> Vec<String> {
         self.local().promises.sentences()
     }
