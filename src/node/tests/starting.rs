@@ -165,8 +165,11 @@ async fn an_address_that_nobody_could_send_to_cannot_be_advertised() {
 
 #[tokio::test(start_paused = true)]
 async fn a_backlog_without_bounds_is_cut_to_what_can_be_kept() {
-    for events in [0, usize::MAX] {
-        let node = plain().event_backlog(events).start().await.unwrap();
+    for (asked, kept) in [(0, 1), (usize::MAX, 1 << 20)] {
+        let builder = plain().event_backlog(asked);
+        assert_eq!(builder.0.event_backlog, kept);
+        // The node allocates its buffers at this size.
+        let node = builder.start().await.unwrap();
         node.close().await;
     }
 }

@@ -333,9 +333,9 @@ fn a_zombie_of_an_older_run_ends_no_newer_one() {
     assert_eq!(world.stretches.last().unwrap().run, claim.run);
 }
 
-/// A peer that has gone astray may say the highest number there is; the next one is still given.
-#[test]
-fn the_highest_numbers_of_a_peer_overflow_nothing() {
+/// A peer says `number` as the version of a pause of a, and as the number of an ended run of b. Then
+/// the first node resumes a and runs b again. Returns that node, and the numbers of those two calls.
+fn after_a_peer_said(number: u64) -> (World, SessionId, [u64; 2]) {
     let (mut world, nodes) = World::cluster(41, 2);
     world.goal = 100_000;
     world.start(&nodes[0], "a");
@@ -344,16 +344,36 @@ fn the_highest_numbers_of_a_peer_overflow_nothing() {
     let writer = nodes[1].clone();
     let want = Want::Pause;
     let desired =
-        Desired { name: name("a"), run: of, version: u64::MAX, writer: writer.clone(), want };
+        Desired { name: name("a"), run: of, version: number, writer: writer.clone(), want };
     let message = Message::Desire { desired };
     world.give(&nodes[0], Event::Message { from: nodes[1].clone(), message });
-    world.want(&nodes[0], "a", Want::Run);
-    let last = run(u64::MAX, 1);
+    let resume = world.want(&nodes[0], "a", Want::Run);
+    let last = run(number, 1);
     let ended = Claim { session: writer.clone(), ..claim("b", last, 5, "n1", Phase::Finished) };
     let changes = vec![(name("b"), Some(ended))];
     world.give(&nodes[0], Event::Claims { of: nodes[1].clone(), changes });
-    world.start_kind(&nodes[0], "b", "count", true);
+    let rerun = world.start_kind(&nodes[0], "b", "count", true);
     world.run_for(S * 2);
+    (world, nodes[0].clone(), [resume, rerun])
+}
+
+#[test]
+fn the_highest_number_is_still_given_after_the_one_before_it() {
+    let (world, at, [resume, rerun]) = after_a_peer_said(u64::MAX - 1);
+    let replies = &world.nodes[&at].replies;
+    assert!(replies[&resume].is_ok());
+    assert_eq!(replies[&rerun].as_ref().map(|run| run.number), Ok(u64::MAX));
+    assert_eq!((world.running("a").len(), world.running("b").len()), (1, 1));
+}
+
+/// No command or run can follow the highest number, but the node must survive a peer that says it.
+#[test]
+fn the_highest_numbers_of_a_peer_overflow_nothing() {
+    let (mut world, at, _) = after_a_peer_said(u64::MAX);
+    assert_eq!(world.owner(&at, "b").unwrap().run.number, u64::MAX);
+    world.start(&at, "c");
+    world.run_for(S * 2);
+    assert_eq!(world.running("c").len(), 1);
 }
 
 /// Rule 8: a run that stepped back for another one asks for nothing any more, and hides nobody: the one that
