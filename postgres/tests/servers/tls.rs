@@ -153,7 +153,9 @@ async fn certificates_of_an_authority_are_checked_for_name_and_date() {
 
     // Another authority of the same name has not signed the server's certificate.
     self_signed(&server, "ca", "/CN=authority", &[]);
-    assert_refused(check(&server, "db.test", "verify-ca").await, "UnknownIssuer");
+    // The first cause is for a certificate of version 1, and the second for version 3: see `issued`.
+    let error = check(&server, "db.test", "verify-ca").await.unwrap_err().to_string();
+    assert!(error.contains("UnknownIssuer") || error.contains("BadSignature"), "{error}");
     issued(&server, "expired", "/CN=db.test", "", 0);
     serve(&mut server, "expired", "").await;
     tokio::time::sleep(std::time::Duration::from_secs(1)).await;
