@@ -6,7 +6,7 @@ use crate::error::one_line;
 use crate::registry::TaskState;
 use crate::rules::branch::{Progress, Trail};
 use crate::rules::ids::{Kind, Name, NodeId, RunId};
-use crate::rules::later;
+use crate::rules::{later, limits};
 use crate::task::{Account, Held};
 
 /// A description of one task, combined from gossip and from the owner's answer.
@@ -124,6 +124,7 @@ pub struct Activity {
     pub waits_for: Option<String>,
     /// The last 32 steps of a [flow](crate::flow), the oldest first. Listings may omit them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[serde(deserialize_with = "limits::list::<_, _, { Trail::MAX }>")]
     pub steps: Vec<FlowStep>,
 }
 
@@ -330,4 +331,16 @@ pub struct TaskPage {
     /// the listing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backlog_error: Option<String>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_claimed_number_of_steps_is_refused_before_memory_is_reserved() {
+        // The header of an array of 2^32 - 1 items.
+        let decoded = crate::msgpack::decode::<Activity>(b"\x81\xa5steps\xdd\xff\xff\xff\xff");
+        assert!(decoded.is_err_and(|error| error.to_string().contains(limits::REFUSED)));
+    }
 }
