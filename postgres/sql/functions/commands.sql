@@ -1,0 +1,157 @@
+-- Pause, resume, retry and cancel: `command` for one run, `apply_all` for many, and `control` for the
+-- pause or the rate of a kind or a limit key.
+
+-- Makes failed runs wait again. The caller has locked them.
+create or replace function handover.retry_runs(names text[]) returns void language plpgsql as $$
+begin
+    with queued as (
+        update handover.tasks
+        set stage = handover.waiting_stage(null, limit_key), not_before = null, error = null, delete_after = null,
+            retried = true, lease = null, paused = false, deaths = 0, queued_ms = default, ended_ms = null
+        where name = any (names) returning limit_key
+    )
+    insert into handover.freed (limit_key) select distinct limit_key from queued where limit_key is not null;
+    perform handover.notify();
+end $$;
+
+-- Ends the pause of runs that the caller has locked.
+create or replace function handover.resume_runs(names text[]) returns void language plpgsql as $$
+begin
+    update handover.tasks set paused = false, quarantine = null, deaths = 0,
+        wake_at = case when paused and wake_at > now() then now() else wake_at end
+    where name = any (names);
+end $$;
+
+-- Serves 'pause', which is a write of version 1, and one command other than 'sleep'.
+create or replace function handover.command(generation bigint, r handover.request) returns handover.reply language plpgsql as $$
+declare
+    t record;
+    is_held boolean;
+begin
+    select run, kind, stage, held, epoch, paused, listens, wake_at, output, error, delete_after, cancelling into t
+    from handover.tasks where name = r.name for no key update skip locked;
+    if t.run is distinct from r.run then
+        if r.op = 'cancel' and exists (select from handover.follow_ups where name = r.name and run = r.run) then
+            perform handover.drop_follow_ups(array[r.name]);
+            return (r.at, case when exists (select from handover.follow_ups where name = r.name) then 'busy' else 'cancelled' end,
+                null, null, null, null, null, null)::handover.reply;
+        end if;
+        return (r.at, handover.refusal(r), null, null, null, null, null, null)::handover.reply;
+    end if;
+    is_held := t.held and t.epoch >> 40 = generation;
+    if r.op = 'pause' then
+        update handover.tasks set paused = true where name = r.name and t.stage not in ('later', 'blocked', 'ready') and not is_held;
+        return (r.at, 'paused', null, null, null, null, null, null)::handover.reply;
+    elsif r.op = 'retry' and t.stage = 'failed' then
+        perform handover.retry_runs(array[r.name]);
+    elsif t.delete_after is not null then
+        return (r.at, t.stage, null, t.error, null, null, null, t.output)::handover.reply;
+    elsif r.op = 'wake' and t.wake_at > clock_timestamp() and t.listens and not t.paused then
+        update handover.tasks set wake_at = now() where name = r.name;
+        perform handover.notify();
+    elsif r.op = 'mark_paused' and t.stage = 'started' then
+        update handover.tasks set paused = true, quarantine = coalesce(r.more->>'quarantine', quarantine) where name = r.name;
+    elsif r.op = 'resume' then
+        perform handover.resume_runs(array[r.name]);
+        perform handover.notify() where t.paused and t.wake_at is not null;
+    elsif r.op = 'cancel' then
+        -- The stronger lock conflicts with transactions that are fenced or create a child.
+        perform from handover.tasks where name = r.name for update skip locked;
+        if not found then
+            return (r.at, 'busy', null, null, null, null, null, null)::handover.reply;
+        elsif not is_held then
+            perform handover.cancel_run(r.name, r.run, handover.retention(r.more), null);
+            return (r.at, 'cancelled', null, null, null, null, null, null)::handover.reply;
+        elsif t.cancelling is null then
+            perform handover.drop_follow_ups(array[r.name]);
+        end if;
+        update handover.tasks set cancelling = handover.retention(r.more) where name = r.name;
+        perform handover.cascade(r.name, r.run, handover.retention(r.more), 50);
+    end if;
+    return (r.at, 'run', null, t.kind, t.run, null, null, null)::handover.reply;
+end $$;
+
+-- Refuses an old primary, makes the transaction durable, and wakes the nodes when it commits.
+create or replace function handover.begin_command(seen bigint) returns void language plpgsql as $$
+begin
+    perform handover.checked_generation(seen), pg_notify('handover', '');
+    if current_setting('synchronous_commit') = 'off' then
+        perform set_config('synchronous_commit', 'local', true);
+    end if;
+end $$;
+
+-- Does the work of handover.cancel_run for many locked runs.
+create or replace function handover.cancel_runs(names text[], retention interval) returns void language plpgsql as $$
+declare
+    parent record;
+    budget integer := 2000;
+begin
+    for parent in
+        select name, run from handover.tasks t where name = any (names) and (
+            select min(name) from handover.tasks
+            where name >= t.name || '~' || handover.tag(t.run) || '/' and name < t.name || '~' || handover.tag(t.run) || '0'
+        ) is not null
+    loop
+        perform handover.cascade(parent.name, parent.run, retention, least(budget, 50));
+        budget := greatest(0, budget - 50);
+    end loop;
+    -- Some of the runs may have ended as descendants.
+    if found then
+        names := array(select name from handover.tasks where name = any (names) and delete_after is null);
+    end if;
+    perform handover.drop_follow_ups(array(
+        select name from handover.follow_ups f
+        where name = any (names) and (select cancelling is null from handover.tasks where name = f.name)));
+    perform handover.finish_cancelled(names, retention, null);
+end $$;
+
+-- Applies 'cancel', 'retry', 'pause' or 'resume' to the runs that a search has found, unless they
+-- have got a keeper or another state since.
+create or replace function handover.apply_all(
+    op text, retention interval, names text[], runs uuid[], states text[], seen bigint, out changed integer, out locked integer
+) language plpgsql set lock_timeout = '2s' set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off
+set enable_sort = on set enable_bitmapscan = on as $$
+begin
+    perform handover.begin_command(seen);
+    select array_agg(s.name) filter (
+            where t.run = s.run and keeper is null and handover.state_of(stage, paused, quarantine, keeper) = s.state and case op
+                when 'cancel' then delete_after is null
+                when 'retry' then stage = 'failed'
+                when 'pause' then stage = 'started' and not paused
+                when 'resume' then stage = 'started' and paused
+            end),
+        count(*) filter (where t.run is null and s.run = (select run from handover.tasks where name = s.name))
+    into names, locked
+    from unnest(names, runs, states) s (name, run, state) left join lateral (
+        select run, stage, paused, quarantine, keeper, delete_after from handover.tasks where name = s.name for update skip locked
+    ) t on true;
+    changed := coalesce(cardinality(names), 0);
+    if changed = 0 then
+        return;
+    elsif op = 'cancel' then
+        perform handover.cancel_runs(names, retention);
+    elsif op = 'retry' then
+        perform handover.retry_runs(names);
+    elsif op = 'resume' then
+        perform handover.resume_runs(names);
+    else
+        update handover.tasks set paused = true where name = any (names);
+    end if;
+end $$;
+
+-- Sets a pause or a rate, or removes it if the value is null. The limit is Controls::MAX.
+create or replace function handover.control(a_topic text, a_name text, a_value text, a_interval_us bigint, seen bigint)
+returns void language plpgsql as $$
+begin
+    perform handover.begin_command(seen);
+    -- The row's lock also keeps the limit exact.
+    update handover.meta set controls_version = ('x' || right(gen_random_uuid()::text, 12))::bit(48)::bigint;
+    delete from handover.controls where topic = a_topic and name = a_name;
+    if a_value is not null then
+        if (select count(*) from handover.controls) >= 1000 then
+            raise exception 'handover: the cluster has 1000 pauses and rates: remove some' using errcode = 'program_limit_exceeded';
+        end if;
+        insert into handover.controls values (a_topic, a_name, a_value, a_interval_us, handover.unix_ms(clock_timestamp()));
+    end if;
+    insert into handover.freed (limit_key) select a_name where a_topic <> 'paused_kind';
+end $$;

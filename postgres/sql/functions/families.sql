@@ -1,0 +1,21 @@
+-- Families. A child's name is PARENT~TAG/KEY, or PARENT+TAG/KEY if the child is detached.
+
+create or replace function handover.tag(run uuid) returns text language sql immutable as $$
+    select right(run::text, 8)
+$$;
+
+create or replace function handover.is_child(name text) returns boolean language sql immutable as $$
+    select name ~ '.[~+][0-9a-f]{8}/'
+$$;
+
+-- The parent's name, the mark and the tag, or null.
+create or replace function handover.parent_of(name text) returns text[] language sql immutable as $$
+    select case when handover.is_child(name) then regexp_match(name, '^(.+)([~+])([0-9a-f]{8})/') end
+$$;
+
+create or replace function handover.has_children(a_name text, a_run uuid) returns boolean language plpgsql stable set enable_seqscan = off as $$
+declare
+    prefix text collate "C" := a_name || '~' || handover.tag(a_run);
+begin
+    return (select min(name) from handover.tasks where name >= prefix || '/' and name < prefix || '0') is not null;
+end $$;

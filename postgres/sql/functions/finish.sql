@@ -1,0 +1,91 @@
+-- Ending runs.
+
+-- Ends rows that the caller has locked.
+create or replace function handover.finish(names text[], stages text[], outputs bytea[], errors text[], retentions interval[])
+returns void language plpgsql as $$
+declare
+    has_freed boolean;
+begin
+    with ended as (
+        update handover.tasks t
+        set stage = e.stage, output = e.output, error = e.error, keeper = null, held = false,
+            state = case when e.stage = 'failed' then t.state end, delete_after = clock_timestamp() + e.retention,
+            wake_at = null, quarantine = null, cancelling = null, ended_ms = handover.unix_ms(clock_timestamp())
+        from unnest(names, stages, outputs, errors, retentions) e (name, stage, output, error, retention)
+        where t.name = any (names) and t.name = e.name collate "C"
+        returning t.limit_key
+    ), freed as (
+        insert into handover.freed (limit_key) select distinct limit_key from ended where limit_key is not null returning 1
+    ), followed as (
+        insert into handover.chores (what, name) select 'follow_up', name from handover.follow_ups where name = any (names)
+    )
+    select exists (select from freed) into has_freed;
+    if has_freed then
+        perform handover.notify();
+    end if;
+end $$;
+
+-- A follow-up that an open transaction has locked is being requested again, after the cancellation.
+create or replace function handover.drop_follow_ups(names text[]) returns void language plpgsql as $$
+begin
+    delete from handover.follow_ups where name = any (array(
+        select name from handover.follow_ups where name = any (names) for update skip locked));
+end $$;
+
+-- Ends locked rows as cancelled, and leaves a notice for each keeper except `informed`.
+create or replace function handover.finish_cancelled(names text[], retention interval, informed text) returns void language plpgsql as $$
+begin
+    insert into handover.notices (keeper, name, run)
+    select keeper, name, run from handover.tasks where name = any (names) and coalesce(keeper <> informed, keeper is not null);
+    if found then
+        perform handover.notify();
+    end if;
+    perform handover.finish(names, array_fill('cancelled'::text, array[cardinality(names)]), null, null,
+        array_fill(retention, array[cardinality(names)]));
+end $$;
+
+-- Cancels up to `most` attached descendants of a run. Returns their number, and whether all are ended.
+create or replace function handover.cancel_descendants(a_name text, a_run uuid, retention interval, most integer, out ended integer, out is_done boolean)
+language plpgsql as $$
+declare
+    -- '0' is the character after '/'.
+    low text collate "C" := a_name || '~' || handover.tag(a_run) || '/';
+    high text collate "C" := a_name || '~' || handover.tag(a_run) || '0';
+    detached constant text := '[+][0-9a-f]{8}/';
+    names text[];
+begin
+    names := array(
+        select name from handover.tasks
+        where name >= low and name < high and delete_after is null and substr(name, length(low)) !~ detached
+        order by name limit most for update skip locked);
+    ended := cardinality(names);
+    if ended > 0 then
+        perform handover.drop_follow_ups(names), handover.finish_cancelled(names, retention, null);
+    end if;
+    -- A new snapshot, which has the children that were created before their parents were locked.
+    perform from handover.tasks
+    where name >= low and name < high and delete_after is null and substr(name, length(low)) !~ detached
+    order by name limit 1;
+    is_done := not found;
+end $$;
+
+-- Cancels some descendants of a locked run now, and leaves the others to the polls.
+create or replace function handover.cascade(a_name text, a_run uuid, a_retention interval, most integer) returns void language plpgsql as $$
+begin
+    -- The snapshot of a stricter isolation level may lack children.
+    if not (handover.cancel_descendants(a_name, a_run, a_retention, most)).is_done
+        or current_setting('transaction_isolation') <> 'read committed' then
+        insert into handover.chores (what, name, run, retention) values ('cancel', a_name, a_run, a_retention);
+    end if;
+end $$;
+
+-- Cancels a locked run for a node. The session `informed` reads the answer, and needs no notice.
+create or replace function handover.cancel_run(a_name text, a_run uuid, retention interval, informed text) returns void language plpgsql as $$
+begin
+    -- A follow-up of a run that is being cancelled was requested after the cancellation.
+    if (select cancelling is null from handover.tasks where name = a_name) then
+        perform handover.drop_follow_ups(array[a_name]);
+    end if;
+    perform handover.finish_cancelled(array[a_name], retention, informed);
+    perform handover.cascade(a_name, a_run, retention, 50);
+end $$;

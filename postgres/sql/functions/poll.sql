@@ -1,0 +1,376 @@
+-- A node's poll, which assigns runs to the node and does the chores that are due.
+
+-- Makes `me` the keeper of waiting runs. For a kind with an entry in `floors`, the search begins at
+-- that number, and covers only the priority in `priorities`: see poll_2.
+create or replace function handover.take(
+    me text, room integer, kinds text[], rooms integer[], takes_large boolean, priorities integer[], floors bigint[],
+    out names text[], out has_more boolean
+) language plpgsql as $$
+declare
+    next record;
+    chosen text[];
+    chosen_keys text[];
+    -- The number of started runs for each key, with the chosen runs.
+    counts jsonb := '{}';
+    started bigint;
+    has_controls boolean;
+    has_turn boolean;
+    may_start boolean;
+    has_used_turns boolean := false;
+    -- The keys that may have more free slots than ready runs.
+    refills text[];
+    full_kind text;
+    full_kinds integer := cardinality(array_positions(rooms, 0));
+    budget integer := 5000;
+begin
+    names := '{}';
+    loop
+        chosen := '{}';
+        chosen_keys := '{}';
+        full_kind := null;
+        for next in
+            select c.*, k.at from unnest(kinds, rooms, priorities, floors) with ordinality k (kind, free, priority, floor, at),
+                lateral (
+                    select * from (
+                        select name, priority, number, limit_key, limit_max from handover.tasks t
+                        where k.floor is null and t.stage = 'ready' and t.kind = k.kind and (takes_large or not is_large)
+                        order by priority desc, number limit least(k.free, room) for no key update skip locked
+                    ) from_head
+                    union all
+                    select * from (
+                        select name, priority, number, limit_key, limit_max from handover.tasks t
+                        where k.floor is not null and t.stage = 'ready' and t.kind = k.kind and t.priority = k.priority and t.number >= k.floor
+                        order by number limit least(k.free, room) for no key update skip locked
+                    ) from_floor
+                ) c
+            order by c.priority desc, c.number limit room
+        loop
+            if next.limit_key is not null then
+                if has_controls is null then
+                    perform handover.lock_limits();
+                    has_controls := exists (select from handover.controls where topic in ('paused_key', 'rate'));
+                end if;
+                started := (counts->>next.limit_key)::bigint;
+                if started is null and next.limit_max < handover.no_limit() then
+                    started := handover.started_with(next.limit_key) + cardinality(array_positions(chosen_keys, next.limit_key));
+                end if;
+                may_start := coalesce(started < next.limit_max, true);
+                has_turn := case when may_start and has_controls then handover.take_turn(next.limit_key) end;
+                may_start := coalesce(has_turn, may_start);
+                if started is not null then
+                    counts := counts || jsonb_build_object(next.limit_key, started + may_start::integer);
+                end if;
+                if not may_start then
+                    update handover.tasks set stage = 'blocked' where name = next.name;
+                    -- The next run of this kind may come before the rest of this list.
+                    full_kind := kinds[next.at];
+                    exit;
+                elsif has_turn then
+                    has_used_turns := true;
+                elsif next.limit_max > 500 then
+                    refills := refills || next.limit_key::text;
+                end if;
+                chosen_keys := chosen_keys || next.limit_key::text;
+            end if;
+            chosen := chosen || next.name::text;
+            rooms[next.at] := rooms[next.at] - 1;
+        end loop;
+        if chosen <> '{}' then
+            update handover.tasks set stage = 'started', keeper = me where name = any (chosen);
+            names := names || chosen;
+            room := room - cardinality(chosen);
+        end if;
+        exit when full_kind is null;
+        budget := budget - 250 - handover.block(full_kind);
+        exit when budget <= 0;
+    end loop;
+    if refills is not null then
+        insert into handover.freed (limit_key) select distinct unnest(refills);
+    end if;
+    -- Concurrent polls may have found no ready run, and this node may be too full to continue.
+    if cardinality(refills) >= 100 or (has_used_turns and (room = 0 or cardinality(array_positions(rooms, 0)) > full_kinds)) then
+        perform handover.notify();
+    end if;
+    has_more := budget <= 0;
+end $$;
+
+-- Enqueues a name's follow-up if its run has ended. Returns false if a row is locked.
+create or replace function handover.promote(a_name text) returns boolean language plpgsql set lock_timeout = '1ms' as $$
+declare
+    t record;
+    next handover.follow_ups;
+begin
+    -- An end that has not committed may have missed the follow-up, so it must be waited for.
+    select run, delete_after is not null as has_ended into t from handover.tasks where name = a_name for no key update skip locked;
+    if not found and exists (select from handover.tasks where name = a_name) then
+        return false;
+    elsif not t.has_ended then
+        return true;
+    end if;
+    select * into next from handover.follow_ups where name = a_name for update skip locked;
+    if not found then
+        return not exists (select from handover.follow_ups where name = a_name);
+    end if;
+    begin
+        next.run := coalesce(handover.run_after(t.run, next.run), next.run);
+        delete from handover.follow_ups where name = a_name and handover.insert_run(next, null, t.run, true);
+        return found;
+    exception when lock_not_available then
+        return false;
+    end;
+end $$;
+
+-- Returns whether more chores can be done at once.
+create or replace function handover.do_chores() returns boolean language plpgsql as $$
+declare
+    chore handover.chores;
+    cascaded record;
+    is_done boolean;
+    budget integer := 5000;
+begin
+    for chore in
+        select * from handover.chores where id <= (select max(id) from handover.chores) order by id limit 250 for update skip locked
+    loop
+        if chore.what = 'cancel' then
+            cascaded := handover.cancel_descendants(chore.name, chore.run, chore.retention, budget);
+            is_done := cascaded.is_done;
+            budget := budget - cascaded.ended;
+        else
+            is_done := handover.promote(chore.name);
+        end if;
+        if is_done then
+            delete from handover.chores where id = chore.id;
+            budget := budget - 20;
+        else
+            -- To the end of the line, so that locked rows delay no other chore.
+            update handover.chores set id = default where id = chore.id;
+        end if;
+        exit when budget <= 0;
+    end loop;
+    return budget <= 0;
+end $$;
+
+-- Deletes rows whose retention has expired. A child that its parent may still ask for is checked
+-- again after a quarter of the parent's age, between a minute and a day.
+create or replace function handover.delete_expired() returns void language plpgsql as $$
+declare
+    names text[] := array(
+        select name from handover.tasks where delete_after <= now() order by delete_after limit 10000 for update skip locked);
+    needed text[];
+    delays interval[];
+begin
+    delete from handover.notices where made_at < now() - interval '10 minutes' and ctid = any (array(
+        select ctid from handover.notices where made_at < now() - interval '10 minutes' limit 10000 for update skip locked));
+    if names = '{}' then
+        return;
+    end if;
+    select array_agg(child), array_agg(greatest(interval '1 minute', least(interval '1 day',
+        (now() - to_timestamp(('x' || left(replace(parent.run::text, '-', ''), 12))::bit(48)::bigint / 1000)) / 4)))
+    into needed, delays
+    from unnest(names) child, handover.parent_of(child) family,
+        lateral (select run, stage from handover.tasks where name = family[1] collate "C" limit 1) parent
+    where handover.tag(parent.run) = family[3] and parent.stage not in ('finished', 'cancelled');
+    for at in 1 .. coalesce(cardinality(needed), 0) loop
+        update handover.tasks set delete_after = now() + delays[at] where name = needed[at];
+    end loop;
+    names := array(select unnest(names) except select unnest(needed));
+    delete from handover.tasks where name = any (names);
+    delete from handover.signals where name = any (names);
+end $$;
+
+-- Serves a poll of a node that knows this version of the schema. The rows, by `what`:
+--   'generation'  number_
+--   'controls'    number_ is the version of the controls
+--   'beat'        text_ is the session, number_ its counter
+--   'cancelled'   text_ is the name, with run_
+--   'signalled'   text_ is the name
+--   'next'        number_ is the milliseconds until the next poll
+--   'skipped'     number_ is the dead index entries that the search for ready runs has read
+--   'run'         text_ is the name, number_ its place in the queue, with all other columns
+-- While an old snapshot prevents vacuum, every started run leaves a dead entry at the head of the
+-- queue. A node that has read many of them passes `priorities` and `floors` for a while, to continue
+-- where it stopped.
+create or replace function handover.poll_2(
+    me text, beats boolean, evict text[], again boolean, room integer, kinds text[], rooms integer[],
+    priorities integer[], floors bigint[], version integer default 2, seen bigint default 0
+) returns table (
+    what text, text_ text, number_ bigint, run_ uuid, kind_ text, args_ bytea, json_ text, nodes_ bytea, priority_ integer, retried_ boolean,
+    key_ text, waited_ms_ bigint
+) language plpgsql set lock_timeout = '2s' set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
+declare
+    generation bigint;
+    names text[] := '{}';
+    had_room boolean := room > 0;
+    resumed record;
+    resumed_count integer;
+    paused_kinds text[];
+    taken record;
+    promoted integer;
+    has_chores boolean;
+    has_notices boolean;
+    has_signals boolean;
+    delivered record;
+    first_later timestamptz;
+    has_more boolean := false;
+    next_ms bigint := handover.until_skipped_work();
+    entries bigint;
+begin
+    -- Nothing here has to outlast a crash, and the next claim flushes it anyway.
+    perform set_config('synchronous_commit', 'off', true);
+    generation := handover.checked_generation(seen);
+    what := 'generation';
+    number_ := generation;
+    return next;
+    -- One statement finds the usual case, in which there is none of this to do.
+    select (select min(id) from handover.chores) is not null, exists (select from handover.notices where keeper = me),
+        (select min(id) from handover.signalled) is not null, (select controls_version from handover.meta),
+        array(select name from handover.controls where topic = 'paused_kind')
+    into has_chores, has_notices, has_signals, number_, paused_kinds;
+    what := 'controls';
+    return next;
+    if has_chores then
+        has_more := handover.do_chores();
+    end if;
+    if beats then
+        what := 'beat';
+        for text_, number_ in select * from handover.beat(me, version) loop
+            return next;
+        end loop;
+        perform handover.delete_expired();
+    end if;
+    if evict <> '{}' then
+        delete from handover.sessions
+        where session in (select session from handover.sessions where session = any (evict) for update skip locked);
+        update handover.tasks set keeper = null, held = false where name = any (array(
+            select name from handover.tasks where stage = 'started' and wake_at is null and keeper = any (evict)
+            for no key update skip locked));
+    end if;
+    if again then
+        update handover.tasks set keeper = null, held = false where name = any (array(
+            select name from handover.tasks
+            where stage = 'started' and wake_at is null and keeper = me and not (held and epoch >> 40 = generation)
+            for no key update skip locked));
+    end if;
+    -- A chore may have left a notice.
+    if has_notices or has_chores then
+        what := 'cancelled';
+        for text_, run_ in
+            delete from handover.notices where keeper = me and ctid = any (array(
+                select ctid from handover.notices where keeper = me for update skip locked))
+            returning name, run
+        loop
+            return next;
+        end loop;
+    end if;
+    if has_signals then
+        what := 'signalled';
+        delivered := handover.deliver_signals(me, kinds);
+        next_ms := least(next_ms, delivered.next_ms);
+        foreach text_ in array coalesce(delivered.names, '{}') loop
+            return next;
+        end loop;
+    end if;
+
+    what := 'woken';
+    if version > 1 and 0 = any (rooms) then
+        -- Sleepers wait for a slot on a full node, because its tasks may never end. 64 is MAX_WOKEN.
+        for text_ in
+            select c.name from unnest(kinds, rooms) k (kind, free), lateral (
+                select name from handover.tasks t where wake_at <= now() and t.kind = k.kind
+                order by wake_at limit 64 for no key update skip locked
+            ) c where k.free = 0 and k.kind <> all (paused_kinds)
+        loop
+            names := names || text_;
+            return next;
+        end loop;
+    end if;
+    if room > 0 then
+        -- Runs whose nodes are gone come first, and then the sleepers that are due.
+        for resumed in
+            select c.name, c.wake_at, k.at from unnest(kinds, rooms) with ordinality k (kind, free, at), lateral (
+                select * from (
+                    select name, wake_at from handover.tasks t
+                    where stage = 'started' and wake_at is null and keeper is null and t.kind = k.kind and (version > 1 or not is_large)
+                    limit least(k.free, room) for no key update skip locked
+                ) orphans
+                union all
+                select * from (
+                    select name, wake_at from handover.tasks t where wake_at <= now() and t.kind = k.kind and (version > 1 or not is_large)
+                        and k.kind <> all (paused_kinds)
+                    order by wake_at limit least(k.free, room) for no key update skip locked
+                ) sleepers
+                limit least(k.free, room)
+            ) c order by c.wake_at nulls first limit room
+        loop
+            names := names || resumed.name::text;
+            rooms[resumed.at] := rooms[resumed.at] - 1;
+            room := room - 1;
+            if resumed.wake_at is not null then
+                text_ := resumed.name;
+                return next;
+            end if;
+        end loop;
+    end if;
+    resumed_count := cardinality(names);
+    if names <> '{}' then
+        update handover.tasks set keeper = me, wake_at = null where name = any (names);
+    end if;
+    if had_room or version > 1 then
+        select least(next_ms, ceil(date_part('epoch', min(first.wake_at) - clock_timestamp()) * 1000)),
+            (select min(not_before) from handover.tasks where stage = 'later')
+        into next_ms, first_later
+        from unnest(kinds) k, lateral (
+            select wake_at from handover.tasks where kind = k and wake_at > now() order by wake_at limit 1) first
+        where k <> all (paused_kinds);
+    end if;
+    if had_room then
+        if first_later <= now() then
+            with due as (
+                update handover.tasks set stage = handover.waiting_stage(null, limit_key) where name = any (array(
+                    select name from handover.tasks where stage = 'later' and not_before <= now() order by not_before limit 2000
+                    for no key update skip locked))
+                returning limit_key
+            ), freed as (
+                insert into handover.freed (limit_key) select distinct limit_key from due where limit_key is not null
+            )
+            select count(*) into promoted from due;
+            first_later := (select min(not_before) from handover.tasks where stage = 'later');
+        end if;
+        -- A run that is overdue and was not promoted is locked by a transaction, which may stay open for long.
+        next_ms := least(next_ms, case when promoted < 2000 and first_later <= now() then 1000
+            else ceil(date_part('epoch', first_later - clock_timestamp()) * 1000) end);
+    end if;
+    if room > 0 or beats then
+        has_more := handover.unblock() or has_more;
+    end if;
+    if room > 0 then
+        for at in 1 .. cardinality(kinds) loop
+            if kinds[at] = any (paused_kinds) then
+                rooms[at] := 0;
+            end if;
+        end loop;
+        entries := pg_stat_get_xact_tuples_returned('handover.tasks_ready'::regclass)
+            - pg_stat_get_xact_tuples_fetched('handover.tasks_ready'::regclass);
+        taken := handover.take(me, room, kinds, rooms, version > 1, priorities, floors);
+        names := names || taken.names;
+        has_more := has_more or taken.has_more;
+        next_ms := least(next_ms, ((select min(unblock_us) from handover.start_turns) - handover.now_us()) / 1000 + 1);
+        what := 'skipped';
+        number_ := pg_stat_get_xact_tuples_returned('handover.tasks_ready'::regclass)
+            - pg_stat_get_xact_tuples_fetched('handover.tasks_ready'::regclass) - entries;
+        return next;
+    end if;
+    if has_more or next_ms is not null then
+        what := 'next';
+        number_ := case when has_more then 0 else greatest(0, next_ms) end;
+        return next;
+    end if;
+    return query
+    select 'run', t.name collate "default", case when t.owner is null then t.number end, t.run, t.kind collate "default",
+        case when not t.is_large then t.args end, case when not t.is_large then t.args_json::text end, t.nodes, t.priority, t.retried,
+        t.limit_key collate "default",
+        case when n.at > resumed_count then greatest(0, handover.unix_ms(clock_timestamp()) - handover.due_ms(t.queued_ms, t.run, t.not_before)) end
+    from unnest(names) with ordinality n (name, at),
+        lateral (select * from handover.tasks t where t.name = n.name collate "C" limit 1) t
+    order by n.at;
+end $$;

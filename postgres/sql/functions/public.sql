@@ -1,0 +1,123 @@
+-- The functions that users call. docs/reference/sql.md describes them.
+
+-- For users: starts a task when the caller's transaction commits, or joins the run that the name
+-- has. Returns the run's id.
+create or replace function handover.start(
+    name text, kind text, args jsonb default 'null', priority integer default 0, not_before timestamptz default null,
+    limit_key text default null, limit_max integer default null, again boolean default false
+) returns uuid language plpgsql as $$
+begin
+    return handover.start_checked(name, kind, args, priority, not_before, limit_key, limit_max, coalesce(again, false), false);
+end $$;
+
+-- For users: makes sure that a run of this name starts after the caller's transaction commits.
+-- Returns that run's id.
+create or replace function handover.follow_up(
+    name text, kind text, args jsonb default 'null', priority integer default 0, not_before timestamptz default null,
+    limit_key text default null, limit_max integer default null
+) returns uuid language plpgsql as $$
+begin
+    return handover.start_checked(name, kind, args, priority, not_before, limit_key, limit_max, true, true);
+end $$;
+
+-- For users: cancels a task, its follow-up and its attached descendants. Returns false if the task
+-- is unknown or has ended.
+create or replace function handover.cancel(name text) returns boolean
+language plpgsql set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
+declare
+    the_run uuid;
+begin
+    select t.run into the_run from handover.tasks t where t.name = cancel.name and t.delete_after is null for update;
+    perform handover.drop_follow_ups(array[name]);
+    if the_run is null then
+        return false;
+    end if;
+    perform handover.finish_cancelled(array[name], interval '7 days', null);
+    perform handover.cascade(name, the_run, interval '7 days', null);
+    -- Never skipped, because the caller's transaction may commit much later.
+    perform pg_notify('handover', '');
+    return true;
+end $$;
+
+-- For users: sends a signal when the caller's transaction commits. Returns false if the key repeats.
+-- With a kind, first starts the task unless the name has a run.
+create or replace function handover.signal(
+    name text, signal text, value jsonb default 'null', key text default null, kind text default null, args jsonb default 'null'
+) returns boolean language plpgsql as $$
+declare
+    hash bytea := sha256(convert_to(signal || chr(10) || coalesce(key, gen_random_uuid()::text), 'UTF8'));
+    outcome text;
+begin
+    perform handover.check_name('name', name, 255), handover.check_name('signal', signal, 255);
+    if key = '' then
+        raise exception 'handover: the key is empty: pass the id of the event, or no key' using errcode = 'invalid_parameter_value';
+    elsif handover.exceeds(null, value, 49152) then
+        raise exception 'handover: a signal takes 49152 bytes at most, as text and encoded: put the data into a table, and pass its key'
+            using errcode = 'invalid_parameter_value';
+    elsif kind is not null then
+        perform handover.start(name, kind, args);
+    end if;
+    outcome := handover.signal_2(name, ('x' || encode(substr(hash, 1, 8), 'hex'))::bit(64)::bigint, signal, null, coalesce(value, 'null'), null);
+    if outcome is null then
+        raise exception 'handover: no task is named %: check the name, or pass kind and args to start the task', name using errcode = 'HO004';
+    elsif outcome = 'ended' then
+        raise exception 'handover: the task % has ended, and reads no more signals: start a new run first', name using errcode = 'HO005';
+    elsif outcome = 'full' then
+        raise exception 'handover: the inbox of % is full, at 1000 unread signals or 4 MiB: try again later, and check that the task reads its signals', name
+            using errcode = 'HO006';
+    end if;
+    return outcome = 'stored';
+end $$;
+
+-- For users: fails the caller's transaction unless the token is the task's newest, and keeps claims
+-- out until the transaction ends.
+create or replace function handover.fence(name text, epoch bigint, session text) returns void language plpgsql as $$
+begin
+    -- A process that freezes inside this transaction must not keep the task from all other nodes.
+    if current_setting('idle_in_transaction_session_timeout')::interval not between '1 ms' and '60 s' then
+        perform set_config('idle_in_transaction_session_timeout', '60s', true);
+    end if;
+    perform from handover.tasks t
+    where t.name = fence.name and t.epoch = fence.epoch and t.owner = session and t.stage = 'started'
+        and t.epoch >> 40 = handover.generation()
+    for key share;
+    if not found then
+        raise exception 'handover: this copy of % has lost the task, or the database has failed over', name
+            using errcode = 'HO001';
+    end if;
+end $$;
+
+-- For users: sets the W3C trace context of the tasks and signals that the rest of this transaction
+-- creates. After an invalid or null traceparent they have none.
+create or replace function handover.set_trace(traceparent text, tracestate text default null) returns void language plpgsql as $$
+declare
+    -- The characters that Rust trims. As bytes, because SQL_ASCII has no Unicode escapes.
+    spaces constant text := convert_from(decode('090a0b0c0d20c285c2a0e19a80e28080e28081e28082e28083e28084e28085e28086'
+        || 'e28087e28088e28089e2808ae280a8e280a9e280afe2819fe38080', 'hex'), 'UTF8');
+    parent text collate "C" := lower(btrim(traceparent, spaces) collate "C");
+    state text collate "C" := btrim(tracestate, spaces);
+begin
+    perform set_config('handover_trace.context', case
+        when parent ~ '^00-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2}$'
+        then parent || case when octet_length(state) <= 512 and state !~ '[^ -~]' then state else '' end
+        else '' end, true);
+end $$;
+
+-- To be called once after a restore from a dump, before nodes connect. The same dump may be restored again, and only the
+-- clock tells the two apart.
+create or replace function handover.restored() returns void language sql as $$
+    select setval('handover.epochs',
+        greatest(nextval('handover.epochs'), (extract(epoch from clock_timestamp() - '2026-01-01Z') * 250)::bigint));
+    update handover.meta set generation_offset = generation_offset + 1000
+$$;
+
+-- For users: for a server whose timeline stays the same in a failover. Each start of the server
+-- then begins a new generation.
+create or replace function handover.ignore_timeline() returns void language sql as $$
+    update handover.meta set ignores_timeline = true
+$$;
+
+-- For users: admits nodes with this cluster name from now on, and no others.
+create or replace function handover.rename_cluster(name text) returns void language sql as $$
+    update handover.meta set cluster = name
+$$;
