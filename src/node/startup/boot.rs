@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_blocking;
@@ -61,7 +62,14 @@ struct Up {
 }
 
 /// Starts a node.
-pub(crate) async fn start(mut config: Config) -> Result<Node, StartError> {
+///
+/// The future is boxed so that this crate compiles it. An `async fn` is compiled in each crate that
+/// awaits it, together with all that it awaits and spawns, which here is the whole control thread.
+pub(crate) fn start(config: Config) -> BoxFuture<'static, Result<Node, StartError>> {
+    Box::pin(start_unboxed(config))
+}
+
+async fn start_unboxed(mut config: Config) -> Result<Node, StartError> {
     let tasks = Handle::try_current().map_err(|_| StartError::NoRuntime)?;
     metrics::describe();
     let promises = config.promises();
