@@ -79,7 +79,8 @@ pub enum TaskEvent {
         /// How long both nodes ran the task. Zero if one node held the task without running it.
         overlap: Duration,
     },
-    /// The task's record was removed, because its retention expired.
+    /// The task's record was removed from this node: its retention expired, or the node's memory for
+    /// ended tasks was full. With a store, the task can still have a row, even as a sleeping task.
     Forgotten {
         /// The task.
         name: Name,

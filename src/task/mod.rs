@@ -197,7 +197,6 @@ pub trait Task: Send + Sync + 'static {
     ///
     /// The default, `None`, means [`Timing::retention`](crate::Timing::retention), or seven days
     /// with a [store](crate::NodeBuilder::store). A store keeps an ended run for at least an hour.
-    /// Nodes of the first release ignore this method and use their `Timing`.
     fn retention(&self) -> Option<Duration> {
         None
     }

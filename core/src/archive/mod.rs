@@ -1,4 +1,4 @@
-//! The tombstones of retired runs, in about 120 bytes each (Rule 32).
+//! The tombstones of retired runs, in about 130 bytes each (Rule 32).
 //!
 //! A name's hash picks one of a fixed number of buckets, and a bucket is one string of bytes. So
 //! there is no index to pay for, expiry visits a few buckets at a time, and two nodes find their

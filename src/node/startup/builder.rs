@@ -414,7 +414,7 @@ impl NodeBuilder {
     }
 
     /// Sets how many names one node may hold in a scope through
-    /// [`Names::register`](crate::Names::register). Each name takes about 250 bytes on every node.
+    /// [`Names::register`](crate::Names::register). Each name takes about 200 bytes on every node.
     /// Default: 2,000,000.
     ///
     /// Use the same limit on all nodes, because a node ignores a peer's names beyond its own limit.
