@@ -1,22 +1,14 @@
 //! An operator's everyday work on the page, in headless Chromium, against the demo's three
-//! processes and Postgres. `BROWSER` and `SCREENSHOTS` work as for `page.rs`.
+//! processes and Postgres. `SCREENSHOTS` works as for `page.rs`.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
+mod bulk;
+mod controls;
+mod tasks;
+mod tokens;
+mod watching;
 
-mod browser;
-mod demo;
-mod support;
-
-mod console {
-    mod bulk;
-    mod controls;
-    mod tasks;
-    mod tokens;
-    mod watching;
-}
-
-use browser::Browser;
-use demo::Demo;
+use crate::browser::Browser;
+use crate::demo::Demo;
 use serde_json::Value;
 
 const VIDEO: &str = "video-transcoding-high-resolution";
@@ -28,9 +20,10 @@ struct Console {
 }
 
 #[test]
+#[ignore = "needs Chromium: run .ci/system-tests"]
 fn an_operator_sees_finds_and_steers_tasks() {
-    let Some(page) = Browser::start() else { return };
-    let Some(demo) = Demo::with_postgres(&["--idle"]) else { return };
+    let page = Browser::start();
+    let demo = Demo::with_postgres(&["--idle"]);
     let console = Console { page, demo };
     console.start_work();
     console.limits_its_requests();

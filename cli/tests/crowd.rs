@@ -2,13 +2,8 @@
 //!
 //! ```text
 //! cargo build --release -p handover-cli --example shop
-//! ulimit -n 8192; SHOP=$PWD/target/release/examples/shop cargo test -p handover-cli --test crowd -- --ignored --nocapture --test-threads 1
+//! ulimit -n 8192; SHOP=$PWD/target/release/examples/shop cargo test -p handover-cli --test system crowd:: -- --ignored --nocapture --test-threads 1
 //! ```
-
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod browser;
-mod support;
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -16,9 +11,9 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use browser::{Browser, find};
+use crate::browser::{Browser, find, painted};
+use crate::support::{Shop, cluster_name, shop_program, until};
 use serde_json::{Value, json};
-use support::{Shop, cluster_name, shop_program, until};
 
 fn cluster(nodes: usize) -> Vec<Shop> {
     let (name, mut shops) = (cluster_name(), Vec::<Shop>::new());
@@ -94,9 +89,9 @@ fn first_screen(nodes: usize, tasks: usize) {
         println!("{path}: {} KB", bytes.div_ceil(1000));
         assert!(bytes < 200_000);
     }
-    let Some(page) = Browser::start() else { return };
+    let page = Browser::start();
     let shown = find("#nodes tbody tr", &[&shops[nodes - 1].id]);
-    let source = format!("window.painted = {}", browser::painted(&shown));
+    let source = format!("window.painted = {}", painted(&shown));
     page.devtools("Page.addScriptToEvaluateOnNewDocument", json!({ "source": source }));
     let paint = |round: usize| {
         page.open(&shops[round % nodes].url());

@@ -1,19 +1,14 @@
 //! The dashboard and the alerts of `examples/monitoring`, in a real Prometheus that scrapes the demo.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod demo;
-mod support;
 
 use std::fs;
-use std::io::Write;
 use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use self::demo::Demo;
-use self::demo::postgres::{Group, free_port};
-use self::support::{agent, answer, until};
+use crate::demo::Demo;
+use crate::demo::postgres::{Group, free_port};
+use crate::support::{agent, answer, until};
 
 const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/monitoring");
 const ALL_NODES: &str = r#"job="demo""#;
@@ -26,19 +21,6 @@ fn alert_names() -> Vec<String> {
     read("alerts.yml").lines().filter_map(|it| Some(it.split_once("- alert: ")?.1.into())).collect()
 }
 
-fn installed(program: &str) -> Option<Command> {
-    if Command::new(program).arg("--version").output().is_ok() {
-        return Some(Command::new(program));
-    }
-    assert!(
-        std::env::var_os("PROMETHEUS").is_none_or(|it| it != "required"),
-        "{program} is missing"
-    );
-    // Not `eprintln!`, which the harness would hide.
-    let _ = writeln!(std::io::stderr(), "skipped: this test needs {program}");
-    None
-}
-
 struct Prometheus {
     _process: Group,
     _folder: TempDir,
@@ -46,7 +28,7 @@ struct Prometheus {
 }
 
 impl Prometheus {
-    fn start(mut command: Command, targets: &[&str]) -> Self {
+    fn start(targets: &[&str]) -> Self {
         let (folder, address) = (TempDir::new().unwrap(), format!("127.0.0.1:{}", free_port()));
         let config = json!({
             "global": { "scrape_interval": "1s" },
@@ -54,6 +36,7 @@ impl Prometheus {
             "scrape_configs": [{ "job_name": "demo", "static_configs": [{ "targets": targets }] }],
         });
         fs::write(folder.path().join("config.yml"), config.to_string()).unwrap();
+        let mut command = Command::new("prometheus");
         command.current_dir(&folder).stderr(Stdio::null());
         command.args([
             "--config.file=config.yml",
@@ -124,11 +107,11 @@ fn check_alerts(prometheus: &Prometheus) {
 }
 
 #[test]
+#[ignore = "needs Prometheus: run .ci/system-tests"]
 fn every_query_has_data_and_counts_each_task_once() {
-    let Some(program) = installed("prometheus") else { return };
-    let Some(mut demo) = Demo::with_postgres(&["--idle"]) else { return };
+    let mut demo = Demo::with_postgres(&["--idle"]);
     let targets = demo.urls.each_ref().map(|url| url.trim_start_matches("http://"));
-    let prometheus = Prometheus::start(program, &targets);
+    let prometheus = Prometheus::start(&targets);
     demo.post("/api/controls/rate?key=geocoder&rate=1/min", &[]).unwrap();
     demo.post("/api/controls/pause?kind=import", &[]).unwrap();
     for (kind, count) in [("geocode", 1), ("onboarding", 1), ("email", 9)] {
@@ -167,12 +150,13 @@ fn every_query_has_data_and_counts_each_task_once() {
 }
 
 #[test]
+#[ignore = "needs Prometheus: run .ci/system-tests"]
 fn every_alert_fires_and_stays_quiet() {
     let cases = read("alerts.test.yml");
     for name in alert_names() {
         assert!(cases.matches(&format!("alertname: {name}")).count() >= 2, "{name} lacks a case");
     }
-    let Some(mut promtool) = installed("promtool") else { return };
+    let mut promtool = Command::new("promtool");
     let output =
         promtool.args(["test", "rules", "alerts.test.yml"]).current_dir(FOLDER).output().unwrap();
     assert!(

@@ -1,19 +1,14 @@
 //! The page in headless Chromium, against three real processes.
 //!
-//! `BROWSER=required` makes a missing chromedriver a failure. `SCREENSHOTS=folder` saves each view at two widths and in both
-//! colour schemes. `-- --nocapture` shows the measured times.
-
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod browser;
-mod support;
+//! `SCREENSHOTS=folder` saves each view at two widths and in both colour schemes.
+//! `-- --nocapture` shows the measured times.
 
 use std::thread::sleep;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use browser::{Browser, ENTER, ESCAPE, TAB, find, painted};
+use crate::browser::{Browser, ENTER, ESCAPE, TAB, find, painted};
+use crate::support::{Shop, cluster_name, until};
 use serde_json::{Value, json};
-use support::{Shop, cluster_name, until};
 
 const READ_TOKEN: &str = "a-token-that-only-reads";
 const CHANGE_TOKEN: &str = "a-token-that-also-changes";
@@ -28,8 +23,9 @@ struct Scene {
 }
 
 #[test]
+#[ignore = "needs Chromium: run .ci/system-tests"]
 fn the_person_on_call_sees_and_steers_a_cluster() {
-    let Some(page) = Browser::start() else { return };
+    let page = Browser::start();
     let mut scene = Scene::new(page);
     scene.asks_for_a_token();
     scene.shows_a_task_that_fails();

@@ -6,18 +6,32 @@
 #[allow(dead_code, reason = "other tests use the rest")]
 mod support;
 
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use handover::Timing;
 use handover::prelude::*;
 use opentelemetry::trace::{SpanId, TraceId, TracerProvider};
 use opentelemetry_sdk::trace::{InMemorySpanExporter, SdkTracerProvider, SpanData};
+use tokio::sync::Mutex;
 use tracing::{Instrument, info_span};
 use tracing_subscriber::prelude::*;
 
 use self::support::{Server, until};
 
 const APPROVED: Signal<()> = Signal::new("approved");
+
+/// Receives the spans of the whole process, so the tests take turns.
+static EXPORTER: LazyLock<Mutex<InMemorySpanExporter>> = LazyLock::new(|| {
+    let exporter = InMemorySpanExporter::default();
+    let provider = SdkTracerProvider::builder().with_simple_exporter(exporter.clone()).build();
+    let layer = tracing_opentelemetry::layer().with_tracer(provider.tracer("test"));
+    tracing_subscriber::registry()
+        .with(layer)
+        .with(tracing::level_filters::LevelFilter::INFO)
+        .init();
+    Mutex::new(exporter)
+});
 
 /// Waits for a signal, and then runs a child.
 struct Order;
@@ -83,86 +97,86 @@ fn ancestry<'a>(spans: &'a [SpanData], span: &'a SpanData) -> Vec<&'a SpanData> 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn spans_on_another_node_descend_from_the_request_that_started_the_task() {
-    let exporter = InMemorySpanExporter::default();
-    let provider = SdkTracerProvider::builder().with_simple_exporter(exporter.clone()).build();
-    let layer = tracing_opentelemetry::layer().with_tracer(provider.tracer("test"));
-    tracing_subscriber::registry()
-        .with(layer)
-        .with(tracing::level_filters::LevelFilter::INFO)
-        .init();
-    let postgres = Server::new().await;
-    for server in [None].into_iter().chain(postgres.as_ref().map(Some)) {
-        let (request, webhook) =
-            (|task| info_span!("request", task), |task| info_span!("webhook", task));
-        let in_sql = |trace: u128, call: &str| {
-            format!(
-                "begin; select handover.set_trace('00-{trace:032x}-{:016x}-01', 'a=b'); select handover.{call}; commit",
-                9
-            )
-        };
-        let (a, mut names) = (node("a", server, None).await, vec!["run", "enqueue"]);
-        a.run::<Order>("run", ()).instrument(request("run")).await.unwrap();
-        a.enqueue::<Order>("enqueue", (), Enqueue::default())
-            .instrument(request("enqueue"))
-            .await
-            .unwrap();
-        if let Some(server) = server {
-            let db = server.client().await;
-            let start = async { handover_postgres::start::<Order>(&db, "transaction", &()).await };
-            start.instrument(request("transaction")).await.unwrap();
-            names.push("transaction");
-            server.execute(&in_sql(7, "start('sql', 'order')")).await;
-            let asleep = "select count(wake_at) from handover.tasks";
-            until("all sleep in the store", async || server.number(asleep).await == 4).await;
-        }
-        let b = node("b", server, Some(&a)).await;
-        a.leave().await.unwrap();
-        let mut shown = Vec::new();
-        for name in &names {
-            let order = b.get::<Order>(name);
-            async { order.signal(APPROVED, ()).await }.instrument(webhook(*name)).await.unwrap();
-            order.output().await.unwrap();
-            shown.push(b.task(name).info().await.unwrap().traceparent.unwrap());
-        }
-        if let Some(server) = server {
-            server.execute(&in_sql(8, "signal('sql', 'approved')")).await;
-            b.get::<Order>("sql").output().await.unwrap();
-        }
-        b.leave().await.unwrap();
+    check_spans(None).await;
+}
 
-        let spans = exporter.get_finished_spans().unwrap();
-        for (name, shown) in names.iter().zip(shown) {
-            let (line, request) = (
-                ancestry(&spans, find(&spans, "carrier", name)),
-                &find(&spans, "request", name).span_context,
-            );
-            assert_eq!(
-                Vec::from_iter(line.iter().map(|it| &*it.name)),
-                ["carrier", "task", "step", "task", "request"],
-                "{name}"
-            );
-            assert!(line.iter().all(|span| span.span_context.trace_id() == request.trace_id()));
-            assert_eq!(shown, format!("00-{}-{}-01", request.trace_id(), request.span_id()));
-            let (read, sender) = (
-                find(&spans, "signal", name),
-                find(&spans, "webhook", name).span_context.span_id(),
-            );
-            assert_eq!(
-                (read.parent_span_id, read.links[0].span_context.trace_id()),
-                (sender, request.trace_id())
-            );
-            assert_eq!(line[3].links[0].span_context.span_id(), sender);
-        }
-        if server.is_some() {
-            let line = ancestry(&spans, find(&spans, "carrier", "sql"));
-            let context = &line[0].span_context;
-            assert_eq!(
-                (context.trace_id(), line[3].parent_span_id),
-                (TraceId::from(7), SpanId::from(9))
-            );
-            assert_eq!(context.trace_state().header(), "a=b");
-            assert_eq!(find(&spans, "signal", "sql").span_context.trace_id(), TraceId::from(8));
-        }
-        exporter.reset();
+#[needs::postgres]
+#[tokio::test(flavor = "multi_thread")]
+async fn spans_descend_from_the_request_through_postgres() {
+    LazyLock::force(&EXPORTER); // before the server sets a subscriber of its own
+    check_spans(Some(&Server::new().await)).await;
+}
+
+async fn check_spans(server: Option<&Server>) {
+    let exporter = EXPORTER.lock().await;
+    exporter.reset();
+    let (request, webhook) =
+        (|task| info_span!("request", task), |task| info_span!("webhook", task));
+    let in_sql = |trace: u128, call: &str| {
+        format!(
+            "begin; select handover.set_trace('00-{trace:032x}-{:016x}-01', 'a=b'); select handover.{call}; commit",
+            9
+        )
+    };
+    let (a, mut names) = (node("a", server, None).await, vec!["run", "enqueue"]);
+    a.run::<Order>("run", ()).instrument(request("run")).await.unwrap();
+    a.enqueue::<Order>("enqueue", (), Enqueue::default())
+        .instrument(request("enqueue"))
+        .await
+        .unwrap();
+    if let Some(server) = server {
+        let db = server.client().await;
+        let start = async { handover_postgres::start::<Order>(&db, "transaction", &()).await };
+        start.instrument(request("transaction")).await.unwrap();
+        names.push("transaction");
+        server.execute(&in_sql(7, "start('sql', 'order')")).await;
+        let asleep = "select count(wake_at) from handover.tasks";
+        until("all sleep in the store", async || server.number(asleep).await == 4).await;
+    }
+    let b = node("b", server, Some(&a)).await;
+    a.leave().await.unwrap();
+    let mut shown = Vec::new();
+    for name in &names {
+        let order = b.get::<Order>(name);
+        async { order.signal(APPROVED, ()).await }.instrument(webhook(*name)).await.unwrap();
+        order.output().await.unwrap();
+        shown.push(b.task(name).info().await.unwrap().traceparent.unwrap());
+    }
+    if let Some(server) = server {
+        server.execute(&in_sql(8, "signal('sql', 'approved')")).await;
+        b.get::<Order>("sql").output().await.unwrap();
+    }
+    b.leave().await.unwrap();
+
+    let spans = exporter.get_finished_spans().unwrap();
+    for (name, shown) in names.iter().zip(shown) {
+        let (line, request) = (
+            ancestry(&spans, find(&spans, "carrier", name)),
+            &find(&spans, "request", name).span_context,
+        );
+        assert_eq!(
+            Vec::from_iter(line.iter().map(|it| &*it.name)),
+            ["carrier", "task", "step", "task", "request"],
+            "{name}"
+        );
+        assert!(line.iter().all(|span| span.span_context.trace_id() == request.trace_id()));
+        assert_eq!(shown, format!("00-{}-{}-01", request.trace_id(), request.span_id()));
+        let (read, sender) =
+            (find(&spans, "signal", name), find(&spans, "webhook", name).span_context.span_id());
+        assert_eq!(
+            (read.parent_span_id, read.links[0].span_context.trace_id()),
+            (sender, request.trace_id())
+        );
+        assert_eq!(line[3].links[0].span_context.span_id(), sender);
+    }
+    if server.is_some() {
+        let line = ancestry(&spans, find(&spans, "carrier", "sql"));
+        let context = &line[0].span_context;
+        assert_eq!(
+            (context.trace_id(), line[3].parent_span_id),
+            (TraceId::from(7), SpanId::from(9))
+        );
+        assert_eq!(context.trace_state().header(), "a=b");
+        assert_eq!(find(&spans, "signal", "sql").span_context.trace_id(), TraceId::from(8));
     }
 }

@@ -1,6 +1,7 @@
 //! Real processes on real kernels: each node in a network namespace of its own, while cables are cut and processes
 //! stand still. What the neutral meter sees is held to the bounds that [`handover::Timing`] computes.
 //!
+//! Runs only if `KERNELS` is set, as by `.ci/system-tests`.
 //! Needs root, iproute2 and nftables; for slow cables netem, or vde-switch and vde-wirefilter. Where something is
 //! missing it says so and runs the rest. With `KERNELS=required` that is a failure, and the nodes run ahead of all
 //! other processes of the machine. Where it is too busy even so, a scenario that fails is played again. `KERNELS_JSON=FILE` writes what was measured, `--nocapture` prints what happened.
@@ -41,8 +42,10 @@ fn main() -> ExitCode {
     let mut arguments = Arguments::from_args();
     arguments.test_threads.get_or_insert(SIDE_BY_SIDE);
     let required = network::is_required();
+    let is_wanted = std::env::var_os("KERNELS").is_some();
     let (lacking, lacks_slowness) = match arguments.list {
         true => (None, None),
+        false if !is_wanted => (Some("needs root: run .ci/system-tests".to_owned()), None),
         false => (network::lacking(), network::lacks_slowness()),
     };
     let reports = Arc::new(Mutex::new(Vec::new()));
@@ -52,7 +55,7 @@ fn main() -> ExitCode {
         let (lacking, reports) = (lacking.clone().or(slowness), Arc::clone(&reports));
         Trial::ignorable_test(scenario.name, move || match lacking {
             Some(why) if required => Err(format!("cannot run: {why}").into()),
-            Some(why) => Ok(Completion::ignored_with(format!("SKIPPED: {why}"))),
+            Some(why) => Ok(Completion::ignored_with(why)),
             None => run(scenario, &reports, wordy).map(|()| Completion::Completed),
         })
     };

@@ -9,7 +9,7 @@ use handover::{Branch, Cx, Reconciled, Result, Step, Task};
 use super::host::Host;
 
 /// After so many steps a collection is complete.
-pub(super) const COLLECTED: usize = 1_000;
+pub(super) const COLLECTED: usize = 500;
 
 /// One step, as the code that took it saw it.
 #[derive(Clone, Debug)]
@@ -90,6 +90,9 @@ pub(super) struct Collect {
     pub(super) node: String,
 }
 
+/// Marks a state that `reconcile` has produced.
+const MERGED: &str = "merged";
+
 impl Task for Collect {
     const KIND: &'static str = "collect";
     type Args = ();
@@ -100,7 +103,9 @@ impl Task for Collect {
         tokio::time::sleep(Duration::from_millis(10)).await;
         let mine = all.iter().filter(|(node, _)| *node == self.node).count() as u64;
         all.insert((self.node.clone(), mine));
-        Ok(if all.len() < COLLECTED { Step::More } else { Step::Done(all.clone()) })
+        // On a busy machine, a copy would otherwise finish before the partition heals.
+        let is_done = all.len() >= COLLECTED && all.iter().any(|(by, _)| by == MERGED);
+        Ok(if is_done { Step::Done(all.clone()) } else { Step::More })
     }
 
     fn reconcile(
@@ -110,6 +115,7 @@ impl Task for Collect {
         theirs: Branch<Self::State>,
     ) -> Result<Reconciled<Self::State>> {
         mine.state.extend(theirs.state);
+        mine.state.insert((MERGED.to_owned(), 0));
         Ok(Reconciled::Merged(mine.state))
     }
 }

@@ -7,7 +7,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
-use std::{env, fs, io, thread};
+use std::{env, fs, thread};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use rustix::process::{Pid, Signal, geteuid, kill_process_group};
@@ -38,16 +38,8 @@ fn on_path(program: &str) -> Option<PathBuf> {
 }
 
 impl Browser {
-    /// Returns none, and says so, where chromedriver is missing.
-    pub(crate) fn start() -> Option<Self> {
-        let Some(driver) = on_path("chromedriver") else {
-            let required = env::var("BROWSER").is_ok_and(|value| value == "required");
-            assert!(!required, "BROWSER=required, but chromedriver is not on PATH");
-            // The test harness would swallow `eprintln!`.
-            let line = b"skipped: the test of the page needs chromedriver on PATH\n";
-            io::Write::write_all(&mut io::stderr(), line).unwrap();
-            return None;
-        };
+    pub(crate) fn start() -> Self {
+        let driver = on_path("chromedriver").expect("this test needs chromedriver on PATH");
         let home = tempfile::tempdir().unwrap();
         let driver = Command::new(driver)
             .arg("--port=0")
@@ -64,7 +56,7 @@ impl Browser {
         let session = browser.command("", capabilities());
         browser.url = format!("{}/{}", browser.url, session["sessionId"].as_str().unwrap());
         browser.emulate(DESKTOP, "light");
-        Some(browser)
+        browser
     }
 
     fn port(&mut self) -> u16 {

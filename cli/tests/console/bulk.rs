@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::Console;
+use super::Console;
 use crate::browser::{ENTER, ESCAPE};
 
 impl Console {

@@ -47,8 +47,9 @@ async fn full_node() -> Result<(Node, SocketAddr)> {
 }
 
 #[test]
+#[ignore = "needs Chromium: run .ci/system-tests"]
 fn each_token_unlocks_only_its_own_controls() {
-    let Some(page) = Browser::start() else { return };
+    let page = Browser::start();
     let runtime = Runtime::new().unwrap();
     let (_node, address) = runtime.block_on(Box::pin(full_node())).unwrap();
     let go = |route| page.open(&format!("http://{address}/#/{route}"));

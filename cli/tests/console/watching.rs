@@ -1,8 +1,8 @@
 //! The first screen and the charts.
 
+use super::{Console, VIDEO};
 use crate::browser::{HOME, RIGHT, TAB, find};
 use crate::support::until;
-use crate::{Console, VIDEO};
 
 impl Console {
     /// A slow machine only makes requests rarer, so these bounds hold under any load.

@@ -30,10 +30,9 @@ impl Demo {
         Self::launch(flags, None)
     }
 
-    /// Returns `None` if Postgres is neither installed nor required.
-    pub(crate) fn with_postgres(flags: &[&str]) -> Option<Self> {
-        let server = Runtime::new().unwrap().block_on(postgres::Server::new())?;
-        Some(Self::launch(flags, Some(server)))
+    pub(crate) fn with_postgres(flags: &[&str]) -> Self {
+        let server = Runtime::new().unwrap().block_on(postgres::Server::new());
+        Self::launch(flags, Some(server))
     }
 
     fn launch(flags: &[&str], database: Option<postgres::Server>) -> Self {

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpSocket};
 
 use crate::running::handover;
@@ -96,6 +96,15 @@ async fn an_address_where_no_admin_answers_says_what_to_do() {
     for command in ["status", "events"] {
         handover(&[command, "--timeout", "300ms"]).at(&frozen.url).exits(69).await.warns("in time");
     }
+}
+
+#[tokio::test]
+async fn https_address_begins_a_tls_handshake() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("https://{}", listener.local_addr().unwrap());
+    let server = tokio::spawn(async move { listener.accept().await.unwrap().0.read_u8().await });
+    handover(&["status"]).at(&url).exits(69).await;
+    assert_eq!(server.await.unwrap().unwrap(), 22, "the type of a handshake record");
 }
 
 #[tokio::test]

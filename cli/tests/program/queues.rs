@@ -145,10 +145,9 @@ async fn a_queue_is_operated_without_a_store_and_ctrl_c_ends_the_demo() {
     handover(&["status"]).at(&operator.0.urls.join(",")).exits(69).await;
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn a_queue_is_operated_with_postgres() {
-    let Some(demo) = spawn_blocking(|| Demo::with_postgres(&["--idle"])).await.unwrap() else {
-        return;
-    };
+    let demo = spawn_blocking(|| Demo::with_postgres(&["--idle"])).await.unwrap();
     Operator(demo).works_a_day().await;
 }

@@ -86,9 +86,10 @@ impl Task for Fenced {
     }
 }
 
+#[needs::postgres]
 #[tokio::test(flavor = "multi_thread")]
 async fn each_driver_starts_cancels_and_fences_in_its_own_transaction() -> Result<()> {
-    let Some(server) = Server::new().await else { return Ok(()) };
+    let server = Server::new().await;
     let (url, store) = (server.url(), server.store().await);
     let node = Node::builder("recipes").revision("1").store(store).seeds(Seeds::Store);
     let node = node.task(Fenced(url.clone())).start().await?;

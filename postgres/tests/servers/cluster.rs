@@ -170,9 +170,10 @@ pub(crate) async fn until_reason(node: &Node, name: &str, reason: &str) -> Strin
     found.unwrap().text
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn overview_says_when_the_store_has_not_counted() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let node = Count::default().node("a", &server.url(), None).await;
     let locker = connect(&server.url()).await.unwrap();
     // Counts are cached for a moment, and a lock of 5 s would be reported as an outage.

@@ -32,11 +32,10 @@ pub(crate) async fn until_it_polls(store: &Postgres) {
     until("a poll succeeds", async || store.poll("a", &room(0)).await.is_ok()).await;
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn callback_supplies_the_rotated_password() {
-    let Some(mut server) = Server::with(&["password_encryption=scram-sha-256"]).await else {
-        return;
-    };
+    let mut server = Server::with(&["password_encryption=scram-sha-256"]).await;
     server.execute("create role shop login superuser password 'old'").await;
     server
         .authenticate("host all shop 127.0.0.1/32 scram-sha-256\nhost all all 127.0.0.1/32 trust")
@@ -58,9 +57,10 @@ async fn callback_supplies_the_rotated_password() {
     store.poll("a", &room(0)).await.unwrap();
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn host_that_hangs_is_passed_over_and_not_tried_first_again() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let (first, second) = (Proxy::to(server.port).await, Proxy::to(server.port).await);
     // Longer than a node waits for a call.
     let url = format!("{}?connect_timeout=600", url_of(&[first.port, second.port, server.port]));
@@ -77,9 +77,10 @@ async fn host_that_hangs_is_passed_over_and_not_tried_first_again() {
     assert!(matches!(refused, Error::HostTimedOut { seconds: 2, .. }), "{refused}");
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn idle_connections_outlast_a_gateway_that_forgets_them() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let proxy = Proxy::to(server.port).await;
     proxy.forget_after(Duration::from_secs(5));
     let store = Postgres::connect(&proxy.url).await.unwrap();
@@ -88,10 +89,11 @@ async fn idle_connections_outlast_a_gateway_that_forgets_them() {
     epoch(soon(write(&store, "a", claim(None))).await);
 }
 
+#[needs::pgbouncer]
 #[tokio::test]
 async fn store_listens_directly_but_not_through_a_pooler_in_transaction_mode() {
-    let Some(server) = Server::new().await else { return };
-    let Some((_pooler, url)) = server.pooler(1).await else { return };
+    let server = Server::new().await;
+    let (_pooler, url) = server.pooler(1).await;
     let mut direct = server.store().await.wakes();
     soon(direct.changed()).await.unwrap();
     server.execute("select handover.start('t', 'k')").await;
@@ -103,6 +105,7 @@ async fn store_listens_directly_but_not_through_a_pooler_in_transaction_mode() {
     assert!(other.query("select pg_listening_channels()", &[]).await.unwrap().is_empty());
 }
 
+#[needs::postgres]
 #[tokio::test(flavor = "multi_thread")]
 async fn strict_defaults_of_the_server_fail_no_call() {
     let defaults = [
@@ -111,7 +114,7 @@ async fn strict_defaults_of_the_server_fail_no_call() {
         "idle_in_transaction_session_timeout=1h",
         "standard_conforming_strings=off",
     ];
-    let Some(server) = Server::with(&defaults).await else { return };
+    let server = Server::with(&defaults).await;
     let stores = join_all((0..4).map(|_| server.store())).await;
     let start =
         "select handover.start('t/' || i, 'k', limit_max => 3) from generate_series(1, 60) i";
@@ -140,9 +143,10 @@ async fn strict_defaults_of_the_server_fail_no_call() {
     }
 }
 
+#[needs::postgres]
 #[tokio::test(flavor = "multi_thread")]
 async fn missing_synchronous_standby_is_an_outage_with_bounded_connections() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let count = Count::default();
     let node = count.builder("a", &server.url()).await.store_grace(Duration::from_secs(3));
     let a = ready(node.call_timeout(Duration::from_secs(6)), None).await;
@@ -166,9 +170,10 @@ async fn missing_synchronous_standby_is_an_outage_with_bounded_connections() {
     a.close().await;
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn repeated_write_waits_for_the_standby_after_its_server_process_has_ended() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let store = server.store().await;
     server.execute("alter system set synchronous_standby_names = 'gone'").await;
     server.execute("select pg_reload_conf()").await;
@@ -186,9 +191,10 @@ async fn repeated_write_waits_for_the_standby_after_its_server_process_has_ended
     }
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn store_works_while_logical_replication_publishes_its_tables() {
-    let Some(server) = Server::with(&["fsync=off", "wal_level=logical"]).await else { return };
+    let server = Server::with(&["fsync=off", "wal_level=logical"]).await;
     server.execute("create publication move for all tables").await;
     handover::store::conformance::check(&server.store().await, 0..1).await.unwrap();
 }

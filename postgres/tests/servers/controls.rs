@@ -31,9 +31,10 @@ async fn enqueue_with_key(server: &Server, runs: usize) {
     server.execute(&sql).await;
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn backlog_of_a_paused_or_rated_key_is_not_read_by_polls() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let store = server.store().await;
     enqueue_with_key(&server, 5000).await;
     for _ in 0..4 {
@@ -60,9 +61,10 @@ async fn backlog_of_a_paused_or_rated_key_is_not_read_by_polls() {
     assert_eq!(server.number("select count(*) from handover.start_turns").await, 0);
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn old_node_obeys_pauses_and_rates() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let (store, old) = (server.store().await, server.client().await);
     enqueue_with_key(&server, 3).await;
     for target in [Target::kind("k").unwrap(), Target::Key(key())] {
@@ -74,9 +76,10 @@ async fn old_node_obeys_pauses_and_rates() {
     assert_eq!([poll_1(&old, 9).await, poll_1(&old, 9).await].concat(), ["1"]);
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn three_sessions_share_a_start_rate_without_a_burst_after_being_full() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let stores = join_all((0..3).map(|_| server.store())).await;
     enqueue_with_key(&server, 1000).await;
     stores[0].control(&ControlChange::SetRate(key(), Some(Rate::per_second(10)))).await.unwrap();
@@ -110,9 +113,10 @@ async fn three_sessions_share_a_start_rate_without_a_burst_after_being_full() {
     assert!(late.iter().all(|late| *late >= 0), "{late:?}");
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn permits_and_controls_do_not_wait_behind_a_listing() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let (store, user, all) = (server.store().await, server.client().await, Filter::default());
     let ask = async || {
         store.reserve(&key(), Rate::per_second(10), 1).await.unwrap();
@@ -127,9 +131,10 @@ async fn permits_and_controls_do_not_wait_behind_a_listing() {
     }
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn controls_and_turns_are_bounded() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let store = server.store().await;
     let fill = "insert into handover.controls select 'paused_key', i, '', null, 0 from generate_series(1, 1000) i;
         insert into handover.call_turns select i, 0, '2000-01-01Z' from generate_series(1, 9) i";

@@ -51,9 +51,10 @@ impl Example {
     }
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn a_loan_is_paid_back_exactly_through_a_kill_between_payment_and_checkpoint() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let mut first = Example::start("payment", &server, &[]);
     first.says("instalment 15 of").await;
     drop(first);
@@ -67,7 +68,7 @@ async fn a_loan_is_paid_back_exactly_through_a_kill_between_payment_and_checkpoi
 #[tokio::test]
 #[ignore = "needs Debian's rabbitmq-server; .ci/long runs it"]
 async fn a_message_has_one_run_although_its_consumer_is_killed_before_it_acknowledges() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let (folder, port, names) = (TempDir::new().unwrap(), free_port(), free_port().to_string());
     let mut epmd = std::process::Command::new("epmd");
     let _epmd = Group::start(epmd.args(["-address", "127.0.0.1", "-port", &names]));

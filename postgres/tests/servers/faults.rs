@@ -23,9 +23,10 @@ pub(crate) async fn has_trouble(node: &Node, reason: &str) -> bool {
     node.overview().await.unwrap().troubles.iter().any(|trouble| trouble.why.reason == reason)
 }
 
+#[needs::postgres]
 #[tokio::test(flavor = "multi_thread")]
 async fn without_the_server_tasks_run_on_then_pause_and_then_go_on_by_themselves() {
-    let Some(mut server) = Server::new().await else { return };
+    let mut server = Server::new().await;
     let count = Count::default();
     let a =
         ready(count.builder("a", &server.url()).await.store_grace(Duration::from_secs(5)), None)
@@ -57,9 +58,10 @@ async fn without_the_server_tasks_run_on_then_pause_and_then_go_on_by_themselves
     a.close().await;
 }
 
+#[needs::postgres]
 #[tokio::test(flavor = "multi_thread")]
 async fn cut_commits_and_lost_answers_cost_no_task_and_repeat_no_step() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let (count, proxy) = (Count::default(), Proxy::to(server.port).await);
     let a = count.node("a", &proxy.url, None).await;
     let b = count.node("b", &proxy.url, Some(&a)).await;
@@ -81,9 +83,10 @@ async fn cut_commits_and_lost_answers_cost_no_task_and_repeat_no_step() {
 }
 
 /// The two nodes never hear each other, as on both sides of a cut.
+#[needs::postgres]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_keeps_its_tasks_while_it_reaches_the_store_and_is_refused_afterwards() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     server.execute(PAYMENTS).await;
     let (count, proxy) = (Count::default(), Proxy::to(server.port).await);
     let a = count.node("a", &proxy.url, None).await;
@@ -121,9 +124,10 @@ async fn a_node_keeps_its_tasks_while_it_reaches_the_store_and_is_refused_afterw
     a.close().await;
 }
 
+#[needs::postgres]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_that_the_fence_refuses_is_no_failed_attempt() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     server.execute(PAYMENTS).await;
     let count = Count::default();
     let a =
@@ -138,9 +142,10 @@ async fn a_write_that_the_fence_refuses_is_no_failed_attempt() {
     a.close().await;
 }
 
+#[needs::postgres]
 #[tokio::test(flavor = "multi_thread")]
 async fn the_cluster_tells_a_promoted_standby_what_it_lacks() {
-    let Some(mut primary) = Server::new().await else { return };
+    let mut primary = Server::new().await;
     let (count, proxy) = (Count::default(), Proxy::to(primary.port).await);
     let a = count.node("a", &proxy.url, None).await;
     a.run::<Count>("moved", Order::endless()).await.unwrap();
@@ -178,10 +183,11 @@ async fn the_cluster_tells_a_promoted_standby_what_it_lacks() {
     tokio::join!(a.close(), b.close());
 }
 
+#[needs::pgbouncer]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pool_that_the_users_load_has_exhausted_moves_no_task() {
-    let Some(server) = Server::new().await else { return };
-    let Some((_pooler, url)) = server.pooler(2).await else { return };
+    let server = Server::new().await;
+    let (_pooler, url) = server.pooler(2).await;
     let count = Count::default();
     let node = async |id, listens_at: Option<&str>, beside| {
         let store = Postgres::connect(&url).await.unwrap().listen_at(listens_at).unwrap();

@@ -40,9 +40,10 @@ pub(crate) async fn rows_read(server: &Server, sql: &str) -> i64 {
     read
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn cancellation_skips_a_locked_child_and_a_later_poll_ends_it() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let (store, user) = (server.store().await, server.client().await);
     hold(&store).await;
     server
@@ -64,9 +65,10 @@ async fn cancellation_skips_a_locked_child_and_a_later_poll_ends_it() {
     assert_eq!(server.number("select count(*) from handover.chores").await, 0);
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn cancellation_in_sql_reaches_a_sleeper_and_its_children_without_a_node() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let store = server.store().await;
     let checkpoint = Checkpoint { seq: 1, bytes: Vec::new().into() };
     let sleep = Action::Sleep(Sleep::new(hold(&store).await, checkpoint, Duration::MAX));
@@ -83,9 +85,10 @@ async fn cancellation_in_sql_reaches_a_sleeper_and_its_children_without_a_node()
     assert_eq!(store.assign("a", &room(0)).await.unwrap().cancelled.len(), 2);
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn follow_up_in_an_open_transaction_starts_only_after_the_commit() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let (store, user) = (server.store().await, server.client().await);
     let held = hold(&store).await;
     server.execute("select handover.start('waiting', 'k')").await;
@@ -97,9 +100,10 @@ async fn follow_up_in_an_open_transaction_starts_only_after_the_commit() {
     assert_eq!(taken(&store, 9).await, ["waiting", "t"]);
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn mixed_batch_is_answered_in_order_within_two_transaction_ids() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let store = server.store().await;
     let held = hold(&store).await;
     let kind = Kind::new("k").unwrap();
@@ -120,9 +124,10 @@ async fn mixed_batch_is_answered_in_order_within_two_transaction_ids() {
     assert_eq!(server.number("select count(distinct xmin::text) from handover.tasks").await, 2);
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn skipped_notification_makes_the_next_poll_ask_for_another() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     server.store().await;
     let sql =
         "select handover.notify(), handover.notify(), coalesce(handover.until_skipped_work(), -1)";
@@ -134,9 +139,10 @@ async fn skipped_notification_makes_the_next_poll_ask_for_another() {
     .await;
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn encoded_size_of_json_is_that_of_its_arguments() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let store = server.store().await;
     let json = r#"{"a": [0.5, 1.0, 1e3, 1e30, -33, 200, 70000, -5000000000, null, true], "ü": {"b": [[], {}]}}"#;
     let args = format!(
@@ -149,9 +155,10 @@ async fn encoded_size_of_json_is_that_of_its_arguments() {
 }
 
 /// `ROWS=2000000` with `--nocapture` prints the times for a million of each.
+#[needs::postgres]
 #[tokio::test]
 async fn sleepers_and_ended_runs_are_not_read_by_polls_or_repeated_counts() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let store = server.store().await;
     let rows: usize = std::env::var("ROWS").map_or(40_000, |it| it.parse().unwrap());
     let fill = format!(
@@ -215,9 +222,10 @@ async fn work(store: &Postgres, me: &str, server: &Server) {
     }
 }
 
+#[needs::postgres]
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_follow_ups_and_cancellations_strand_no_run_and_keep_the_limit() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let stores = join_all((0..3).map(|_| server.store())).await;
     let users_left = AtomicUsize::new(3);
     let users = (0..3).map(async |user| {
@@ -246,9 +254,10 @@ async fn concurrent_follow_ups_and_cancellations_strand_no_run_and_keep_the_limi
     tokio::join!(join_all(users), join_all(nodes));
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn run_behind_many_blocked_keys_is_assigned_by_the_first_poll() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let store = server.store().await;
     let fill = "select handover.start('t/' || i, 'k', limit_key => 'k' || i % 100, limit_max => 1)
         from generate_series(1, 5000) i; select handover.start('small', 'k', limit_max => 1)";
@@ -257,9 +266,10 @@ async fn run_behind_many_blocked_keys_is_assigned_by_the_first_poll() {
     assert_eq!((names.len(), names[100].as_str()), (101, "small"));
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn every_run_is_assigned_beside_an_old_snapshot() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let (store, user) = (server.store().await, server.client().await);
     user.batch_execute("begin isolation level repeatable read; select 1").await.unwrap();
     server.execute("select handover.start(i::text, 'k') from generate_series(1, 8000) i").await;

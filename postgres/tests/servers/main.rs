@@ -7,6 +7,7 @@ mod connections;
 mod controls;
 mod examples;
 mod faults;
+mod functions;
 mod ledger;
 mod migration;
 mod onboarding;

@@ -22,9 +22,10 @@ pub(crate) async fn poll_1(node: &Client, room: i32) -> Vec<String> {
     node.query(sql, &[&room]).await.unwrap().iter().map(|row| row.get(0)).collect()
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn rows_of_every_stage_survive_and_an_old_node_with_its_old_rights_continues() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     server.execute(MIGRATIONS[0]).await;
     let manual = include_str!("../../../docs/operations/postgres.md");
     let grants: String = manual.lines().filter(|line| line.starts_with("grant ")).collect();
@@ -72,9 +73,10 @@ async fn rows_of_every_stage_survive_and_an_old_node_with_its_old_rights_continu
     assert_eq!(poll_1(&old, 9).await, ["new"], "an old node wakes sleepers");
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn migration_waits_for_an_open_transaction_without_stopping_old_nodes() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     server.execute(MIGRATIONS[0]).await;
     let (old, user) = (server.client().await, server.client().await);
     user.batch_execute("begin; select handover.start('open', 'k')").await.unwrap();
@@ -91,9 +93,10 @@ async fn migration_waits_for_an_open_transaction_without_stopping_old_nodes() {
     assert_eq!(store.assign("new", &room(9)).await.unwrap().polled.runs.len(), 1);
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn new_features_are_refused_beside_an_old_node_and_wait_after_a_rollback() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let (store, user) = (server.store().await, server.client().await);
     let floats = "select handover.start('floats', 'k', to_jsonb(array_fill(0.5, '{600}')))";
     let text = "select handover.start('text', 'k', to_jsonb(repeat('x', 500000)))";

@@ -42,9 +42,10 @@ fn onboarding_without_an_approval_is_refunded() {
     assert!(run.effects().last().unwrap().starts_with("refund"));
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn onboarding_charges_and_mails_once_through_a_kill_a_deploy_and_an_outage() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let node = async |revision| {
         let mut node = Example::start("onboarding", &server, &[("HANDOVER_REVISION", revision)]);
         node.says("ready").await;

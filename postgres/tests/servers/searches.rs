@@ -19,9 +19,10 @@ fn filter(change: impl FnOnce(&mut Filter)) -> Filter {
 }
 
 /// `ROWS=1000000` with `--nocapture` prints the times for a million rows.
+#[needs::postgres]
 #[tokio::test]
 async fn large_table_is_listed_as_plain_sql_lists_it_and_recounted_after_a_command() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let (store, user) = (server.store().await, server.client().await);
     let rows = std::env::var("ROWS").unwrap_or_else(|_| "30000".into());
     server.execute(&include_str!("../support/history.sql").replace("ROWS", &rows)).await;
@@ -81,9 +82,10 @@ async fn large_table_is_listed_as_plain_sql_lists_it_and_recounted_after_a_comma
     until("a command renews the counts", async || waiting().await == 0).await;
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn bulk_cancellation_skips_a_locked_run_and_leaves_many_descendants_to_polls() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let (store, user) = (server.store().await, server.client().await);
     let fill = "select handover.start(i::text, 'k') from generate_series(1, 100) i;
         select handover.start(name || '~' || handover.tag(run) || '/c', 'k') from handover.tasks";

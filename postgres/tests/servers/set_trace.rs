@@ -19,9 +19,10 @@ async fn traces(store: &Postgres, name: &str) -> [Option<TraceContext>; 2] {
     [(!run.nodes.is_empty()).then(|| decode()["t"].clone()), signal.trace]
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn sql_accepts_the_headers_that_rust_accepts_until_the_transaction_ends() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let builder = Postgres::builder(Settings::parse(&server.url()).unwrap());
     let store = builder.schema(Schema::new("shop").unwrap()).connect().await.unwrap();
     let user = server.client().await;

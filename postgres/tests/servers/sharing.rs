@@ -19,9 +19,10 @@ async fn store_in(server: &Server, schema: &Schema) -> Postgres {
     builder.schema(schema.clone()).connect().await.unwrap()
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn second_cluster_is_refused_with_the_call_that_renames_the_first() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let start = async |cluster| {
         Node::builder(cluster).revision("r1").store(server.store().await).start().await
     };
@@ -34,9 +35,10 @@ async fn second_cluster_is_refused_with_the_call_that_renames_the_first() {
     assert!(start("shop").await.is_err());
 }
 
+#[needs::postgres]
 #[tokio::test(flavor = "multi_thread")]
 async fn clusters_in_two_schemas_keep_to_their_own_tasks() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let (keyword, user) = (Schema::new("order").unwrap(), server.client().await);
     conformance::check(&store_in(&server, &Schema::new("other").unwrap()).await, 0..2)
         .await
@@ -60,9 +62,10 @@ async fn clusters_in_two_schemas_keep_to_their_own_tasks() {
     tokio::join!(a.close(), b.close());
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn administrator_prepares_the_schema_or_applies_the_printed_sql() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     server.execute("create role shop login; create schema handover authorization shop").await;
     let store = Postgres::connect(&server.url().replace("postgres@", "shop@")).await.unwrap();
     conformance::check(&store, 0..1).await.unwrap();
@@ -75,9 +78,10 @@ async fn administrator_prepares_the_schema_or_applies_the_printed_sql() {
     assert_eq!(print(&["--version", "0"]).status.code(), Some(2));
 }
 
+#[needs::postgres]
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_find_each_other_through_the_store() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let count = Count::default();
     let start = async |id| {
         // Only the store's answer, or a peer, can make such a node ready.
@@ -117,9 +121,10 @@ impl Task for Echo {
     }
 }
 
+#[needs::postgres]
 #[tokio::test(flavor = "multi_thread")]
 async fn json_arguments_decode_as_with_serde_json() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let a = ready(Count::default().builder("a", &server.url()).await.task(Echo), None).await;
     let json = format!(r#"{{"id": "{}", "from": "::1", "prices": {{"7": 2}}}}"#, Uuid::now_v7());
     server.execute(&format!("select handover.start('t', 'echo', '{json}')")).await;
@@ -127,9 +132,10 @@ async fn json_arguments_decode_as_with_serde_json() {
     a.close().await;
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn one_statement_starts_many_tasks_in_order_and_another_cancels() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let (_store, mut user, how) = (server.store().await, server.client().await, Enqueue::default());
     let tasks = || (0..1000).map(|number| (format!("{number}"), Order::of(number)));
     let tx = user.transaction().await.unwrap();

@@ -39,9 +39,10 @@ impl Task for Cart {
     }
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn signal_commits_with_its_transaction_and_has_one_key_in_rust_and_sql() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let (url, id) = (server.url(), Uuid::from_u128);
     let node = ready(Count::default().builder("a", &url).await.task(Cart), None).await;
     let (mut db, cart) = (connect(&url).await.unwrap(), node.get::<Cart>("t"));
@@ -83,9 +84,10 @@ async fn signal_commits_with_its_transaction_and_has_one_key_in_rust_and_sql() {
     node.close().await;
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn refusals_in_sql_name_their_cause_and_keys_are_bounded() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let (store, db) = (server.store().await, connect(&server.url()).await.unwrap());
     let refusal = async |arguments: &str| {
         let error =

@@ -43,23 +43,26 @@ pub(crate) fn room(room: usize) -> Poll {
 }
 
 /// `SEEDS=1000` tries more.
+#[needs::postgres]
 #[tokio::test]
 async fn the_store_conforms() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let seeds = std::env::var("SEEDS").map_or(10, |seeds| seeds.parse().unwrap());
     conformance::check(&server.store().await, 0..seeds).await.unwrap();
 }
 
+#[needs::pgbouncer]
 #[tokio::test]
 async fn the_store_conforms_behind_a_pooler_in_transaction_mode() {
-    let Some(server) = Server::new().await else { return };
-    let Some((_pooler, url)) = server.pooler(2).await else { return };
+    let server = Server::new().await;
+    let (_pooler, url) = server.pooler(2).await;
     conformance::check(&Postgres::connect(&url).await.unwrap(), 100..103).await.unwrap();
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn nodes_migrate_at_once_and_live_with_a_newer_schema() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     join_all((0..8).map(|_| server.store())).await;
     server
         .execute("alter table handover.tasks add later text; update handover.meta set version = 3")
@@ -70,9 +73,10 @@ async fn nodes_migrate_at_once_and_live_with_a_newer_schema() {
     assert!(matches!(refused, Error::NewerSchema { needs: 3, knows: 2 }), "{refused}");
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn the_documented_rights_suffice_and_their_lack_is_named() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     server.execute("create role shop login").await;
     let url = server.url().replace("postgres@", "shop@");
     let refused = Postgres::connect(&url).await.unwrap_err().to_string();
@@ -87,9 +91,10 @@ async fn the_documented_rights_suffice_and_their_lack_is_named() {
         .unwrap();
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn a_fenced_transaction_keeps_claims_out_and_a_claim_keeps_it_out() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let (store, user) = (server.store().await, server.client().await);
     let old = epoch(write(&store, "a", claim(None)).await);
     user.batch_execute(&format!("begin; {}", fence(old, "a"))).await.unwrap();
@@ -118,9 +123,10 @@ async fn a_fenced_transaction_keeps_claims_out_and_a_claim_keeps_it_out() {
     assert_eq!(early.batch_execute(&stale).await.unwrap_err().code().unwrap().code(), "40001");
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn an_open_transaction_of_a_user_delays_only_its_own_name() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let (store, user) = (server.store().await, server.client().await);
     server
         .execute("select handover.start('soon', 'k', not_before => now() + interval '1 second')")
@@ -147,9 +153,10 @@ async fn an_open_transaction_of_a_user_delays_only_its_own_name() {
     );
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn a_free_place_goes_to_a_kind_that_a_node_takes() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let store = server.store().await;
     let start = "select handover.start(name, kind, limit_key => 'c', limit_max => 1)
         from (values ('1', 'k'), ('2', 'other'), ('3', 'k')) tasks (name, kind)";
@@ -161,9 +168,10 @@ async fn a_free_place_goes_to_a_kind_that_a_node_takes() {
     assert_eq!(store.poll("a", &room(9)).await.unwrap().runs[0].0.as_str(), "3");
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn a_failover_gives_a_refused_copy_neither_the_task_nor_its_state() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let store = server.store().await;
     epoch(write(&store, "b", claim(None)).await);
     server.execute("select handover.restored()").await;
@@ -175,17 +183,19 @@ async fn a_failover_gives_a_refused_copy_neither_the_task_nor_its_state() {
     assert!(matches!(write(&store, "a", over).await, Answer::HoldsFrom(_, None)));
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn a_database_that_cannot_hold_every_text_is_refused() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     server.execute("create database old encoding 'LATIN1' template template0").await;
     let refused = Postgres::connect(&format!("{}?dbname=old", server.url())).await.unwrap_err();
     assert!(matches!(refused, Error::Encoding(_)), "{refused}");
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn a_standby_that_lacks_the_last_claim_gives_no_epoch_twice() {
-    let Some(mut primary) = Server::new().await else { return };
+    let mut primary = Server::new().await;
     let store = primary.store().await;
     let first = epoch(write(&store, "a", claim(None)).await);
     let standby = primary.stale_standby().await;
@@ -219,9 +229,10 @@ async fn a_standby_that_lacks_the_last_claim_gives_no_epoch_twice() {
     assert!(epoch(write(&store, "c", claim(Some("b"))).await) > restored);
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn bad_arguments_of_the_sql_function_are_refused_with_their_cause() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let (store, user) = (server.store().await, server.client().await);
     user.batch_execute("select handover.start('it''s; ü', 'k', '1e999')").await.unwrap();
     for (arguments, cause) in [
@@ -242,9 +253,10 @@ async fn bad_arguments_of_the_sql_function_are_refused_with_their_cause() {
     assert_eq!(store.poll("a", &room(9)).await.unwrap().runs.len(), 1);
 }
 
+#[needs::postgres]
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_that_poll_at_once_keep_a_limit() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let stores = join_all((0..6).map(|_| server.store())).await;
     server
         .execute(
@@ -262,9 +274,10 @@ async fn nodes_that_poll_at_once_keep_a_limit() {
 }
 
 /// `BACKLOG=1000000` is the figure in docs/reference/large-workloads.md.
+#[needs::postgres]
 #[tokio::test]
 async fn a_backlog_that_cannot_start_does_not_slow_a_poll_down() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let backlog: u32 = std::env::var("BACKLOG").map_or(30_000, |it| it.parse().unwrap());
     let (store, begun) = (server.store().await, Instant::now());
     // A third each: of a later time, of one customer with a limit, and of a low priority.

@@ -10,9 +10,10 @@ use crate::cluster::{Count, Order, ready, soon, until_reason};
 use crate::proxy::Proxy;
 use crate::support::{Server, until};
 
+#[needs::postgres]
 #[tokio::test(flavor = "multi_thread")]
 async fn work_outlives_a_deploy_and_then_all_nodes_at_once() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let (count, url) = (Count::default(), server.url());
     let a = count.node("a", &url, None).await;
     a.run::<Count>("t", Order::endless()).await.unwrap();
@@ -46,9 +47,10 @@ async fn work_outlives_a_deploy_and_then_all_nodes_at_once() {
     d.close().await;
 }
 
+#[needs::postgres]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_node_is_taken_over_and_the_store_stands_in_for_replicas() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let (count, url) = (Count::default(), server.url());
     let a = ready(count.builder("a", &url).await.replicas(0), None).await;
     a.run::<Count>("t", Order { forced: true, ..Order::endless() }).await.unwrap();
@@ -61,9 +63,10 @@ async fn a_killed_node_is_taken_over_and_the_store_stands_in_for_replicas() {
     b.close().await;
 }
 
+#[needs::postgres]
 #[tokio::test(flavor = "multi_thread")]
 async fn orders_and_ends_outlive_the_cluster() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let (count, url) = (Count::default(), server.url());
     let a = count.node("a", &url, None).await;
     assert_eq!(soon(a.run::<Count>("done", Order::of(2)).await.unwrap().output()).await, Ok(2));
@@ -103,9 +106,10 @@ async fn orders_and_ends_outlive_the_cluster() {
     b.close().await;
 }
 
+#[needs::postgres]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_task_starts_with_its_transaction_and_never_after_a_rollback() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let count = Count::default();
     let (a, mut user) = (count.node("a", &server.url(), None).await, server.client().await);
     let tx = user.transaction().await.unwrap();
@@ -140,9 +144,10 @@ async fn a_task_starts_with_its_transaction_and_never_after_a_rollback() {
     a.close().await;
 }
 
+#[needs::postgres]
 #[tokio::test(flavor = "multi_thread")]
 async fn tasks_wait_for_room_their_time_and_their_limit_and_say_so() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let count = Count::default();
     let a = ready(count.builder("a", &server.url()).await.max_running(1), None).await;
     a.run::<Count>("first", Order::endless()).await.unwrap();
@@ -188,9 +193,10 @@ async fn tasks_wait_for_room_their_time_and_their_limit_and_say_so() {
     tokio::join!(a.close(), b.close());
 }
 
+#[needs::postgres]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deploy_moves_a_running_task_into_the_store() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let count = Count::default();
     let refused = count.without_store("a").mode(Mode::External).start().await.unwrap_err();
     assert!(matches!(refused, StartError::Mode { .. }), "{refused}");
@@ -213,9 +219,10 @@ async fn a_deploy_moves_a_running_task_into_the_store() {
     next.close().await;
 }
 
+#[needs::postgres]
 #[tokio::test(flavor = "multi_thread")]
 async fn an_idle_node_asks_once_a_second() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let (count, proxy) = (Count::default(), Proxy::to(server.port).await);
     let a = count.node("a", &proxy.url, None).await;
     for name in 0..20 {

@@ -15,12 +15,12 @@ hostssl all encrypted 127.0.0.1/32 trust\nhostnossl all plain 127.0.0.1/32 trust
 const SHOP: &str = "shop:p%40ss%2Fw%3Ard";
 
 /// A server with the authority `ca.crt`, and no certificate of its own yet.
-async fn server() -> Option<Server> {
-    let mut server = Server::with(&["fsync=off", "password_encryption=scram-sha-256"]).await?;
+async fn server() -> Server {
+    let mut server = Server::with(&["fsync=off", "password_encryption=scram-sha-256"]).await;
     self_signed(&server, "ca", "/CN=authority", &[]);
     server.execute(ROLES).await;
     server.authenticate(HBA).await;
-    Some(server)
+    server
 }
 
 fn self_signed(server: &Server, name: &str, subject: &str, more: &[&str]) {
@@ -71,9 +71,10 @@ fn assert_refused(result: Result<bool, Error>, cause: &str) {
     assert!(error.contains(cause) && !error.contains("p@ss") && !error.contains("p%40"), "{error}");
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn each_sslmode_protects_as_in_libpq() {
-    let Some(mut server) = server().await else { return };
+    let mut server = server().await;
     let required = url(&server, SHOP, "127.0.0.1", "sslmode=require");
     assert_refused(is_encrypted(&required).await, "does not support TLS");
     self_signed(&server, "own", "/CN=localhost", &["-addext", "subjectAltName=IP:127.0.0.1"]);
@@ -123,9 +124,10 @@ async fn each_sslmode_protects_as_in_libpq() {
     until("listen_at uses TLS", async || server.number(listens).await > 0).await;
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn certificates_of_an_authority_are_checked_for_name_and_date() {
-    let Some(mut server) = server().await else { return };
+    let mut server = server().await;
     let check = async |server: &Server, host, mode| {
         let query = format!("hostaddr=127.0.0.1&sslmode={mode}&sslrootcert=FOLDER/ca.crt");
         is_encrypted(&url(server, SHOP, host, &query)).await
@@ -162,9 +164,10 @@ async fn certificates_of_an_authority_are_checked_for_name_and_date() {
     assert_refused(check(&server, "db.test", "verify-ca").await, "Expired");
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn root_vouches_only_within_its_dates_purpose_and_names() {
-    let Some(mut server) = server().await else { return };
+    let mut server = server().await;
     let (authority, named) = ("basicConstraints=CA:TRUE", "subjectAltName=DNS:db.test");
     let constrained = format!("{authority}\nnameConstraints=permitted;DNS:shop.test");
     for (of_root, days, of_server, refusal) in [
@@ -191,9 +194,10 @@ async fn root_vouches_only_within_its_dates_purpose_and_names() {
     }
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn listener_without_tls_parameters_has_the_protection_of_the_store() {
-    let Some(mut server) = server().await else { return };
+    let mut server = server().await;
     serve(&mut server, "ca", "").await;
     let listens = "select count(*) from pg_stat_activity where application_name = 'listener'";
     let store = Postgres::connect(&url(&server, SHOP, "127.0.0.1", "sslmode=require")).await;

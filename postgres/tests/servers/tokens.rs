@@ -15,20 +15,21 @@ async fn take(store: &Postgres, from: &str, to: &str) -> Epoch {
 }
 
 /// A stopped primary, and its promoted standby, on which the session `b` has a token.
-async fn failed_over() -> Option<(Server, Server, Epoch)> {
-    let mut old = Server::new().await?;
+async fn failed_over() -> (Server, Server, Epoch) {
+    let mut old = Server::new().await;
     take(&old.store().await, "", "a").await;
     let new = old.stale_standby().await;
     old.kill();
     new.execute("select pg_promote()").await;
     let token = take(&new.store().await, "a", "b").await;
     assert_eq!(token.0 >> GENERATION_SHIFT, 2);
-    Some((old, new, token))
+    (old, new, token)
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn pg_upgrade_resets_the_timeline_but_not_the_tokens() {
-    let Some((_, mut before, token)) = failed_over().await else { return };
+    let (_, mut before, token) = failed_over().await;
     let proxy = Proxy::to(before.port).await;
     let store = Postgres::connect(&proxy.url).await.unwrap();
     let after = before.upgraded().await;
@@ -36,10 +37,11 @@ async fn pg_upgrade_resets_the_timeline_but_not_the_tokens() {
     assert!(take(&store, "b", "c").await > token);
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn rows_that_are_copied_without_their_sequence_raise_the_tokens() {
-    let Some((_, source, token)) = failed_over().await else { return };
-    let Some(target) = Server::new().await else { return };
+    let (_, source, token) = failed_over().await;
+    let target = Server::new().await;
     let store = target.store().await;
     take(&store, "", "x").await;
     target.execute("delete from handover.tasks").await;
@@ -52,9 +54,10 @@ async fn rows_that_are_copied_without_their_sequence_raise_the_tokens() {
     assert!(take(&store, "b", "c").await > token);
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn running_node_notices_the_restore_of_an_older_backup() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let store = server.store().await;
     take(&store, "", "a").await;
     take(&store, "a", "b").await;
@@ -63,9 +66,10 @@ async fn running_node_notices_the_restore_of_an_older_backup() {
     assert!(take(&store, "", "d").await > token);
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn old_primary_is_refused_by_running_and_by_new_nodes() {
-    let Some((mut old, mut new, token)) = failed_over().await else { return };
+    let (mut old, mut new, token) = failed_over().await;
     let url = url_of(&[old.port, new.port]);
     let running = Postgres::connect(&url).await.unwrap();
     old.start().await;
@@ -85,6 +89,7 @@ async fn old_primary_is_refused_by_running_and_by_new_nodes() {
     assert!(take(&running, "a", "e").await > later);
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn without_a_timeline_each_start_of_the_server_begins_a_generation() {
     let hidden = "revoke execute on function pg_current_wal_lsn() from public";
@@ -92,7 +97,7 @@ async fn without_a_timeline_each_start_of_the_server_begins_a_generation() {
     for (how, restarts_count) in
         [("", false), (hidden, true), (neon, true), ("select handover.ignore_timeline()", true)]
     {
-        let Some(mut server) = Server::new().await else { return };
+        let mut server = Server::new().await;
         server.execute("create role shop login; grant create on database postgres to shop").await;
         let url = server.url().replace("postgres@", "shop@");
         let store = Postgres::connect(&url).await.unwrap();
@@ -106,9 +111,10 @@ async fn without_a_timeline_each_start_of_the_server_begins_a_generation() {
     }
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn node_leaves_an_old_primary_that_keeps_answering() {
-    let Some(old) = Server::new().await else { return };
+    let old = Server::new().await;
     take(&old.store().await, "", "a").await;
     let new = old.stale_standby().await;
     let store = Postgres::connect(&url_of(&[old.port, new.port])).await.unwrap();
@@ -120,17 +126,19 @@ async fn node_leaves_an_old_primary_that_keeps_answering() {
     assert_eq!(new.number("select count(*) from handover.tasks where owner = 'c'").await, 1);
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn move_without_the_sequence_raises_the_tokens_although_all_rows_have_expired() {
-    let Some(server) = Server::new().await else { return };
+    let server = Server::new().await;
     let token = take(&server.store().await, "", "a").await;
     server.execute("truncate handover.tasks; alter sequence handover.epochs restart").await;
     assert!(take(&server.store().await, "", "b").await > token);
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn node_does_not_return_to_the_source_of_a_dump() {
-    let (Some(mut old), Some(new)) = (Server::new().await, Server::new().await) else { return };
+    let (mut old, new) = (Server::new().await, Server::new().await);
     take(&old.store().await, "", "a").await;
     let dump = old.path("all.sql").display().to_string();
     old.run("pg_dump", ["-f", &dump, &old.url()]);
@@ -142,11 +150,10 @@ async fn node_does_not_return_to_the_source_of_a_dump() {
     assert!(take(&Postgres::connect(&url).await.unwrap(), "b", "c").await > token);
 }
 
+#[needs::postgres]
 #[tokio::test]
 async fn last_good_host_comes_first_among_equal_generations() {
-    let (Some(mut first), Some(second)) = (Server::new().await, Server::new().await) else {
-        return;
-    };
+    let (mut first, second) = (Server::new().await, Server::new().await);
     first.store().await;
     first.kill();
     let store = Postgres::connect(&url_of(&[first.port, second.port])).await.unwrap();

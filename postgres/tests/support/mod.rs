@@ -1,6 +1,9 @@
 //! Real servers on loopback, each in a folder of its own, ended with the test.
+//!
+//! Mark a test that starts one with `#[needs::postgres]` or `#[needs::pgbouncer]`.
 
-use std::io::Write;
+pub(crate) mod programs;
+
 use std::net::TcpListener;
 use std::os::unix::fs::chown;
 use std::os::unix::process::CommandExt;
@@ -17,36 +20,18 @@ use tokio_postgres::{Client, NoTls};
 const NOBODY: u32 = 65_534;
 pub(crate) const SOON: Duration = Duration::from_secs(60);
 
-/// A program in the folder `POSTGRES_BIN`, of Debian's packages, or on `PATH`. Without it the test is
-/// skipped, unless `POSTGRES=required`.
-fn find(program: &str) -> Option<PathBuf> {
-    let debian = std::fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let chosen = std::env::var_os("POSTGRES_BIN").map(PathBuf::from).into_iter();
-    let folders = chosen
-        .chain(debian.map(|version| version.path().join("bin")))
-        .chain(std::env::split_paths(&path));
-    let found =
-        folders.chain(["/usr/sbin".into()]).map(|of| of.join(program)).find(|it| it.is_file());
-    if found.is_none() {
-        assert!(
-            std::env::var_os("POSTGRES").is_none_or(|it| it != "required"),
-            "{program} is missing"
-        );
-        // Not `eprintln!`, which the harness would hide.
-        let _ = writeln!(std::io::stderr(), "skipped: this test needs {program}");
-    }
-    found
+fn find(program: &str) -> PathBuf {
+    programs::find(program).unwrap_or_else(|| panic!("this test needs the program {program}"))
 }
 
-fn command(program: &str, folder: &Path) -> Option<Command> {
-    let mut command = Command::new(find(program)?);
+fn command(program: &str, folder: &Path) -> Command {
+    let mut command = Command::new(find(program));
     if geteuid().is_root() {
         chown(folder, Some(NOBODY), Some(NOBODY)).unwrap();
         command.uid(NOBODY).gid(NOBODY);
     }
     command.current_dir(folder).stdin(Stdio::null());
-    Some(command)
+    command
 }
 
 fn succeed(command: &mut Command) {
@@ -117,11 +102,11 @@ pub(crate) struct Server {
 
 impl Server {
     /// A server that does not wait for its disk, which a killed process does not notice.
-    pub(crate) async fn new() -> Option<Self> {
+    pub(crate) async fn new() -> Self {
         Self::with(&["fsync=off"]).await
     }
 
-    pub(crate) async fn with(settings: &[&str]) -> Option<Self> {
+    pub(crate) async fn with(settings: &[&str]) -> Self {
         let _ = tracing_subscriber::fmt().with_test_writer().try_init();
         let folder = TempDir::new().unwrap();
         let init = [
@@ -136,15 +121,15 @@ impl Server {
             "--no-locale",
             "--no-sync",
         ];
-        succeed(command("initdb", folder.path())?.args(init));
+        succeed(command("initdb", folder.path()).args(init));
         let settings = settings.iter().map(|&setting| setting.to_owned()).collect();
         let mut server = Self { process: None, folder, port: free_port(), settings };
         server.start().await;
-        Some(server)
+        server
     }
 
     pub(crate) async fn start(&mut self) {
-        let mut postgres = command("postgres", self.folder.path()).unwrap();
+        let mut postgres = command("postgres", self.folder.path());
         postgres.args(["-D", "data", "-k", "", "-h", "127.0.0.1", "-p", &self.port.to_string()]);
         postgres.args(self.settings.iter().flat_map(|setting| ["-c", setting]));
         self.process = Some(Process(postgres.stderr(Stdio::null()).spawn().unwrap()));
@@ -160,8 +145,8 @@ impl Server {
     pub(crate) async fn stale_standby(&self) -> Self {
         let folder = TempDir::new().unwrap();
         let copy = ["-D", "data", "-c", "fast", "--no-sync", "-d", &self.url()];
-        succeed(command("pg_basebackup", folder.path()).unwrap().args(copy));
-        succeed(command("touch", folder.path()).unwrap().arg("data/standby.signal"));
+        succeed(command("pg_basebackup", folder.path()).args(copy));
+        succeed(command("touch", folder.path()).arg("data/standby.signal"));
         let mut standby =
             Self { process: None, folder, port: free_port(), settings: self.settings.clone() };
         standby.start().await;
@@ -170,14 +155,14 @@ impl Server {
 
     /// Stops this server, and starts the result of `pg_upgrade` to the same version.
     pub(crate) async fn upgraded(&mut self) -> Self {
-        let mut new = Self::new().await.unwrap();
+        let mut new = Self::new().await;
         for server in [&mut *self, &mut new] {
             // The server is this process's child, so `pg_ctl` would wait for it in vain.
             server.run("pg_ctl", ["-D", "data", "-m", "fast", "-W", "stop"]);
             server.process.as_mut().unwrap().0.wait().unwrap();
             std::mem::forget(server.process.take());
         }
-        let programs = find("postgres").unwrap().parent().unwrap().display().to_string();
+        let programs = find("postgres").parent().unwrap().display().to_string();
         let (old, port) = (self.path("data").display().to_string(), new.port.to_string());
         let folders = ["-b", &programs, "-B", &programs, "-d", &old, "-D", "data"];
         new.run(
@@ -190,7 +175,7 @@ impl Server {
 
     /// Runs a program in the server's folder, as the server's user.
     pub(crate) fn run<'a>(&self, program: &str, arguments: impl IntoIterator<Item = &'a str>) {
-        succeed(command(program, self.folder.path()).unwrap().args(arguments));
+        succeed(command(program, self.folder.path()).args(arguments));
     }
 
     pub(crate) fn path(&self, file: &str) -> PathBuf {
@@ -205,7 +190,7 @@ impl Server {
     }
 
     /// PgBouncer in transaction mode before this server, with its URL.
-    pub(crate) async fn pooler(&self, connections: u32) -> Option<(Group, String)> {
+    pub(crate) async fn pooler(&self, connections: u32) -> (Group, String) {
         let (folder, port) = (self.folder.path(), free_port());
         let settings = format!(
             "[databases]\npostgres = host=127.0.0.1 port={} user=postgres\n[pgbouncer]\nlisten_addr = 127.0.0.1\n\
@@ -215,9 +200,9 @@ impl Server {
         std::fs::write(folder.join("pgbouncer.ini"), settings).unwrap();
         // It has no handler for SIGQUIT, which a shell's background jobs ignore.
         let pooler =
-            Group::start(command("pgbouncer", folder)?.arg("pgbouncer.ini").stderr(Stdio::null()));
+            Group::start(command("pgbouncer", folder).arg("pgbouncer.ini").stderr(Stdio::null()));
         until("the pooler answers", async || connect(&url_at(port)).await.is_ok()).await;
-        Some((pooler, url_at(port)))
+        (pooler, url_at(port))
     }
 
     pub(crate) fn url(&self) -> String {

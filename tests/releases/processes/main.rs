@@ -211,7 +211,10 @@ impl From<anyhow::Error> for Stop {
 }
 
 async fn server() -> Result<Server, Stop> {
-    Server::new().await.ok_or(Stop::Skipped("SKIPPED: it needs Postgres"))
+    match postgres::programs::should_ignore(&["initdb"]) {
+        true => Err(Stop::Skipped("needs Postgres")),
+        false => Ok(Server::new().await),
+    }
 }
 
 fn trial(name: &str, test: impl AsyncFnOnce() -> Result<(), Stop> + Send + 'static) -> Trial {
@@ -226,7 +229,7 @@ fn with_release(
 ) -> Trial {
     let prepare = || match release.is_selected()? {
         true => Ok(release.build()?),
-        false => Err(Stop::Skipped("SKIPPED: run it with RELEASES=all")),
+        false => Err(Stop::Skipped("builds a release: run .ci/system-tests, or set RELEASES=all")),
     };
     trial_after(&format!("{}::{name}", release.commit), prepare, async move || test(release).await)
 }
