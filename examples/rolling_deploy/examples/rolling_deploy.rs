@@ -1,4 +1,4 @@
-//! Real work survives a rolling deploy and a crash of real processes: see the library beside this.
+//! Keeps `cargo run --example rolling_deploy` working. `cargo run -p rolling_deploy` builds less.
 
 use std::process::ExitCode;
 

@@ -7,7 +7,7 @@
 //! ran twice at once, and how much work was done again.
 //!
 //! ```text
-//! cargo run --release --example rolling_deploy -- [--quick] [--tasks N] [--input PATH] [--json PATH]
+//! cargo run [--release] -p rolling_deploy -- [--quick] [--tasks N] [--input PATH] [--json PATH]
 //! ```
 
 #![allow(unreachable_pub, reason = "the parts of a program, some of them for its tests")]
