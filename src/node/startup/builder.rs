@@ -1,5 +1,6 @@
 //! The builder: one method for each setting.
 
+#[cfg(feature = "redb")]
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
