@@ -200,6 +200,9 @@ fn introduce(corpus: &Corpus, jobs: &Jobs, plan: &Plan) {
         job.pace_ms,
         plan.at_least_ms / 1000
     );
+    if cfg!(debug_assertions) {
+        println!("build      not optimised: with `cargo run --release`, the gaps are much shorter");
+    }
     println!();
 }
 
