@@ -1,8 +1,8 @@
 //! A counter that continues on another node when its process stops.
 //!
 //! ```text
-//! cargo run --example quickstart                      # prints its address, then counts
-//! cargo run --example quickstart -- 127.0.0.1:PORT    # joins; press Ctrl-C in the first node
+//! cargo run -p handover --example quickstart                      # prints its address, then counts
+//! cargo run -p handover --example quickstart -- 127.0.0.1:PORT    # joins; press Ctrl-C in the first node
 //! ```
 
 use handover::{Cx, Node, Result, Step, Task, signal};

@@ -240,7 +240,7 @@ async fn a_full_socket_blocks_nothing_and_loses_no_readiness() {
 
 /// The process that `service_with` starts: a test cannot change its own environment.
 #[tokio::test]
-#[ignore = "the tests of the environment run it"]
+#[ignore = "not a test: other tests start it as a child process"]
 async fn service() {
     let node = builder("a").start().await.unwrap();
     match systemd::notify(&node) {

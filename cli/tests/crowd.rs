@@ -64,7 +64,7 @@ fn timed(act: impl FnOnce()) -> f64 {
 
 /// `CROWD=20x5000` chooses other numbers of nodes and tasks.
 #[test]
-#[ignore = "a benchmark"]
+#[ignore = "a benchmark: cli/tests/crowd.rs has its command"]
 fn the_first_screen_of_a_large_cluster() {
     for crowd in std::env::var("CROWD").unwrap_or_else(|_| "50x1000,5x20000".into()).split(',') {
         let (nodes, tasks) = crowd.split_once('x').unwrap();
@@ -130,7 +130,7 @@ fn steps_a_second(shop: &Shop, mut beside: impl FnMut()) -> f64 {
 }
 
 #[test]
-#[ignore = "a benchmark"]
+#[ignore = "a benchmark: cli/tests/crowd.rs has its command"]
 fn a_thousand_streams_of_which_half_stop_reading() {
     let shops = cluster(1);
     let shop = &shops[0];

@@ -84,7 +84,7 @@ async fn a_directory_of_the_first_release_is_read_without_the_right_to_write() {
 const CHILD_DIRECTORY: &str = "HANDOVER_TEST_DIRECTORY";
 
 #[tokio::test]
-#[ignore = "the process that the next test kills"]
+#[ignore = "not a test: the next test starts it as a child process"]
 async fn a_node_to_kill() {
     let Some(path) = std::env::var_os(CHILD_DIRECTORY) else { return };
     let node = builder("shop", "a", &Work::default()).data_dir(path).start().await.unwrap();

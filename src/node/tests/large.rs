@@ -29,7 +29,7 @@ fn knows(node: &Node, others: usize) -> bool {
 /// Gossip has room for some 500 processes, the dead of the last minutes among them. All share the cores of one machine: with
 /// a hundred nodes, each that is replaced takes three seconds of them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "takes ten minutes"]
+#[ignore = "takes ten minutes: .ci/long many-nodes"]
 async fn forty_nodes_are_all_replaced_ten_times() {
     const NODES: usize = 40;
     const AT_ONCE: usize = 8;
@@ -59,7 +59,7 @@ async fn forty_nodes_are_all_replaced_ten_times() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "takes two minutes"]
+#[ignore = "takes two minutes: .ci/long many-nodes"]
 async fn an_idle_node_sends_no_more_than_grows_with_the_cluster() {
     for nodes in [10, 30, 60] {
         let network = Cable::real();

@@ -229,7 +229,7 @@ fn with_release(
 ) -> Trial {
     let prepare = || match release.is_selected()? {
         true => Ok(release.build()?),
-        false => Err(Stop::Skipped("builds a release: run .ci/system-tests, or set RELEASES=all")),
+        false => Err(Stop::Skipped("builds a release: set RELEASES=all")),
     };
     trial_after(&format!("{}::{name}", release.commit), prepare, async move || test(release).await)
 }

@@ -96,7 +96,7 @@ fn bugs_are_noticed() {
 
 /// Two faults on one path, and more epochs: `cargo test --release --lib with_two_faults -- --ignored --nocapture`.
 #[test]
-#[ignore = "long"]
+#[ignore = "takes minutes: .ci/long slow-tests"]
 fn every_property_holds_with_two_faults() {
     let drained = |faults| check(Bound { faults, drains: 1, ..STEADY });
     drained(&[Fault::LongStep]);
