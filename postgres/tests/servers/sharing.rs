@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use handover::store::conformance;
 use handover::{Cx, Enqueue, Node, Result, Seeds, Step, Task, Timing};
-use handover_postgres::{Call, Error, Postgres, Schema, Settings};
+use handover_postgres::{Call, Error, MIGRATIONS, Postgres, Schema, Settings};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -74,7 +74,8 @@ async fn administrator_prepares_the_schema_or_applies_the_printed_sql() {
         Command::new(env!("CARGO_BIN_EXE_handover-schema")).args(arguments).output().unwrap()
     };
     server.execute(str::from_utf8(&print(&["--schema", "billing"]).stdout).unwrap()).await;
-    assert_eq!(server.number("select version::bigint from billing.meta").await, 2);
+    let version = server.number("select version::bigint from billing.meta").await;
+    assert_eq!(version, MIGRATIONS.len() as i64);
     assert_eq!(print(&["--version", "0"]).status.code(), Some(2));
 }
 

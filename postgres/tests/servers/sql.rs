@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use handover::store::{Answer, Change, Claim, Held, Offer, Poll, Store, Work, Write, conformance};
 use handover::{Epoch, Kind, Name};
-use handover_postgres::{Error, Postgres};
+use handover_postgres::{Error, MIGRATIONS, Postgres};
 use uuid::Uuid;
 
 use crate::support::{Server, until};
@@ -65,12 +65,13 @@ async fn nodes_migrate_at_once_and_live_with_a_newer_schema() {
     let server = Server::new().await;
     join_all((0..8).map(|_| server.store())).await;
     server
-        .execute("alter table handover.tasks add later text; update handover.meta set version = 3")
+        .execute("alter table handover.tasks add later text; update handover.meta set version = 99")
         .await;
     epoch(write(&server.store().await, "a", claim(None)).await);
-    server.execute("update handover.meta set oldest = 3").await;
+    server.execute("update handover.meta set oldest = 99").await;
     let refused = Postgres::connect(&server.url()).await.unwrap_err();
-    assert!(matches!(refused, Error::NewerSchema { needs: 3, knows: 2 }), "{refused}");
+    let Error::NewerSchema { needs, knows } = refused else { panic!("{refused}") };
+    assert_eq!((needs, knows), (99, MIGRATIONS.len() as i32));
 }
 
 #[needs::postgres]
