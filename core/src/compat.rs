@@ -28,6 +28,8 @@ pub enum Feature {
     StoreRetries,
     /// Reports samples for charts, sleeping tasks, end times and the state of a running task.
     Reports,
+    /// Learns of a pause, resume or cancel from the task's row in the store (Rule 23).
+    StoreCommands,
 }
 
 impl NodeRecord {
@@ -35,6 +37,7 @@ impl NodeRecord {
     pub const fn supports(&self, feature: Feature) -> bool {
         match feature {
             Feature::Inspection => self.inspects,
+            Feature::StoreCommands => self.reads_commands,
             // 0.2.0 announces all of these with one flag.
             Feature::Retirement
             | Feature::Witnesses

@@ -141,6 +141,9 @@ pub struct NodeRecord {
     /// Announces the features that 0.2.0 added. Read it with [`NodeRecord::supports`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub retires: bool,
+    /// Announces that the node reads commands from the store. Read it with [`NodeRecord::supports`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub reads_commands: bool,
 }
 
 impl NodeRecord {

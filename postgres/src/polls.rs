@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use handover::store::{
-    Admitted, Assigned, Limit, MAX_INLINE_ARGS, Record, Stage, StoredSignal, Waits, Work,
+    Action, Admitted, Assigned, Command, Limit, MAX_INLINE_ARGS, Record, Stage, StoredSignal,
+    Waits, Work,
 };
 use handover::{Kind, Name};
 use tokio_postgres::Row;
@@ -54,6 +55,19 @@ pub(crate) fn assigned(
             "cancelled" => {
                 if let Ok(name) = Name::new(row.try_get::<_, &str>("text_")?) {
                     assigned.cancelled.push((name, row.try_get("run_")?));
+                }
+            }
+            "clock" => assigned.clock_us = number()?,
+            what @ ("pause" | "resume" | "cancel") => {
+                let action = match what {
+                    "pause" => Action::Pause,
+                    "resume" => Action::Resume,
+                    _ => Action::Cancel { retention: Duration::ZERO },
+                };
+                if let Ok(name) = Name::new(row.try_get::<_, &str>("text_")?) {
+                    let mut command = Command::new(name, row.try_get("run_")?, action);
+                    command.version = Some(number()?);
+                    assigned.commands.push(command);
                 }
             }
             "run" => match Name::new(row.try_get::<_, &str>("text_")?) {

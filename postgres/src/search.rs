@@ -56,7 +56,7 @@ impl<'a> Search<'a> {
 
     /// Counts up to `most` matches.
     pub(crate) fn total_sql(&self, most: usize) -> String {
-        format!("select count(*) from ({}) t", self.any_matches(most))
+        format!("select count(*) from ({}) t", self.with_active(self.any_matches(most), SORTED))
     }
 
     /// Estimates a large number of matches, from the shared counts or else from a sample.
@@ -90,11 +90,12 @@ impl<'a> Search<'a> {
             Order::Name => self.first_names("true", descending, most),
             _ => self.first_of_each_group(is_by_time, descending, most),
         };
+        let matches = self.with_active(matches, if order == Order::Name { "name" } else { SORTED });
         let key = match order {
             Order::Kind => Some("kind".to_owned()),
             Order::State => {
                 let names = STATES.map(|(_, name)| name).join(",");
-                Some(format!("array_position('{{{names}}}'::text[], {STATE})"))
+                Some(format!("coalesce(array_position('{{{names}}}'::text[], {STATE}), 0)"))
             }
             Order::Created => Some("substr(uuid_send(run), 1, 6)".to_owned()),
             Order::Time => Some(TIME.to_owned()),
@@ -111,15 +112,52 @@ impl<'a> Search<'a> {
         )
     }
 
-    /// Applies a command. One match beyond the limit shows whether another call is needed.
+    /// Applies a command without a version to runs that have no keeper.
     pub(crate) fn apply_sql(&self, op: &str, retention_s: f64, newest_epoch: i64) -> String {
+        let matches = |most| self.first_names("keeper is null", false, most);
+        self.change_sql("apply_all", matches, (op, retention_s, newest_epoch))
+    }
+
+    /// Applies a versioned command. One snapshot has the listed and the active runs, so a run that
+    /// wakes or falls asleep meanwhile is found exactly once.
+    pub(crate) fn command_sql(&self, op: &str, retention_s: f64, newest_epoch: i64) -> String {
+        let matches = |most| {
+            let names = self.with_active(self.first_names("true", false, most), "name");
+            format!("select name from ({names}) n {} limit {most}", index_order(false, false))
+        };
+        self.change_sql("command_all", matches, (op, retention_s, newest_epoch))
+    }
+
+    /// Adds the active matches if the filter asks for them. They are in no index for listings, but
+    /// there are only as many active runs as the nodes have tasks.
+    fn with_active(&self, listed: String, columns: &str) -> String {
+        if !self.filter.with_active {
+            return listed;
+        }
+        let group = self.group_condition("kind", IS_ATTACHED);
+        let conditions = [vec![group], self.row_conditions()].concat().join(" and ");
+        format!(
+            "select {columns} from ({listed}) listed union all select {columns} from (
+                select {SORTED}, limit_key, error, not_before, wake_at from handover.tasks
+                where stage = 'started' and wake_at is null and keeper is not null offset 0
+            ) active where not paused and quarantine is null and left(kind, 9) <> 'handover' || '.' and {conditions}"
+        )
+    }
+
+    /// Calls a function with the first matches. One match beyond the limit shows whether another call is needed.
+    fn change_sql(
+        &self,
+        function: &str,
+        matches: impl FnOnce(usize) -> String,
+        (op, retention_s, newest_epoch): (&str, f64, i64),
+    ) -> String {
         let limit = self.filter.limit.min(i32::MAX as usize - 1);
-        let matches = self.first_names("keeper is null", false, limit + 1);
+        let matches = matches(limit + 1);
         format!(
             "select applied.*, case when cardinality(names) > {limit} then names[{limit}] end as last from (
                 select array_agg(name) as names, array_agg(run) as runs, array_agg({STATE}) as states
                 from ({matches}) m (found), lateral (select {SORTED} from handover.tasks where name = found limit 1) t
-            ) found, handover.apply_all('{op}', {retention_s} * interval '1 second', names[:{limit}], runs[:{limit}],
+            ) found, handover.{function}('{op}', {retention_s} * interval '1 second', names[:{limit}], runs[:{limit}],
                 states[:{limit}], {newest_epoch}) applied"
         )
     }

@@ -14,7 +14,7 @@ use handover::store::{
     Listing, Permits, Poll, Polled, Record, Sample, Store, StoreError, StoredSignal, Summary,
     Write,
 };
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tokio_postgres::tls::{MakeTlsConnect, TlsConnect};
 use tokio_postgres::types::Type;
@@ -44,6 +44,8 @@ pub struct Postgres {
     writes: Line,
     /// The last write failed or was dropped, so it may have committed without being durable.
     is_write_in_doubt: AtomicBool,
+    /// The answer to a write has announced a command. It wakes a node that gets no notifications.
+    commanded: Arc<Notify>,
     polls: Line,
     reads: Line,
     listings: Line,
@@ -91,6 +93,7 @@ impl Postgres {
             dialer,
             writes: Line::for_calls(),
             is_write_in_doubt: AtomicBool::new(false),
+            commanded: Arc::default(),
             polls: Line::for_calls(),
             reads: Line::for_queries(),
             listings: Line::for_searches(),
@@ -147,6 +150,9 @@ impl Postgres {
         for epoch in rows.iter().filter_map(|row| row.try_get("epoch").ok()) {
             self.dialer.newest.note(epoch);
         }
+        if rows.iter().any(writes::announces_command) {
+            self.commanded.notify_one();
+        }
         rows.iter().map(|row| writes::answer(row).map_err(unreadable)).collect()
     }
 
@@ -163,7 +169,7 @@ impl Postgres {
         let is_full_search = !uses_ledger || self.floors().remaining().is_none();
         let floor = |(kind, _): &_| self.floors().of(kind).filter(|_| !is_full_search).unzip();
         let (priorities, floors): (Vec<_>, Vec<_>) = poll.kinds.iter().map(floor).unzip();
-        let version = 1 + i32::from(uses_ledger);
+        let version: i32 = if uses_ledger { 3 } else { 1 };
         let params: [Param<'_>; 11] = [
             (&session, Type::TEXT),
             (&poll.beat, Type::BOOL),
@@ -182,6 +188,30 @@ impl Postgres {
         let assigned = assigned.map_err(unreadable)?;
         self.dialer.newest.note_generation(writes::signed(assigned.polled.generation));
         Ok(assigned)
+    }
+
+    async fn change_matches<'a>(
+        &self,
+        filter: &'a Filter,
+        action: &Action,
+        statement: fn(&Search<'a>, &str, f64, i64) -> String,
+    ) -> Result<Applied, StoreError> {
+        let (op, retention_s) = match action {
+            Action::Cancel { retention } => ("cancel", writes::seconds(*retention)),
+            Action::Retry => ("retry", 0.0),
+            Action::Pause => ("pause", 0.0),
+            Action::Resume => ("resume", 0.0),
+            _ => return Err(unknown_command()),
+        };
+        let search = Search::new(filter);
+        let sql = statement(&search, op, retention_s, self.dialer.newest.get());
+        let rows = self.query(&self.commands, &sql, &search.params()).await?;
+        let applied = listing::applied(&rows).map_err(unreadable)?;
+        self.slow_listings.clear();
+        if applied.last.is_none() {
+            self.recounter.renew_after_command();
+        }
+        Ok(applied)
     }
 
     fn floors(&self) -> MutexGuard<'_, Floors> {
@@ -227,6 +257,15 @@ impl Store for Postgres {
 
     fn wakes(&self) -> watch::Receiver<()> {
         let (wake, wakes) = watch::channel(());
+        let (commanded, for_commands) = (self.commanded.clone(), wake.clone());
+        tokio::spawn(async move {
+            loop {
+                tokio::select! {
+                    () = for_commands.closed() => return,
+                    () = commanded.notified() => for_commands.send_replace(()),
+                }
+            }
+        });
         if let Some(listener) = self.listener.clone() {
             tokio::spawn(async move {
                 tokio::select! {
@@ -318,22 +357,15 @@ impl Ledger for Postgres {
     }
 
     async fn apply_all(&self, filter: &Filter, action: &Action) -> Result<Applied, StoreError> {
-        let (op, retention_s) = match action {
-            Action::Cancel { retention } => ("cancel", writes::seconds(*retention)),
-            Action::Retry => ("retry", 0.0),
-            Action::Pause => ("pause", 0.0),
-            Action::Resume => ("resume", 0.0),
-            _ => return Err(unknown_command()),
-        };
-        let search = Search::new(filter);
-        let sql = search.apply_sql(op, retention_s, self.dialer.newest.get());
-        let rows = self.query(&self.commands, &sql, &search.params()).await?;
-        let applied = listing::applied(&rows).map_err(unreadable)?;
-        self.slow_listings.clear();
-        if applied.last.is_none() {
-            self.recounter.renew_after_command();
-        }
-        Ok(applied)
+        self.change_matches(filter, action, Search::apply_sql).await
+    }
+
+    fn versions_commands(&self) -> bool {
+        true
+    }
+
+    async fn command_all(&self, filter: &Filter, action: &Action) -> Result<Applied, StoreError> {
+        self.change_matches(filter, action, Search::command_sql).await
     }
 
     async fn controls(&self) -> Result<(u64, Controls), StoreError> {

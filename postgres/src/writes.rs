@@ -18,6 +18,9 @@ use crate::store::Unreadable;
 pub(crate) const SQL: &str =
     "select * from handover.write_2($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12)";
 
+/// Leaves room for later versions in a `bigint`.
+const MAX_VERSION: u64 = 1 << 62;
+
 #[derive(Default)]
 pub(crate) struct Batch<'a> {
     ops: Vec<&'static str>,
@@ -58,8 +61,14 @@ impl<'a> Batch<'a> {
     /// Returns `None` if a later release of the library has added one of the actions.
     pub(crate) fn of_commands(commands: &'a [Command]) -> Option<Self> {
         let mut batch = Self::default();
-        for Command { name, run, action, .. } in commands {
-            batch.push(name, *run, Fields::of_action(action)?);
+        for Command { name, run, action, version, .. } in commands {
+            let mut fields = Fields::of_action(action)?;
+            if let (Some(version), Action::Pause | Action::Resume | Action::Cancel { .. }) =
+                (version, action)
+            {
+                fields.more.get_or_insert_default()["version"] = json!(version.min(&MAX_VERSION));
+            }
+            batch.push(name, *run, fields);
         }
         Some(batch)
     }
@@ -220,6 +229,14 @@ pub(crate) fn answer(row: &Row) -> Result<Answer, Unreadable> {
         "busy" => Answer::Busy,
         stage => Answer::Ended(end(stage, row)?, checkpoint),
     })
+}
+
+/// Whether an answer says that a command waits for the session's next poll.
+pub(crate) fn announces_command(row: &Row) -> bool {
+    matches!(
+        (row.try_get("answer"), row.try_get::<_, Option<&str>>("text_")),
+        (Ok("holds"), Ok(Some(_)))
+    )
 }
 
 /// The checkpoint of a row with the columns `seq` and `state`.

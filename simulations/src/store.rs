@@ -180,11 +180,19 @@ impl Database {
         mut commands: Vec<Command>,
     ) -> Result<Vec<Answer>, StoreError> {
         for command in &mut commands {
-            if let Action::Cancel { retention } = &mut command.action {
-                *retention = self.longest_retention().min(*retention);
-            }
+            command.action = self.shortened(&command.action);
         }
         self.records.apply(session, &commands).await
+    }
+
+    /// The action with a retention that ends within the simulation.
+    fn shortened(&self, action: &Action) -> Action {
+        match *action {
+            Action::Cancel { retention } => {
+                Action::Cancel { retention: self.longest_retention().min(retention) }
+            }
+            _ => action.clone(),
+        }
     }
 
     fn longest_retention(&self) -> Duration {
@@ -323,12 +331,19 @@ impl Ledger for Connection {
     }
 
     async fn apply_all(&self, filter: &Filter, action: &Action) -> Result<Applied, StoreError> {
-        let (records, filter, mut action) =
-            (self.database.records.clone(), filter.clone(), action.clone());
-        if let Action::Cancel { retention } = &mut action {
-            *retention = self.database.longest_retention().min(*retention);
-        }
+        let (records, filter, action) =
+            (self.database.records.clone(), filter.clone(), self.database.shortened(action));
         self.call(async move { records.apply_all(&filter, &action).await }).await
+    }
+
+    fn versions_commands(&self) -> bool {
+        self.database.records.versions_commands()
+    }
+
+    async fn command_all(&self, filter: &Filter, action: &Action) -> Result<Applied, StoreError> {
+        let (records, filter, action) =
+            (self.database.records.clone(), filter.clone(), self.database.shortened(action));
+        self.call(async move { records.command_all(&filter, &action).await }).await
     }
 
     async fn controls(&self) -> Result<(u64, Controls), StoreError> {

@@ -19,8 +19,8 @@ pub enum BulkCommand {
     Retry,
     /// Cancels tasks that have not ended, with their children.
     Cancel,
-    /// Pauses tasks that have started. To hold queued tasks back, use
-    /// [`Node::pause_all`](crate::Node::pause_all).
+    /// Pauses tasks that have started, and with Postgres also queued tasks. To hold future tasks back
+    /// too, use [`Node::pause_all`](crate::Node::pause_all).
     Pause,
     /// Resumes paused tasks. Resuming a parked or quarantined task can lose state or crash a
     /// process, so the filter must name such a state.
@@ -106,7 +106,8 @@ pub struct BulkCursor {
 }
 
 /// The backlog comes first, or each slot that the command frees would start another task. It comes
-/// again at the end, for the tasks that fell asleep or were locked meanwhile.
+/// again at the end, for the tasks that fell asleep or were locked meanwhile. A store that reaches all
+/// rows then includes the tasks that nodes have, so that no task slips between two passes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Pass {
     Backlog,

@@ -12,12 +12,14 @@ use uuid::Uuid;
 
 use super::heartbeats::Heartbeats;
 use super::pace::Pace;
+use super::versions::{FIRST_TIMED, StoreClock, next_version};
 use super::{
     Action, Answer, Applied, Assigned, Change, Checkpoint, Command, ControlChange, Count, End,
     Filter, Ledger, Listing, Permits, Poll, Record, Sample, Store, StoreError, StoredSignal,
     Summary, Write,
 };
 use crate::clock::SharedClock;
+use crate::rules::claim::Want;
 use crate::rules::controls::Controls;
 use crate::rules::ids::{Name, NodeId, SessionId};
 use crate::rules::lease::{Epoch, Fence};
@@ -33,7 +35,7 @@ const STARTING: Duration = Duration::from_secs(30);
 /// The first and the longest pause after a call that has failed.
 pub(crate) const BACKOFF: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(500)];
 /// The first and the longest pause before a locked record is tried again.
-const LOCKED: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(250)];
+pub(crate) const LOCKED: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(250)];
 
 /// How long a record is kept after its run has ended, given its kind's own retention. An hour at least: an end whose answer
 /// was lost is written again, and would find no record and run anew.
@@ -52,6 +54,7 @@ pub(crate) struct Client {
     pub(crate) session: String,
     pub(crate) heartbeats: Heartbeats,
     clock: SharedClock,
+    store_clock: StoreClock,
     /// Tasks run on for so long without the store.
     grace: Duration,
     queue: Mutex<Queue>,
@@ -123,8 +126,18 @@ impl Client {
         clock: SharedClock,
         grace: Duration,
     ) -> Self {
-        let (queue, queued, sight, heartbeats) = Default::default();
-        Self { store, session: session_text(me), heartbeats, clock, grace, queue, queued, sight }
+        let (queue, queued, sight, heartbeats, store_clock) = Default::default();
+        Self {
+            store,
+            session: session_text(me),
+            heartbeats,
+            clock,
+            store_clock,
+            grace,
+            queue,
+            queued,
+            sight,
+        }
     }
 
     /// Writes, and waits for as long as the store is away. Dropped, the write is made or not.
@@ -278,6 +291,9 @@ impl Client {
                 .await
                 .map(|polled| Assigned { polled, ..Assigned::default() }),
         };
+        if let Ok(assigned) = &polled {
+            self.store_clock.record(assigned.clock_us, self.clock.boot());
+        }
         self.note(0, polled.as_ref().err());
         polled
     }
@@ -337,6 +353,25 @@ impl Client {
         action: &Action,
     ) -> Result<Applied, StoreError> {
         patiently(PATIENCE, self.ledger()?.apply_all(filter, action)).await
+    }
+
+    /// Whether the task's row is the authority for commands: `Ledger::versions_commands`.
+    pub(crate) fn versions_commands(&self) -> bool {
+        self.store.ledger().is_some_and(Ledger::versions_commands)
+    }
+
+    /// Returns the version for a command that is given now, after a command with the version `after`.
+    pub(crate) fn next_version(&self, after: u64, want: Want) -> u64 {
+        let now = self.store_clock.estimate_us(self.clock.boot());
+        next_version(after.max(now).max(FIRST_TIMED), want)
+    }
+
+    pub(crate) async fn command_all(
+        &self,
+        filter: &Filter,
+        action: &Action,
+    ) -> Result<Applied, StoreError> {
+        patiently(PATIENCE, self.ledger()?.command_all(filter, action)).await
     }
 
     pub(crate) async fn controls(&self) -> Result<(u64, Controls), StoreError> {
@@ -500,6 +535,15 @@ impl Pending {
                     ..
                 }),
             ) => run == of && held.lease == before.lease,
+            (
+                Request::Command(Command { run, version: Some(version), .. }),
+                Request::Command(Command {
+                    run: of,
+                    action: Action::Pause | Action::Resume,
+                    version: Some(before),
+                    ..
+                }),
+            ) => run == of && version >= before && matches!(self.waiter, Waiter::Callback(_)),
             (new, old) => new == old,
         };
         is_covered && matches!(old.waiter, Waiter::Callback(_))

@@ -110,6 +110,27 @@ pub trait Ledger: Send + Sync {
     /// After an error, any of the runs may have been changed.
     async fn apply_all(&self, filter: &Filter, action: &Action) -> Result<Applied, StoreError>;
 
+    /// Returns whether the ledger obeys [`Command::version`] and [`Filter::with_active`], implements
+    /// [`Ledger::command_all`], and fills in [`Assigned::commands`], [`Assigned::clock_us`] and
+    /// [`Summary::version`]. By default it does not, and commands reach a running task only through
+    /// gossip. A ledger that wraps another should forward this method and `command_all`.
+    fn versions_commands(&self) -> bool {
+        false
+    }
+
+    /// As [`Ledger::apply_all`], but also for runs that have a keeper, and as
+    /// [versioned commands](Command::version). Each run gets a version above its last one and above
+    /// the [store's time](Assigned::clock_us), odd for a pause and otherwise even.
+    ///
+    /// The call leaves out the kinds that begin with `handover.`, and runs that are being cancelled.
+    /// A run that is paused without a version is resumed without one, and only if it has no keeper.
+    ///
+    /// # Errors
+    /// After an error, any of the runs may have been changed.
+    async fn command_all(&self, filter: &Filter, action: &Action) -> Result<Applied, StoreError> {
+        self.apply_all(filter, action).await
+    }
+
     /// Returns the cluster's pauses and rates, with their [version](Assigned::controls_version).
     ///
     /// # Errors
@@ -171,12 +192,25 @@ pub struct Command {
     pub run: Uuid,
     /// The change to apply.
     pub action: Action,
+    /// Makes the record the authority for a pause, resume or cancel. Only a ledger that
+    /// [versions commands](Ledger::versions_commands) gets a version.
+    ///
+    /// - A pause or resume applies only if its version is above the [record's](Summary::version), so a
+    ///   late or repeated write changes nothing. A cancel always applies. After a cancel, a pause or
+    ///   resume is answered as if the run had ended as cancelled.
+    /// - The run's keeper [learns](Assigned::commands) of the command in its next poll. It also learns
+    ///   of the record's command if a refused command contradicts it.
+    /// - After a pause, every new claim is answered [`Answer::Paused`]. The claimant becomes the
+    ///   keeper, unless the run is held or sleeps.
+    /// - A queued run can be paused too. It then does not count against its limit, and a resume
+    ///   returns it to its place in the queue.
+    pub version: Option<u64>,
 }
 
 impl Command {
     /// Creates a command.
     pub const fn new(name: Name, run: Uuid, action: Action) -> Self {
-        Self { name, run, action }
+        Self { name, run, action, version: None }
     }
 }
 
@@ -261,6 +295,12 @@ pub struct Assigned {
     pub woken: Vec<Name>,
     /// Runs that were cancelled while this session was their keeper. Each is reported once.
     pub cancelled: Vec<(Name, Uuid)>,
+    /// The [versioned commands](Command::version) of runs that this session keeps: the new ones, those
+    /// of the assigned runs, and with [`Poll::again`] all. A claim ends the reports of a resume. The
+    /// retention of a cancel means nothing here.
+    pub commands: Vec<Command>,
+    /// The store's time, in Unix microseconds. Nodes derive the versions of commands from it.
+    pub clock_us: u64,
     /// Runs that this session keeps, and that have received a signal since they were last reported.
     pub signalled: Vec<Name>,
     /// More about each of the [assigned runs](Polled::runs), in the same order.
@@ -305,6 +345,8 @@ pub struct Summary {
     pub ended_ms: Option<u64>,
     /// Whether the store has a record of an attached child of this run.
     pub has_children: bool,
+    /// The [version](Command::version) of the run's last command or retry, or 0.
+    pub version: u64,
 }
 
 impl Summary {
@@ -321,6 +363,7 @@ impl Summary {
             nodes: Bytes::new(),
             ended_ms: None,
             has_children: false,
+            version: 0,
         }
     }
 }
@@ -433,7 +476,10 @@ pub struct Filter {
     /// With `true`, only runs that are [scheduled](Status::Scheduled) or
     /// [sleeping](Status::Sleeping). With `false`, only the others.
     pub sleeping: Option<bool>,
-    /// Whether to omit the waiting runs that have not started, which cannot be paused.
+    /// Whether to add the runs that are [active](Status::Active) or [cancelling](Status::Cancelling),
+    /// whatever the states are, except those of kinds that begin with `handover.`.
+    pub with_active: bool,
+    /// Whether to omit the waiting runs that have not started.
     pub without_queued: bool,
     /// Whether to omit runs whose name has the mark of an attached child after the prefix. That
     /// mark is `~`, eight lowercase hexadecimal digits and `/`.

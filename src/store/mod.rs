@@ -19,6 +19,7 @@ mod requests;
 mod stats;
 #[cfg(test)]
 mod tests;
+pub(crate) mod versions;
 
 use std::fmt;
 use std::net::SocketAddr;

@@ -142,6 +142,17 @@ pub enum Event {
         /// What is wanted.
         want: Want,
     },
+    /// A pause, resume or cancel that has its version already, from the task's row in the store.
+    Commanded {
+        /// The task.
+        name: Name,
+        /// The run, whose number the store does not know.
+        run: uuid::Uuid,
+        /// The command.
+        want: Want,
+        /// Orders the command among all others of the run.
+        version: u64,
+    },
     /// The user wants a run that has failed to go on.
     Retry {
         /// Matches the reply.

@@ -69,6 +69,9 @@ impl Machine {
             Event::Want { call, name, run, want } => {
                 self.on(&name, |task, env| task.on_want(env, call, run, want));
             }
+            Event::Commanded { name, run, want, version } => {
+                self.on(&name, |task, env| task.on_commanded(env, run, want, version));
+            }
             Event::Retry { call, name, run, last } => {
                 self.on(&name, |task, env| task.on_retry(env, call, run, last));
             }

@@ -1,5 +1,6 @@
 -- Pause, resume, retry and cancel: `command` for one run, `apply_all` for many, and `control` for the
--- pause or the rate of a kind or a limit key.
+-- pause or the rate of a kind or a limit key. A pause, resume or cancel without a version comes from
+-- a node of 0.2.0, or from its peer, and reaches a running task through gossip: see versions.sql.
 
 -- Makes failed runs wait again. The caller has locked them.
 create or replace function handover.retry_runs(names text[]) returns void language plpgsql as $$
@@ -7,6 +8,7 @@ begin
     with queued as (
         update handover.tasks
         set stage = handover.waiting_stage(null, limit_key), not_before = null, error = null, delete_after = null,
+            command_version = handover.next_version(command_version, 'resume'),
             retried = true, lease = null, paused = false, deaths = 0, queued_ms = default, ended_ms = null
         where name = any (names) returning limit_key
     )
@@ -17,7 +19,12 @@ end $$;
 -- Ends the pause of runs that the caller has locked.
 create or replace function handover.resume_runs(names text[]) returns void language plpgsql as $$
 begin
-    update handover.tasks set paused = false, quarantine = null, deaths = 0,
+    with queued as (
+        update handover.tasks set stage = handover.waiting_stage(not_before, limit_key), wake_at = null, paused = false
+        where name = any (names) and wake_at = handover.never() returning limit_key
+    )
+    insert into handover.freed (limit_key) select distinct limit_key from queued where limit_key is not null;
+    update handover.tasks set paused = false, quarantine = null, deaths = 0, command = nullif(command, 'pause'),
         wake_at = case when paused and wake_at > now() then now() else wake_at end
     where name = any (names);
 end $$;
@@ -40,17 +47,22 @@ begin
     end if;
     is_held := t.held and t.epoch >> 40 = generation;
     if r.op = 'pause' then
-        update handover.tasks set paused = true where name = r.name and t.stage not in ('later', 'blocked', 'ready') and not is_held;
+        update handover.tasks set paused = true, command = nullif(command, 'pause')
+        where name = r.name and t.stage not in ('later', 'blocked', 'ready') and not is_held;
         return (r.at, 'paused', null, null, null, null, null, null)::handover.reply;
     elsif r.op = 'retry' and t.stage = 'failed' then
         perform handover.retry_runs(array[r.name]);
     elsif t.delete_after is not null then
         return (r.at, t.stage, null, t.error, null, null, null, t.output)::handover.reply;
+    elsif r.more ? 'version' then
+        return (r.at, handover.versioned_command(generation, r), null, t.kind, t.run, null, null, null)::handover.reply;
     elsif r.op = 'wake' and t.wake_at > clock_timestamp() and t.listens and not t.paused then
         update handover.tasks set wake_at = now() where name = r.name;
         perform handover.notify();
     elsif r.op = 'mark_paused' and t.stage = 'started' then
-        update handover.tasks set paused = true, quarantine = coalesce(r.more->>'quarantine', quarantine) where name = r.name;
+        update handover.tasks set paused = true, quarantine = coalesce(r.more->>'quarantine', quarantine),
+            command = nullif(command, 'resume')
+        where name = r.name;
     elsif r.op = 'resume' then
         perform handover.resume_runs(array[r.name]);
         perform handover.notify() where t.paused and t.wake_at is not null;

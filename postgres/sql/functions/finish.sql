@@ -10,7 +10,7 @@ begin
         update handover.tasks t
         set stage = e.stage, output = e.output, error = e.error, keeper = null, held = false,
             state = case when e.stage = 'failed' then t.state end, delete_after = clock_timestamp() + e.retention,
-            wake_at = null, quarantine = null, cancelling = null, ended_ms = handover.unix_ms(clock_timestamp())
+            wake_at = null, quarantine = null, cancelling = null, command = null, ended_ms = handover.unix_ms(clock_timestamp())
         from unnest(names, stages, outputs, errors, retentions) e (name, stage, output, error, retention)
         where t.name = any (names) and t.name = e.name collate "C"
         returning t.limit_key

@@ -77,7 +77,7 @@ $$;
 
 create or replace function handover.started_with(key text) returns bigint language plpgsql as $$
 begin
-    return (select count(*) from handover.tasks where stage = 'started' and limit_key = key);
+    return (select count(*) from handover.tasks where stage = 'started' and limit_key = key and wake_at is distinct from handover.never());
 end $$;
 
 create or replace function handover.is_full(key text, limit_max integer) returns boolean language sql as $$

@@ -183,6 +183,8 @@ end $$;
 --   'controls'    number_ is the version of the controls
 --   'beat'        text_ is the session, number_ its counter
 --   'cancelled'   text_ is the name, with run_
+--   'pause', 'resume' or 'cancel'   a command for the run text_ with run_; number_ is its version
+--   'clock'       number_ is the Unix time in microseconds
 --   'signalled'   text_ is the name
 --   'next'        number_ is the milliseconds until the next poll
 --   'skipped'     number_ is the dead index entries that the search for ready runs has read
@@ -208,6 +210,8 @@ declare
     promoted integer;
     has_chores boolean;
     has_notices boolean;
+    is_command boolean;
+    commanded text[];
     has_signals boolean;
     delivered record;
     first_later timestamptz;
@@ -254,13 +258,22 @@ begin
     -- A chore may have left a notice.
     if has_notices or has_chores then
         what := 'cancelled';
-        for text_, run_ in
-            delete from handover.notices where keeper = me and ctid = any (array(
+        for text_, run_, is_command in
+            delete from handover.notices n where keeper = me and ctid = any (array(
                 select ctid from handover.notices where keeper = me for update skip locked))
-            returning name, run
+            returning name, run, n.is_command
         loop
-            return next;
+            if is_command then
+                commanded := commanded || text_;
+            else
+                return next;
+            end if;
         end loop;
+        -- An older node reads no commands, but stops a run that has ended.
+        if version < 3 and commanded is not null then
+            perform handover.obey_cancellations(null, array(
+                select name from handover.tasks where name = any (commanded) and command = 'cancel' for update skip locked));
+        end if;
     end if;
     if has_signals then
         what := 'signalled';
@@ -363,6 +376,16 @@ begin
     if has_more or next_ms is not null then
         what := 'next';
         number_ := case when has_more then 0 else greatest(0, next_ms) end;
+        return next;
+    end if;
+    if version > 2 then
+        if commanded is not null or resumed_count > 0 or again then
+            for what, text_, number_, run_ in select * from handover.commands_for(me, commanded, names[:resumed_count], again) loop
+                return next;
+            end loop;
+        end if;
+        what := 'clock';
+        number_ := handover.now_us();
         return next;
     end if;
     return query

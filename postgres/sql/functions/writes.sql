@@ -43,7 +43,7 @@ begin
             (r.more->>'offer_lease')::bigint as offer_lease
         from unnest(requests) r left join lateral (
             select run, stage, owner, lease, epoch, held, paused, deaths, seq, state, output, error, delete_after, cancelling,
-                offer_epoch
+                offer_epoch, command
             from handover.tasks where name = r.name for update skip locked
         ) row_ on true
     loop
@@ -63,6 +63,10 @@ begin
         elsif t.cancelling is not null then
             cancelled := cancelled || t.name::text;
             reply.answer := 'cancelled';
+        elsif t.command = 'pause' and not is_repeated then
+            -- The claimant keeps the paused task, so the resume must reach it.
+            update handover.tasks set keeper = me where name = t.name and wake_at is null and not held;
+            reply.answer := 'paused';
         elsif (t.more->>'fresh')::boolean and not is_repeated and (t.paused or the_deaths >= (t.more->>'max_deaths')::integer) then
             update handover.tasks set paused = true, deaths = 0, quarantine = case when the_deaths >= (t.more->>'max_deaths')::integer
                 then format('its nodes died %s times in a row before its next checkpoint', t.more->>'max_deaths') else quarantine end
@@ -103,7 +107,8 @@ begin
             -- as held only from its next write, so that a poll with `again` recovers it.
             held = row_.wake_at is null or row_.owner <> me,
             offer_epoch = case when c.has_offer then c.epoch else row_.offer_epoch end,
-            paused = false, quarantine = null, retried = false, wake_at = null, error = null, delete_after = null, ended_ms = null
+            paused = row_.command is not distinct from 'pause', command = nullif(row_.command, 'resume'),
+            quarantine = null, retried = false, wake_at = null, error = null, delete_after = null, ended_ms = null
         from unnest(names, leases, epochs, all_deaths, accepted_offers) c (name, lease, epoch, deaths, has_offer)
         where row_.name = any (names) and row_.name = c.name collate "C";
     end if;
@@ -147,12 +152,12 @@ begin
     -- Only an end conflicts with fenced transactions, and keeps them out.
     for t in
         select q as request, row_.* from unnest(requests) q left join lateral (
-            select run, stage, owner, lease, epoch, held, seq, output, error, delete_after, cancelling
+            select run, stage, owner, lease, epoch, held, seq, output, error, delete_after, cancelling, command
             from handover.tasks where name = q.name for no key update skip locked
         ) row_ on true where q.op in ('keep', 'release', 'sleep')
         union all
         select q, row_.* from unnest(requests) q left join lateral (
-            select run, stage, owner, lease, epoch, held, seq, output, error, delete_after, cancelling
+            select run, stage, owner, lease, epoch, held, seq, output, error, delete_after, cancelling, command
             from handover.tasks where name = q.name for update skip locked
         ) row_ on true where q.op not in ('keep', 'release', 'sleep')
     loop
@@ -207,7 +212,8 @@ begin
                 obeyed := obeyed || r.name::text;
                 reply.answer := 'cancelled';
             else
-                reply := (r.at, 'holds', r.epoch, null, null, null, null, null);
+                -- A command in the answer makes the node poll at once.
+                reply := (r.at, 'holds', r.epoch, case when r.op = 'keep' then nullif(t.command, 'resume') end, null, null, null, null);
                 sleeps_briefly := sleeps_briefly or (r.op = 'sleep' and (r.more->>'delay_s')::float8 < 2);
             end if;
         end if;

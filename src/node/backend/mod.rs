@@ -60,7 +60,7 @@ use crate::store::{Count, Enqueue, Filter, Listing, Record, Sample, Summary};
 use crate::task::Cx;
 use crate::task::codec::Limits;
 
-/// What a `Node` consists of. The node ends when this value is dropped.
+/// The parts of a `Node`. The node ends when this value is dropped.
 pub(crate) struct Inner {
     pub(crate) local: Arc<LocalNode>,
     pub(crate) backend: Box<dyn Backend>,
@@ -180,6 +180,12 @@ pub(crate) trait Backend: AsBackend + Send + Sync + 'static {
     /// Fails if a command by filter cannot be given now.
     async fn check_bulk(&self, _command: BulkCommand) -> Result<(), RunError> {
         Ok(())
+    }
+
+    /// Whether [`Self::command_all`] reaches every task that [has a row](Self::has_row): also one that a
+    /// node has, and for a pause one that is queued.
+    async fn commands_all_rows(&self) -> Result<bool, NodeClosed> {
+        Ok(false)
     }
 
     /// Gives a command to one batch of the inactive tasks that match a filter. Returns the last

@@ -227,7 +227,7 @@ impl Control {
                 self.machine.revision_of(&claim.session).map(str::to_owned)
             }
         });
-        claim.inspect(|claim| self.store_order(claim));
+        claim.inspect(|claim| self.store_stop(claim));
         if claim.is_some_and(|claim| claim.session == self.me && claim.phase.is_terminal())
             && let Some((run, progress)) = self.checkpoints.progress.get(name).cloned()
         {

@@ -262,6 +262,9 @@ impl Control {
     }
 
     pub(crate) fn on_runner(&mut self, event: Event) {
+        if let Event::Commanded { name, run, want, version } = event {
+            return self.obey_row(name, run, want, version);
+        }
         self.runner.tell_store(&event);
         match &event {
             Event::Committed { header, .. } => {

@@ -4,6 +4,7 @@ use std::any::Any;
 
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
+use uuid::Uuid;
 
 use super::Control;
 use super::queries::Asker;
@@ -12,9 +13,11 @@ use crate::node::shared::control_loop::{ControlLoop, Roll};
 use crate::node::wire::question::Question;
 use crate::node::wire::{Answer, Query};
 use crate::rules::archive::Body;
+use crate::rules::claim::Want;
 use crate::rules::compat::Feature;
 use crate::rules::controls::{ControlChange, Settings};
 use crate::rules::ids::{Kind, Name, RunId, SessionId};
+use crate::rules::io::Event;
 use crate::rules::machine::Machine;
 use crate::rules::placement;
 use crate::store::Summary;
@@ -33,6 +36,10 @@ impl ControlLoop for Control {
 
     fn body_of(&self, name: &Name, run: RunId) -> Option<Body> {
         Self::body_of(self, name, run)
+    }
+
+    fn spread_command(&mut self, name: Name, run: Uuid, want: Want, version: u64) {
+        self.feed(Event::Commanded { name, run, want, version });
     }
 
     fn present(&self) -> Vec<SessionId> {

@@ -1,16 +1,17 @@
-//! What code outside the control thread may ask of that thread, besides the commands that wait for
-//! other nodes.
+//! The calls into the control thread that return at once. Calls that wait for other nodes are commands.
 
 use std::any::Any;
 use std::fmt;
 
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
+use uuid::Uuid;
 
 use crate::inspect::{Happened, History, HistoryQuery, NodeInfo, TaskInfo, Unanswered, Why};
 use crate::node::wire::question::Question;
 use crate::node::wire::{Answer, Query};
 use crate::rules::archive::Body;
+use crate::rules::claim::Want;
 use crate::rules::compat::Feature;
 use crate::rules::controls::{ControlChange, Settings};
 use crate::rules::ids::{Kind, Name, NodeId, RunId, SessionId};
@@ -24,6 +25,9 @@ pub(crate) trait ControlLoop: Any {
 
     /// The result of a retired run, within its retention.
     fn body_of(&self, name: &Name, run: RunId) -> Option<Body>;
+
+    /// Spreads a command that has its version already, ahead of the keeper's next poll (Rule 23).
+    fn spread_command(&mut self, name: Name, run: Uuid, want: Want, version: u64);
 
     // Questions to other nodes.
 

@@ -259,6 +259,7 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
         retention: kinds.retentions(),
         inspects: true,
         retires: true,
+        reads_commands: true,
     };
     sockets.gossip.set_record(&record)?;
     // Not before it can be heard of: what nobody knows proves nothing to anybody.

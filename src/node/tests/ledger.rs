@@ -1,16 +1,18 @@
 //! A cluster whose store is the one record of tasks that sleep or have ended.
 
 mod commands;
+mod connection;
 mod listings;
 mod payloads;
 mod sleepers;
+mod versions;
 
 use std::sync::Mutex;
 
 use super::inspecting::until_reason;
 use super::*;
 use crate::error::{Error, Result};
-use crate::store::{Enqueue, Ledger, MemoryStore, Status};
+use crate::store::{Enqueue, Ledger, MemoryStore, Status, Store};
 use crate::task::Retry;
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -94,9 +96,13 @@ impl Shop {
     }
 
     async fn node(&self, id: &str, seed: Option<&Node>) -> Node {
+        self.node_with(id, seed, self.store.clone()).await
+    }
+
+    async fn node_with(&self, id: &str, seed: Option<&Node>, store: impl Store) -> Node {
         let task = Planned { steps: self.steps.clone(), is_fixed: self.is_fixed };
         let node = builder(id, seeds_of(seed), Arc::default()).max_running(self.max_running);
-        ready(node.store(self.store.clone()).task(task)).await
+        ready(node.store(store).task(task)).await
     }
 
     async fn pair(&self) -> (Node, Node) {

@@ -193,6 +193,7 @@ fn records_of_the_first_release_are_read_and_written_alike() {
         retention: BTreeMap::new(),
         inspects: false,
         retires: false,
+        reads_commands: false,
     };
     let full = NodeRecord {
         rollout: Some(6),

@@ -28,6 +28,7 @@ const FAMILY: [&str; 7] = [
     "p~00000000/a~00000000/c",
     "p~00000000/a+00000000/d",
 ];
+pub(super) const ABOVE_ANY_TIME: u64 = 1 << 60;
 const HOUR: Duration = Duration::from_secs(3600);
 
 pub(super) struct Dice {
@@ -35,12 +36,18 @@ pub(super) struct Dice {
     /// In each name, kind and key, so that seeds share a store without meeting.
     seed: String,
     has_ledger: bool,
+    pub(super) has_versions: bool,
 }
 
 impl Dice {
-    pub(super) fn new(seed: u64, has_ledger: bool) -> Self {
+    pub(super) fn new(seed: u64, has_ledger: bool, has_versions: bool) -> Self {
         let rng = SmallRng::seed_from_u64(seed);
-        Self { rng, seed: format!("{seed}{}", if has_ledger { "L" } else { "" }), has_ledger }
+        Self {
+            rng,
+            seed: format!("{seed}{}", if has_ledger { "L" } else { "" }),
+            has_ledger,
+            has_versions,
+        }
     }
 
     pub(super) fn name(&mut self) -> Result<Name, Violation> {
@@ -89,6 +96,16 @@ impl Dice {
         })
     }
 
+    /// Returns a command with a version that is below or above any time, or none.
+    pub(super) fn versioned(&mut self) -> Option<(Action, u64)> {
+        (self.has_versions && self.below(3) == 0).then(|| {
+            let actions = [Action::Pause, Action::Pause, Action::Resume, Action::Resume];
+            let action = self.rarely(|_| Action::Cancel { retention: HOUR });
+            let version = self.pick([1, 1, 1, ABOVE_ANY_TIME]) + u64::from(self.below(20));
+            (action.unwrap_or_else(|| self.pick(actions)), version)
+        })
+    }
+
     pub(super) fn bulk_action(&mut self) -> Action {
         self.pick([
             Action::Cancel { retention: HOUR },
@@ -125,6 +142,7 @@ impl Dice {
             until_ms: self.rarely(Self::time),
             sleeping: self.rarely(|dice| dice.below(2) == 0),
             ignores_total: false,
+            with_active: self.has_versions && self.below(2) == 0,
             without_queued: self.below(6) == 0,
             folded: self.below(4) == 0,
             after: self.rarely(Self::name).transpose()?,

@@ -16,6 +16,7 @@ mod laws;
 mod ledger_laws;
 mod model;
 mod operator_laws;
+mod version_laws;
 
 use std::ops::Range;
 
@@ -48,6 +49,9 @@ pub async fn check(store: &dyn Store, seeds: Range<u64>) -> Result<(), Violation
     if let Some(ledger) = store.ledger() {
         ledger_laws::check(store, ledger).await?;
         operator_laws::check(store, ledger).await?;
+        if ledger.versions_commands() {
+            version_laws::check(store, ledger).await?;
+        }
         for seed in seeds {
             model::compare(store, Some(ledger), seed).await?;
         }

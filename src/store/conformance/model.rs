@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use super::Violation;
-use super::dice::Dice;
+use super::dice::{ABOVE_ANY_TIME, Dice};
 use crate::rules::ids::Name;
 use crate::rules::lease::Epoch;
+use crate::store::versions::{FIRST_TIMED, want_of};
 use crate::store::{
     Action, Answer, Change, Command, ControlChange, Filter, Held, Ledger, MemoryStore, Poll,
     Status, Store, Summary, Write,
@@ -20,6 +21,7 @@ enum Request {
     Poll(Poll),
     List(Filter),
     ApplyAll(Filter, Action),
+    CommandAll(Filter, Action),
     Control(ControlChange),
 }
 
@@ -29,7 +31,7 @@ pub(super) async fn compare(
     seed: u64,
 ) -> Result<(), Violation> {
     let (model, mut epochs) = (MemoryStore::default(), Epochs::default());
-    let mut dice = Dice::new(seed, ledger.is_some());
+    let mut dice = Dice::new(seed, ledger.is_some(), ledger.is_some_and(Ledger::versions_commands));
     let sides =
         [Side { store, ledger }, Side { store: &model, ledger: ledger.map(|_| &model as _) }];
     // The last successful claim of each name: its session, and its right in the store.
@@ -44,12 +46,18 @@ pub(super) async fn compare(
             1..6 => Request::Write(Write { name: name.clone(), run, change: dice.change()? }),
             6 => Request::List(dice.filter()?),
             7 if dice.below(3) == 0 => Request::Control(dice.control()?),
+            7 if dice.has_versions && dice.below(2) == 0 => {
+                Request::CommandAll(dice.filter()?, dice.bulk_action())
+            }
             7 => Request::ApplyAll(dice.filter()?, dice.bulk_action()),
             _ => {
                 let claim = claims.get(&name);
                 session = claim.map_or(session, |(by, _)| by.clone());
-                let action = dice.action(claim.map(|(_, held)| *held))?;
-                Request::Command(Command::new(name.clone(), run, action))
+                let (action, version) = match dice.versioned() {
+                    Some((action, version)) => (action, Some(version)),
+                    None => (dice.action(claim.map(|(_, held)| *held))?, None),
+                };
+                Request::Command(Command { version, ..Command::new(name.clone(), run, action) })
             }
         };
         let (mut answer, found) = sides[0].ask(&session, &request, &name, &dice).await?;
@@ -108,7 +116,8 @@ impl Side<'_> {
             (Request::Poll(poll), _) => return Ok((None, self.poll(session, poll).await?)),
             (Request::List(filter), Some(ledger)) => {
                 let (listing, mut counts) = (ledger.list(filter).await?, ledger.counts().await?);
-                let (runs, kind) = (listing.runs.into_iter().map(timeless), dice.kind()?);
+                let (runs, kind) =
+                    (listing.runs.into_iter().map(|it| timeless(it, dice)), dice.kind()?);
                 counts.retain(|count| count.kind == kind);
                 counts.sort_by_key(|count| count.state);
                 // One is an estimate, and the other depends on the store's clock.
@@ -121,6 +130,9 @@ impl Side<'_> {
             (Request::ApplyAll(filter, action), Some(ledger)) => {
                 return Ok((None, format!("{:?}", ledger.apply_all(filter, action).await?)));
             }
+            (Request::CommandAll(filter, action), Some(ledger)) => {
+                return Ok((None, format!("{:?}", ledger.command_all(filter, action).await?)));
+            }
             (Request::Control(change), Some(ledger)) => {
                 ledger.control(change).await?;
                 Vec::new()
@@ -130,7 +142,7 @@ impl Side<'_> {
         let mut then =
             format!("{} answers, then {:?}", answers.len(), self.store.read(name).await?);
         if let Some(ledger) = self.ledger {
-            let summary = ledger.describe(name).await?.map(timeless);
+            let summary = ledger.describe(name).await?.map(|it| timeless(it, dice));
             let run = summary.as_ref().map(|it| it.run).unwrap_or_default();
             let (signals, state) =
                 (ledger.signals(name, run, &[3]).await?, ledger.checkpoint(name, run).await?);
@@ -141,12 +153,15 @@ impl Side<'_> {
 
     /// The order among runs without a keeper is free, so each poll has room for all.
     async fn poll(&self, session: &str, poll: &Poll) -> Result<String, Violation> {
-        let mut admitted = BTreeMap::new();
+        let (mut admitted, mut commands) = (BTreeMap::new(), BTreeMap::new());
         let (mut runs, mut retried, mut cancelled) = match self.ledger {
             Some(ledger) => {
                 let assigned = ledger.assign(session, poll).await?;
                 for ((name, ..), it) in assigned.polled.runs.iter().zip(assigned.admitted) {
                     admitted.insert(name.clone(), (it.key, it.waited.is_some()));
+                }
+                for Command { name, run, action, version } in assigned.commands {
+                    commands.insert(name, (run, want_of(&action), version.map(timeless_version)));
                 }
                 (assigned.polled.runs, assigned.retried, assigned.cancelled)
             }
@@ -155,17 +170,26 @@ impl Side<'_> {
         runs.sort_by(|a, b| a.0.cmp(&b.0));
         retried.sort();
         cancelled.sort();
-        Ok(format!("{runs:?}, {admitted:?}, retried {retried:?}, cancelled {cancelled:?}"))
+        Ok(format!(
+            "{runs:?}, {admitted:?}, retried {retried:?}, cancelled {cancelled:?}, {commands:?}"
+        ))
     }
 }
 
 /// Removes the times that depend on the store's clock.
-fn timeless(mut summary: Summary) -> Summary {
+fn timeless(mut summary: Summary, dice: &Dice) -> Summary {
+    // An ended run obeys no command, so its version means nothing.
+    let has_version = dice.has_versions && !summary.status.is_ended();
+    summary.version = if has_version { timeless_version(summary.version) } else { 0 };
     summary.ended_ms = summary.ended_ms.and(Some(0));
     match summary.status {
         Status::Sleeping(_) => Summary { status: Status::Sleeping(0), ..summary },
         _ => summary,
     }
+}
+
+fn timeless_version(version: u64) -> u64 {
+    if (FIRST_TIMED..ABOVE_ANY_TIME).contains(&version) { FIRST_TIMED } else { version }
 }
 
 /// The store's epochs, each with the model's.

@@ -6,17 +6,23 @@ use super::row::{Alarm, Row};
 use super::writes::tag;
 use super::{Notice, Tables};
 use crate::clock::ms;
+use crate::rules::claim::Want;
 use crate::rules::family::{self, Bond, Parent};
 use crate::rules::ids::Name;
+use crate::store::versions::{next_version, want_of};
 use crate::store::{Action, Answer, Applied, Command, End, Filter, INBOX_FULL, Sleep};
 
 impl Tables {
-    pub(super) fn apply(&mut self, me: &str, Command { name, run, action }: &Command) -> Answer {
+    pub(super) fn apply(&mut self, me: &str, command: &Command) -> Answer {
+        let Command { name, run, action, version } = command;
         let Some(row) = self.rows.get_mut(name) else { return Answer::OtherRun };
         if row.run != *run {
             let is_cancel = matches!(action, Action::Cancel { .. });
             let dropped = row.follow_up.take_if(|follow_up| is_cancel && follow_up.run == *run);
             return dropped.map_or(Answer::OtherRun, |_| Answer::Ended(End::Cancelled, None));
+        }
+        if let Some(version) = version.filter(|_| row.end.is_none() && want_of(action).is_some()) {
+            return self.versioned_command(name, action, version);
         }
         let answer = Answer::Run(row.run, row.work.kind.clone());
         match (action, &row.end) {
@@ -24,6 +30,8 @@ impl Tables {
                 (row.end, row.started, row.retried, row.lease_is_void) = (None, false, true, true);
                 (row.paused, row.deaths, row.how.not_before_ms) = (false, 0, None);
                 row.queued_ms = self.now_ms;
+                let after = row.version.max(self.now_ms.saturating_mul(1000));
+                row.version = next_version(after, Want::Run);
             }
             (Action::Consume(ids), _) => row.inbox.consume(ids),
             (Action::Signal(signal), _) if row.inbox.ids().any(|id| id == signal.id) => {}
@@ -41,12 +49,18 @@ impl Tables {
                     alarm.at_ms = alarm.at_ms.min(self.now_ms);
                 }
             }
-            (Action::Pause, None) => row.paused |= row.started,
+            (Action::Pause, None) if row.started => {
+                row.paused = true;
+                row.forget(&Action::Resume);
+            }
             (Action::Quarantine(reason), None) if row.started => {
                 (row.paused, row.quarantine) = (true, Some(reason.clone()));
+                row.forget(&Action::Resume);
             }
-            (Action::Quarantine(_), None) => {}
+            (Action::Pause | Action::Quarantine(_), None) => {}
             (Action::Resume, None) => {
+                row.started &= row.sleep.take_if(|it| *it == Alarm::NEVER).is_none();
+                row.forget(&Action::Pause);
                 if let Some(alarm) = row.sleep.as_mut().filter(|_| row.paused) {
                     alarm.at_ms = alarm.at_ms.min(self.now_ms);
                 }
@@ -73,14 +87,10 @@ impl Tables {
             Action::Resume => row.end.is_none() && row.paused,
             _ => false,
         };
-        let mut selected: Vec<_> = self.rows.iter().collect();
-        selected.retain(|(name, row)| row.keeper.is_none() && self.matches(filter, name, row));
-        selected.sort_by_key(|&(name, _)| name.as_str());
-        let has_more = selected.len() > filter.limit;
-        selected.truncate(filter.limit);
-        let last = selected.last().filter(|_| has_more).map(|&(name, _)| name.clone());
-        let commands: Vec<_> = selected
-            .into_iter()
+        let (names, last) = self.first_matches(filter, |row| row.keeper.is_none());
+        let commands: Vec<_> = names
+            .iter()
+            .filter_map(|name| self.rows.get_key_value(name))
             .filter(|(_, row)| changes(row))
             .map(|(name, row)| Command::new(name.clone(), row.run, action.clone()))
             .collect();
@@ -88,6 +98,22 @@ impl Tables {
             self.apply("", command);
         }
         Applied { changed: commands.len(), locked: 0, last }
+    }
+
+    /// Returns the first names that match a filter, and the last of them if more names match.
+    pub(super) fn first_matches(
+        &self,
+        filter: &Filter,
+        also: impl Fn(&Row) -> bool,
+    ) -> (Vec<Name>, Option<Name>) {
+        let matches =
+            self.rows.iter().filter(|(name, row)| also(row) && self.matches(filter, name, row));
+        let mut names: Vec<_> = matches.map(|(name, _)| name.clone()).collect();
+        names.sort_by(|a, b| a.as_str().cmp(b.as_str()));
+        let has_more = names.len() > filter.limit;
+        names.truncate(filter.limit);
+        let last = names.last().filter(|_| has_more).cloned();
+        (names, last)
     }
 
     fn sleep(&mut self, me: &str, name: &Name, sleep: &Sleep) -> Answer {
@@ -157,7 +183,13 @@ impl Tables {
     fn end_as_cancelled(&mut self, name: &Name, retention: Duration) {
         let Some(row) = self.rows.get_mut(name) else { return };
         let (name, run, at_ms) = (name.clone(), row.run, self.now_ms);
-        self.notices.extend(row.keeper.take().map(|keeper| Notice { keeper, name, run, at_ms }));
+        self.notices.extend(row.keeper.take().map(|keeper| Notice {
+            keeper,
+            name,
+            run,
+            at_ms,
+            is_command: false,
+        }));
         row.finish(End::Cancelled, at_ms, retention);
     }
 }

@@ -22,19 +22,24 @@ impl Tables {
             nodes: row.work.nodes.clone(),
             ended_ms: row.ended_ms(),
             has_children,
+            version: row.version,
             ..Summary::new(name.clone(), row.run, kind, status, note)
         }
     }
 
     pub(super) fn matches(&self, filter: &Filter, name: &Name, row: &Row) -> bool {
         let Some(rest) = name.as_str().strip_prefix(&filter.prefix) else { return false };
-        let Some(state) = self.state(row) else { return false };
+        let state = self.state(row);
+        let has_state = match state {
+            Some(state) => filter.states.is_empty() || filter.states.contains(&state),
+            None => filter.with_active && !row.work.kind.is_internal(),
+        };
         let is_omitted = (filter.with_note && note(row).is_empty())
-            || (filter.without_queued && state == State::Waiting && !row.started)
+            || (filter.without_queued && state == Some(State::Waiting) && !row.started)
             || (filter.folded && has_child_mark(rest));
         !is_omitted
             && (filter.kinds.is_empty() || filter.kinds.contains(&row.work.kind))
-            && (filter.states.is_empty() || filter.states.contains(&state))
+            && has_state
             && filter.key.as_ref().is_none_or(|key| row.key() == Some(key))
             && filter.since_ms.is_none_or(|since| row.time_ms() >= since)
             && filter.until_ms.is_none_or(|until| row.time_ms() < until)

@@ -5,6 +5,7 @@ mod listing;
 mod polls;
 mod row;
 mod samples;
+mod versions;
 mod writes;
 
 use std::collections::BTreeMap;
@@ -61,13 +62,14 @@ impl Tables {
     }
 }
 
-/// A cancellation that the run's keeper has not fetched yet.
+/// A cancellation or a command that the run's keeper has not fetched yet.
 #[derive(Clone, Debug)]
 struct Notice {
     keeper: String,
     name: Name,
     run: Uuid,
     at_ms: u64,
+    is_command: bool,
 }
 
 impl Default for MemoryStore {
@@ -204,6 +206,16 @@ impl Ledger for MemoryStore {
 
     async fn apply_all(&self, filter: &Filter, action: &Action) -> Result<Applied, StoreError> {
         let applied = self.begin().apply_all(filter, action);
+        self.wakes.send_replace(());
+        Ok(applied)
+    }
+
+    fn versions_commands(&self) -> bool {
+        true
+    }
+
+    async fn command_all(&self, filter: &Filter, action: &Action) -> Result<Applied, StoreError> {
+        let applied = self.begin().command_all(filter, action);
         self.wakes.send_replace(());
         Ok(applied)
     }

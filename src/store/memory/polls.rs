@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::Tables;
 use super::row::Row;
 use super::writes::tag;
+use super::{Notice, Tables};
 use crate::rules::family;
 use crate::rules::ids::Name;
 use crate::store::{Admitted, Assigned, End, MAX_INLINE_ARGS, MAX_WOKEN, Poll, Waits, Work};
@@ -39,11 +39,25 @@ impl Tables {
         }
         let (mine, others) = self.notices.drain(..).partition(|notice| notice.keeper == session);
         self.notices = others;
-        assigned.cancelled = Vec::into_iter(mine).map(|notice| (notice.name, notice.run)).collect();
+        let mut noticed = Vec::new();
+        for Notice { name, run, is_command, .. } in Vec::into_iter(mine) {
+            match is_command {
+                true => noticed.push(name),
+                false => assigned.cancelled.push((name, run)),
+            }
+        }
         assigned.signalled = self.deliver_signals(session);
         if poll.room > 0 || uses_ledger {
             self.take(session, poll, uses_ledger, &mut assigned);
         }
+        // A run that the poll has started from the queue has waited.
+        let runs = assigned.polled.runs.iter().zip(&assigned.admitted);
+        let resumed: Vec<_> =
+            runs.filter(|(_, it)| it.waited.is_none()).map(|(run, _)| &run.0).collect();
+        assigned.commands = self.commands_for(&noticed, |name, row| {
+            resumed.contains(&name) || (poll.again && row.keeper.as_deref() == Some(session))
+        });
+        assigned.clock_us = self.now_ms.saturating_mul(1000);
         assigned
     }
 

@@ -9,7 +9,8 @@ use crate::rules::ids::Name;
 use crate::rules::inbox::Inbox;
 use crate::rules::lease::Epoch;
 use crate::store::{
-    Answer, Checkpoint, Claim, End, Enqueue, GENERATION_SHIFT, Held, MAX_DEATHS, Waits, Work,
+    Action, Answer, Checkpoint, Claim, End, Enqueue, GENERATION_SHIFT, Held, MAX_DEATHS, Waits,
+    Work,
 };
 
 #[derive(Clone, Debug, Default)]
@@ -56,15 +57,23 @@ pub(super) struct Row {
     pub(super) retried: bool,
     /// The retention of a cancellation that waits for the holder.
     pub(super) cancelling: Option<Duration>,
+    /// The last versioned command: a pause, a cancel, or a resume that no claim has followed yet.
+    pub(super) command: Option<Action>,
+    pub(super) version: u64,
     pub(super) follow_up: Option<Box<FollowUp>>,
     pub(super) previous: Option<Previous>,
 }
 
 /// The end of a sleep.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Alarm {
     pub(super) at_ms: u64,
     pub(super) listens: bool,
+}
+
+impl Alarm {
+    /// Marks a run that was paused in the queue.
+    pub(super) const NEVER: Self = Self { at_ms: u64::MAX, listens: false };
 }
 
 /// The run that is enqueued when the record's run has ended.
@@ -123,6 +132,8 @@ impl Row {
             last_error: None,
             retried: false,
             cancelling: None,
+            command: None,
+            version: 0,
             follow_up: None,
             previous: None,
         }
@@ -141,7 +152,8 @@ impl Row {
 
     /// Returns the key of the limit against which the run counts now.
     pub(super) fn counted_key(&self) -> Option<&Name> {
-        self.key().filter(|_| self.started && self.end.is_none())
+        self.key()
+            .filter(|_| self.started && self.end.is_none() && self.sleep != Some(Alarm::NEVER))
     }
 
     pub(super) fn key(&self) -> Option<&Name> {
@@ -167,10 +179,15 @@ impl Row {
 
     pub(super) fn finish(&mut self, end: End, now_ms: u64, retention: Duration) {
         let until_ms = now_ms.saturating_add(ms(retention));
-        self.last_end_ms = now_ms;
+        (self.last_end_ms, self.command) = (now_ms, None);
         self.checkpoint.take_if(|_| !matches!(end, End::Failed(_)));
         (self.end, self.keeper, self.held) = (Some((end, until_ms)), None, false);
         (self.sleep, self.last_error, self.quarantine, self.cancelling) = (None, None, None, None);
+    }
+
+    /// Forgets the last versioned command if it is this one.
+    pub(super) fn forget(&mut self, command: &Action) {
+        self.command.take_if(|last| last == command);
     }
 
     pub(super) fn is_owner(&self, session: &str) -> bool {
@@ -208,6 +225,13 @@ impl Row {
         let repeated = last
             .as_ref()
             .filter(|(by, held)| by == me && held.lease == claim.lease && !self.lease_is_void);
+        let is_paused = self.command == Some(Action::Pause);
+        if is_paused && repeated.is_none() {
+            if self.sleep.is_none() && !self.held {
+                self.keeper = Some(me.to_owned());
+            }
+            return Answer::Paused;
+        }
         if claim.fresh && repeated.is_none() {
             self.deaths += u32::from(self.owner.is_some() && !self.paused && !self.lease_is_void);
             if self.deaths >= MAX_DEATHS {
@@ -238,7 +262,9 @@ impl Row {
         // held only from its next write, so that `Poll::again` recovers it if no task runs.
         let may_be_stale = self.sleep.is_some() && self.is_owner(me);
         self.give(me, Held { lease: claim.lease, epoch });
-        (self.end, self.paused, self.quarantine, self.held) = (None, false, None, !may_be_stale);
+        (self.end, self.paused, self.quarantine, self.held) =
+            (None, is_paused, None, !may_be_stale);
+        self.forget(&Action::Resume);
         match takes_offer {
             true => Answer::Holds(epoch),
             false => Answer::HoldsFrom(epoch, self.checkpoint.clone()),

@@ -9,7 +9,7 @@ use super::Tables;
 use super::row::{FollowUp, Previous, Row};
 use crate::rules::family::{self, Bond};
 use crate::rules::ids::Name;
-use crate::store::{Answer, Change, Claim, End, Enqueue, Work, Write};
+use crate::store::{Action, Answer, Change, Claim, End, Enqueue, Work, Write};
 
 /// The retention of a child that is created after its parent was cancelled.
 const LATE_CHILD_RETENTION: Duration = Duration::from_secs(3600);
@@ -73,7 +73,10 @@ impl Tables {
                 Ok(Answer::Ended(end.clone(), None))
             }
             Change::Pause => {
-                row.paused |= row.started && row.holder(epochs).is_none();
+                if row.started && row.holder(epochs).is_none() {
+                    row.paused = true;
+                    row.forget(&Action::Pause);
+                }
                 Ok(Answer::Paused)
             }
         }

@@ -79,8 +79,14 @@ impl TaskLoop {
                         Ok(Some(Summary { status: Status::Quarantined, note, .. })) => {
                             return Err(Unclaimed::Stuck(Stuck::Quarantined(note)));
                         }
-                        Ok(Some(Summary { status: Status::Paused, .. })) => {
+                        Ok(Some(Summary { status: Status::Paused, version: 0, .. })) => {
                             self.want(Want::Pause).await;
+                        }
+                        Ok(Some(Summary {
+                            status: Status::Paused, name, run, version, ..
+                        })) => {
+                            let want = Want::Pause;
+                            self.wires.send(Event::Commanded { name, run, want, version }).await;
                         }
                         // The run was resumed meanwhile, or the store is unavailable: ask again.
                         _ => {}

@@ -7,6 +7,7 @@
 mod asleep;
 pub(crate) mod backpressure;
 pub(crate) mod children;
+mod commanded;
 pub(crate) mod deliver;
 pub(crate) mod desire;
 pub(crate) mod elsewhere;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::selection::{Row, Selection};
+use super::selection::{Row, Selection, Source};
 use crate::inspect::bulk::Pass;
 use crate::inspect::words::count;
 use crate::inspect::{
@@ -14,17 +14,11 @@ use crate::node::backend::bulk::AT_ONCE;
 use crate::node::{Node, RunError};
 use crate::registry::Entry;
 use crate::rules::ids::Name;
-use crate::store::Filter;
+use crate::store::{Filter, Summary};
 
 const SAMPLE: usize = 10;
 /// A batch begins no further work after this time.
 const BATCH_TIME: Duration = Duration::from_millis(500);
-
-fn selection(command: BulkCommand, query: &TaskQuery, cursor: &BulkCursor) -> Selection {
-    let until_unix_ms = Some(query.until_unix_ms.unwrap_or(u64::MAX).min(cursor.until_ms));
-    let query = TaskQuery { until_unix_ms, sort: Sort::Name, descending: false, ..query.clone() };
-    Selection { query, command: Some(command), after: cursor.after.clone() }
-}
 
 impl Node {
     /// Retries, cancels, pauses or resumes all tasks that match the query's filters. The query's
@@ -71,11 +65,14 @@ impl Node {
         query: &TaskQuery,
     ) -> Result<BulkPreview, RunError> {
         let cursor = BulkCursor::start(self.local().clock.wall_ms());
-        let selection = selection(command, query, &cursor);
-        let filter = selection.backlog_filter(0, SAMPLE);
+        let selection = self.selection(command, query, &cursor).await?;
+        let with_active = selection.has_active_rows();
+        let filter = selection.backlog_filter(0, SAMPLE).map(|it| Filter { with_active, ..it });
 
         let is_elsewhere = |it: &Entry| {
-            it.expired || (self.backend().lists(it) && (filter.is_some() || !it.is_active()))
+            it.expired
+                || (with_active && self.backend().has_row(it))
+                || (self.backend().lists(it) && (filter.is_some() || !it.is_active()))
         };
         let selected = self.select(&selection, is_elsewhere, SAMPLE).await?;
         let (mut rows, mut total) = (selected.rows, selected.total);
@@ -88,7 +85,7 @@ impl Node {
                 .await?
                 .total
                 .saturating_sub(internal);
-            rows.extend(runs.into_iter().map(Row::of));
+            rows.extend(runs.into_iter().map(|run| self.row_of(run)));
         }
         rows.sort_unstable_by(|a, b| selection.compare(a, b));
         rows.truncate(SAMPLE);
@@ -110,12 +107,14 @@ impl Node {
         let (began, mut progress) =
             (Instant::now(), BulkProgress { next: Some(cursor), ..BulkProgress::default() });
         while let Some(cursor) = progress.next.take_if(|_| began.elapsed() < BATCH_TIME) {
-            let selection = selection(command, query, &cursor);
+            let selection = self.selection(command, query, &cursor).await?;
             let last = match (cursor.pass, selection.backlog_filter(0, AT_ONCE)) {
                 (Pass::Nodes, _) => {
                     self.command_on_nodes(command, &selection, &mut progress).await?
                 }
                 (pass, Some(filter)) => {
+                    let with_active = pass == Pass::BacklogAgain && selection.has_active_rows();
+                    let filter = Filter { with_active, ..filter };
                     self.backend().command_all(command, filter, pass, &mut progress).await?
                 }
                 (_, None) => None,
@@ -134,14 +133,42 @@ impl Node {
         Ok(progress)
     }
 
+    async fn selection(
+        &self,
+        command: BulkCommand,
+        query: &TaskQuery,
+        cursor: &BulkCursor,
+    ) -> Result<Selection, RunError> {
+        let until_unix_ms = Some(query.until_unix_ms.unwrap_or(u64::MAX).min(cursor.until_ms));
+        let query =
+            TaskQuery { until_unix_ms, sort: Sort::Name, descending: false, ..query.clone() };
+        let all_rows = self.backend().commands_all_rows().await?;
+        Ok(Selection { query, command: Some(command), after: cursor.after.clone(), all_rows })
+    }
+
+    /// The node that has a run describes it better than the store does.
+    fn row_of(&self, run: Summary) -> Row {
+        let entry =
+            self.registry().get(&run.name).filter(|it| it.run.uuid == run.run && it.is_active());
+        let mut row = Row::of(run);
+        if let Some(entry) = entry {
+            row.source = Source::Owner(entry.session);
+        }
+        row
+    }
+
     async fn command_on_nodes(
         &self,
         command: BulkCommand,
         selection: &Selection,
         progress: &mut BulkProgress,
     ) -> Result<Option<Name>, RunError> {
-        let is_elsewhere =
-            |it: &Entry| it.expired || (self.backend().has_row(it) && !it.is_active());
+        let has_listed_rows = selection.all_rows && selection.backlog_filter(0, 0).is_some();
+        let is_elsewhere = |it: &Entry| {
+            it.expired
+                || (self.backend().has_row(it) && (!it.is_active() || selection.has_active_rows()))
+                || (self.backend().lists(it) && has_listed_rows)
+        };
         let mut rows = self.select(selection, is_elsewhere, AT_ONCE).await?.rows;
         rows.sort_unstable_by(|a, b| selection.compare(a, b));
         rows.truncate(AT_ONCE);

@@ -24,7 +24,8 @@ impl Node {
     /// # Errors
     /// Fails if the node was closed.
     pub async fn tasks(&self, query: &TaskQuery) -> Result<TaskPage, NodeClosed> {
-        let selection = Selection { query: query.clone(), command: None, after: None };
+        let selection =
+            Selection { query: query.clone(), command: None, after: None, all_rows: false };
         let limit = query.limit.min(TaskQuery::MAX_LIMIT);
         let end = query.offset.saturating_add(limit);
         // No more rows can come from memory, so the backlog's rows before these are not on the page.

@@ -57,6 +57,8 @@ pub(super) struct Selection {
     pub(crate) query: TaskQuery,
     pub(crate) command: Option<BulkCommand>,
     pub(crate) after: Option<Name>,
+    /// The command reaches every row of the store: `Backend::commands_all_rows`.
+    pub(crate) all_rows: bool,
 }
 
 /// The selected tasks in this node's memory.
@@ -98,6 +100,15 @@ impl Selection {
         (self.query.node.is_none() && !filter.states.is_empty()).then_some(filter)
     }
 
+    /// Whether the store selects the tasks that nodes have, too. It does unless the query asks for
+    /// something that only their nodes know.
+    pub(super) fn has_active_rows(&self) -> bool {
+        let TaskQuery { state, node, failing, rest, .. } = &self.query;
+        self.all_rows
+            && matches!(self.command, Some(BulkCommand::Pause | BulkCommand::Cancel))
+            && (state.is_none() && node.is_none() && !failing && rest.is_none())
+    }
+
     fn filter(&self) -> Filter {
         use State::{Cancelled, Failed, Finished, Paused, Quarantined, Waiting};
         let query = &self.query;
@@ -117,7 +128,7 @@ impl Selection {
             since_ms: query.since_unix_ms,
             until_ms: query.until_unix_ms,
             sleeping: query.rest.map(|rest| rest == Rest::Sleeping),
-            without_queued: self.command == Some(BulkCommand::Pause),
+            without_queued: self.command == Some(BulkCommand::Pause) && !self.all_rows,
             folded: query.folded,
             after: self.after.clone(),
             order: match query.sort {

@@ -1,144 +1,166 @@
-//! Pause, resume, cancel and retry of one task with a ledger.
+//! Pause, resume and cancel with a ledger: one versioned write to the task's row (Rule 23).
 //!
-//! The command is written to the task's row: `Ledger::apply`. Gossip is the quick way to a task that
-//! runs, and the only way while the store is unavailable.
+//! The call returns when that write is durable. The task's keeper learns of it from the store, and
+//! gossip only makes that faster. During an outage, gossip alone takes the command to a running task.
 
 use std::time::Duration;
 
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep};
+use uuid::Uuid;
 
 use super::LedgerBackend;
+use crate::inspect::bulk::Pass;
 use crate::node::backend::cluster::commands::command_in_gossip;
 use crate::node::backend::task::TaskRef;
 use crate::node::shared::error::{HandleError, NodeClosed, RunError};
-use crate::registry::TaskState;
 use crate::rules::claim::Want;
-use crate::rules::compat::Feature;
-use crate::store::{Action, Answer, Command, End, State, Status, Summary};
+use crate::store::client::{LOCKED, retention};
+use crate::store::{Action, Answer, Applied, Command, End, Filter, Summary};
 
-/// How long a command that gossip has accepted waits for the store, which a user's transaction can delay.
-const RECORDING: Duration = Duration::from_secs(2);
-/// How long a retry waits for its run to start, so that lookups do not still show the failure.
-const RESTART: Duration = Duration::from_secs(2);
+/// How long the last pass of a command by filter waits for rows that transactions have locked.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl LedgerBackend {
-    /// Pauses, resumes or cancels. The command goes to the record in any case: a task may fall
-    /// asleep, or all nodes may stop, before gossip has delivered it.
-    pub(super) async fn pause_resume_or_cancel(
+    /// Writes a command to the row, or sends it through gossip if the store is unavailable.
+    pub(super) async fn versioned_command(
         &self,
         task: &TaskRef,
         want: Want,
     ) -> Result<(), HandleError> {
-        let (client, name) = (&self.0.client, &task.name);
-        if let Some(entry) = task.active() {
-            match command_in_gossip(task, want).await {
-                // A record that stayed paused would pause the task again at its next claim.
-                Ok(()) if entry.in_store && (want == Want::Run || client.trouble().is_none()) => {
-                    let action = action(task, want).await?;
-                    let (done, recorded) = tokio::sync::oneshot::channel();
-                    let command = Command::new(name.clone(), entry.run.uuid, action);
-                    client.send(command, |_| _ = done.send(()));
-                    let _ = timeout(RECORDING, recorded).await;
-                    return Ok(());
-                }
-                Err(HandleError::Unknown | HandleError::Ended) if entry.in_store => {}
-                result => return result,
-            }
+        if task.active().is_some_and(|entry| !entry.in_store) {
+            return command_in_gossip(task, want).await;
         }
+        let described = tokio::select! {
+            biased;
+            () = self.outage(task) => return self.command_in_outage(task, want, None).await,
+            described = self.0.client.describe(&task.name) => described,
+        };
+        let summary = match described {
+            // A row for a new run is written just after the run has started.
+            Ok(Some(row)) if task.active().is_none_or(|it| it.run.uuid <= row.run) => row,
+            Ok(_) => return command_in_gossip(task, want).await,
+            Err(_) if task.active().is_some() => {
+                return self.command_in_outage(task, want, None).await;
+            }
+            Err(error) => return Err(HandleError::Refused(error.to_string())),
+        };
         if want == Want::Cancel
-            && let Some(follow_up) = task.stored
-            && let Ok(Some(summary)) = client.describe(name).await
-            && follow_up > summary.run
+            && let Some(result) = self.cancel_follow_up(task, &summary).await
         {
-            let action = Action::Cancel { retention: task.node.retention_of(&summary.kind) };
-            let follow_up = Summary { run: follow_up, ..summary };
-            return self.apply(&follow_up, action).await.map(drop);
+            return result;
         }
-        let Some(summary) = self.summary(task).await? else {
-            return command_in_gossip(task, want).await;
+        let Summary { name, run, kind, version, .. } = super::of_task(task, summary)?;
+        let version = self.version_for(task, run, want, version).await?;
+        let was_active = task.active().is_some();
+        let action = action(want, task.node.retention_of(&kind));
+        let command = Command { version: Some(version), ..Command::new(name.clone(), run, action) };
+        let end = tokio::select! {
+            biased;
+            end = self.apply(command) => end?,
+            () = self.outage(task) => {
+                // The write may have arrived, so no refusal is certain.
+                let result = self.command_in_outage(task, want, Some(version)).await;
+                return result.map_err(|_| HandleError::TimedOut);
+            }
         };
-        if want != Want::Cancel && summary.status == Status::Cancelling {
-            return Err(HandleError::Cancelled);
-        }
-        let action = match want {
-            Want::Cancel => Action::Cancel { retention: task.node.retention_of(&summary.kind) },
-            _ => action(task, want).await?,
-        };
-        match self.apply(&summary, action).await? {
-            Some(End::Cancelled) if want == Want::Cancel => return Ok(()),
-            Some(End::Cancelled) => return Err(HandleError::Cancelled),
+        match end {
+            Some(End::Cancelled) if want != Want::Cancel => return Err(HandleError::Cancelled),
+            Some(End::Cancelled) | None => {}
             Some(_) => return Err(HandleError::Ended),
-            None => {}
         }
-        // A node may have started the task meanwhile, or have it without this node knowing yet.
-        if self.reaches_cluster(task).await? {
-            return command_in_gossip(task, want).await;
+        if was_active {
+            // The command stands, even if this node has closed since.
+            let _ = task.node.read(move |it| it.spread_command(name, run, want, version)).await;
         }
-        let is_queued = |it: Summary| it.status.state() == Some(State::Waiting);
-        match want == Want::Pause && self.summary(task).await?.is_some_and(is_queued) {
-            true => Err(HandleError::queued()),
-            false => Ok(()),
+        Ok(())
+    }
+
+    /// Returns a version above that of the row and that in gossip.
+    async fn version_for(
+        &self,
+        task: &TaskRef,
+        run: Uuid,
+        want: Want,
+        of_row: u64,
+    ) -> Result<u64, HandleError> {
+        let name = task.name.clone();
+        let of_gossip = match task.node.read(move |it| it.machine().command_of(&name, run)).await? {
+            // The row may lack a cancel that was given during an outage.
+            Some((Want::Cancel, _)) if want != Want::Cancel && task.active().is_some() => {
+                return Err(HandleError::Cancelled);
+            }
+            known => known.map_or(0, |(_, version)| version),
+        };
+        Ok(self.0.client.next_version(of_row.max(of_gossip), want))
+    }
+
+    /// Completes when the store is unavailable while a node has the task.
+    async fn outage(&self, task: &TaskRef) {
+        let mut sights = self.0.client.sights();
+        while self.0.client.trouble().is_none() || task.active().is_none() {
+            crate::task::changed(&mut sights).await;
         }
     }
 
-    /// Whether gossip shows the run on a node. Waits for gossip if the store says that a node has it.
-    async fn reaches_cluster(&self, task: &TaskRef) -> Result<bool, HandleError> {
-        let mut changes = task.node.registry().changes_of(&task.name);
-        if self.summary(task).await?.is_some_and(|it| it.status.state().is_none()) {
-            let until = Instant::now() + task.node.hearsay();
-            while task.active().is_none()
-                && let Ok(Ok(())) = timeout_at(until, changes.next()).await
-            {}
+    /// Returns once the owner and a replica have the command. The row gets it when the store is back.
+    async fn command_in_outage(
+        &self,
+        task: &TaskRef,
+        want: Want,
+        version: Option<u64>,
+    ) -> Result<(), HandleError> {
+        task.check_kind().await?;
+        let Some(entry) = task.active() else { return Err(HandleError::TimedOut) };
+        let (name, run) = (task.name.clone(), entry.run.uuid);
+        let version = match version {
+            Some(version) => version,
+            None => self.version_for(task, run, want, 0).await?,
+        };
+        let action = action_of_active(task, want).await?;
+        let command = Command { version: Some(version), ..Command::new(name.clone(), run, action) };
+        self.0.client.send(command, drop);
+        task.node.read(move |it| it.spread_command(name, run, want, version)).await?;
+        match command_in_gossip(task, want).await {
+            // The task has fallen asleep or failed meanwhile, and its row may still get the command.
+            Err(HandleError::Unknown | HandleError::Ended) => Err(HandleError::TimedOut),
+            result => result,
         }
-        Ok(task.active().is_some())
     }
 
-    /// Retries a run that has failed in the store. Returns false if gossip has to handle the call.
-    pub(super) async fn retry_in_ledger(&self, task: &TaskRef) -> Result<bool, HandleError> {
-        let name = &task.name;
-        let known = task.node.registry().get(name);
-        // An older node would take the failure in its memory for the newer fact, and store it again.
-        if known.is_some() && task.node.older_node(Feature::StoreRetries).await?.is_some() {
-            return Ok(false);
+    /// Drops the follow-up that a handle stands for. `None` if the handle is for the row's own run.
+    pub(super) async fn cancel_follow_up(
+        &self,
+        task: &TaskRef,
+        row: &Summary,
+    ) -> Option<Result<(), HandleError>> {
+        let follow_up = task.stored.filter(|run| *run > row.run)?;
+        let action = action(Want::Cancel, task.node.retention_of(&row.kind));
+        Some(self.apply(Command::new(row.name.clone(), follow_up, action)).await.map(drop))
+    }
+
+    /// Gives a versioned command to one batch of rows. The last pass tries locked rows again, because
+    /// the nodes themselves lock a row for a moment whenever its task wakes or saves its state.
+    pub(super) async fn command_rows(
+        &self,
+        filter: &Filter,
+        action: &Action,
+        pass: Pass,
+    ) -> Result<Applied, RunError> {
+        let (until, mut pause) = (Instant::now() + LOCK_TIMEOUT, LOCKED[0]);
+        let mut applied = self.0.client.command_all(filter, action).await?;
+        while applied.locked > 0 && pass == Pass::BacklogAgain && Instant::now() < until {
+            sleep(pause).await;
+            pause = (pause * 2).min(LOCKED[1]);
+            let changed = applied.changed;
+            applied = self.0.client.command_all(filter, action).await?;
+            applied.changed += changed;
         }
-        let Some(summary) = self.summary(task).await? else { return Ok(false) };
-        match summary.status {
-            Status::Failed => {}
-            Status::Finished => return Err(HandleError::Ended),
-            Status::Cancelled | Status::Cancelling => return Err(HandleError::Cancelled),
-            Status::Paused | Status::Quarantined if task.active().is_some() => {
-                return Ok(false);
-            }
-            Status::Paused => return Err(HandleError::not_failed(TaskState::Paused, "")),
-            Status::Quarantined => {
-                return Err(HandleError::not_failed(TaskState::Quarantined, &summary.note));
-            }
-            _ => return Ok(true),
-        }
-        let mut changes = task.node.registry().changes_of(name);
-        match self.apply(&summary, Action::Retry).await? {
-            Some(End::Cancelled) => return Err(HandleError::Cancelled),
-            Some(_) => return Err(HandleError::Ended),
-            None => {}
-        }
-        let restarted = async {
-            while task.active().is_none() && changes.next().await.is_ok() {
-                if task.node.registry().get(name) != known {
-                    break;
-                }
-            }
-        };
-        let _ = timeout(RESTART, restarted).await;
-        Ok(true)
+        Ok(applied)
     }
 
     /// Applies a command. Returns the run's end if it has one.
-    async fn apply(
-        &self,
-        Summary { name, run, .. }: &Summary,
-        action: Action,
-    ) -> Result<Option<End>, HandleError> {
-        match self.0.ask(Command::new(name.clone(), *run, action)).await {
+    pub(super) async fn apply(&self, command: Command) -> Result<Option<End>, HandleError> {
+        match self.0.ask(command).await {
             Ok(Answer::Run(..)) => Ok(None),
             Ok(Answer::Ended(end, _)) => Ok(Some(end)),
             Ok(_) => Err(HandleError::Superseded),
@@ -148,15 +170,17 @@ impl LedgerBackend {
     }
 }
 
-async fn action(task: &TaskRef, want: Want) -> Result<Action, NodeClosed> {
-    Ok(match want {
+pub(super) const fn action(want: Want, retention: Duration) -> Action {
+    match want {
         Want::Run => Action::Resume,
         Want::Pause => Action::Pause,
-        Want::Cancel => {
-            let (name, run) = (task.name.clone(), task.active().map(|entry| entry.run));
-            let kind = task.node.read(move |it| it.machine().kind_of(&name, run?).cloned());
-            let own = kind.await?.map(|kind| task.node.retention_of(&kind));
-            Action::Cancel { retention: own.unwrap_or(crate::store::client::retention(None)) }
-        }
-    })
+        Want::Cancel => Action::Cancel { retention },
+    }
+}
+
+/// The action for a task whose kind comes from gossip.
+pub(super) async fn action_of_active(task: &TaskRef, want: Want) -> Result<Action, NodeClosed> {
+    let (name, run) = (task.name.clone(), task.active().map(|entry| entry.run));
+    let kind = task.node.read(move |it| it.machine().kind_of(&name, run?).cloned()).await?;
+    Ok(action(want, kind.map_or(retention(None), |kind| task.node.retention_of(&kind))))
 }

@@ -3,6 +3,8 @@
 
 mod commands;
 mod ends;
+mod older;
+mod retry;
 mod starts;
 
 use std::sync::Arc;
@@ -24,7 +26,9 @@ use crate::inspect::bulk::Pass;
 use crate::inspect::summary::uncounted;
 use crate::inspect::words::count;
 use crate::inspect::{BulkCommand, BulkProgress, TaskInfo, Trouble};
-use crate::node::shared::error::{ControlError, HandleError, OutputError, RunError, SignalError};
+use crate::node::shared::error::{
+    ControlError, HandleError, NodeClosed, OutputError, RunError, SignalError,
+};
 use crate::node::shared::inquiry::PATIENCE;
 use crate::node::shared::local::LocalNode;
 use crate::registry::Entry;
@@ -100,7 +104,10 @@ impl Backend for LedgerBackend {
     }
 
     async fn command(&self, task: &TaskRef, want: Want) -> Result<(), HandleError> {
-        self.pause_resume_or_cancel(task, want).await
+        match self.has_versions().await? {
+            true => self.versioned_command(task, want).await,
+            false => self.command_through_gossip(task, want).await,
+        }
     }
 
     async fn retry(&self, task: &TaskRef) -> Result<(), HandleError> {
@@ -165,6 +172,10 @@ impl Backend for LedgerBackend {
         Ok(())
     }
 
+    async fn commands_all_rows(&self) -> Result<bool, NodeClosed> {
+        self.has_versions().await
+    }
+
     async fn command_all(
         &self,
         command: BulkCommand,
@@ -183,8 +194,11 @@ impl Backend for LedgerBackend {
                     .map_or(retention(None), |kind| self.0.node.retention_of(kind)),
             },
         };
-        let Applied { changed, locked, last } =
-            self.0.client.apply_all(&Filter { limit: LEDGER_BATCH, ..filter }, &action).await?;
+        let filter = Filter { limit: LEDGER_BATCH, ..filter };
+        let Applied { changed, locked, last } = match self.has_versions().await? {
+            true => self.command_rows(&filter, &action, pass).await?,
+            false => self.0.client.apply_all(&filter, &action).await?,
+        };
         progress.changed += changed;
         if locked > 0 && pass == Pass::BacklogAgain {
             progress.fail(
@@ -275,14 +289,16 @@ impl LedgerBackend {
             return Ok(None);
         }
         let described = client.describe(name).await;
-        let Some(summary) = described.map_err(|error| HandleError::Refused(error.to_string()))?
-        else {
-            return Ok(None);
-        };
-        match task.uuid() {
-            Some(run) if task.stored.is_some() && run > summary.run => Err(HandleError::queued()),
-            Some(run) if run != summary.run => Err(HandleError::Superseded),
-            _ => task.check_kind_of(&summary).map(|()| Some(summary)),
-        }
+        let summary = described.map_err(|error| HandleError::Refused(error.to_string()))?;
+        summary.map(|summary| of_task(task, summary)).transpose()
+    }
+}
+
+/// Fails unless a summary describes the run that the caller means.
+fn of_task(task: &TaskRef, summary: Summary) -> Result<Summary, HandleError> {
+    match task.uuid() {
+        Some(run) if task.stored.is_some() && run > summary.run => Err(HandleError::queued()),
+        Some(run) if run != summary.run => Err(HandleError::Superseded),
+        _ => task.check_kind_of(&summary).map(|()| summary),
     }
 }

@@ -28,7 +28,7 @@ use crate::rules::mode::Mode;
 use crate::rules::time::Time;
 use crate::store::client::{self, Client, session_text};
 use crate::store::heartbeats::QUICK_BEAT;
-use crate::store::{Admitted, Assigned, End, MAX_WOKEN, Poll, Work, Write};
+use crate::store::{self, Admitted, Assigned, End, MAX_WOKEN, Poll, Work, Write};
 use crate::task::changed;
 
 /// Between two regular beats; also the longest that work waits if no notification tells of it.
@@ -42,7 +42,7 @@ const REVIEW: u32 = 60;
 const REVIEW_AFTER_FAILURE: u32 = 4;
 /// The first and the longest pause before a run that no node has taken is offered again.
 const AGAIN: [Duration; 2] = [Duration::from_millis(20), Duration::from_secs(1)];
-/// The shortest time between two polls of a node that has no capacity, and only looks for cancellations.
+/// The shortest time between two polls of a node that has no capacity, and only looks for commands.
 const WHILE_FULL: Duration = Duration::from_millis(200);
 /// A task that runs holds its record. So if the store hands that task out, the task is moving, or this
 /// node has not yet learnt that it sleeps or has failed. The feeder waits this long for the news.
@@ -127,7 +127,7 @@ impl Feeder {
         let (mut poll, mut next_beat, mut next_work) = (Poll::default(), Instant::now(), None);
         // The store may have work that this node had no room for.
         let mut has_more = true;
-        // The store may have a cancellation for this node, and when the node may ask next.
+        // The store may have a command for this node, and when the node may ask next.
         let (mut has_news, mut next_news) = (false, Instant::now());
         let (mut has_failed, mut next_quick) = (false, Instant::now());
         loop {
@@ -149,6 +149,8 @@ impl Feeder {
                         retried,
                         woken,
                         cancelled,
+                        commands,
+                        clock_us: _,
                         signalled,
                         admitted,
                         controls_version,
@@ -177,6 +179,7 @@ impl Feeder {
                         if !cancelled.is_empty() {
                             self.read(|control| control.drop_cancelled(cancelled)).await?;
                         }
+                        self.obey(commands, &polled.runs).await?;
                         let mut admitted = admitted.into_iter();
                         for (name, run, work) in polled.runs {
                             let Admitted { key, waited } = admitted.next().unwrap_or_default();
@@ -225,6 +228,26 @@ impl Feeder {
                 () = changed(&mut views), if has_more && poll.room == 0 => {}
             }
         }
+    }
+
+    /// Passes on the commands of a poll. An assigned run that is paused only in gossip gets its pause
+    /// written to its row, which answers with a later resume if it has one.
+    async fn obey(&self, commands: Vec<store::Command>, runs: &[(Name, Uuid, Work)]) -> Option<()> {
+        let is_paused = |name: &Name| {
+            self.board.registry.get(name).is_some_and(|it| it.state == TaskState::Paused)
+                && self.client.versions_commands()
+                && commands.iter().all(|command| command.name != *name)
+        };
+        let paused = runs.iter().filter(|(name, ..)| is_paused(name));
+        let paused: Vec<_> = paused.map(|(name, run, _)| (name.clone(), *run)).collect();
+        if commands.is_empty() && paused.is_empty() {
+            return Some(());
+        }
+        self.read(move |control| {
+            control.obey_rows(commands);
+            paused.iter().for_each(|(name, run)| control.store_pause(name, *run));
+        })
+        .await
     }
 
     /// Whether the node also beats between its regular beats, so that a firewall cannot cost it its tasks.

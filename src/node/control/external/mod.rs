@@ -1,5 +1,6 @@
 //! The node's part in [`Mode::External`]: its work with the store beside the control loop, and what the loop tells the store.
 
+mod commands;
 mod feeder;
 
 use std::sync::Arc;
@@ -8,7 +9,6 @@ use std::time::Duration;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
-use uuid::Uuid;
 
 use self::feeder::Feeder;
 use super::Control;
@@ -17,14 +17,13 @@ use crate::inspect::Why;
 use crate::node::shared::QUEUE;
 use crate::node::shared::board::Board;
 use crate::node::shared::command::Command;
-use crate::node::shared::records::ended;
-use crate::rules::claim::{Claim, Phase, Spec, Want};
-use crate::rules::ids::{Kind, Name};
-use crate::rules::io::{Cause, Event, Origin, Stop};
+use crate::rules::claim::{Claim, Phase, Spec};
+use crate::rules::ids::Kind;
+use crate::rules::io::{Cause, Origin};
 use crate::rules::machine::{MachineConfig, Own};
 use crate::rules::mode::Mode;
+use crate::store::Poll;
 use crate::store::client::{self, Client};
-use crate::store::{self, Action, Change, End, Poll, Write};
 use crate::task::Arrival;
 
 /// A node that leaves waits so long for the store to take its tasks from it. Else other nodes do that later.
@@ -110,46 +109,6 @@ impl Control {
     /// A task has given up its slot, so the feeder may take more work.
     pub(super) fn tell_feeder_of_slot(&self) {
         self.external.iter().for_each(|stored| stored.freed.notify_one());
-    }
-
-    /// Tells the store of an order that one of this node's claims has obeyed, so that it outlasts the cluster.
-    pub(super) fn store_order(&self, claim: &Claim) {
-        let Some(stored) = &self.external else { return };
-        if claim.session != self.me || claim.phase == Phase::Running {
-            return;
-        }
-        stored.freed.notify_one();
-        let Some(own) =
-            self.machine.own(&claim.name).filter(|_| claim.terms.mode == Mode::External)
-        else {
-            return;
-        };
-        let (name, run) = (claim.name.clone(), claim.run.uuid);
-        let change = match &claim.phase {
-            Phase::Quarantined if stored.client.has_ledger() => {
-                let action = Action::Quarantine(crate::error::one_line(&claim.note));
-                return stored.client.send(store::Command::new(name, run, action), drop);
-            }
-            Phase::Cancelled => ended(End::Cancelled, retention(self.machine.config(), own.kind())),
-            phase if *phase == Phase::Paused || phase.waits_for_resume() => Change::Pause,
-            _ => return,
-        };
-        stored.client.send(Write { name, run, change }, drop);
-    }
-
-    /// Ends runs that the store has cancelled. Their steps are dropped at once, because the store
-    /// accepts nothing more from them, and the name's next run may be waiting.
-    fn drop_cancelled(&mut self, runs: Vec<(Name, Uuid)>) {
-        for (name, uuid) in runs {
-            let entry = self.board.registry.get(&name);
-            let Some(entry) = entry.filter(|it| it.run.uuid == uuid && !it.state.is_ended()) else {
-                continue;
-            };
-            // No caller has the number 0.
-            let (run, want) = (Some(entry.run), Want::Cancel);
-            self.feed(Event::Want { call: 0, name: name.clone(), run, want });
-            self.runner.stop(&name, Stop::Boundary { grace: Duration::ZERO });
-        }
     }
 
     /// The drain has nothing left to move. It ends now, or once the store has the last states.

@@ -28,8 +28,19 @@ impl Control {
     }
 
     fn describe_summary(&self, summary: Summary, admission: &Why) -> TaskInfo {
-        let Summary { name, run, kind, status, note, signals, key, nodes, ended_ms, has_children } =
-            summary;
+        let Summary {
+            name,
+            run,
+            kind,
+            status,
+            note,
+            signals,
+            key,
+            nodes,
+            ended_ms,
+            has_children,
+            ..
+        } = summary;
         let entry = self.board.registry.get(&name).filter(|entry| entry.run.uuid == run);
         let run = entry.as_ref().map_or(RunId { number: 0, uuid: run }, |entry| entry.run);
         let left = |at: u64| at.saturating_sub(self.clock.wall_ms());

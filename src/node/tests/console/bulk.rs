@@ -33,16 +33,18 @@ async fn retries_once_each_task_that_failed_since_a_time() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn pauses_and_resumes_started_tasks_wherever_they_are() {
+async fn pauses_and_resumes_tasks_wherever_they_are() {
     with_both(async |it| {
         it.enqueue("runs", 3, endless(), Enqueue::default()).await;
         it.enqueue("sleeps", 2, Order { rest_s: 3600, ..endless() }, Enqueue::default()).await;
         it.enqueue("later", 4, endless(), Enqueue::default().after(SECOND * 100_000)).await;
         sleep(SECOND * 3).await;
-        command(it, Pause, &TaskQuery::default(), 5).await;
-        it.until_counts(|counts| (counts.paused, counts.running) == (5, 0)).await;
+        // Only a store can pause a queued task.
+        let paused = if it.store.is_some() { 9 } else { 5 };
+        command(it, Pause, &TaskQuery::default(), paused).await;
+        it.until_counts(|counts| (counts.paused, counts.running) == (paused, 0)).await;
         sleep(SECOND).await;
-        command(it, Resume, &TaskQuery::default(), 5).await;
+        command(it, Resume, &TaskQuery::default(), paused).await;
         it.until_counts(|counts| (counts.paused, counts.running, counts.sleeping) == (0, 3, 6))
             .await;
     })

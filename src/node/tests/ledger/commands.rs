@@ -1,7 +1,7 @@
 //! Commands and starts have one answer, whatever gossip remembers.
 
 use super::*;
-use crate::store::{Action, Change, Command, End, Store, Write};
+use crate::store::{Action, Change, Command, End, Write};
 
 impl Shop {
     /// Cancels a run in the store alone, as `handover.cancel` does.

@@ -150,6 +150,7 @@ impl World {
             retention: BTreeMap::new(),
             inspects: false,
             retires: setup.retires,
+            reads_commands: setup.retires,
         };
         let stored = disk.runs.values().map(|run| StoredRun {
             spec: run.spec.clone(),

@@ -1,0 +1,42 @@
+//! Commands from the store. Gossip carries a copy under the version that the row has (Rule 23).
+
+use uuid::Uuid;
+
+use crate::claim::{Desired, Want};
+use crate::ids::Name;
+use crate::io::Action;
+use crate::machine::task::Task;
+use crate::machine::{Env, Machine};
+use crate::message::Message;
+
+impl Task {
+    /// Merges a command into the run's register. A run that no node has needs no copy, because its
+    /// next claim in the store obeys the row.
+    pub(crate) fn on_commanded(&mut self, env: &mut Env, uuid: Uuid, want: Want, version: u64) {
+        let holder =
+            self.claims.holder().filter(|it| it.run.uuid == uuid && !it.phase.is_terminal());
+        let own = self.mine().map(|local| local.draft.run).filter(|run| run.uuid == uuid);
+        let Some(run) = own.or(holder.map(|it| it.run)) else { return };
+        let rank = |want, version| (want == Want::Cancel, version);
+        if self.desired_of(run).is_some_and(|it| rank(it.want, it.version) >= rank(want, version)) {
+            return;
+        }
+        let writer = env.config.me.clone();
+        let desired = Desired { name: self.name.clone(), run, version, writer, want };
+        env.push(Action::PublishDesired(desired.clone()));
+        let owner = holder.map(|it| it.session.clone());
+        if let Some(owner) = owner.filter(|it| *it != env.config.me && !env.members.is_gone(it)) {
+            // Not `Desire`, which the owner would put above a later command.
+            env.send(&owner, Message::Desired { desired: desired.clone() });
+        }
+        self.learn_desired(env, desired);
+    }
+}
+
+impl Machine {
+    /// The last command that this node knows for a run, with its version.
+    pub fn command_of(&self, name: &Name, run: Uuid) -> Option<(Want, u64)> {
+        let desired = self.tasks.get(name)?.desired.as_deref()?;
+        (desired.run.uuid == run).then_some((desired.want, desired.version))
+    }
+}

@@ -1,0 +1,106 @@
+//! Keeps the commands in gossip and in the store's rows equal: the higher version wins (Rule 23).
+//!
+//! The row is nearly always ahead. Gossip is ahead after an outage, after a failover that has lost a
+//! write, and after a command from an older node.
+
+use std::time::Duration;
+
+use uuid::Uuid;
+
+use super::retention;
+use crate::node::control::Control;
+use crate::node::shared::records::ended;
+use crate::rules::claim::{Claim, Phase, Want};
+use crate::rules::ids::Name;
+use crate::rules::io::{Event, Stop};
+use crate::rules::mode::Mode;
+use crate::store::versions::{FIRST_TIMED, want_of};
+use crate::store::{Action, Change, Command, End, Write};
+
+impl Control {
+    /// Obeys the commands that a poll has reported.
+    pub(super) fn obey_rows(&mut self, commands: Vec<Command>) {
+        for Command { name, run, action, version } in commands {
+            if let Some((want, version)) = want_of(&action).zip(version) {
+                self.obey_row(name, run, want, version);
+            }
+        }
+    }
+
+    /// Passes a row's command to the cluster, or corrects the row if the cluster has a later command.
+    pub(crate) fn obey_row(&mut self, name: Name, run: Uuid, want: Want, version: u64) {
+        let known = self.machine.command_of(&name, run);
+        if let Some((later, of_gossip)) = known.filter(|it| it.0 != want && it.1 >= version) {
+            self.write_back(&name, run, later, of_gossip.max(version.saturating_add(1)));
+        }
+        self.feed(Event::Commanded { name, run, want, version });
+    }
+
+    /// Records in its row that the cluster has paused a run.
+    pub(super) fn store_pause(&self, name: &Name, run: Uuid) {
+        let Some(stored) = &self.external else { return };
+        let known = self.machine.command_of(name, run);
+        let Some((_, version)) = known.filter(|(want, _)| *want == Want::Pause) else { return };
+        if version < FIRST_TIMED || !stored.client.versions_commands() {
+            stored.client.send(Write { name: name.clone(), run, change: Change::Pause }, drop);
+        }
+        self.write_back(name, run, Want::Pause, version);
+    }
+
+    /// The row ignores the write if it has this version or a later one. A cancel needs no such
+    /// write, because it ends the run.
+    fn write_back(&self, name: &Name, run: Uuid, want: Want, version: u64) {
+        let Some(stored) = self.external.as_ref().filter(|it| it.client.versions_commands()) else {
+            return;
+        };
+        let action = match want {
+            Want::Pause => Action::Pause,
+            Want::Run => Action::Resume,
+            Want::Cancel => return,
+        };
+        let command = Command { version: Some(version), ..Command::new(name.clone(), run, action) };
+        stored.client.send(command, drop);
+    }
+
+    /// Tells the store that one of this node's tasks has stopped for good or until a resume, so that
+    /// this outlasts the cluster.
+    pub(crate) fn store_stop(&self, claim: &Claim) {
+        let Some(stored) = &self.external else { return };
+        if claim.session != self.me || claim.phase == Phase::Running {
+            return;
+        }
+        stored.freed.notify_one();
+        let Some(own) =
+            self.machine.own(&claim.name).filter(|_| claim.terms.mode == Mode::External)
+        else {
+            return;
+        };
+        let (name, run) = (claim.name.clone(), claim.run.uuid);
+        let change = match &claim.phase {
+            Phase::Quarantined if stored.client.has_ledger() => {
+                let action = Action::Quarantine(crate::error::one_line(&claim.note));
+                return stored.client.send(Command::new(name, run, action), drop);
+            }
+            Phase::Cancelled => ended(End::Cancelled, retention(self.machine.config(), own.kind())),
+            Phase::Paused => return self.store_pause(&name, run),
+            phase if phase.waits_for_resume() => Change::Pause,
+            _ => return,
+        };
+        stored.client.send(Write { name, run, change }, drop);
+    }
+
+    /// Ends runs that the store has cancelled. Their steps are dropped at once, because the store
+    /// accepts nothing more from them, and the name's next run may be waiting.
+    pub(super) fn drop_cancelled(&mut self, runs: Vec<(Name, Uuid)>) {
+        for (name, uuid) in runs {
+            let entry = self.board.registry.get(&name);
+            let Some(entry) = entry.filter(|it| it.run.uuid == uuid && !it.state.is_ended()) else {
+                continue;
+            };
+            // No caller has the number 0.
+            let (run, want) = (Some(entry.run), Want::Cancel);
+            self.feed(Event::Want { call: 0, name: name.clone(), run, want });
+            self.runner.stop(&name, Stop::Boundary { grace: Duration::ZERO });
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! One node's connection to the store, which a test can break.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use async_trait::async_trait;
+use tokio::sync::watch;
+use uuid::Uuid;
+
+use crate::Name;
+use crate::controls::{Controls, Rate};
+use crate::store::{
+    Action, Answer, Applied, Assigned, Checkpoint, Command, ControlChange, Count, Filter, Ledger,
+    Listing, MemoryStore, Permits, Poll, Polled, Record, Sample, Store, StoreError, StoredSignal,
+    Summary, Write,
+};
+
+#[derive(Clone, Debug)]
+pub(super) struct Connection {
+    store: MemoryStore,
+    is_broken: Arc<AtomicBool>,
+    /// With false, the node sees a ledger that was written for 0.2.0.
+    pub(super) has_versions: bool,
+}
+
+impl Connection {
+    pub(super) fn to(store: &MemoryStore) -> Self {
+        Self { store: store.clone(), is_broken: Arc::default(), has_versions: true }
+    }
+
+    pub(super) fn set_broken(&self, is_broken: bool) {
+        self.is_broken.store(is_broken, Ordering::Relaxed);
+    }
+
+    fn reach(&self) -> Result<&MemoryStore, StoreError> {
+        match self.is_broken.load(Ordering::Relaxed) {
+            true => Err(StoreError::new("connection refused")),
+            false => Ok(&self.store),
+        }
+    }
+}
+
+#[async_trait]
+impl Store for Connection {
+    async fn write(&self, session: &str, writes: &[Write]) -> Result<Vec<Answer>, StoreError> {
+        self.reach()?.write(session, writes).await
+    }
+
+    async fn poll(&self, session: &str, poll: &Poll) -> Result<Polled, StoreError> {
+        self.reach()?.poll(session, poll).await
+    }
+
+    async fn read(&self, name: &Name) -> Result<Option<Record>, StoreError> {
+        self.reach()?.read(name).await
+    }
+
+    fn wakes(&self) -> watch::Receiver<()> {
+        self.store.wakes()
+    }
+
+    fn ledger(&self) -> Option<&dyn Ledger> {
+        Some(self)
+    }
+}
+
+#[async_trait]
+impl Ledger for Connection {
+    fn versions_commands(&self) -> bool {
+        self.has_versions
+    }
+
+    async fn apply(&self, session: &str, commands: &[Command]) -> Result<Vec<Answer>, StoreError> {
+        self.reach()?.apply(session, commands).await
+    }
+
+    async fn assign(&self, session: &str, poll: &Poll) -> Result<Assigned, StoreError> {
+        self.reach()?.assign(session, poll).await
+    }
+
+    async fn describe(&self, name: &Name) -> Result<Option<Summary>, StoreError> {
+        self.reach()?.describe(name).await
+    }
+
+    async fn signals(
+        &self,
+        name: &Name,
+        run: Uuid,
+        known: &[i64],
+    ) -> Result<Vec<StoredSignal>, StoreError> {
+        self.reach()?.signals(name, run, known).await
+    }
+
+    async fn checkpoint(&self, name: &Name, run: Uuid) -> Result<Option<Checkpoint>, StoreError> {
+        self.reach()?.checkpoint(name, run).await
+    }
+
+    async fn list(&self, filter: &Filter) -> Result<Listing, StoreError> {
+        self.reach()?.list(filter).await
+    }
+
+    async fn counts(&self) -> Result<Vec<Count>, StoreError> {
+        self.reach()?.counts().await
+    }
+
+    async fn apply_all(&self, filter: &Filter, action: &Action) -> Result<Applied, StoreError> {
+        self.reach()?.apply_all(filter, action).await
+    }
+
+    async fn command_all(&self, filter: &Filter, action: &Action) -> Result<Applied, StoreError> {
+        self.reach()?.command_all(filter, action).await
+    }
+
+    async fn controls(&self) -> Result<(u64, Controls), StoreError> {
+        self.reach()?.controls().await
+    }
+
+    async fn control(&self, change: &ControlChange) -> Result<(), StoreError> {
+        self.reach()?.control(change).await
+    }
+
+    async fn reserve(&self, key: &Name, rate: Rate, wanted: u32) -> Result<Permits, StoreError> {
+        self.reach()?.reserve(key, rate, wanted).await
+    }
+
+    async fn add_samples(&self, samples: &[Sample]) -> Result<(), StoreError> {
+        self.reach()?.add_samples(samples).await
+    }
+
+    async fn samples(&self, first: u32, minutes: u32) -> Result<Vec<Sample>, StoreError> {
+        self.reach()?.samples(first, minutes).await
+    }
+}

@@ -1,0 +1,179 @@
+//! A pause, resume or cancel that was accepted takes effect, whichever stage it meets.
+
+use super::connection::Connection;
+use super::*;
+use crate::inspect::{BulkCommand, TaskQuery};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Begins a step every second.
+fn busy() -> Plan {
+    Plan { steps: u32::MAX, work_s: 1, ..Plan::default() }
+}
+
+impl Shop {
+    /// Whether a busy task begins steps, once its current step has had the time to end.
+    async fn is_stepping(&self, name: &str) -> bool {
+        sleep(SECOND * 3).await;
+        let before = self.begun(name).len();
+        sleep(SECOND * 3).await;
+        self.begun(name).len() > before
+    }
+
+    /// Two linked nodes, each with its connection. The first runs the busy task `t`.
+    async fn connected_pair(&self, has_versions: bool) -> [(Node, Connection); 2] {
+        let mut to_store = [Connection::to(&self.store), Connection::to(&self.store)];
+        to_store.iter_mut().for_each(|it| it.has_versions = has_versions);
+        let [of_a, of_b] = to_store;
+        let a = self.node_with("a", None, of_a.clone()).await;
+        a.run::<Planned>("t", busy()).await.unwrap();
+        let b = self.node_with("b", Some(&a), of_b.clone()).await;
+        a.wait_for(2).await.unwrap();
+        sleep(SECOND * 2).await;
+        [(a, of_a), (b, of_b)]
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn commands_from_a_node_that_shares_only_the_store_reach_a_running_task() {
+    let shop = Shop::new();
+    let worker = shop.node("worker", None).await;
+    worker.run::<Planned>("t", busy()).await.unwrap();
+    let web = shop.node("web", None).await;
+    web.cordon().await.unwrap();
+    web.task("t").pause().await.unwrap();
+    assert!(!shop.is_stepping("t").await);
+    web.task("t").resume().await.unwrap();
+    assert!(shop.is_stepping("t").await);
+    let all = TaskQuery::default();
+    for (command, steps) in [(BulkCommand::Pause, false), (BulkCommand::Resume, true)] {
+        assert_eq!(web.bulk_preview(command, &all).await.unwrap().total, 1, "{command:?}");
+        assert_eq!(web.bulk(command, &all).await.unwrap().changed, 1, "{command:?}");
+        assert_eq!(shop.is_stepping("t").await, steps, "{command:?}");
+    }
+    web.task("t").cancel().await.unwrap();
+    assert_eq!(web.task("t").resume().await, Err(HandleError::Cancelled));
+    assert!(!shop.is_stepping("t").await);
+    assert_eq!(shop.status("t").await, Some(Status::Cancelled));
+}
+
+/// Starts sleepers that wake 2 ms apart, and returns as the middle one wakes.
+async fn until_half_awake(shop: &Shop, node: &Node, paused: bool) -> Vec<String> {
+    let names: Vec<_> = (0..20).map(|number| format!("t/{number}")).collect();
+    let began = Instant::now();
+    for (number, name) in (0..).zip(&names) {
+        tokio::time::sleep_until(began + Duration::from_millis(2) * number).await;
+        let plan = Plan { steps: 3, ..sleeper(12) };
+        node.enqueue::<Planned>(name, plan, Enqueue::default()).await.unwrap();
+    }
+    for name in &names {
+        shop.until_asleep(name).await;
+    }
+    if paused {
+        node.bulk(BulkCommand::Pause, &TaskQuery::default()).await.unwrap();
+    }
+    let middle = shop.steps.lock().unwrap()[10].2;
+    tokio::time::sleep_until(middle + SECOND * 12).await;
+    names
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_command_by_filter_counts_and_stops_each_task_that_is_waking() {
+    for command in [BulkCommand::Cancel, BulkCommand::Pause] {
+        let shop = Shop::new();
+        let (a, b) = shop.pair().await;
+        let names = until_half_awake(&shop, &a, false).await;
+        let done = b.bulk(command, &TaskQuery::default()).await.unwrap();
+        assert_eq!((done.changed, done.failed), (names.len(), 0), "{command:?}");
+        sleep(SECOND * 15).await;
+        assert!(names.iter().all(|name| !shop.begun(name).contains(&2)), "{command:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_resume_is_not_lost_as_a_paused_sleeper_comes_due() {
+    let shop = Shop::new();
+    let (a, b) = shop.pair().await;
+    let names = until_half_awake(&shop, &a, true).await;
+    let resumes = names.iter().map(async |name| b.task(name).resume().await.unwrap());
+    futures_util::future::join_all(resumes).await;
+    sleep(SECOND * 3).await;
+    assert!(names.iter().all(|name| shop.begun(name) == [0, 1]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_queued_task_is_paused_and_resumed() {
+    let shop = Shop::new();
+    let a = shop.node("a", None).await;
+    let task =
+        a.enqueue::<Planned>("t", busy(), Enqueue::default().after(SECOND * 2)).await.unwrap();
+    task.pause().await.unwrap();
+    assert!(!shop.is_stepping("t").await);
+    until_reason(&a, "t", "paused").await;
+    task.resume().await.unwrap();
+    assert!(shop.is_stepping("t").await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_command_during_an_outage_reaches_a_running_task_and_later_its_row() {
+    let shop = Shop::new();
+    let [(_a, of_a), (b, of_b)] = shop.connected_pair(true).await;
+    let set_broken = |it| [&of_a, &of_b].map(|connection| connection.set_broken(it));
+    set_broken(true);
+    b.task("t").pause().await.unwrap();
+    assert!(!shop.is_stepping("t").await);
+    set_broken(false);
+    shop.until("t", |status| *status == Status::Paused).await;
+    set_broken(true);
+    b.task("t").resume().await.unwrap();
+    set_broken(false);
+    assert!(shop.is_stepping("t").await);
+    assert_eq!(shop.status("t").await, Some(Status::Active));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_later_command_wins_between_the_row_and_an_outage() {
+    for is_row_later in [true, false] {
+        let shop = Shop::new();
+        let [(_a, of_a), (b, of_b)] = shop.connected_pair(true).await;
+        let web = shop.node("web", None).await;
+        web.cordon().await.unwrap();
+        let set_broken = |it| [&of_a, &of_b].map(|connection| connection.set_broken(it));
+        set_broken(true);
+        let (first, second) = if is_row_later { (&b, &web) } else { (&web, &b) };
+        first.task("t").pause().await.unwrap();
+        sleep(SECOND).await;
+        second.task("t").resume().await.unwrap();
+        set_broken(false);
+        assert!(shop.is_stepping("t").await, "{is_row_later}");
+        assert_eq!(shop.status("t").await, Some(Status::Active), "{is_row_later}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failover_that_loses_a_command_is_repaired_from_gossip() {
+    let shop = Shop::new();
+    let [(_a, _), (b, _)] = shop.connected_pair(true).await;
+    for (pauses, status) in [(true, Status::Paused), (false, Status::Active)] {
+        let standby = shop.store.standby();
+        if pauses { b.task("t").pause().await } else { b.task("t").resume().await }.unwrap();
+        sleep(SECOND * 3).await;
+        shop.store.fail_over(&standby);
+        assert_eq!(shop.is_stepping("t").await, !pauses);
+        assert_eq!(shop.status("t").await, Some(status));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_ledger_without_versions_gets_its_commands_through_gossip() {
+    let shop = Shop::new();
+    let [(_a, _), (b, _)] = shop.connected_pair(false).await;
+    assert_eq!(b.bulk(BulkCommand::Pause, &TaskQuery::default()).await.unwrap().changed, 1);
+    assert!(!shop.is_stepping("t").await);
+    let row = shop.store.describe(&Name::new("t").unwrap()).await.unwrap().unwrap();
+    assert_eq!((row.status, row.version), (Status::Paused, 0));
+    b.task("t").resume().await.unwrap();
+    assert!(shop.is_stepping("t").await);
+    b.task("t").cancel().await.unwrap();
+    shop.until("t", |status| *status == Status::Cancelled).await;
+}

@@ -1,0 +1,105 @@
+//! The laws of versioned commands.
+
+use super::Violation;
+use super::laws::{Checked, RUN, checkpoint, expect};
+use super::ledger_laws::{CANCEL, Case, HOUR};
+use crate::rules::claim::Want;
+use crate::store::versions::want_of;
+use crate::store::{
+    Action, Answer, Change, Command, End, Enqueue, Filter, Ledger, Poll, Sleep, State, Status,
+    Store,
+};
+
+pub(super) async fn check(store: &dyn Store, ledger: &dyn Ledger) -> Checked {
+    let case = |kind| Case::new(store, ledger, kind);
+    late_command_changes_nothing(&case("late")?).await?;
+    pause_outlasts_a_move(&case("moved")?).await?;
+    paused_queued_run_keeps_its_place_and_no_slot(&case("queued")?).await?;
+    command_by_filter_reaches_every_stage_once(&case("stages")?).await
+}
+
+async fn late_command_changes_nothing(case: &Case<'_>) -> Checked {
+    case.claim("t").await?;
+    case.command("t", Action::Pause, 3).await?;
+    expect("the keeper learns of a command", case.reported(false).await?, vec![(Want::Pause, 3)])?;
+    expect("a command is reported once", case.reported(false).await?, vec![])?;
+    expect("a lost report is repeated", case.reported(true).await?, vec![(Want::Pause, 3)])?;
+    case.command("t", Action::Resume, 4).await?;
+    case.reported(false).await?;
+    case.command("t", Action::Pause, 3).await?;
+    expect("a late pause changes nothing", case.status("t").await?, Some(Status::Active))?;
+    expect("a late pause is contradicted", case.reported(false).await?, vec![(Want::Run, 4)])?;
+    case.command("t", CANCEL, 2).await?;
+    expect("a cancel always applies", case.status("t").await?, Some(Status::Cancelling))?;
+    let refusal = case.command("t", Action::Resume, 10).await?;
+    expect("a cancel is final", refusal, Answer::Ended(End::Cancelled, None))
+}
+
+async fn pause_outlasts_a_move(case: &Case<'_>) -> Checked {
+    let held = case.bench.claim("b", "t", None).await?;
+    let held = held.ok_or_else(|| Violation("the first claim must succeed".into()))?;
+    case.command("t", Action::Pause, 1).await?;
+    case.bench.write("b", "t", Change::Keep { held, checkpoint: None, release: true }).await?;
+    let claim = case.bench.write("a", "t", case.bench.claiming(Some("b"))).await?;
+    expect("a claim obeys a pause", claim, Answer::Paused)?;
+    case.command("t", Action::Resume, 2).await?;
+    expect("the claimant learns of the resume", case.reported(false).await?, vec![(Want::Run, 2)])?;
+    case.claim("t").await?;
+    expect("a claim ends the reports of a resume", case.reported(true).await?, vec![])
+}
+
+async fn paused_queued_run_keeps_its_place_and_no_slot(case: &Case<'_>) -> Checked {
+    let how = Enqueue::default().limit("queued/key", 1)?;
+    for name in ["1", "2", "3"] {
+        case.enqueue(name, &how).await?;
+    }
+    case.command("1", Action::Pause, 1).await?;
+    expect("a queued run can be paused", case.status("1").await?, Some(Status::Paused))?;
+    case.expect_taken("a paused run takes no slot from the queue", 9, &["2"]).await?;
+    case.command("1", Action::Resume, 2).await?;
+    case.expect_taken("a resumed run obeys its limit", 9, &[]).await?;
+    case.command("2", CANCEL, 2).await?;
+    case.expect_taken("a resumed run has its old place", 9, &["1"]).await
+}
+
+async fn command_by_filter_reaches_every_stage_once(case: &Case<'_>) -> Checked {
+    let names = ["assigned", "held", "queued", "sleeping"];
+    case.enqueue("assigned", &Enqueue::default()).await?;
+    case.assign(1).await?;
+    case.claim("held").await?;
+    case.enqueue("queued", &Enqueue::default()).await?;
+    let sleep = Sleep::new(case.claim("sleeping").await?, checkpoint(1), HOUR);
+    case.apply("sleeping", Action::Sleep(sleep)).await?;
+    let (kinds, states) = (vec![case.bench.work.kind.clone()], vec![State::Paused, State::Waiting]);
+    let filter = Filter { kinds, states, with_active: true, limit: 9, ..Filter::default() };
+    for action in [Action::Pause, Action::Resume, CANCEL] {
+        for (law, expected) in [("every run counts", names.len()), ("no run counts twice", 0)] {
+            expect(law, case.ledger.command_all(&filter, &action).await?.changed, expected)?;
+        }
+        for name in names {
+            let status = case.status(name).await?;
+            let is_cancelled = matches!(status, Some(Status::Cancelled | Status::Cancelling));
+            let found = (status == Some(Status::Paused), is_cancelled);
+            expect("every run obeys", found, (action == Action::Pause, action == CANCEL))?;
+        }
+    }
+    Ok(())
+}
+
+impl Case<'_> {
+    async fn command(&self, name: &str, action: Action, version: u64) -> Checked<Answer> {
+        let version = Some(version);
+        let command = Command { version, ..Command::new(self.bench.name(name)?, RUN, action) };
+        let answer = self.ledger.apply("c", &[command]).await?.pop();
+        answer.ok_or_else(|| Violation("a command has no answer".into()))
+    }
+
+    /// The commands that the next poll reports for this law's runs.
+    async fn reported(&self, again: bool) -> Checked<Vec<(Want, u64)>> {
+        let commands = self.ledger.assign("a", &Poll { again, ..Poll::default() }).await?.commands;
+        let own = commands
+            .iter()
+            .filter(|it| it.name.as_str().starts_with(self.bench.work.kind.as_str()));
+        Ok(own.filter_map(|it| want_of(&it.action).zip(it.version)).collect())
+    }
+}

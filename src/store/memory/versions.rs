@@ -1,0 +1,101 @@
+//! Pause, resume and cancel as versioned writes to the record.
+
+use super::row::{Alarm, Row};
+use super::{Notice, Tables};
+use crate::rules::claim::Want;
+use crate::rules::ids::Name;
+use crate::store::versions::{next_version, want_of};
+use crate::store::{Action, Answer, Applied, Command, End, Filter};
+
+impl Tables {
+    /// Serves a command for a run that has not ended.
+    pub(super) fn versioned_command(
+        &mut self,
+        name: &Name,
+        action: &Action,
+        version: u64,
+    ) -> Answer {
+        let Some(row) = self.rows.get(name) else { return Answer::OtherRun };
+        let is_pause = *action == Action::Pause;
+        let answer = Answer::Run(row.run, row.work.kind.clone());
+        let is_unversioned_pause = row.paused && row.command.is_none() && row.quarantine.is_none();
+        match action {
+            Action::Cancel { .. } => return self.record(name, action, version.max(row.version)),
+            _ if row.cancelling.is_some() => return Answer::Ended(End::Cancelled, None),
+            _ if version > row.version => drop(self.record(name, action, version)),
+            _ if is_pause && is_unversioned_pause => drop(self.record(name, action, row.version)),
+            _ if is_pause != row.paused => self.notify_keeper(name),
+            _ => {}
+        }
+        answer
+    }
+
+    pub(super) fn command_all(&mut self, filter: &Filter, action: &Action) -> Applied {
+        let is_versioned =
+            |row: &Row| matches!(row.command, Some(Action::Pause)) || row.quarantine.is_some();
+        let changes = |row: &Row| match action {
+            _ if row.work.kind.is_internal() => false,
+            Action::Retry => matches!(row.end, Some((End::Failed(_), _))),
+            _ if row.end.is_some() || row.cancelling.is_some() => false,
+            Action::Cancel { .. } => true,
+            Action::Pause => !row.paused,
+            Action::Resume => row.paused && (is_versioned(row) || row.keeper.is_none()),
+            _ => false,
+        };
+        let (mut names, last) = self.first_matches(filter, |_| true);
+        names.retain(|name| self.rows.get(name).is_some_and(changes));
+        for name in &names {
+            let Some(row) = self.rows.get(name) else { continue };
+            let version = want_of(action)
+                .filter(|want| *want != Want::Run || is_versioned(row))
+                .map(|want| self.next_version(row, want));
+            let command =
+                Command { version, ..Command::new(name.clone(), row.run, action.clone()) };
+            self.apply("", &command);
+        }
+        Applied { changed: names.len(), locked: 0, last }
+    }
+
+    /// The commands for a poll: of the runs with a notice, and of those that `also` selects.
+    pub(super) fn commands_for(
+        &self,
+        noticed: &[Name],
+        also: impl Fn(&Name, &Row) -> bool,
+    ) -> Vec<Command> {
+        let open = self.rows.iter().filter(|(_, row)| row.end.is_none() && row.version > 0);
+        let command = |(name, row): (&Name, &Row)| {
+            let action = match (&row.command, noticed.contains(name)) {
+                (Some(action), has_notice) if has_notice || also(name, row) => action.clone(),
+                (None, true) if !row.paused => Action::Resume,
+                _ => return None,
+            };
+            let version = Some(row.version);
+            Some(Command { version, ..Command::new(name.clone(), row.run, action) })
+        };
+        open.filter_map(command).collect()
+    }
+
+    pub(super) fn next_version(&self, row: &Row, want: Want) -> u64 {
+        next_version(row.version.max(self.now_ms.saturating_mul(1000)), want)
+    }
+
+    fn record(&mut self, name: &Name, action: &Action, version: u64) -> Answer {
+        let Some(row) = self.rows.get_mut(name) else { return Answer::OtherRun };
+        if *action == Action::Pause && !row.started {
+            (row.started, row.sleep, row.awaited) = (true, Some(Alarm::NEVER), Vec::new());
+        }
+        let unversioned = Command::new(name.clone(), row.run, action.clone());
+        let answer = self.apply("", &unversioned);
+        if let Some(row) = self.rows.get_mut(name).filter(|row| row.end.is_none()) {
+            (row.command, row.version) = (Some(action.clone()), version);
+            self.notify_keeper(name);
+        }
+        answer
+    }
+
+    fn notify_keeper(&mut self, name: &Name) {
+        let Some(Row { keeper: Some(keeper), run, .. }) = self.rows.get(name) else { return };
+        let (keeper, name, at_ms) = (keeper.clone(), name.clone(), self.now_ms);
+        self.notices.push(Notice { keeper, name, run: *run, at_ms, is_command: true });
+    }
+}
