@@ -1,5 +1,6 @@
 //! Connections that are made when they are needed, and dropped at the first doubt.
 
+mod dialects;
 mod dialer;
 mod listener;
 mod settings;

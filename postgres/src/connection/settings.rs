@@ -8,11 +8,11 @@ use std::{env, fmt};
 use tokio_postgres::config::{ChannelBinding, Host, SslMode};
 use tokio_postgres::{Client, Config};
 
-use super::PATIENCE;
 use super::dialer::connect_client;
 use super::socket::{Connector, Opened};
 use super::tls::Tls;
 use super::url::{self, Parameters};
+use super::{PATIENCE, dialects};
 use crate::Error;
 
 /// The environment variables of libpq that supply a parameter which the URL omits. Unsupported
@@ -86,12 +86,14 @@ impl Settings {
     /// Reads a connection string as `psql` does: a URL such as
     /// `postgres://user:password@host/database?sslmode=require`, or `key=value` pairs. Environment
     /// variables such as `PGPASSWORD` and `PGSSLMODE` supply what the string omits.
-    /// `docs/guides/postgres-connections.md` lists the parameters.
+    /// `docs/guides/postgres-connections.md` lists the parameters, including those of sqlx, Prisma
+    /// and Supabase.
     ///
     /// # Errors
     /// The string is malformed, or has a parameter that is invalid or unsupported.
     pub fn parse(url: &str) -> Result<Self, Error> {
         let mut parameters = url::parse(url).map_err(Error::settings)?;
+        dialects::to_libpq(&mut parameters)?;
         for (key, variable) in VARIABLES {
             if let Some(value) = env::var(variable).ok().filter(|value| !value.is_empty()) {
                 parameters.entry(key.to_owned()).or_insert(value);

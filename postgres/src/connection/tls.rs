@@ -19,7 +19,7 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::socket::{Opened, connector};
 use super::url::Parameters;
-use super::verifier::{Trust, Verifier};
+use super::verifier::{Trust, Verifier, is_authority};
 use crate::Error;
 
 static SYSTEM_ROOTS: LazyLock<Vec<CertificateDer<'static>>> =
@@ -126,32 +126,48 @@ impl Tls {
             reason = "the library already builds ring, and aws-lc is a large C build"
         )]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let verifier = Verifier::new(self.trust()?, provider.signature_verification_algorithms);
+        let (own, root) = self.certificate_files()?;
+        let algorithms = provider.signature_verification_algorithms;
+        let verifier = Verifier::new(self.trust(root)?, algorithms);
         let builder = ClientConfig::builder_with_provider(provider.clone())
             .with_safe_default_protocol_versions()
             .map_err(Error::settings)?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier));
-        let mut config = match file(self.sslcert.as_deref(), "postgresql.crt") {
-            Some(path) if self.sslcert.is_some() || path.exists() => {
+        let mut config = match own {
+            Some(path) => {
                 let key = provider.key_provider.load_private_key(self.key()?);
                 let key = key.map_err(|it| Error::settings(format!("sslkey is unusable: {it}")))?;
                 // `with_client_auth_cert` refuses certificates of X.509 version 1.
                 let identity = CertifiedKey::new(certificates("sslcert", &path)?, key);
                 builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity)))
             }
-            _ => builder.with_no_client_auth(),
+            None => builder.with_no_client_auth(),
         };
         // Required by `sslnegotiation=direct`.
         config.alpn_protocols = vec![b"postgresql".to_vec()];
         Ok(config)
     }
 
+    /// The client's certificate, and the value of `sslrootcert`. As in libpq, a client certificate
+    /// that does not exist is ignored. In Prisma's URLs, `sslcert` names the server's authority.
+    fn certificate_files(&self) -> Result<(Option<PathBuf>, Option<&str>), Error> {
+        let (named, root) = (self.sslcert.as_deref(), self.sslrootcert.as_deref());
+        let Some(own) = file(named, "postgresql.crt").filter(|path| !is_missing(path)) else {
+            return Ok((None, root));
+        };
+        let has_key =
+            self.sslkey.is_some() || file(None, "postgresql.key").is_some_and(|it| it.exists());
+        if named.is_some() && !has_key && certificates("sslcert", &own)?.iter().all(is_authority) {
+            return Ok((None, root.or(named)));
+        }
+        Ok((Some(own), root))
+    }
+
     /// As in libpq, a root certificate that exists is checked in every mode.
-    fn trust(&self) -> Result<Option<Trust>, Error> {
+    fn trust(&self, named: Option<&str>) -> Result<Option<Trust>, Error> {
         let checks_name = self.mode == Mode::VerifyFull;
         let is_required = checks_name || self.mode == Mode::VerifyCa;
-        let named = self.sslrootcert.as_deref();
         let roots = match file(named, "root.crt") {
             _ if named == Some("system") => SYSTEM_ROOTS.clone(),
             Some(path) if path.exists() || (is_required && named.is_some()) => {
@@ -181,6 +197,12 @@ async fn open_plain(mut config: Config) -> Result<Opened, Error> {
 /// The named file, or libpq's default.
 fn file(named: Option<&str>, default: &str) -> Option<PathBuf> {
     named.map(PathBuf::from).or_else(|| Some(env::home_dir()?.join(".postgresql").join(default)))
+}
+
+/// A file that merely cannot be read is not missing.
+fn is_missing(path: &Path) -> bool {
+    let absent = [io::ErrorKind::NotFound, io::ErrorKind::NotADirectory];
+    fs::metadata(path).is_err_and(|error| absent.contains(&error.kind()))
 }
 
 fn read(parameter: &str, path: &Path) -> Result<Vec<u8>, Error> {

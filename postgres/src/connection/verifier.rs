@@ -88,10 +88,10 @@ impl ServerCertVerifier for Verifier {
         check_dates(&certificate, now)?;
         if !roots.iter().any(|root| root == own) {
             // rustls trusts a root whatever its dates and its purpose are.
-            let is_authority = |root: &&CertificateDer<'_>| {
+            let is_valid = |root: &&CertificateDer<'_>| {
                 parse(root).is_ok_and(|root| may_issue(&root) && check_dates(&root, now).is_ok())
             };
-            let authorities: Vec<_> = roots.iter().filter(is_authority).collect();
+            let authorities: Vec<_> = roots.iter().filter(is_valid).collect();
             self.verify_issuer(own, intermediates, &authorities, now)?;
         }
         // rustls applies name constraints only to alternative names.
@@ -152,6 +152,14 @@ fn may_issue(root: &Certificate) -> bool {
         Ok(Some((_, constraints))) => constraints.ca,
         _ => root.tbs_certificate.version == Version::V1,
     }
+}
+
+/// Whether a certificate can vouch for a server: it may issue others, or is self-signed.
+pub(super) fn is_authority(certificate: &CertificateDer<'_>) -> bool {
+    parse(certificate).is_ok_and(|it| {
+        let fields = &it.tbs_certificate;
+        fields.issuer == fields.subject || (fields.version != Version::V1 && may_issue(&it))
+    })
 }
 
 fn constrains_names(issuer: &Certificate) -> bool {

@@ -92,6 +92,9 @@ async fn each_sslmode_protects_as_in_libpq() {
         (SHOP, "sslmode=require&sslrootcert=FOLDER/missing.crt", true),
         (SHOP, "sslmode=verify-ca&sslrootcert=FOLDER/own.crt", true),
         (SHOP, "sslmode=verify-full&sslrootcert=FOLDER/windows.crt", true),
+        (SHOP, "sslmode=require&sslcert=FOLDER/missing.crt", true),
+        (SHOP, "schema=public&connection_limit=1&sslaccept=strict&sslcert=FOLDER/own.crt", true),
+        (SHOP, "ssl-mode=disable&statement-cache-capacity=0&options[search_path]=a,+b", false),
     ] {
         let url = url(&server, user, "127.0.0.1", query);
         assert_eq!(is_encrypted(&url).await.unwrap(), expected, "{url}");
@@ -106,6 +109,8 @@ async fn each_sslmode_protects_as_in_libpq() {
         (SHOP, "sslmode=require&sslrootcert=system", "needs sslmode=verify-full"),
         (SHOP, "sslmode=required", "sslmode=required is unknown"),
         (SHOP, "sslcrl=list.pem", "sslcrl"),
+        (SHOP, "sslmod=require", "sslmod"),
+        (SHOP, "sslaccept=strict&sslcert=FOLDER/ca.crt", "UnknownIssuer"),
         (SHOP, "ssl_min_protocol_version=TLSv1.3", "ssl_min_protocol_version"),
         ("plain", "requiressl=1", "pg_hba.conf"),
         (SHOP, "gssencmode=require", "gssencmode=require"),
