@@ -1,11 +1,50 @@
 -- Version 3 of the schema. Nodes that know only version 1 or 2 keep working. Apply this file in one transaction.
+-- Nothing here reads or rewrites a table, so the locks are brief whatever the tables' sizes.
 
 do $$
+declare
+    patience text := current_setting('lock_timeout');
+    tables constant regclass[] := array['handover.meta', 'handover.sessions', 'handover.tasks', 'handover.notices'];
+    -- A statement that waits behind an attempt for longer could be aborted as part of a deadlock.
+    longest interval := current_setting('deadlock_timeout')::interval * 0.7;
+    deadline timestamptz;
+    one regclass;
 begin
+    perform set_config(name, '0', true) from pg_settings where name = 'transaction_timeout';
     perform pg_advisory_xact_lock(1751215716, 1);
     if (select version from handover.meta) <> 2 then
         raise exception 'handover: the schema is not at version 2' using errcode = 'duplicate_object';
+    elsif not pg_has_role((select relowner from pg_class where oid = 'handover.tasks'::regclass), 'usage') then
+        raise exception 'handover: the role % does not own the schema''s tables, and cannot migrate them: apply the output of `handover-schema --version 3` as their owner',
+            current_user using errcode = 'object_not_in_prerequisite_state';
     end if;
+    begin
+        -- Autovacuum yields only to a request that has waited for deadlock_timeout. This lock delays no
+        -- reads or writes, so it can wait that long, and also for a vacuum that does not yield.
+        perform set_config('lock_timeout', '5min', true);
+        execute format('lock table %s in share update exclusive mode', array_to_string(tables, ', '));
+        -- Every other statement queues behind a request for these locks, so each attempt is short.
+        -- Polls lock the tables in the same order.
+        for attempt in 1 .. 14 loop
+            begin
+                deadline := clock_timestamp() + least(attempt * interval '50 ms', longest);
+                foreach one in array tables loop
+                    perform set_config('lock_timeout', greatest(1, date_part('epoch', deadline - clock_timestamp()) * 1000)::integer::text, true);
+                    execute format('lock table %s in access exclusive mode', one);
+                end loop;
+                perform set_config('lock_timeout', patience, true);
+                return;
+            exception when lock_not_available or deadlock_detected then
+                perform pg_sleep(1);
+            end;
+        end loop;
+    exception when lock_not_available then
+        -- Reported below.
+    end;
+    raise exception 'handover: the migration to version 3 cannot lock handover.tasks, which the server processes % use: end their transactions, and try again',
+        (select array_agg(distinct pid) from pg_locks where granted and pid <> pg_backend_pid() and relation = any (tables)
+            and database = (select oid from pg_database where datname = current_database()))
+        using errcode = 'lock_not_available';
 end $$;
 
 ---------------------------------------------------------------------------------------------------
@@ -18,6 +57,26 @@ alter table handover.tasks
     add command_version bigint;
 -- With true, the notice tells the keeper to read the run's command. With false, the run was cancelled.
 alter table handover.notices add is_command boolean not null default false;
+-- With these defaults a node restores the row after a tool has emptied the table.
+alter table handover.meta alter version set default 3, alter oldest set default 1;
+
+-- The run was cancelled beside a fenced transaction, which may still be open.
+alter table handover.tasks add has_open_fence boolean not null default false;
+
+-- A row for each open fenced transaction, whose trigger deletes it at the commit, and a row for each
+-- revoked token. Neither must outlast a crash, and logical replication ignores an unlogged table.
+create unlogged table handover.fences (
+    name text collate "C" not null,
+    run uuid not null,
+    -- The transaction that has cancelled the run.
+    revoked_by bigint
+) with (vacuum_truncate = false);
+create unique index fences_revoked on handover.fences (name, run) where revoked_by is not null;
+
+-- The result of handover.find_task. `at` is the row's ctid.
+create type handover.found_task as (
+    at tid, run uuid, kind text, stage text, owner text, has_ended boolean, is_cancelling boolean, has_open_fence boolean
+);
 
 ---------------------------------------------------------------------------------------------------
 -- New and changed functions, copied from the folder `functions`
@@ -103,6 +162,184 @@ begin
     return (r.at, 'run', null, t.kind, t.run, null, null, null)::handover.reply;
 end $$;
 
+-- Inserts a run, in place of the ended run `replaced` if there is one. Without a keeper the run
+-- waits. Returns false if another transaction was faster.
+create or replace function handover.insert_run(
+    run_ handover.follow_ups, a_keeper text, replaced uuid, is_follow_up boolean
+) returns boolean language plpgsql set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
+declare
+    family text[] := handover.parent_of(run_.name);
+    the_stage text := case when a_keeper is null then handover.waiting_stage(run_.not_before, run_.limit_key) else 'started' end;
+    parent record;
+    old_at tid;
+    old_stage text;
+    old_owner text;
+    ancestors bigint := 0;
+begin
+    if family is not null then
+        ancestors := cardinality(regexp_split_to_array(substr(run_.name, 2), '[~+][0-9a-f]{8}/')) - 1;
+        -- The lock orders this child before or after a cancellation of its parent.
+        select run, stage, priority, cancelling, previous_run, previous_stage into parent
+        from handover.tasks where name = family[1] for key share;
+        if handover.tag(parent.run) = family[3] then
+            run_.priority := parent.priority;
+        end if;
+        if family[2] = '~' and (case when handover.tag(parent.run) = family[3]
+            then parent.stage = 'cancelled' or parent.cancelling is not null
+            else handover.tag(parent.previous_run) = family[3] and parent.previous_stage = 'cancelled' end) then
+            the_stage := 'cancelled';
+        end if;
+    end if;
+    if replaced is not null then
+        old_at := (handover.find_task(run_.name)).at;
+        delete from handover.tasks where ctid = old_at and run = replaced and delete_after is not null
+        returning stage, owner into old_stage, old_owner;
+        if found and handover.is_serializable() then
+            -- A poll deletes the signals of a run that is gone.
+            insert into handover.signalled (name, run) values (run_.name, replaced);
+        elsif found then
+            delete from handover.signals where name = run_.name and run = replaced;
+        end if;
+    end if;
+    insert into handover.tasks (
+        name, run, kind, args, args_json, is_large, nodes, keeper, stage, priority, not_before, limit_key, limit_max,
+        previous_run, previous_stage, previous_owner, delete_after, ended_ms, number
+    ) overriding system value values (
+        run_.name, run_.run, run_.kind, run_.args, run_.args_json, handover.exceeds(run_.args, run_.args_json, 4096),
+        coalesce(run_.nodes, ''), case when the_stage = 'started' then a_keeper end, the_stage, coalesce(run_.priority, 0),
+        run_.not_before, run_.limit_key, run_.limit_max, replaced, old_stage, case when is_follow_up then old_owner end,
+        case when the_stage = 'cancelled' then clock_timestamp() + interval '1 hour' end,
+        case when the_stage = 'cancelled' then handover.unix_ms(clock_timestamp()) end,
+        nextval('handover.tasks_number_seq') - (ancestors << 48)
+    ) on conflict (name) do nothing;
+    if not found then
+        return false;
+    end if;
+    if the_stage = 'blocked' then
+        insert into handover.freed (limit_key) values (run_.limit_key);
+    end if;
+    return true;
+end $$;
+
+-- Creates a run or a follow-up, or joins the name's run.
+create or replace function handover.create_run(
+    run_ handover.follow_ups, a_keeper text, again boolean, follows boolean, out the_run uuid, out the_kind text
+) language plpgsql set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
+declare
+    t handover.found_task;
+    promised uuid;
+    replaces boolean;
+begin
+    again := again or follows;
+    -- Repeats only if another transaction changes the row meanwhile.
+    loop
+        t := handover.find_task(run_.name);
+        the_run := t.run;
+        the_kind := t.kind;
+        replaces := t.has_ended and case when a_keeper is null then again and t.run <> run_.run else t.run < run_.run end;
+        -- Deleting a row would wait for its fenced transaction, so the new run becomes a follow-up.
+        if t.run is null or (replaces and not (t.has_open_fence and a_keeper is null)) then
+            promised := null;
+            if t.run is not null and a_keeper is null then
+                -- Callers already wait for the id of a follow-up that no poll has promoted yet.
+                promised := handover.remove_follow_up(run_.name);
+                run_.run := coalesce(handover.run_after(t.run, promised), run_.run);
+            end if;
+            the_run := run_.run;
+            the_kind := run_.kind;
+            exit when handover.insert_run(run_, a_keeper, t.run, promised is not null);
+        elsif not replaces
+            and (t.has_ended or t.run = run_.run or t.kind <> run_.kind or not (follows or (again and t.is_cancelling))) then
+            exit;
+        elsif not t.has_ended and t.stage <> 'started' and t.owner is null then
+            -- The joined run must not start before the caller's changes are committed.
+            if handover.is_serializable() then
+                -- Postgres would record three rows that are only locked as a read of their whole page.
+                update handover.tasks set has_open_fence = false where ctid = t.at;
+            else
+                perform from handover.tasks
+                where name = run_.name and run = t.run and delete_after is null and stage <> 'started' and owner is null for share;
+            end if;
+            continue when not found;
+            -- The chore's trigger wakes the nodes, whose polls have skipped the locked row.
+            insert into handover.chores (what, name) values ('follow_up', run_.name);
+            exit;
+        else
+            run_.run := handover.run_after(t.run, run_.run);
+            insert into handover.follow_ups as f select (run_).* on conflict (name) do update
+            set run = handover.run_after(t.run, f.run), kind = excluded.kind, args = excluded.args, args_json = excluded.args_json,
+                nodes = excluded.nodes, priority = excluded.priority, not_before = excluded.not_before,
+                limit_key = excluded.limit_key, limit_max = excluded.limit_max
+            returning run, kind into the_run, the_kind;
+            -- The run may end before this transaction commits.
+            insert into handover.chores (what, name) values ('follow_up', run_.name);
+            exit;
+        end if;
+    end loop;
+end $$;
+
+-- Inserts a run that has a new name, small arguments, and neither a parent, a start time nor a key.
+-- Returns false for any other run, and in a serializable transaction. PL/pgSQL prepares each
+-- expression again in each transaction, so the branches of the general path cost the user's
+-- transaction time even if none is taken.
+create or replace function handover.insert_plain_run(a_name text, a_run uuid, a_kind text, a_args bytea, a_json jsonb, a_priority integer, a_trace text)
+returns boolean language plpgsql as $$
+begin
+    insert into handover.tasks (name, run, kind, args, args_json, nodes, stage, priority)
+    select a_name, a_run, a_kind, a_args, a_json, coalesce(handover.traced_nodes(a_trace), ''), 'ready', coalesce(a_priority, 0)
+    where coalesce(octet_length(a_args), octet_length(a_json::text) * 3) <= 4096 and not handover.is_child(a_name)
+        and case when current_setting('transaction_isolation') <> 'serializable'
+            then not exists (select from handover.tasks where name = a_name) end
+    on conflict (name) do nothing;
+    return found;
+end $$;
+
+-- Revokes the token of a run whose row the caller has locked. Waits only for transactions that are
+-- committing.
+create or replace function handover.revoke_token(a_name text, a_run uuid) returns void language plpgsql as $$
+begin
+    perform pg_advisory_xact_lock(1751215720, hashtext('handover.' || a_name || a_run));
+    insert into handover.fences (name, run, revoked_by) values (a_name, a_run, txid_current()) on conflict do nothing;
+end $$;
+
+-- The trigger that runs when a fenced transaction commits.
+create or replace function handover.check_fence() returns trigger
+language plpgsql security definer set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off as $$
+begin
+    delete from handover.fences where ctid = new.ctid and revoked_by is null;
+    -- A cancellation that has not committed holds this lock.
+    if pg_try_advisory_xact_lock_shared(1751215720, hashtext('handover.' || new.name || new.run)) then
+        begin
+            -- Unlike a query, the unique index also finds a revocation that is newer than the snapshot.
+            insert into handover.fences (name, run, revoked_by) values (new.name, new.run, 0);
+            raise sqlstate 'HO999';
+        exception when sqlstate 'HO999' then
+            return null;
+        when unique_violation then
+            -- A step may cancel its own task.
+            if exists (select from handover.fences where name = new.name and run = new.run and revoked_by = txid_current()) then
+                return null;
+            end if;
+        end;
+    end if;
+    raise exception 'handover: another transaction has cancelled % during this fenced transaction', new.name using errcode = 'HO001';
+end $$;
+
+-- Deletes the revocation of a run's token, if there is one. Returns false while a transaction that
+-- was open at the cancellation may still commit.
+create or replace function handover.forget_revocation(a_name text, a_run uuid) returns boolean language plpgsql as $$
+begin
+    if exists (select from handover.tasks where name = a_name and run = a_run and has_open_fence) then
+        perform from handover.tasks where name = a_name for update skip locked;
+        if not found then
+            return false;
+        end if;
+        update handover.tasks set has_open_fence = false where name = a_name and run = a_run;
+    end if;
+    delete from handover.fences where name = a_name and run = a_run and revoked_by is not null;
+    return true;
+end $$;
+
 -- Ends rows that the caller has locked.
 create or replace function handover.finish(names text[], stages text[], outputs bytea[], errors text[], retentions interval[])
 returns void language plpgsql as $$
@@ -128,9 +365,126 @@ begin
     end if;
 end $$;
 
+-- Cancels some descendants of a locked run now, and leaves the others to the polls.
+create or replace function handover.cascade(a_name text, a_run uuid, a_retention interval, most integer) returns void language plpgsql as $$
+begin
+    -- At a stricter isolation level the snapshot may lack children, and a child that has changed
+    -- since would abort the transaction.
+    if (case when current_setting('transaction_isolation') in ('repeatable read', 'serializable') then true
+        else not (handover.cancel_descendants(a_name, a_run, a_retention, most)).is_done end) then
+        insert into handover.chores (what, name, run, retention) values ('cancel', a_name, a_run, a_retention);
+    end if;
+end $$;
+
+-- Moves each identity column's sequence past its rows. Logical replication, and other tools that copy
+-- only rows, leave the sequences behind: new runs and signals would overtake old ones, and ids would
+-- collide. Skips the sequences that the caller may not change.
+create or replace function handover.catch_up_sequences() returns void language plpgsql as $$
+declare
+    it record;
+    newest bigint;
+begin
+    for it in
+        select c.oid::regclass as table_, attname, pg_get_serial_sequence(c.oid::regclass::text, attname) as sequence
+        from pg_class c join pg_attribute on attrelid = c.oid
+        where relnamespace = (select relnamespace from pg_class where oid = 'handover.tasks'::regclass) and relkind = 'r'
+            and attidentity <> '' and not attisdropped
+    loop
+        continue when not (has_sequence_privilege(it.sequence, 'update') and has_sequence_privilege(it.sequence, 'usage, select'));
+        -- A child's number is 2^48 lower for each ancestor.
+        execute format('select max(%I & ((1::bigint << 48) - 1)) from %s', it.attname, it.table_) into newest;
+        if newest > coalesce(pg_sequence_last_value(it.sequence), 0) then
+            perform setval(it.sequence, newest);
+        end if;
+    end loop;
+end $$;
+
+-- The generation in which to give epochs. `seen` is the highest epoch that the calling node has
+-- seen. A new generation begins if the database may have lost writes. An old primary is refused.
+create or replace function handover.checked_generation(seen bigint) returns bigint language plpgsql set lock_timeout = '2s' set jit = off as $$
+declare
+    m handover.meta;
+    timeline bigint;
+    given bigint;
+    newest bigint;
+    known bigint;
+begin
+    select * into m from handover.meta;
+    -- A tool has emptied the tables, or has copied the schema without its rows.
+    if not found then
+        insert into handover.meta (generation) values (seen >> 40) on conflict do nothing;
+        select * into m from handover.meta;
+    end if;
+    for is_locked in 0 .. 1 loop
+        timeline := handover.timeline(m.ignores_timeline);
+        given := coalesce(timeline, 1) + m.generation_offset;
+        if m.generation = given and m.server = handover.server()
+            and seen <= (given << 40) + coalesce(pg_sequence_last_value('handover.epochs'), 0) then
+            return given;
+        end if;
+        select * into m from handover.meta for update;
+    end loop;
+    select coalesce(max(epoch), 0) into newest from handover.tasks;
+    known := greatest(given, m.generation, newest >> 40);
+    if known < seen >> 40 then
+        raise exception 'handover: this server is at generation %, but the node has seen generation %: stop this old primary, or if you have restored it from a backup, run: select handover.restored()',
+            known, seen >> 40 using errcode = 'HO002';
+    end if;
+    if given < known or (timeline is null and m.server <> handover.server())
+        -- The source of a move may come back, and must then be recognisable as outdated.
+        or m.system_identifier <> handover.system_identifier()
+        -- Logical replication copies no sequence, and the rows with the newest epochs may have expired.
+        or (given = m.generation and m.server <> handover.server() and pg_sequence_last_value('handover.epochs') is null)
+        or greatest(newest, seen) > (given << 40) + coalesce(pg_sequence_last_value('handover.epochs'), 0) then
+        given := known + 1;
+    end if;
+    if given <> m.generation then
+        perform handover.catch_up_sequences();
+    end if;
+    update handover.meta set generation = given, generation_offset = given - coalesce(timeline, 1), server = handover.server(),
+        system_identifier = handover.system_identifier();
+    -- The node refuses every lower generation from now on, so a crash must not take this one back.
+    if current_setting('synchronous_commit') = 'off' then
+        perform set_config('synchronous_commit', 'local', true);
+    end if;
+    return given;
+end $$;
+
 create or replace function handover.started_with(key text) returns bigint language plpgsql as $$
 begin
     return (select count(*) from handover.tasks where stage = 'started' and limit_key = key and wake_at is distinct from handover.never());
+end $$;
+
+-- Returns whether more chores can be done at once.
+create or replace function handover.do_chores() returns boolean language plpgsql as $$
+declare
+    chore handover.chores;
+    cascaded record;
+    is_done boolean;
+    budget integer := 5000;
+begin
+    for chore in
+        select * from handover.chores where id <= (select max(id) from handover.chores) order by id limit 250 for update skip locked
+    loop
+        if chore.what = 'cancel' then
+            -- First, because a transaction that was open at the cancellation may add a child.
+            is_done := handover.forget_revocation(chore.name, chore.run);
+            cascaded := handover.cancel_descendants(chore.name, chore.run, chore.retention, budget);
+            is_done := is_done and cascaded.is_done;
+            budget := budget - cascaded.ended;
+        else
+            is_done := handover.promote(chore.name);
+        end if;
+        if is_done then
+            delete from handover.chores where id = chore.id;
+            budget := budget - 20;
+        else
+            -- To the end of the line, so that locked rows delay no other chore.
+            update handover.chores set id = default where id = chore.id;
+        end if;
+        exit when budget <= 0;
+    end loop;
+    return budget <= 0;
 end $$;
 
 -- Serves a poll of a node that knows this version of the schema. The rows, by `what`:
@@ -351,6 +705,210 @@ begin
     from unnest(names) with ordinality n (name, at),
         lateral (select * from handover.tasks t where t.name = n.name collate "C" limit 1) t
     order by n.at;
+end $$;
+
+-- For users: cancels a task, its follow-up and its attached descendants. Returns false if the task
+-- is unknown or has ended. Never waits for a fenced transaction: see fences.sql. Waits for a
+-- transaction that has cancelled the task, or has joined it with handover.follow_up. At
+-- `repeatable read` and `serializable`, fails with 40001 if the row has changed since the snapshot.
+create or replace function handover.cancel(name text) returns boolean
+language plpgsql set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
+declare
+    retention constant interval := '7 days';
+    task handover.found_task;
+    is_fenced boolean;
+begin
+    -- Repeats only if another transaction changes the row meanwhile.
+    loop
+        task := handover.find_task(name);
+        exit when task.has_ended is not false;
+        select t.ctid into task.at from handover.tasks t
+        where t.ctid = task.at and t.run = task.run and t.delete_after is null for no key update;
+        exit when found;
+    end loop;
+    if not handover.is_serializable() then
+        perform handover.drop_follow_ups(array[name]);
+    elsif task.run is not null then
+        perform handover.remove_follow_up(name);
+    end if;
+    if task.has_ended is not false then
+        return false;
+    end if;
+    -- The stronger lock conflicts with transactions that are fenced or create a child, and keeps them out.
+    perform from handover.tasks t where t.ctid = task.at for update skip locked;
+    is_fenced := not found;
+    if handover.is_serializable() then
+        perform handover.finish_cancelled_at(task.at, retention, is_fenced);
+    else
+        perform handover.finish_cancelled(array[name], retention, null);
+        update handover.tasks t set has_open_fence = true where t.name = cancel.name and is_fenced;
+    end if;
+    perform handover.cascade(name, task.run, retention, null);
+    if is_fenced then
+        perform handover.revoke_token(name, task.run);
+        insert into handover.chores (what, name, run, retention) values ('cancel', cancel.name, task.run, retention);
+    end if;
+    -- Never skipped, because the caller's transaction may commit much later.
+    perform pg_notify('handover', '');
+    return true;
+end $$;
+
+-- For users: fails the caller's transaction unless the token is the task's newest, and keeps claims
+-- out until the transaction ends. The commit fails if handover.cancel has cancelled the task since.
+-- Waits for a transaction that was cancelling the task before, so call it before you lock any row.
+create or replace function handover.fence(name text, epoch bigint, session text) returns void
+language plpgsql set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
+declare
+    at tid;
+    task record;
+begin
+    -- A process that freezes inside this transaction must not keep the task from all other nodes.
+    if current_setting('idle_in_transaction_session_timeout')::interval not between '1 ms' and '60 s' then
+        perform set_config('idle_in_transaction_session_timeout', '60s', true);
+    end if;
+    if handover.is_serializable() then
+        at := (handover.find_task(name)).at;
+        select t.run, t.epoch, t.owner, t.stage into task from handover.tasks t where t.ctid = at for key share;
+    else
+        select t.run, t.epoch, t.owner, t.stage into task from handover.tasks t where t.name = fence.name for key share;
+    end if;
+    if (task.epoch = epoch and task.owner = session and task.stage = 'started' and epoch >> 40 = handover.generation()) is not true then
+        raise exception 'handover: this copy of % has lost the task, or the database has failed over', name
+            using errcode = 'HO001';
+    end if;
+    insert into handover.fences (name, run) values (fence.name, task.run);
+end $$;
+
+-- Reads a name's row at any isolation level, and keeps no lock. All fields are null without a row.
+create or replace function handover.find_task(a_name text) returns handover.found_task
+language plpgsql set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
+declare
+    task handover.found_task;
+begin
+    if handover.is_serializable() and a_name is not null then
+        begin
+            perform set_config('lock_timeout', '20ms', true), set_config('handover_probe.task', '', true);
+            -- The condition is never true. It only passes the row out.
+            insert into handover.tasks as t (name, run, kind, stage) values (a_name, gen_random_uuid(), '', 'started')
+            on conflict (name) do update set has_open_fence = true
+            where set_config('handover_probe.task', row(t.ctid, t.run, t.kind, t.stage, t.owner,
+                t.delete_after is not null, t.cancelling is not null, t.has_open_fence)::text, true) is null;
+            task := nullif(current_setting('handover_probe.task'), '')::handover.found_task;
+            raise sqlstate 'HO999';
+        exception when sqlstate 'HO999' then
+            return task;
+        when lock_not_available or deadlock_detected or serialization_failure or insufficient_privilege or read_only_sql_transaction then
+            -- Another transaction uses this very task, or the caller may only read.
+        end;
+    end if;
+    select ctid, run, kind, stage, owner, delete_after is not null, cancelling is not null, has_open_fence
+    into task from handover.tasks where name = a_name;
+    return task;
+end $$;
+
+-- Deletes a name's follow-up at any isolation level, and returns its id.
+create or replace function handover.remove_follow_up(a_name text) returns uuid
+language plpgsql set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
+declare
+    nobody constant uuid := '00000000-0000-0000-0000-000000000000';
+    at tid;
+    removed uuid;
+begin
+    if handover.is_serializable() and has_table_privilege('handover.follow_ups', 'insert') then
+        insert into handover.follow_ups as f (name, run, kind) values (a_name, nobody, '')
+        on conflict (name) do update set run = f.run returning ctid into at;
+        delete from handover.follow_ups where ctid = at returning nullif(run, nobody) into removed;
+    else
+        delete from handover.follow_ups where name = a_name returning run into removed;
+    end if;
+    return removed;
+end $$;
+
+-- Does the work of handover.finish_cancelled for one locked row.
+create or replace function handover.finish_cancelled_at(at tid, retention interval, is_fenced boolean) returns void language plpgsql as $$
+declare
+    t record;
+begin
+    select name, run, keeper, limit_key into t from handover.tasks where ctid = at;
+    update handover.tasks
+    set stage = 'cancelled', output = null, error = null, keeper = null, held = false, state = null,
+        delete_after = clock_timestamp() + retention, wake_at = null, quarantine = null, cancelling = null, command = null,
+        ended_ms = handover.unix_ms(clock_timestamp()), has_open_fence = is_fenced
+    where ctid = at;
+    insert into handover.notices (keeper, name, run) select t.keeper, t.name, t.run where t.keeper is not null;
+    insert into handover.freed (limit_key) select t.limit_key where t.limit_key is not null;
+end $$;
+
+-- Changes a name's tally: an upper bound for the bytes that serializable transactions have added to
+-- its inbox. They count the inbox only when the tally exceeds `most`. Returns the new tally, or null
+-- if another transaction uses it. The tally is a consumed signal of no run, and expires with the name.
+create or replace function handover.add_to_tally(a_name text, bytes integer, most integer) returns integer
+language plpgsql set lock_timeout = '1ms' as $$
+declare
+    tally integer;
+begin
+    insert into handover.signals as s (name, run, id, signal, size, is_consumed)
+    values (a_name, '00000000-0000-0000-0000-000000000000', 0, '', bytes, true)
+    on conflict (name, run, id) do update set size = least(s.size + bytes, most + 1) returning size into tally;
+    return tally;
+exception when lock_not_available or serialization_failure or insufficient_privilege then
+    return null;
+end $$;
+
+-- Whether a run's inbox lacks room for a signal of this size.
+create or replace function handover.is_inbox_full(a_name text, a_run uuid, a_size integer) returns boolean language plpgsql as $$
+declare
+    most constant integer := 4 << 20;
+    -- In a tally, 1000 signals of any size exceed `most`.
+    least_size constant integer := 4195;
+    tally integer;
+    unread record;
+begin
+    if handover.is_serializable() then
+        tally := handover.add_to_tally(a_name, greatest(a_size, least_size), most);
+        if tally <= most then
+            return false;
+        end if;
+    end if;
+    select count(*), coalesce(sum(size), 0) + a_size as bytes, coalesce(sum(greatest(size, least_size)), 0) + greatest(a_size, least_size) as tally
+    into unread from handover.signals where name = a_name and run = a_run and not is_consumed;
+    if tally > unread.tally then
+        perform handover.add_to_tally(a_name, (unread.tally - tally)::integer, most);
+    end if;
+    return unread.count >= 1000 or unread.bytes > most;
+end $$;
+
+-- Returns 'stored', 'repeated', 'ended' or 'full'.
+create or replace function handover.store_signal(a_name text, a_run uuid, a_stage text, a_id bigint, a_signal text, a_value bytea, a_json jsonb, a_trace text)
+returns text language plpgsql set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
+declare
+    the_size integer := coalesce(octet_length(a_value), octet_length(a_json::text));
+    refusal text := case when a_stage in ('finished', 'cancelled') then 'ended' when handover.is_inbox_full(a_name, a_run, the_size) then 'full' end;
+begin
+    -- A serializable transaction learns of a repeat from the insert.
+    if refusal is not null or not handover.is_serializable() then
+        if exists (select from handover.signals where name = a_name and run = a_run and id = a_id) then
+            return 'repeated';
+        elsif refusal is not null then
+            return refusal;
+        end if;
+    end if;
+    insert into handover.signals (name, run, id, signal, value, value_json, size, trace)
+    values (a_name, a_run, a_id, a_signal, a_value, a_json, the_size, a_trace) on conflict do nothing;
+    if not found then
+        return 'repeated';
+    end if;
+    insert into handover.signalled (name, run) values (a_name, a_run);
+    return 'stored';
+end $$;
+
+-- Stores a signal for a user's transaction. Returns null for an unknown task.
+create or replace function handover.signal_2(a_name text, a_id bigint, a_signal text, a_value bytea, a_json jsonb, a_trace text)
+returns text language plpgsql as $$
+begin
+    perform handover.require_version_2('signals');
+    return (select handover.store_signal(a_name, run, stage, a_id, a_signal, a_value, a_json, handover.trace(a_trace))
+        from handover.find_task(a_name) where run is not null);
 end $$;
 
 -- The same as `next_version` in the library: only a pause has an odd version.
@@ -714,6 +1272,20 @@ begin
     end if;
 end $$;
 
+-- To be called once after a restore from a dump, before nodes connect. The same dump may be restored again, and only the
+-- clock tells the two apart.
+create or replace function handover.restored() returns void language sql as $$
+    select setval('handover.epochs',
+        greatest(nextval('handover.epochs'), (extract(epoch from clock_timestamp() - '2026-01-01Z') * 250)::bigint));
+    select handover.catch_up_sequences();
+    insert into handover.meta as m (generation_offset) values (1000)
+    on conflict (only_row) do update set generation_offset = m.generation_offset + 1000
+$$;
+
+create or replace function handover.is_serializable() returns boolean language sql stable as $$
+    select current_setting('transaction_isolation') = 'serializable'
+$$;
+
 -- The `wake_at` of a run that was paused in the queue. Such a run has the stage 'started', so that
 -- listings show it as paused, but does not count against its limit.
 create or replace function handover.never() returns timestamptz language sql immutable as $$
@@ -721,6 +1293,100 @@ create or replace function handover.never() returns timestamptz language sql imm
 $$;
 
 ---------------------------------------------------------------------------------------------------
+-- Triggers
+
+create constraint trigger check_fence after insert on handover.fences initially deferred
+    for each row when (new.revoked_by is null) execute function handover.check_fence();
+alter table handover.fences enable always trigger check_fence;
+
+---------------------------------------------------------------------------------------------------
+-- Rights. A role that could make a call with version 1 or 2 can still make it.
+
+-- Such a row has no effect but the check at its own transaction's commit.
+grant insert (name, run) on handover.fences to public;
+
+-- Tables and columns, by what the role may do with handover.tasks.
+do $$
+declare
+    tasks constant regclass := 'handover.tasks';
+    last_of_version_1 constant integer := (select attnum from pg_attribute where attrelid = tasks and attname = 'delete_after');
+    added text;
+    bookkeeping text;
+    right_ record;
+begin
+    select string_agg(quote_ident(attname), ', ') filter (where attnum > last_of_version_1),
+        string_agg(quote_ident(attname), ', ') filter (where attname not in ('args', 'args_json', 'state', 'output', 'error'))
+    into added, bookkeeping from pg_attribute where attrelid = tasks and (attnum > 0 or attname = 'ctid') and not attisdropped;
+    for right_ in
+        with held (grantee, privilege, column_) as (
+            select grantee, privilege_type, null from pg_class, aclexplode(coalesce(relacl, acldefault('r', relowner))) where oid = tasks
+            union
+            select grantee, privilege_type, attname from pg_attribute, aclexplode(attacl) where attrelid = tasks and not attisdropped
+        ), abilities (grantee, ability) as (
+            select grantee, privilege from held where column_ is null or (column_ = 'stage' and privilege <> 'SELECT')
+            union
+            select grantee, 'columns ' || privilege from held where column_ = 'stage' and privilege <> 'SELECT'
+            union
+            select grantee, 'columns SELECT' from held
+            group by grantee having bool_or(privilege = 'SELECT' and column_ is not null) and bool_or(privilege in ('INSERT', 'UPDATE'))
+        )
+        select case when grantee = 0 then 'public' else grantee::regrole::text end as role, needs
+        from abilities join (values
+            -- Backups.
+            ('SELECT', 'select on handover.fences'),
+            -- Starts and signals. The two updates never change a task or a signal: see serializable.sql.
+            ('INSERT', 'insert on handover.freed'),
+            ('INSERT', 'select (session, polled_1_at) on handover.sessions'),
+            ('INSERT', 'update (has_open_fence) on handover.tasks'),
+            ('INSERT', 'update (size) on handover.signals'),
+            -- Cancellations.
+            ('UPDATE', 'insert on handover.freed, handover.notices, handover.chores, handover.fences'),
+            ('UPDATE', 'select, update, delete on handover.follow_ups'),
+            -- Starts that replace an ended run, and polls.
+            ('DELETE', 'insert on handover.chores, handover.signalled'),
+            ('DELETE', 'select, insert, update, delete on handover.follow_ups'),
+            ('DELETE', 'select, delete on handover.signals, handover.fences'),
+            -- Roles with rights to single columns.
+            ('columns SELECT', format('select (%s) on handover.tasks', bookkeeping)),
+            ('columns INSERT', format('insert (number, delete_after, %s) on handover.tasks', added)),
+            ('columns UPDATE', format('update (%s) on handover.tasks', added))
+        ) needed (ability, needs) using (ability)
+    loop
+        execute format('grant %s to %s', right_.needs, right_.role);
+    end loop;
+end $$;
+
+-- Functions, for databases in which PUBLIC may not execute them. Whoever may execute one function or
+-- write to handover.tasks gets the internal functions of versions 2 and 3, which the older functions
+-- and the indexes now call. They confer nothing beyond the role's rights to the tables. Only a role
+-- that could run a node also gets the functions that version 2 added for users.
+do $$
+declare
+    tasks constant regclass := 'handover.tasks';
+    right_ record;
+begin
+    for right_ in
+        with functions as (
+            select oid, proname, prorettype, coalesce(proacl, acldefault('f', proowner)) as acl from pg_proc
+            where pronamespace = (select relnamespace from pg_class where oid = tasks)
+        ), held (grantee, runs_nodes) as (
+            select grantee, proname in ('poll_1', 'poll_2') from functions, aclexplode(acl)
+            union all
+            select grantee, false from pg_class, aclexplode(relacl) where oid = tasks and privilege_type in ('INSERT', 'UPDATE')
+        )
+        select case when grantee = 0 then 'public' else grantee::regrole::text end as role, string_agg(f.oid::regprocedure::text, ', ') as functions
+        from (select grantee, bool_or(runs_nodes) as runs_nodes from held group by grantee) roles, functions f
+        where not exists (select from aclexplode(f.acl) has where has.grantee in (0, roles.grantee))
+            and prorettype <> 'trigger'::regtype
+            and proname not in ('start', 'cancel', 'fence', 'restored', 'make_1', 'end_1', 'write_1', 'write_one_1', 'take_1', 'poll_1')
+            and (runs_nodes or proname not in ('follow_up', 'signal', 'set_trace', 'ignore_timeline', 'rename_cluster'))
+        group by grantee
+    loop
+        execute format('grant execute on function %s to %s', right_.functions, right_.role);
+    end loop;
+end $$;
+
+---------------------------------------------------------------------------------------------------
 -- The version
 
-update handover.meta set version = 3;
+insert into handover.meta default values on conflict (only_row) do update set version = 3;

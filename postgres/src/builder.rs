@@ -64,8 +64,10 @@ impl PostgresBuilder {
     pub async fn connect(self) -> Result<Postgres, Error> {
         let dialer = Dialer::new(self.source, self.schema);
         let mut connection = within(PATIENCE * 2, Box::pin(dialer.connect_first())).await?;
-        connection.without_pings(migration::migrate(&connection.client, &dialer.schema)).await?;
-        within(PATIENCE, dialer.check_generation(&mut connection)).await?;
+        let explain = |error: Error| error.of_schema(&dialer.schema);
+        let migration = migration::migrate(&connection.client, &dialer.schema);
+        connection.without_pings(migration).await.map_err(explain)?;
+        within(PATIENCE, dialer.check_generation(&mut connection)).await.map_err(explain)?;
         Ok(Postgres::new(dialer))
     }
 }

@@ -6,6 +6,7 @@ use handover::{EncodeError, InvalidName, Kind, Name};
 use rustls::CertificateError;
 use tokio_postgres::error::SqlState;
 
+use crate::Schema;
 use crate::connection::rustls_error;
 
 /// Why a call to this crate failed.
@@ -72,6 +73,18 @@ pub enum Error {
         /// The newest schema version that this build knows.
         knows: i32,
     },
+    /// The schema's tables and functions are not those of one version. That happens if a tool
+    /// copies or drops only some of them.
+    #[error(
+        "the tables and functions of the schema {schema} do not match its version ({cause}): copy the whole schema again with `pg_dump --schema`, or discard its tasks with `drop schema {schema} cascade`, and connect again"
+    )]
+    #[non_exhaustive]
+    InconsistentSchema {
+        /// The schema's name, as an SQL identifier.
+        schema: String,
+        /// The server's message, which names an object that is missing or unexpected.
+        cause: String,
+    },
     /// The database has this encoding, which cannot represent all Unicode text.
     #[error(
         "the database has the encoding {0}, which cannot represent all task names and errors: use a database with the encoding UTF8"
@@ -108,6 +121,28 @@ pub enum Error {
 impl Error {
     pub(crate) fn settings(cause: impl ToString) -> Self {
         Self::Settings(cause.to_string())
+    }
+
+    /// Interprets an error of a migration, or of the first call after it.
+    pub(crate) fn of_schema(self, schema: &Schema) -> Self {
+        const MISMATCHES: [SqlState; 8] = [
+            SqlState::DUPLICATE_COLUMN,
+            SqlState::DUPLICATE_FUNCTION,
+            SqlState::DUPLICATE_OBJECT,
+            SqlState::DUPLICATE_TABLE,
+            SqlState::UNDEFINED_COLUMN,
+            SqlState::UNDEFINED_FUNCTION,
+            SqlState::UNDEFINED_OBJECT,
+            SqlState::UNDEFINED_TABLE,
+        ];
+        let Self::Database(error) = &self else { return self };
+        match error.as_db_error().filter(|refusal| MISMATCHES.contains(refusal.code())) {
+            Some(refusal) => Self::InconsistentSchema {
+                schema: schema.quoted(),
+                cause: refusal.message().to_owned(),
+            },
+            None => self,
+        }
     }
 }
 

@@ -13,7 +13,15 @@ const MIGRATION_PATIENCE: Duration = Duration::from_secs(600);
 /// Overrides the defaults of the server and of the role.
 const SETTINGS: &str = "set transaction isolation level read committed;
     set local standard_conforming_strings = on;
-    select set_config(name, '0', true) from pg_settings where name in ('statement_timeout', 'lock_timeout');";
+    select set_config(name, '0', true) from pg_settings where name in ('statement_timeout', 'lock_timeout', 'transaction_timeout');";
+/// If a tool has emptied `meta`, the columns' defaults tell the versions. Before version 3 they had none.
+const VERSIONS: &str = "with defaults (name, value) as (
+        select attname, pg_get_expr(adbin, adrelid) from pg_attrdef
+        join pg_attribute on (attrelid, attnum) = (adrelid, adnum) where adrelid = to_regclass('handover.meta'))
+    select coalesce(max(version), (select value from defaults where name = 'version')::integer,
+            case when to_regclass('handover.follow_ups') is null then 1 else 2 end),
+        coalesce(max(oldest), (select value from defaults where name = 'oldest')::integer, 1)
+    from handover.meta";
 
 /// Changes nothing, and needs no right to, if the schema has this build's version or a newer one.
 pub(crate) async fn migrate(client: &Client, schema: &Schema) -> Result<(), Error> {
@@ -32,22 +40,26 @@ pub(crate) async fn migrate(client: &Client, schema: &Schema) -> Result<(), Erro
         if needs > knows {
             return Err(Error::NewerSchema { needs, knows });
         }
-        let Some(next) = migrations.get(version.max(0) as usize) else { return Ok(()) };
-        // Several statements in one message are one transaction. Of nodes that start at once, all but the first fail.
-        let migration = async { Ok(client.batch_execute(&format!("{SETTINGS}\n{next}")).await?) };
+        if version >= knows {
+            return Ok(());
+        }
+        // One message is one transaction. No role then meets version 2 without the rights that
+        // version 3 gives it. Of nodes that start at once, all but the first fail.
+        let sql = format!("{SETTINGS}\n{}", migrations[version.max(0) as usize..].join("\n"));
+        let migration = async { Ok(client.batch_execute(&sql).await?) };
         if let Err(error) = within(MIGRATION_PATIENCE, migration).await {
             if within(PATIENCE, versions(client, schema)).await?.0 == version {
                 return Err(error);
             }
         } else {
-            tracing::info!(target: "handover::store", "migrated the schema {} to version {}", schema.quoted(), version + 1);
+            tracing::info!(target: "handover::store", "migrated the schema {} to version {knows}", schema.quoted());
         }
     }
 }
 
 /// The schema's version, and the oldest that it serves; 0 where there is none.
 async fn versions(client: &Client, schema: &Schema) -> Result<(i32, i32), Error> {
-    let sql = schema.sql("select max(version), max(oldest) from handover.meta");
+    let sql = schema.sql(VERSIONS);
     match client.query_typed(&sql, &[]).await {
         Ok(rows) => rows.first().map_or(Ok((0, 0)), |row| Ok((row.try_get(0)?, row.try_get(1)?))),
         Err(error) if error.code() == Some(&SqlState::UNDEFINED_TABLE) => Ok((0, 0)),

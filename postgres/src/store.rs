@@ -66,8 +66,9 @@ impl Postgres {
     ///
     /// # Errors
     /// The URL is invalid, the server returns an error or does not answer within 30 s, the
-    /// database's encoding is unsupported, or the schema is too new for this build. A migration
-    /// fails if other transactions keep `handover.tasks` locked for 20 s, or after ten minutes.
+    /// database's encoding is unsupported, or the schema is incomplete or too new for this build.
+    /// A migration fails if other transactions keep `handover.tasks` locked for 20 s, if a vacuum
+    /// does not yield for five minutes, or after ten minutes.
     pub async fn connect(url: &str) -> Result<Self, Error> {
         Self::builder(Settings::parse(url)?).connect().await
     }

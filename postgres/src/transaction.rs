@@ -15,7 +15,8 @@ use crate::{Call, Error};
 ///
 /// `Node::get` returns the task's handle. With another driver or schema, use [`Call`]. From
 /// another language, call the SQL function `handover.start`. If another open transaction has
-/// started the same name, this call waits for that transaction to end.
+/// started the same name, this call waits for that transaction to end. So transactions that may
+/// start the same names must start them in the same order.
 ///
 /// ```no_run
 /// # use handover::{Cx, Result, Step, Task};
@@ -59,7 +60,7 @@ pub async fn enqueue<T: Job>(
 }
 
 /// Like [`enqueue`], for many pairs of a name and its arguments in one statement. The tasks queue
-/// in the given order.
+/// in the given order. Sort the names if concurrent transactions may share some, or they can deadlock.
 ///
 /// # Errors
 /// The same as for [`start`] and [`Call::enqueue_many`]. After [`Error::OtherKind`] the other tasks
@@ -95,13 +96,21 @@ pub async fn signal<V: Serialize>(
 /// Cancels a task, its follow-up and its attached descendants if and when the transaction commits.
 /// Returns false if the task is unknown or has ended.
 ///
+/// The call does not wait for the task's [fenced](fence) transaction, which fails to commit instead.
+/// It waits for another transaction that has cancelled the same task, so cancel several tasks in a
+/// fixed order.
+///
 /// # Errors
-/// The name is invalid, or the database returns an error.
+/// The name is invalid, or the database returns an error. At `repeatable read` and `serializable`,
+/// retry the transaction after the SQLSTATE 40001: the task's row has changed since the snapshot.
 pub async fn cancel(tx: &impl GenericClient, name: &str) -> Result<bool, Error> {
     Call::cancel(name)?.run(tx).await
 }
 
 /// Lets a step's transaction commit only if this copy of the task is still the owner.
+///
+/// Call it before the transaction locks any row. If another transaction [cancels](cancel) the task
+/// afterwards, the commit fails with the SQLSTATE `HO001`.
 ///
 /// No other node can claim the task until the transaction ends, so keep the transaction short.
 /// The server aborts the transaction after one idle minute, or sooner if your

@@ -67,11 +67,12 @@ $$;
 -- waits. Returns false if another transaction was faster.
 create or replace function handover.insert_run(
     run_ handover.follow_ups, a_keeper text, replaced uuid, is_follow_up boolean
-) returns boolean language plpgsql as $$
+) returns boolean language plpgsql set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
 declare
     family text[] := handover.parent_of(run_.name);
     the_stage text := case when a_keeper is null then handover.waiting_stage(run_.not_before, run_.limit_key) else 'started' end;
     parent record;
+    old_at tid;
     old_stage text;
     old_owner text;
     ancestors bigint := 0;
@@ -91,9 +92,13 @@ begin
         end if;
     end if;
     if replaced is not null then
-        delete from handover.tasks where name = run_.name and run = replaced and delete_after is not null
+        old_at := (handover.find_task(run_.name)).at;
+        delete from handover.tasks where ctid = old_at and run = replaced and delete_after is not null
         returning stage, owner into old_stage, old_owner;
-        if found then
+        if found and handover.is_serializable() then
+            -- A poll deletes the signals of a run that is gone.
+            insert into handover.signalled (name, run) values (run_.name, replaced);
+        elsif found then
             delete from handover.signals where name = run_.name and run = replaced;
         end if;
     end if;
@@ -120,35 +125,42 @@ end $$;
 -- Creates a run or a follow-up, or joins the name's run.
 create or replace function handover.create_run(
     run_ handover.follow_ups, a_keeper text, again boolean, follows boolean, out the_run uuid, out the_kind text
-) language plpgsql as $$
+) language plpgsql set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
 declare
-    t record;
+    t handover.found_task;
     promised uuid;
+    replaces boolean;
 begin
     again := again or follows;
     -- Repeats only if another transaction changes the row meanwhile.
     loop
-        select run, kind, delete_after is not null as has_ended, stage = 'started' or owner is not null as has_begun,
-            cancelling is not null as is_cancelling
-        into t from handover.tasks where name = run_.name;
+        t := handover.find_task(run_.name);
         the_run := t.run;
         the_kind := t.kind;
-        if t.run is null or (t.has_ended and case when a_keeper is null then again and t.run <> run_.run else t.run < run_.run end) then
+        replaces := t.has_ended and case when a_keeper is null then again and t.run <> run_.run else t.run < run_.run end;
+        -- Deleting a row would wait for its fenced transaction, so the new run becomes a follow-up.
+        if t.run is null or (replaces and not (t.has_open_fence and a_keeper is null)) then
             promised := null;
             if t.run is not null and a_keeper is null then
                 -- Callers already wait for the id of a follow-up that no poll has promoted yet.
-                delete from handover.follow_ups where name = run_.name returning run into promised;
+                promised := handover.remove_follow_up(run_.name);
                 run_.run := coalesce(handover.run_after(t.run, promised), run_.run);
             end if;
             the_run := run_.run;
             the_kind := run_.kind;
             exit when handover.insert_run(run_, a_keeper, t.run, promised is not null);
-        elsif t.has_ended or t.run = run_.run or t.kind <> run_.kind or not (follows or (again and t.is_cancelling)) then
+        elsif not replaces
+            and (t.has_ended or t.run = run_.run or t.kind <> run_.kind or not (follows or (again and t.is_cancelling))) then
             exit;
-        elsif not t.has_begun then
+        elsif not t.has_ended and t.stage <> 'started' and t.owner is null then
             -- The joined run must not start before the caller's changes are committed.
-            perform from handover.tasks
-            where name = run_.name and run = t.run and delete_after is null and stage <> 'started' and owner is null for share;
+            if handover.is_serializable() then
+                -- Postgres would record three rows that are only locked as a read of their whole page.
+                update handover.tasks set has_open_fence = false where ctid = t.at;
+            else
+                perform from handover.tasks
+                where name = run_.name and run = t.run and delete_after is null and stage <> 'started' and owner is null for share;
+            end if;
             continue when not found;
             -- The chore's trigger wakes the nodes, whose polls have skipped the locked row.
             insert into handover.chores (what, name) values ('follow_up', run_.name);
@@ -159,7 +171,7 @@ begin
             set run = handover.run_after(t.run, f.run), kind = excluded.kind, args = excluded.args, args_json = excluded.args_json,
                 nodes = excluded.nodes, priority = excluded.priority, not_before = excluded.not_before,
                 limit_key = excluded.limit_key, limit_max = excluded.limit_max
-            returning run into the_run;
+            returning run, kind into the_run, the_kind;
             -- The run may end before this transaction commits.
             insert into handover.chores (what, name) values ('follow_up', run_.name);
             exit;
@@ -168,15 +180,17 @@ begin
 end $$;
 
 -- Inserts a run that has a new name, small arguments, and neither a parent, a start time nor a key.
--- Returns false for any other run. PL/pgSQL prepares each expression again in each transaction, so
--- the branches of the general path cost the user's transaction time even if none is taken.
+-- Returns false for any other run, and in a serializable transaction. PL/pgSQL prepares each
+-- expression again in each transaction, so the branches of the general path cost the user's
+-- transaction time even if none is taken.
 create or replace function handover.insert_plain_run(a_name text, a_run uuid, a_kind text, a_args bytea, a_json jsonb, a_priority integer, a_trace text)
 returns boolean language plpgsql as $$
 begin
     insert into handover.tasks (name, run, kind, args, args_json, nodes, stage, priority)
     select a_name, a_run, a_kind, a_args, a_json, coalesce(handover.traced_nodes(a_trace), ''), 'ready', coalesce(a_priority, 0)
     where coalesce(octet_length(a_args), octet_length(a_json::text) * 3) <= 4096 and not handover.is_child(a_name)
-        and not exists (select from handover.tasks where name = a_name)
+        and case when current_setting('transaction_isolation') <> 'serializable'
+            then not exists (select from handover.tasks where name = a_name) end
     on conflict (name) do nothing;
     return found;
 end $$;

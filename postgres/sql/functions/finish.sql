@@ -72,9 +72,10 @@ end $$;
 -- Cancels some descendants of a locked run now, and leaves the others to the polls.
 create or replace function handover.cascade(a_name text, a_run uuid, a_retention interval, most integer) returns void language plpgsql as $$
 begin
-    -- The snapshot of a stricter isolation level may lack children.
-    if not (handover.cancel_descendants(a_name, a_run, a_retention, most)).is_done
-        or current_setting('transaction_isolation') <> 'read committed' then
+    -- At a stricter isolation level the snapshot may lack children, and a child that has changed
+    -- since would abort the transaction.
+    if (case when current_setting('transaction_isolation') in ('repeatable read', 'serializable') then true
+        else not (handover.cancel_descendants(a_name, a_run, a_retention, most)).is_done end) then
         insert into handover.chores (what, name, run, retention) values ('cancel', a_name, a_run, a_retention);
     end if;
 end $$;

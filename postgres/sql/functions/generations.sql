@@ -38,6 +38,29 @@ begin
     return greatest(m.generation, coalesce(handover.timeline(m.ignores_timeline), 1) + m.generation_offset);
 end $$;
 
+-- Moves each identity column's sequence past its rows. Logical replication, and other tools that copy
+-- only rows, leave the sequences behind: new runs and signals would overtake old ones, and ids would
+-- collide. Skips the sequences that the caller may not change.
+create or replace function handover.catch_up_sequences() returns void language plpgsql as $$
+declare
+    it record;
+    newest bigint;
+begin
+    for it in
+        select c.oid::regclass as table_, attname, pg_get_serial_sequence(c.oid::regclass::text, attname) as sequence
+        from pg_class c join pg_attribute on attrelid = c.oid
+        where relnamespace = (select relnamespace from pg_class where oid = 'handover.tasks'::regclass) and relkind = 'r'
+            and attidentity <> '' and not attisdropped
+    loop
+        continue when not (has_sequence_privilege(it.sequence, 'update') and has_sequence_privilege(it.sequence, 'usage, select'));
+        -- A child's number is 2^48 lower for each ancestor.
+        execute format('select max(%I & ((1::bigint << 48) - 1)) from %s', it.attname, it.table_) into newest;
+        if newest > coalesce(pg_sequence_last_value(it.sequence), 0) then
+            perform setval(it.sequence, newest);
+        end if;
+    end loop;
+end $$;
+
 -- The generation in which to give epochs. `seen` is the highest epoch that the calling node has
 -- seen. A new generation begins if the database may have lost writes. An old primary is refused.
 create or replace function handover.checked_generation(seen bigint) returns bigint language plpgsql set lock_timeout = '2s' set jit = off as $$
@@ -49,6 +72,11 @@ declare
     known bigint;
 begin
     select * into m from handover.meta;
+    -- A tool has emptied the tables, or has copied the schema without its rows.
+    if not found then
+        insert into handover.meta (generation) values (seen >> 40) on conflict do nothing;
+        select * into m from handover.meta;
+    end if;
     for is_locked in 0 .. 1 loop
         timeline := handover.timeline(m.ignores_timeline);
         given := coalesce(timeline, 1) + m.generation_offset;
@@ -71,6 +99,9 @@ begin
         or (given = m.generation and m.server <> handover.server() and pg_sequence_last_value('handover.epochs') is null)
         or greatest(newest, seen) > (given << 40) + coalesce(pg_sequence_last_value('handover.epochs'), 0) then
         given := known + 1;
+    end if;
+    if given <> m.generation then
+        perform handover.catch_up_sequences();
     end if;
     update handover.meta set generation = given, generation_offset = given - coalesce(timeline, 1), server = handover.server(),
         system_identifier = handover.system_identifier();

@@ -132,8 +132,10 @@ begin
         select * from handover.chores where id <= (select max(id) from handover.chores) order by id limit 250 for update skip locked
     loop
         if chore.what = 'cancel' then
+            -- First, because a transaction that was open at the cancellation may add a child.
+            is_done := handover.forget_revocation(chore.name, chore.run);
             cascaded := handover.cancel_descendants(chore.name, chore.run, chore.retention, budget);
-            is_done := cascaded.is_done;
+            is_done := is_done and cascaded.is_done;
             budget := budget - cascaded.ended;
         else
             is_done := handover.promote(chore.name);

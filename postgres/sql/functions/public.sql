@@ -1,7 +1,12 @@
 -- The functions that users call. docs/reference/sql.md describes them.
+--
+-- Calls for different tasks neither wait for nor abort each other. A call that waits for another
+-- transaction's call for the same task says so. It then acts like an update of that task's row:
+-- transactions that make several such calls must make them in the same order, and at
+-- `repeatable read` and `serializable` the waiting transaction fails with 40001, and must be retried.
 
 -- For users: starts a task when the caller's transaction commits, or joins the run that the name
--- has. Returns the run's id.
+-- has. Returns the run's id. Waits for a transaction that is creating a run with the same name.
 create or replace function handover.start(
     name text, kind text, args jsonb default 'null', priority integer default 0, not_before timestamptz default null,
     limit_key text default null, limit_max integer default null, again boolean default false
@@ -11,7 +16,8 @@ begin
 end $$;
 
 -- For users: makes sure that a run of this name starts after the caller's transaction commits.
--- Returns that run's id.
+-- Returns that run's id. Waits for a transaction that is creating the same run or follow-up, or is
+-- cancelling the task before its start.
 create or replace function handover.follow_up(
     name text, kind text, args jsonb default 'null', priority integer default 0, not_before timestamptz default null,
     limit_key text default null, limit_max integer default null
@@ -21,26 +27,54 @@ begin
 end $$;
 
 -- For users: cancels a task, its follow-up and its attached descendants. Returns false if the task
--- is unknown or has ended.
+-- is unknown or has ended. Never waits for a fenced transaction: see fences.sql. Waits for a
+-- transaction that has cancelled the task, or has joined it with handover.follow_up. At
+-- `repeatable read` and `serializable`, fails with 40001 if the row has changed since the snapshot.
 create or replace function handover.cancel(name text) returns boolean
 language plpgsql set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
 declare
-    the_run uuid;
+    retention constant interval := '7 days';
+    task handover.found_task;
+    is_fenced boolean;
 begin
-    select t.run into the_run from handover.tasks t where t.name = cancel.name and t.delete_after is null for update;
-    perform handover.drop_follow_ups(array[name]);
-    if the_run is null then
+    -- Repeats only if another transaction changes the row meanwhile.
+    loop
+        task := handover.find_task(name);
+        exit when task.has_ended is not false;
+        select t.ctid into task.at from handover.tasks t
+        where t.ctid = task.at and t.run = task.run and t.delete_after is null for no key update;
+        exit when found;
+    end loop;
+    if not handover.is_serializable() then
+        perform handover.drop_follow_ups(array[name]);
+    elsif task.run is not null then
+        perform handover.remove_follow_up(name);
+    end if;
+    if task.has_ended is not false then
         return false;
     end if;
-    perform handover.finish_cancelled(array[name], interval '7 days', null);
-    perform handover.cascade(name, the_run, interval '7 days', null);
+    -- The stronger lock conflicts with transactions that are fenced or create a child, and keeps them out.
+    perform from handover.tasks t where t.ctid = task.at for update skip locked;
+    is_fenced := not found;
+    if handover.is_serializable() then
+        perform handover.finish_cancelled_at(task.at, retention, is_fenced);
+    else
+        perform handover.finish_cancelled(array[name], retention, null);
+        update handover.tasks t set has_open_fence = true where t.name = cancel.name and is_fenced;
+    end if;
+    perform handover.cascade(name, task.run, retention, null);
+    if is_fenced then
+        perform handover.revoke_token(name, task.run);
+        insert into handover.chores (what, name, run, retention) values ('cancel', cancel.name, task.run, retention);
+    end if;
     -- Never skipped, because the caller's transaction may commit much later.
     perform pg_notify('handover', '');
     return true;
 end $$;
 
 -- For users: sends a signal when the caller's transaction commits. Returns false if the key repeats.
--- With a kind, first starts the task unless the name has a run.
+-- With a kind, first starts the task unless the name has a run. Waits for a transaction that has sent
+-- the same key.
 create or replace function handover.signal(
     name text, signal text, value jsonb default 'null', key text default null, kind text default null, args jsonb default 'null'
 ) returns boolean language plpgsql as $$
@@ -70,21 +104,29 @@ begin
 end $$;
 
 -- For users: fails the caller's transaction unless the token is the task's newest, and keeps claims
--- out until the transaction ends.
-create or replace function handover.fence(name text, epoch bigint, session text) returns void language plpgsql as $$
+-- out until the transaction ends. The commit fails if handover.cancel has cancelled the task since.
+-- Waits for a transaction that was cancelling the task before, so call it before you lock any row.
+create or replace function handover.fence(name text, epoch bigint, session text) returns void
+language plpgsql set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
+declare
+    at tid;
+    task record;
 begin
     -- A process that freezes inside this transaction must not keep the task from all other nodes.
     if current_setting('idle_in_transaction_session_timeout')::interval not between '1 ms' and '60 s' then
         perform set_config('idle_in_transaction_session_timeout', '60s', true);
     end if;
-    perform from handover.tasks t
-    where t.name = fence.name and t.epoch = fence.epoch and t.owner = session and t.stage = 'started'
-        and t.epoch >> 40 = handover.generation()
-    for key share;
-    if not found then
+    if handover.is_serializable() then
+        at := (handover.find_task(name)).at;
+        select t.run, t.epoch, t.owner, t.stage into task from handover.tasks t where t.ctid = at for key share;
+    else
+        select t.run, t.epoch, t.owner, t.stage into task from handover.tasks t where t.name = fence.name for key share;
+    end if;
+    if (task.epoch = epoch and task.owner = session and task.stage = 'started' and epoch >> 40 = handover.generation()) is not true then
         raise exception 'handover: this copy of % has lost the task, or the database has failed over', name
             using errcode = 'HO001';
     end if;
+    insert into handover.fences (name, run) values (fence.name, task.run);
 end $$;
 
 -- For users: sets the W3C trace context of the tasks and signals that the rest of this transaction
@@ -108,7 +150,9 @@ end $$;
 create or replace function handover.restored() returns void language sql as $$
     select setval('handover.epochs',
         greatest(nextval('handover.epochs'), (extract(epoch from clock_timestamp() - '2026-01-01Z') * 250)::bigint));
-    update handover.meta set generation_offset = generation_offset + 1000
+    select handover.catch_up_sequences();
+    insert into handover.meta as m (generation_offset) values (1000)
+    on conflict (only_row) do update set generation_offset = m.generation_offset + 1000
 $$;
 
 -- For users: for a server whose timeline stays the same in a failover. Each start of the server

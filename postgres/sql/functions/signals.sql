@@ -1,19 +1,43 @@
 -- Signals. The limits are MAX_SIGNALS and MAX_INBOX_BYTES. Senders do not wait for each other, so
 -- open transactions can exceed the limits together.
 
+-- Whether a run's inbox lacks room for a signal of this size.
+create or replace function handover.is_inbox_full(a_name text, a_run uuid, a_size integer) returns boolean language plpgsql as $$
+declare
+    most constant integer := 4 << 20;
+    -- In a tally, 1000 signals of any size exceed `most`.
+    least_size constant integer := 4195;
+    tally integer;
+    unread record;
+begin
+    if handover.is_serializable() then
+        tally := handover.add_to_tally(a_name, greatest(a_size, least_size), most);
+        if tally <= most then
+            return false;
+        end if;
+    end if;
+    select count(*), coalesce(sum(size), 0) + a_size as bytes, coalesce(sum(greatest(size, least_size)), 0) + greatest(a_size, least_size) as tally
+    into unread from handover.signals where name = a_name and run = a_run and not is_consumed;
+    if tally > unread.tally then
+        perform handover.add_to_tally(a_name, (unread.tally - tally)::integer, most);
+    end if;
+    return unread.count >= 1000 or unread.bytes > most;
+end $$;
+
 -- Returns 'stored', 'repeated', 'ended' or 'full'.
 create or replace function handover.store_signal(a_name text, a_run uuid, a_stage text, a_id bigint, a_signal text, a_value bytea, a_json jsonb, a_trace text)
 returns text language plpgsql set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
 declare
     the_size integer := coalesce(octet_length(a_value), octet_length(a_json::text));
+    refusal text := case when a_stage in ('finished', 'cancelled') then 'ended' when handover.is_inbox_full(a_name, a_run, the_size) then 'full' end;
 begin
-    if exists (select from handover.signals where name = a_name and run = a_run and id = a_id) then
-        return 'repeated';
-    elsif a_stage in ('finished', 'cancelled') then
-        return 'ended';
-    elsif (select count(*) >= 1000 or sum(size) + the_size > 4 << 20 from handover.signals
-        where name = a_name and run = a_run and not is_consumed) then
-        return 'full';
+    -- A serializable transaction learns of a repeat from the insert.
+    if refusal is not null or not handover.is_serializable() then
+        if exists (select from handover.signals where name = a_name and run = a_run and id = a_id) then
+            return 'repeated';
+        elsif refusal is not null then
+            return refusal;
+        end if;
     end if;
     insert into handover.signals (name, run, id, signal, value, value_json, size, trace)
     values (a_name, a_run, a_id, a_signal, a_value, a_json, the_size, a_trace) on conflict do nothing;
@@ -30,7 +54,7 @@ returns text language plpgsql as $$
 begin
     perform handover.require_version_2('signals');
     return (select handover.store_signal(a_name, run, stage, a_id, a_signal, a_value, a_json, handover.trace(a_trace))
-        from handover.tasks where name = a_name);
+        from handover.find_task(a_name) where run is not null);
 end $$;
 
 create or replace function handover.has_signal(a_name text, a_run uuid, awaited text[]) returns boolean language plpgsql as $$

@@ -20,10 +20,11 @@ pub(crate) type Source = Arc<dyn Fn() -> BoxFuture<'static, Result<Settings, Err
 const ROLE_AND_ISOLATION: &str =
     "select pg_is_in_recovery() or current_setting('transaction_read_only')::boolean,
     current_setting('transaction_isolation') = 'read committed'";
-/// After a restart the check of the generation reads all tasks, which a role's `statement_timeout`
+/// After a restart the check of the generation reads all tasks, which a role's timeouts
 /// must not forbid. A missing synchronous standby must not look like a host that hangs.
 const BEFORE_GENERATION: &str = "set transaction isolation level read committed;
-    set local statement_timeout = 0; set local synchronous_commit = off;";
+    set local statement_timeout = 0; set local synchronous_commit = off;
+    select set_config('transaction_timeout', '0', true) where current_setting('transaction_timeout', true) <> '0';";
 /// The time between two comparisons of all hosts' generations.
 const WATCH_EVERY: Duration = Duration::from_secs(10);
 
@@ -135,7 +136,7 @@ impl Dialer {
         let sql = format!("{BEFORE_GENERATION} select handover.checked_generation({seen})");
         let sql = self.schema.sql(&sql);
         let messages = connection.without_pings(connection.client.simple_query(&sql)).await?;
-        let generation = messages.iter().find_map(|message| match message {
+        let generation = messages.iter().rev().find_map(|message| match message {
             SimpleQueryMessage::Row(row) => row.try_get(0).ok()??.parse().ok(),
             _ => None,
         });

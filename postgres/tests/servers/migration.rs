@@ -1,4 +1,4 @@
-//! The migration from version 1 of the schema, beside the calls that version 1's nodes make.
+//! The migrations of the schema, beside older nodes, users' transactions and autovacuum.
 
 use futures_util::future::join_all;
 use handover::Name;
@@ -6,6 +6,8 @@ use handover::store::{Ledger, Status};
 use handover_postgres::{Error, MIGRATIONS};
 use tokio_postgres::Client;
 
+use crate::ledger::rows_read;
+use crate::rights::documented_grants;
 use crate::sql::room;
 use crate::support::{Server, connect, until};
 
@@ -27,9 +29,7 @@ pub(crate) async fn poll_1(node: &Client, room: i32) -> Vec<String> {
 async fn rows_of_every_stage_survive_and_an_old_node_with_its_old_rights_continues() {
     let server = Server::new().await;
     server.execute(MIGRATIONS[0]).await;
-    let manual = include_str!("../../../docs/operations/postgres.md");
-    let grants: String = manual.lines().filter(|line| line.starts_with("grant ")).collect();
-    server.execute(&format!("create role shop login; {grants}")).await;
+    server.execute(&format!("create role shop login; {}", documented_grants("shop"))).await;
     let old = connect(&server.url().replace("postgres@", "shop@")).await.unwrap();
     let start = "select handover.start(name, 'k') from unnest('{finished,failed,cancelled}'::text[]) name;
         select handover.start(name, 'k', limit_max => 1) from unnest('{started,blocked}'::text[]) name;
@@ -111,4 +111,51 @@ async fn new_features_are_refused_beside_an_old_node_and_wait_after_a_rollback()
     assert_eq!(poll_1(&user, 9).await, ["small"]);
     let runs = store.assign("new", &room(9)).await.unwrap().polled.runs;
     assert_eq!(runs.iter().map(|run| run.2.args.len()).collect::<Vec<_>>(), [0, 0]);
+}
+
+#[needs::postgres]
+#[tokio::test]
+async fn autovacuum_yields_to_each_migration() {
+    for version in 1..MIGRATIONS.len() {
+        let server = Server::with(&["fsync=off", "autovacuum_naptime=1"]).await;
+        server.execute(&MIGRATIONS[..version].concat()).await;
+        let slow = "alter table handover.tasks set (autovacuum_vacuum_cost_delay = 100, autovacuum_vacuum_cost_limit = 1);
+            insert into handover.tasks (name, run, kind, stage) select n, gen_random_uuid(), 'k', 'started' from generate_series(1, 20000) n;
+            delete from handover.tasks";
+        server.execute(slow).await;
+        let works =
+            "select count(*) from pg_stat_activity where query like 'autovacuum%handover.tasks%'";
+        until("autovacuum works on the table", async || server.number(works).await > 0).await;
+        server.store().await;
+    }
+}
+
+/// Servers before Postgres 17 have only the other two timeouts.
+#[needs::postgres]
+#[tokio::test]
+async fn migration_outlasts_the_timeouts_of_its_role() {
+    let server = Server::new().await;
+    server.execute(MIGRATIONS[0]).await;
+    let user = server.client().await;
+    user.batch_execute("begin; select handover.start('open', 'k')").await.unwrap();
+    let timeouts = "do $$ declare it text; begin
+        for it in select name from pg_settings where name in ('transaction_timeout', 'statement_timeout', 'lock_timeout') loop
+            execute format('alter role postgres set %s = 2000', it);
+        end loop; end $$";
+    server.execute(timeouts).await;
+    let commit = async {
+        let waited = "select count(*) from pg_stat_activity where wait_event = 'PgSleep' and xact_start < now() - interval '3 s'";
+        until("the migration has waited", async || server.number(waited).await > 0).await;
+        user.batch_execute("commit").await.unwrap();
+    };
+    tokio::join!(server.store(), commit);
+}
+
+#[needs::postgres]
+#[tokio::test]
+async fn version_3_neither_reads_nor_rewrites_the_tasks() {
+    let server = Server::new().await;
+    server.execute(&MIGRATIONS[..2].concat()).await;
+    server.execute("select handover.start(n::text, 'k') from generate_series(1, 9) n").await;
+    assert_eq!(rows_read(&server, MIGRATIONS[2]).await, 0);
 }

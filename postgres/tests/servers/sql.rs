@@ -8,6 +8,7 @@ use handover::{Epoch, Kind, Name};
 use handover_postgres::{Error, MIGRATIONS, Postgres};
 use uuid::Uuid;
 
+use crate::rights::documented_grants;
 use crate::support::{Server, until};
 
 pub(crate) async fn write(store: &Postgres, session: &str, change: Change) -> Answer {
@@ -83,10 +84,7 @@ async fn the_documented_rights_suffice_and_their_lack_is_named() {
     let refused = Postgres::connect(&url).await.unwrap_err().to_string();
     assert!(refused.contains("permission denied") && refused.contains("grant"), "{refused}");
     server.store().await;
-    let manual = include_str!("../../../docs/operations/postgres.md");
-    server
-        .execute(&manual.lines().filter(|line| line.starts_with("grant ")).collect::<String>())
-        .await;
+    server.execute(&documented_grants("shop")).await;
     conformance::check(&Postgres::connect(&format!("{url}\r\n")).await.unwrap(), 0..1)
         .await
         .unwrap();
