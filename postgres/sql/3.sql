@@ -78,6 +78,17 @@ create type handover.found_task as (
     at tid, run uuid, kind text, stage text, owner text, has_ended boolean, is_cancelling boolean, has_open_fence boolean
 );
 
+-- The count of crashes, and the quarantine.
+alter table handover.tasks
+    -- The revision of the last claim's node, or null if the node did not name it.
+    add column revision text,
+    -- The revisions under which the run was quarantined since its last checkpoint. '' is an unknown revision.
+    add column crashed_revisions text[],
+    -- A command has paused the run too, so the end of its quarantine does not end its pause.
+    add column stays_paused boolean not null default false,
+    -- The holder has reported that the task only waits, so a crash does not count in `deaths`.
+    add column is_waiting boolean not null default false;
+
 ---------------------------------------------------------------------------------------------------
 -- New and changed functions, copied from the folder `functions`
 
@@ -126,7 +137,7 @@ begin
     end if;
     is_held := t.held and t.epoch >> 40 = generation;
     if r.op = 'pause' then
-        update handover.tasks set paused = true, command = nullif(command, 'pause')
+        update handover.tasks set paused = true, stays_paused = true, command = nullif(command, 'pause')
         where name = r.name and t.stage not in ('later', 'blocked', 'ready') and not is_held;
         return (r.at, 'paused', null, null, null, null, null, null)::handover.reply;
     elsif r.op = 'retry' and t.stage = 'failed' then
@@ -138,10 +149,13 @@ begin
     elsif r.op = 'wake' and t.wake_at > clock_timestamp() and t.listens and not t.paused then
         update handover.tasks set wake_at = now() where name = r.name;
         perform handover.notify();
-    elsif r.op = 'mark_paused' and t.stage = 'started' then
-        update handover.tasks set paused = true, quarantine = coalesce(r.more->>'quarantine', quarantine),
-            command = nullif(command, 'resume')
+    elsif r.op = 'mark_paused' and t.stage = 'started' and r.more ? 'quarantine' then
+        update handover.tasks
+        set paused = true, stays_paused = paused and (quarantine is null or stays_paused), quarantine = r.more->>'quarantine',
+            crashed_revisions = handover.with_revision(crashed_revisions, revision), command = nullif(command, 'resume')
         where name = r.name;
+    elsif r.op = 'mark_paused' and t.stage = 'started' then
+        update handover.tasks set paused = true, stays_paused = true, command = nullif(command, 'resume') where name = r.name;
     elsif r.op = 'resume' then
         perform handover.resume_runs(array[r.name]);
         perform handover.notify() where t.paused and t.wake_at is not null;
@@ -160,6 +174,109 @@ begin
         perform handover.cascade(r.name, r.run, handover.retention(r.more), 50);
     end if;
     return (r.at, 'run', null, t.kind, t.run, null, null, null)::handover.reply;
+end $$;
+
+-- One write of a node. It waits for no lock but that of a record that another transaction is making.
+create or replace function handover.write_one_1(
+    me text, generation bigint, op text, a_name text, a_run uuid, a_lease bigint, a_epoch bigint, a_seq bigint,
+    a_state bytea, a_data bytea, a_nodes bytea, more jsonb,
+    out answer text, out the_epoch bigint, out the_text text, out the_run uuid, out the_seq bigint, out the_state bytea,
+    out the_output bytea
+) language plpgsql as $$
+declare
+    t handover.tasks;
+    -- The store cannot have forgotten a later claim than the last one that it knows.
+    is_sure boolean;
+    is_repeated boolean;
+begin
+    -- Only the stronger lock waits for fenced transactions, and keeps them out.
+    if op in ('keep', 'release') then
+        select * into t from handover.tasks where name = a_name for no key update skip locked;
+    elsif op not in ('enqueue', 'start') then
+        select * into t from handover.tasks where name = a_name for update skip locked;
+    end if;
+    if op in ('enqueue', 'start') or (op = 'claim' and t.run is distinct from a_run) then
+        begin
+            -- A user's open transaction may be making this name, and hundreds of others in this batch.
+            perform set_config('lock_timeout', '1ms', true);
+            select * into the_run, the_text from handover.make_1(
+                a_name, a_run, more->>'kind', a_data, null, a_nodes, case when op <> 'enqueue' then me end,
+                (more->>'priority')::integer, to_timestamp((more->>'not_before_ms')::float8 / 1000),
+                more->>'limit_key', (more->>'limit_max')::integer, (more->>'again')::boolean);
+            perform set_config('lock_timeout', '2s', true);
+        exception when lock_not_available then
+            answer := 'busy';
+            return;
+        end;
+        if op <> 'claim' then
+            answer := 'run';
+            return;
+        end if;
+        select * into t from handover.tasks where name = a_name for update skip locked;
+    end if;
+    if t.run is distinct from a_run then
+        answer := case when exists (select from handover.tasks where name = a_name and run = a_run) then 'busy' else 'other' end;
+        return;
+    end if;
+    is_sure := coalesce(t.epoch >> 40 = generation, false);
+    is_repeated := is_sure and t.owner = me and t.lease = a_lease;
+
+    if op = 'pause' then
+        update handover.tasks set paused = true, stays_paused = true
+        where name = a_name and stage not in ('later', 'blocked', 'ready') and not (held and is_sure);
+        answer := 'paused';
+        return;
+    end if;
+    if t.delete_after is not null and not (op = 'claim' and t.stage = 'failed' and (more->>'revives')::boolean) then
+        select t.stage, t.error, t.output into answer, the_text, the_output;
+        if op = 'claim' then
+            select t.seq, t.state into the_seq, the_state;
+        end if;
+        return;
+    end if;
+    if (case
+        when op = 'claim' and t.owner = me then is_sure and t.lease > a_lease
+        when op = 'claim' then t.held and t.owner is distinct from more->>'over'
+        when a_lease is null then is_sure and t.held and op <> 'cancelled'
+        else (t.owner, t.lease) is distinct from (me, a_lease) and (is_sure or t.epoch > a_epoch)
+    end) then
+        select 'held', t.owner into answer, the_text;
+        return;
+    end if;
+    if op = 'claim' and (more->>'fresh')::boolean and not is_repeated then
+        t.deaths := t.deaths + (t.owner is not null and not t.paused)::integer;
+        if t.paused or t.deaths >= (more->>'max_deaths')::integer then
+            update handover.tasks set paused = true, deaths = 0 where name = a_name;
+            answer := 'paused';
+            return;
+        end if;
+    end if;
+
+    if a_lease is not null then
+        the_epoch := case when is_repeated then t.epoch else (generation << 40) + nextval('handover.epochs') end;
+        if a_seq < t.seq then
+            a_state := null;
+        end if;
+        -- A mere question writes nothing, nor does an end that the next statement writes.
+        if not (is_repeated and t.held and a_state is null and op not in ('claim', 'release')) then
+            update handover.tasks
+            set stage = 'started', keeper = me, owner = me, lease = a_lease, epoch = the_epoch, held = op <> 'release',
+                paused = paused and op <> 'claim', error = null, delete_after = null,
+                deaths = case when op = 'release' or (a_state is not null and a_seq > seq) then 0 else t.deaths end,
+                seq = case when a_state is null then seq else a_seq end, state = coalesce(a_state, state)
+            where name = a_name;
+        end if;
+    end if;
+    if op in ('finished', 'failed', 'cancelled') then
+        perform handover.end_1(a_name, op, a_data, more->>'error', (more->>'retention_s')::float8 * interval '1 second');
+        select op, more->>'error', a_data into answer, the_text, the_output;
+    elsif op <> 'claim' or ((more->>'offer_seq')::bigint >= t.seq and (t.owner is null or more->>'offer_writer' is null
+        or (more->>'offer_writer' = t.owner and (more->>'offer_lease')::bigint >= t.lease)
+        or (not is_sure and (more->>'offer_lease')::bigint > t.lease))) then
+        answer := 'holds';
+    else
+        select 'holds_from', t.seq, t.state into answer, the_seq, the_state;
+    end if;
 end $$;
 
 -- Inserts a run, in place of the ended run `replaced` if there is one. Without a keeper the run
@@ -952,7 +1069,8 @@ begin
     with commanded as (
         update handover.tasks
         set command = a_command, command_version = coalesce(a_version, handover.next_version(command_version, a_command)),
-            paused = paused or a_command = 'pause', cancelling = case when a_command = 'cancel' then retention end
+            paused = paused or a_command = 'pause', stays_paused = stays_paused or a_command = 'pause',
+            cancelling = case when a_command = 'cancel' then retention end
         where name = any (names) and delete_after is null returning keeper, name, run
     )
     insert into handover.notices (keeper, name, run, is_command) select keeper, name, run, true from commanded where keeper is not null;
@@ -1054,6 +1172,13 @@ begin
     where t.delete_after is null and t.command_version is not null and (t.command is not null or (n.has_notice and not t.paused));
 end $$;
 
+-- Adds a revision to a row's `crashed_revisions`, which keeps the last eight.
+create or replace function handover.with_revision(revisions text[], revision text) returns text[] language plpgsql immutable as $$
+begin
+    revisions := array_remove(revisions, coalesce(revision, '')) || coalesce(revision, '');
+    return revisions[greatest(1, cardinality(revisions) - 7):];
+end $$;
+
 -- Serves 'claim'. The lock conflicts with fenced transactions, and keeps them out.
 create or replace function handover.claim(me text, generation bigint, requests handover.request[])
 returns setof handover.reply language plpgsql as $$
@@ -1064,11 +1189,17 @@ declare
     same_generation boolean;
     is_repeated boolean;
     offer_is_current boolean;
+    -- The cluster did not know the run, so only the store can count its crashes.
+    is_fresh boolean;
+    is_paused boolean;
     the_deaths integer;
+    the_quarantine text;
+    the_revisions text[];
     names text[];
     leases bigint[];
     epochs bigint[];
     all_deaths integer[];
+    revisions text[];
     accepted_offers boolean[];
     cancelled text[];
 begin
@@ -1078,15 +1209,14 @@ begin
             (r.more->>'offer_lease')::bigint as offer_lease
         from unnest(requests) r left join lateral (
             select run, stage, owner, lease, epoch, held, paused, deaths, seq, state, output, error, delete_after, cancelling,
-                offer_epoch, command
+                offer_epoch, command, quarantine, revision, crashed_revisions, stays_paused, is_waiting
             from handover.tasks where name = r.name for update skip locked
         ) row_ on true
     loop
         reply := (t.at, null, null, null, null, null, null, null);
         same_generation := coalesce(t.epoch >> 40 = generation, false);
         is_repeated := coalesce(same_generation and t.owner = me and t.lease = t.new_lease, false);
-        the_deaths := t.deaths
-            + coalesce((t.more->>'fresh')::boolean and not is_repeated and t.lease is not null and not t.paused, false)::integer;
+        is_fresh := (t.more->>'fresh')::boolean and not is_repeated;
         if t.is_locked is not true then
             reply.answer := handover.refusal(t.request);
         elsif t.delete_after is not null and (t.stage = 'failed' and (t.more->>'revives')::boolean) is not true then
@@ -1098,16 +1228,39 @@ begin
         elsif t.cancelling is not null then
             cancelled := cancelled || t.name::text;
             reply.answer := 'cancelled';
-        elsif t.command = 'pause' and not is_repeated then
-            -- The claimant keeps the paused task, so the resume must reach it.
-            update handover.tasks set keeper = me where name = t.name and wake_at is null and not held;
-            reply.answer := 'paused';
-        elsif (t.more->>'fresh')::boolean and not is_repeated and (t.paused or the_deaths >= (t.more->>'max_deaths')::integer) then
-            update handover.tasks set paused = true, deaths = 0, quarantine = case when the_deaths >= (t.more->>'max_deaths')::integer
-                then format('its nodes died %s times in a row before its next checkpoint', t.more->>'max_deaths') else quarantine end
-            where name = t.name;
-            reply.answer := 'paused';
         else
+            is_paused := t.paused;
+            the_quarantine := t.quarantine;
+            the_revisions := coalesce(t.crashed_revisions, case when t.quarantine is not null then array[''] end);
+            the_deaths := case when not is_fresh or t.paused or t.lease is null then t.deaths when t.is_waiting then 0 else t.deaths + 1 end;
+            if is_fresh and the_deaths >= (t.more->>'max_deaths')::integer then
+                t.stays_paused := t.paused and (t.quarantine is null or t.stays_paused);
+                is_paused := true;
+                the_quarantine := format('its nodes died %s times in a row before its next checkpoint', t.more->>'max_deaths');
+                the_revisions := handover.with_revision(the_revisions, t.revision);
+            end if;
+            -- Another revision may have the fix. A cluster that knows the run has its own rules for a quarantine.
+            if the_quarantine is not null and not (is_fresh and coalesce(t.more->>'revision', '') = any (the_revisions)) then
+                is_paused := is_paused and t.stays_paused;
+                the_quarantine := null;
+                the_deaths := case when is_fresh then 0 else the_deaths end;
+            end if;
+            if t.command = 'pause' and not is_repeated then
+                -- The claimant keeps the paused task, so the resume must reach it.
+                update handover.tasks
+                set keeper = case when wake_at is null and not held then me else keeper end, quarantine = the_quarantine, deaths = the_deaths
+                where name = t.name;
+                reply.answer := 'paused';
+            elsif is_fresh and is_paused then
+                update handover.tasks
+                set paused = true, deaths = 0, quarantine = the_quarantine, crashed_revisions = the_revisions, stays_paused = t.stays_paused
+                where name = t.name;
+                reply.answer := 'paused';
+            end if;
+            if reply.answer = 'paused' then
+                return next reply;
+                continue;
+            end if;
             reply.epoch := case when is_repeated then t.epoch else handover.next_epoch(generation, t.epoch) end;
             if reply.epoch is null then
                 reply.answer := 'busy';
@@ -1118,6 +1271,10 @@ begin
             leases := leases || t.new_lease;
             epochs := epochs || reply.epoch;
             all_deaths := all_deaths || the_deaths;
+            revisions := revisions || (t.more->>'revision');
+            if the_revisions is distinct from t.crashed_revisions then
+                update handover.tasks set crashed_revisions = the_revisions where name = t.name;
+            end if;
             offer_is_current := t.offer_seq >= t.seq and case
                 -- The answer was lost, and the row has since named the claimant as its owner.
                 when t.offer_epoch = reply.epoch then true
@@ -1132,19 +1289,22 @@ begin
             accepted_offers := accepted_offers || offer_is_current;
             reply := case when offer_is_current then (t.at, 'holds', reply.epoch, null, null, null, null, null)::handover.reply
                 else (t.at, 'holds_from', reply.epoch, null, null, t.seq, t.state, null)::handover.reply end;
+            -- Not after one crash, because the count also rises when all nodes restart cleanly.
+            reply.text_ := case when the_deaths > 1 then 'suspect' end;
         end if;
         return next reply;
     end loop;
     if names is not null then
         update handover.tasks row_
         set stage = 'started', keeper = me, owner = me, lease = c.lease, epoch = c.epoch, deaths = c.deaths,
+            revision = c.revision, is_waiting = false,
             -- This may be a delayed copy of the claim that preceded the sleep. The run then counts
             -- as held only from its next write, so that a poll with `again` recovers it.
             held = row_.wake_at is null or row_.owner <> me,
             offer_epoch = case when c.has_offer then c.epoch else row_.offer_epoch end,
             paused = row_.command is not distinct from 'pause', command = nullif(row_.command, 'resume'),
             quarantine = null, retried = false, wake_at = null, error = null, delete_after = null, ended_ms = null
-        from unnest(names, leases, epochs, all_deaths, accepted_offers) c (name, lease, epoch, deaths, has_offer)
+        from unnest(names, leases, epochs, all_deaths, revisions, accepted_offers) c (name, lease, epoch, deaths, revision, has_offer)
         where row_.name = any (names) and row_.name = c.name collate "C";
     end if;
     if cancelled is not null then
@@ -1218,7 +1378,7 @@ begin
                     r.more := r.more || '{"delay_s": 0}';
                 end if;
                 -- A mere question writes nothing, nor does an end that handover.finish writes.
-                if not (is_owner and t.held and r.seq is null and (is_end or r.op = 'keep')) then
+                if not (is_owner and t.held and r.seq is null and (is_end or (r.op = 'keep' and r.more is null))) then
                     kept := kept || r;
                 end if;
             end if;
@@ -1249,6 +1409,8 @@ begin
             awaits = case when k.op = 'sleep' and k.more->'signals' <> '[]' then handover.texts(k.more->'signals') end,
             error = case when k.op = 'sleep' then k.more->>'error' end,
             deaths = case when k.op in ('release', 'sleep') or k.seq > row_.seq then 0 else row_.deaths end,
+            crashed_revisions = case when k.seq > row_.seq and row_.quarantine is null then null else row_.crashed_revisions end,
+            is_waiting = coalesce((k.more->>'waiting')::boolean, row_.is_waiting),
             seq = coalesce(k.seq, row_.seq), state = case when k.seq is null then row_.state else states[k.at] end
         from unnest(kept) k
         where row_.name = any (array(select name from unnest(kept))) and row_.name = k.name;

@@ -12,7 +12,7 @@ use handover::controls::{Controls, Rate};
 use handover::store::{
     Action, Answer, Applied, Assigned, Checkpoint, Command, ControlChange, Count, Filter, Ledger,
     Listing, Permits, Poll, Polled, Record, Sample, Store, StoreError, StoredSignal, Summary,
-    Write,
+    Write, Written,
 };
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -139,7 +139,7 @@ impl Postgres {
         rows.iter().map(listing::summary).collect::<Result<_, _>>().map_err(unreadable)
     }
 
-    async fn send(&self, session: &str, batch: &Batch<'_>) -> Result<Vec<Answer>, StoreError> {
+    async fn send(&self, session: &str, batch: &Batch<'_>) -> Result<Vec<Row>, StoreError> {
         let newest = self.dialer.newest.get();
         // A repeated write changes nothing, and so would not wait for a synchronous standby.
         if self.is_write_in_doubt.swap(true, Ordering::Relaxed) {
@@ -154,7 +154,7 @@ impl Postgres {
         if rows.iter().any(writes::announces_command) {
             self.commanded.notify_one();
         }
-        rows.iter().map(|row| writes::answer(row).map_err(unreadable)).collect()
+        Ok(rows)
     }
 
     /// A node that does not use the ledger polls as one that knows only version 1 of the schema.
@@ -225,10 +225,27 @@ impl Postgres {
     }
 }
 
+fn answers(rows: &[Row]) -> Result<Vec<Answer>, StoreError> {
+    rows.iter().map(|row| writes::answer(row).map_err(unreadable)).collect()
+}
+
 #[async_trait]
 impl Store for Postgres {
     async fn write(&self, session: &str, writes: &[Write]) -> Result<Vec<Answer>, StoreError> {
-        self.send(session, &Batch::of(writes)).await
+        answers(&self.send(session, &Batch::of(writes, None)).await?)
+    }
+
+    async fn write_as(
+        &self,
+        session: &str,
+        revision: &str,
+        writes: &[Write],
+    ) -> Result<Written, StoreError> {
+        let rows = self.send(session, &Batch::of(writes, Some(revision))).await?;
+        let mut written = Written::new(answers(&rows)?);
+        let suspects = writes.iter().zip(&rows).filter(|(_, row)| writes::is_suspect(row));
+        written.suspects.extend(suspects.map(|(write, _)| write.name.clone()));
+        Ok(written)
     }
 
     async fn poll(&self, session: &str, poll: &Poll) -> Result<Polled, StoreError> {
@@ -286,7 +303,8 @@ impl Store for Postgres {
 #[async_trait]
 impl Ledger for Postgres {
     async fn apply(&self, session: &str, commands: &[Command]) -> Result<Vec<Answer>, StoreError> {
-        self.send(session, &Batch::of_commands(commands).ok_or_else(unknown_command)?).await
+        let batch = Batch::of_commands(commands).ok_or_else(unknown_command)?;
+        answers(&self.send(session, &batch).await?)
     }
 
     async fn assign(&self, session: &str, poll: &Poll) -> Result<Assigned, StoreError> {

@@ -50,10 +50,10 @@ struct Fields<'a> {
 }
 
 impl<'a> Batch<'a> {
-    pub(crate) fn of(writes: &'a [Write]) -> Self {
+    pub(crate) fn of(writes: &'a [Write], revision: Option<&str>) -> Self {
         let mut batch = Self::default();
         for Write { name, run, change } in writes {
-            batch.push(name, *run, Fields::of(change));
+            batch.push(name, *run, Fields::of(change, revision));
         }
         batch
     }
@@ -106,7 +106,7 @@ impl<'a> Batch<'a> {
 }
 
 impl<'a> Fields<'a> {
-    fn of(change: &'a Change) -> Self {
+    fn of(change: &'a Change, revision: Option<&str>) -> Self {
         let none = Self::default();
         match change {
             Change::Enqueue(work, how) => {
@@ -138,6 +138,7 @@ impl<'a> Fields<'a> {
                     "fresh": claim.fresh,
                     "revives": claim.revives,
                     "max_deaths": MAX_DEATHS,
+                    "revision": revision.map(text),
                 });
                 let (lease, work) = (Some(claim.lease), Some(&claim.work));
                 Self { op: "claim", lease, work, more: Some(more), ..none }
@@ -180,6 +181,11 @@ impl<'a> Fields<'a> {
                     ..with("sleep", Some(more))
                 }
             }
+            Action::Waiting { held, is_waiting } => Self {
+                lease: Some(held.lease),
+                epoch: Some(held.epoch),
+                ..with("keep", Some(json!({ "waiting": is_waiting })))
+            },
             Action::Wake => with("wake", None),
             Action::Pause => with("mark_paused", None),
             Action::Quarantine(reason) => {
@@ -235,8 +241,14 @@ pub(crate) fn answer(row: &Row) -> Result<Answer, Unreadable> {
 pub(crate) fn announces_command(row: &Row) -> bool {
     matches!(
         (row.try_get("answer"), row.try_get::<_, Option<&str>>("text_")),
-        (Ok("holds"), Ok(Some(_)))
+        (Ok("holds"), Ok(Some("pause" | "cancel")))
     )
+}
+
+/// Whether a row grants a claim, and crashes count against the run.
+pub(crate) fn is_suspect(row: &Row) -> bool {
+    let text = |column| row.try_get::<_, &str>(column).ok();
+    matches!((text("answer"), text("text_")), (Some("holds" | "holds_from"), Some("suspect")))
 }
 
 /// The checkpoint of a row with the columns `seq` and `state`.

@@ -9,7 +9,7 @@ use handover::controls::{Controls, Rate};
 use handover::store::{
     Action, Answer, Applied, Assigned, Change, Checkpoint, Command, ControlChange, Count, Filter,
     Ledger, Listing, MemoryStore, Permits, Poll, Polled, Record, Sample, Store, StoreError,
-    StoredSignal, Summary, Write,
+    StoredSignal, Summary, Write, Written,
 };
 use handover::{Fence, Name};
 use rand::Rng;
@@ -150,16 +150,16 @@ impl Database {
 
     async fn write(
         &self,
-        session: &str,
+        (session, revision): (&str, &str),
         mut writes: Vec<Write>,
-    ) -> Result<Vec<Answer>, StoreError> {
+    ) -> Result<Written, StoreError> {
         for write in &mut writes {
             if let Change::End { retention, .. } = &mut write.change {
                 *retention = self.longest_retention().min(*retention);
             }
         }
-        let answers = self.records.write(session, &writes).await?;
-        for (write, answer) in writes.iter().zip(&answers) {
+        let written = self.records.write_as(session, revision, &writes).await?;
+        for (write, answer) in writes.iter().zip(&written.answers) {
             if let (
                 Change::Claim(_) | Change::Keep { .. },
                 Answer::Holds(epoch) | Answer::HoldsFrom(epoch, _),
@@ -171,7 +171,7 @@ impl Database {
                 );
             }
         }
-        Ok(answers)
+        Ok(written)
     }
 
     async fn apply(
@@ -251,10 +251,19 @@ impl Connection {
 #[async_trait]
 impl Store for Connection {
     async fn write(&self, session: &str, writes: &[Write]) -> Result<Vec<Answer>, StoreError> {
+        Ok(self.write_as(session, "", writes).await?.answers)
+    }
+
+    async fn write_as(
+        &self,
+        session: &str,
+        revision: &str,
+        writes: &[Write],
+    ) -> Result<Written, StoreError> {
         writes.iter().for_each(|write| self.database.count(write.name.as_str()));
-        let (database, session, writes) =
-            (self.database.clone(), session.to_owned(), writes.to_vec());
-        self.call(async move { database.write(&session, writes).await }).await
+        let (database, writes) = (self.database.clone(), writes.to_vec());
+        let (session, revision) = (session.to_owned(), revision.to_owned());
+        self.call(async move { database.write((&session, &revision), writes).await }).await
     }
 
     async fn poll(&self, session: &str, poll: &Poll) -> Result<Polled, StoreError> {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use super::versions::{FIRST_TIMED, StoreClock, next_version};
 use super::{
     Action, Answer, Applied, Assigned, Change, Checkpoint, Command, ControlChange, Count, End,
     Filter, Ledger, Listing, Permits, Poll, Record, Sample, Store, StoreError, StoredSignal,
-    Summary, Write,
+    Summary, Write, Written,
 };
 use crate::clock::SharedClock;
 use crate::rules::claim::Want;
@@ -52,6 +53,7 @@ pub(crate) fn session_text(session: &SessionId) -> String {
 pub(crate) struct Client {
     store: Arc<dyn Store>,
     pub(crate) session: String,
+    revision: String,
     pub(crate) heartbeats: Heartbeats,
     clock: SharedClock,
     store_clock: StoreClock,
@@ -111,6 +113,10 @@ struct Pending {
     waiter: Waiter,
     /// It is made once for one call of the public API, and does not count against its task's pace.
     is_from_user: bool,
+    /// The time from which the delay of a sleep counts.
+    since: Instant,
+    /// Of a claim: set before the answer, if the store names the run as a suspect.
+    is_suspect: Option<Arc<AtomicBool>>,
 }
 
 enum Waiter {
@@ -122,7 +128,7 @@ enum Waiter {
 impl Client {
     pub(crate) fn new(
         store: Arc<dyn Store>,
-        me: &SessionId,
+        (me, revision): (&SessionId, String),
         clock: SharedClock,
         grace: Duration,
     ) -> Self {
@@ -130,6 +136,7 @@ impl Client {
         Self {
             store,
             session: session_text(me),
+            revision,
             heartbeats,
             clock,
             store_clock,
@@ -142,17 +149,33 @@ impl Client {
 
     /// Writes, and waits for as long as the store is away. Dropped, the write is made or not.
     pub(crate) async fn ask(&self, request: impl Into<Request>) -> Answer {
-        self.answer(request.into(), false).await
+        self.answer(request.into(), false, None).await
     }
 
     /// As [`Client::ask`], for the one write of a user's call. Users may call as often as they like.
     pub(crate) async fn ask_for_user(&self, request: impl Into<Request>) -> Answer {
-        self.answer(request.into(), true).await
+        self.answer(request.into(), true, None).await
     }
 
-    async fn answer(&self, request: Request, is_from_user: bool) -> Answer {
+    /// As [`Client::ask`], for a claim. Also returns whether the store counts crashes against the run.
+    pub(crate) async fn claim(&self, claim: Write) -> (Answer, bool) {
+        let is_suspect = Arc::<AtomicBool>::default();
+        let answer = self.answer(claim.into(), false, Some(Arc::clone(&is_suspect))).await;
+        (answer, is_suspect.load(Ordering::Acquire))
+    }
+
+    async fn answer(
+        &self,
+        request: Request,
+        is_from_user: bool,
+        is_suspect: Option<Arc<AtomicBool>>,
+    ) -> Answer {
         let (caller, answer) = oneshot::channel();
-        self.push(Pending { request, waiter: Waiter::Caller(caller), is_from_user });
+        self.push(Pending {
+            is_from_user,
+            is_suspect,
+            ..Pending::new(request, Waiter::Caller(caller))
+        });
         match answer.await {
             Ok(answer) => answer,
             // The node has ended, and its tasks with it.
@@ -167,8 +190,7 @@ impl Client {
         request: impl Into<Request>,
         then: impl FnOnce(Answer) + Send + 'static,
     ) {
-        let (request, waiter) = (request.into(), Waiter::Callback(Box::new(then)));
-        self.push(Pending { request, waiter, is_from_user: false });
+        self.push(Pending::new(request.into(), Waiter::Callback(Box::new(then))));
     }
 
     fn push(&self, new: Pending) {
@@ -209,8 +231,11 @@ impl Client {
                 }
                 continue;
             }
-            let requests = batch.iter().map(|pending| pending.request.clone()).collect();
-            let (answers, trouble) = self.send_batch(requests).await;
+            let requests = batch.iter().map(Pending::to_send).collect();
+            let (Written { answers, suspects }, trouble) = self.send_batch(requests).await;
+            for pending in batch.iter().filter(|it| suspects.contains(it.request.name())) {
+                pending.is_suspect.iter().for_each(|flag| flag.store(true, Ordering::Release));
+            }
             self.note(1, trouble.as_ref());
             let has_failed = trouble.is_some();
             self.settle(batch, answers, has_failed);
@@ -224,7 +249,7 @@ impl Client {
     }
 
     /// Sends the batch's writes, and then its commands. Those of a failed call are answered `Busy`.
-    async fn send_batch(&self, batch: Vec<Request>) -> (Vec<Answer>, Option<StoreError>) {
+    async fn send_batch(&self, batch: Vec<Request>) -> (Written, Option<StoreError>) {
         let (mut writes, mut commands) = (Vec::new(), Vec::new());
         for request in &batch {
             match request.clone() {
@@ -233,10 +258,11 @@ impl Client {
             }
         }
         let bytes: usize = batch.iter().map(Request::weight).sum();
-        let (mut written, mut applied) = (Vec::new(), Vec::new());
+        let (mut written, mut applied, mut suspects) = (Vec::new(), Vec::new(), Vec::new());
         let sending = async {
             if !writes.is_empty() {
-                written = one_each(self.store.write(&self.session, &writes).await?, &writes)?;
+                let all = self.store.write_as(&self.session, &self.revision, &writes).await?;
+                (written, suspects) = (one_each(all.answers, &writes)?, all.suspects);
             }
             if !commands.is_empty() || batch.is_empty() {
                 let answers = self.ledger()?.apply(&self.session, &commands).await?;
@@ -251,7 +277,7 @@ impl Client {
             Request::Write(_) => written.next().unwrap_or(Answer::Busy),
             Request::Command(_) => applied.next().unwrap_or(Answer::Busy),
         });
-        (answers.collect(), trouble)
+        (Written { answers: answers.collect(), suspects }, trouble)
     }
 
     /// Passes the answers on. After a failed call, the whole queue pauses.
@@ -516,6 +542,19 @@ impl Queue {
 }
 
 impl Pending {
+    fn new(request: Request, waiter: Waiter) -> Self {
+        Self { request, waiter, is_from_user: false, since: Instant::now(), is_suspect: None }
+    }
+
+    /// The request as of now. The store counts a sleep from its arrival, which an outage delays.
+    fn to_send(&self) -> Request {
+        let mut request = self.request.clone();
+        if let Request::Command(Command { action: Action::Sleep(sleep), .. }) = &mut request {
+            sleep.delay = sleep.delay.saturating_sub(self.since.elapsed());
+        }
+        request
+    }
+
     fn is_abandoned(&self) -> bool {
         matches!(&self.waiter, Waiter::Caller(caller) if caller.is_closed())
     }

@@ -223,6 +223,15 @@ pub enum Action {
     /// time comes. The run still counts against its limit. Any session's next claim succeeds, with
     /// any lease, and ends the sleep. Answers as [`Change::Keep`](super::Change::Keep) does.
     Sleep(Sleep),
+    /// Notes whether the holder's task only waits. If its node dies meanwhile, the next claim resets
+    /// the count of [crashes](super::MAX_DEATHS). A claim clears the note. Nodes send this only for
+    /// [suspects](super::Written::suspects). Answers as [`Change::Keep`](super::Change::Keep) does.
+    Waiting {
+        /// The right that the session got from its claim.
+        held: Held,
+        /// Whether the wait begins or ends.
+        is_waiting: bool,
+    },
     /// Makes a sleeping run due now, if it [listens](Sleep::listens) and is not paused.
     Wake,
     /// Marks a started run as paused, even if a session holds it. A sleeping run keeps its time.

@@ -35,7 +35,7 @@ pub use self::ledger::{
 pub use self::memory::MemoryStore;
 pub use self::requests::{
     Answer, Change, Checkpoint, Claim, End, Held, Offer, Poll, Polled, Record, Stage, Waits, Work,
-    Write,
+    Write, Written,
 };
 pub use self::stats::{Sample, Stats};
 use crate::rules::ids::Name;
@@ -52,7 +52,8 @@ pub use crate::rules::{controls::ControlChange, rates::Permits};
 pub const GENERATION_SHIFT: u32 = 40;
 
 /// The number of consecutive crashes after which the store pauses a run. A crash counts when a new
-/// cluster takes the run from the store and dies before the run's next checkpoint.
+/// cluster takes the run from the store and dies before the run's next checkpoint, unless the task
+/// was [only waiting](Action::Waiting).
 pub const MAX_DEATHS: u32 = 5;
 
 /// A database that assigns tasks to sessions and keeps their checkpoints. See the [module](self).
@@ -67,6 +68,25 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     /// # Errors
     /// After an error, any of the writes may have been applied.
     async fn write(&self, session: &str, writes: &[Write]) -> Result<Vec<Answer>, StoreError>;
+
+    /// Like [`Store::write`], for a node of this [revision](crate::NodeBuilder::revision). Nodes
+    /// call this method, which by default ignores the revision.
+    ///
+    /// A store that overrides it records the revision of each claim. A quarantine then holds only
+    /// for the revision of the last claim before it, and for those of earlier quarantines since the
+    /// last checkpoint. A [fresh](Claim::fresh) claim of another revision ends the quarantine, but
+    /// no [pause](Action::Pause).
+    ///
+    /// # Errors
+    /// The same as for `write`.
+    async fn write_as(
+        &self,
+        session: &str,
+        _revision: &str,
+        writes: &[Write],
+    ) -> Result<Written, StoreError> {
+        self.write(session, writes).await.map(Written::new)
+    }
 
     /// Records a session's heartbeat, and assigns runs to the session. The changes need not be
     /// durable.

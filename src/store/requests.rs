@@ -173,6 +173,24 @@ pub enum Answer {
     Busy,
 }
 
+/// The answer to [`Store::write_as`](super::Store::write_as).
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Written {
+    /// One answer per write, in the same order.
+    pub answers: Vec<Answer>,
+    /// The names of the granted claims whose runs have two or more [crashes](super::MAX_DEATHS)
+    /// against them. Only these tasks report [when they wait](super::Action::Waiting).
+    pub suspects: Vec<Name>,
+}
+
+impl Written {
+    /// Creates an answer without suspects.
+    pub const fn new(answers: Vec<Answer>) -> Self {
+        Self { answers, suspects: Vec::new() }
+    }
+}
+
 /// A request for work. The store processes the fields in the order of their declaration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Poll {

@@ -48,7 +48,8 @@ impl Store for Locking {
 
 /// Runs `test` beside the client's writer, and returns how long it took.
 async fn with_client(store: Arc<Locking>, test: impl AsyncFnOnce(&Client)) -> Duration {
-    let client = Client::new(store, &session("a"), Arc::new(SystemClock), Duration::MAX);
+    let client =
+        Client::new(store, (&session("a"), String::new()), Arc::new(SystemClock), Duration::MAX);
     let started = Instant::now();
     tokio::select! {
         () = client.write_all() => {}
@@ -116,4 +117,25 @@ async fn locked_record_is_retried_with_backoff_while_other_tasks_write() {
     assert!(took.await <= Duration::from_millis(10_250));
     let refused = store.refused.load(Ordering::Relaxed);
     assert!(refused < 50, "{refused}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn sleep_that_reaches_the_store_late_ends_on_time() {
+    let clock = Arc::new(crate::test_support::TokioClock);
+    let store = MemoryStore::with_clock(clock.clone());
+    let (name, run) = (Name::new("t").unwrap(), Uuid::nil());
+    let work = Work { kind: crate::Kind::new("k").unwrap(), args: "a".into(), nodes: "".into() };
+    let start = Write { name: name.clone(), run, change: Change::Start(work) };
+    store.write("a", &[start]).await.unwrap();
+    let me = (&session("a"), String::new());
+    let client = Client::new(Arc::new(store.clone()), me, clock.clone(), Duration::MAX);
+
+    let due_ms = crate::clock::Clock::wall_ms(&*clock) + 60_000;
+    let (held, checkpoint) =
+        (Held { lease: 1, epoch: Epoch(1) }, Checkpoint { seq: 1, bytes: "s".into() });
+    let action = Action::Sleep(Sleep::new(held, checkpoint, Duration::from_secs(60)));
+    client.send(Command::new(name.clone(), run, action), drop);
+    sleep(Duration::from_secs(40)).await;
+    let _ = tokio::time::timeout(Duration::from_secs(1), client.write_all()).await;
+    assert_eq!(store.describe(&name).await.unwrap().unwrap().status, Status::Sleeping(due_ms));
 }

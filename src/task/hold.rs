@@ -82,13 +82,14 @@ impl Hold {
         &self.arrival.client
     }
 
-    /// Asks for the right to run, with the checkpoint that gossip has brought.
+    /// Asks for the right to run, with the checkpoint that gossip has brought. Also returns whether
+    /// the store counts crashes against the run.
     pub(super) async fn claim(
         &self,
         has: Option<&Header>,
         over: Option<String>,
         revives: bool,
-    ) -> Answer {
+    ) -> (Answer, bool) {
         let offer = has.map(|header| Offer {
             writer: (!self.arrival.foreign).then(|| session_text(&header.writer)),
             lease: header.position.epoch.0,
@@ -97,12 +98,28 @@ impl Hold {
         let (work, lease, fresh) = (Work::of(&self.spec), self.lease.0, self.arrival.fresh);
         let claim = Claim { work, lease, over, offer, fresh, revives };
         self.is_claiming.store(true, Ordering::Release);
-        let answer = self.client().ask(self.write(Change::Claim(claim))).await;
+        let (answer, is_suspect) = self.client().claim(self.write(Change::Claim(claim))).await;
         self.is_claiming.store(false, Ordering::Release);
         if let Answer::Holds(epoch) | Answer::HoldsFrom(epoch, _) = answer {
             self.orders.send_modify(|orders| orders.token = Some(epoch));
         }
-        answer
+        (answer, is_suspect)
+    }
+
+    /// Tells the store that the task begins or ceases to wait. The future completes with the answer;
+    /// the command is sent even if the future is dropped.
+    pub(super) fn report_wait(
+        self: &Arc<Self>,
+        is_waiting: bool,
+    ) -> impl Future<Output = ()> + use<> {
+        let (reply, answer) = oneshot::channel();
+        if self.orders.borrow().token.is_some() {
+            let (hold, action) =
+                (Arc::clone(self), Action::Waiting { held: self.held(), is_waiting });
+            let command = Command::new(self.spec.name.clone(), self.spec.run.uuid, action);
+            self.client().send(command, move |answer| _ = reply.send(hold.heed(&answer)));
+        }
+        async { _ = answer.await }
     }
 
     /// Stores a checkpoint; without one, only asks whether the right stands. Does not wait.

@@ -47,7 +47,7 @@ begin
     end if;
     is_held := t.held and t.epoch >> 40 = generation;
     if r.op = 'pause' then
-        update handover.tasks set paused = true, command = nullif(command, 'pause')
+        update handover.tasks set paused = true, stays_paused = true, command = nullif(command, 'pause')
         where name = r.name and t.stage not in ('later', 'blocked', 'ready') and not is_held;
         return (r.at, 'paused', null, null, null, null, null, null)::handover.reply;
     elsif r.op = 'retry' and t.stage = 'failed' then
@@ -59,10 +59,13 @@ begin
     elsif r.op = 'wake' and t.wake_at > clock_timestamp() and t.listens and not t.paused then
         update handover.tasks set wake_at = now() where name = r.name;
         perform handover.notify();
-    elsif r.op = 'mark_paused' and t.stage = 'started' then
-        update handover.tasks set paused = true, quarantine = coalesce(r.more->>'quarantine', quarantine),
-            command = nullif(command, 'resume')
+    elsif r.op = 'mark_paused' and t.stage = 'started' and r.more ? 'quarantine' then
+        update handover.tasks
+        set paused = true, stays_paused = paused and (quarantine is null or stays_paused), quarantine = r.more->>'quarantine',
+            crashed_revisions = handover.with_revision(crashed_revisions, revision), command = nullif(command, 'resume')
         where name = r.name;
+    elsif r.op = 'mark_paused' and t.stage = 'started' then
+        update handover.tasks set paused = true, stays_paused = true, command = nullif(command, 'resume') where name = r.name;
     elsif r.op = 'resume' then
         perform handover.resume_runs(array[r.name]);
         perform handover.notify() where t.paused and t.wake_at is not null;

@@ -84,7 +84,7 @@ begin
     is_repeated := is_sure and t.owner = me and t.lease = a_lease;
 
     if op = 'pause' then
-        update handover.tasks set paused = true
+        update handover.tasks set paused = true, stays_paused = true
         where name = a_name and stage not in ('later', 'blocked', 'ready') and not (held and is_sure);
         answer := 'paused';
         return;

@@ -48,7 +48,8 @@ begin
     with commanded as (
         update handover.tasks
         set command = a_command, command_version = coalesce(a_version, handover.next_version(command_version, a_command)),
-            paused = paused or a_command = 'pause', cancelling = case when a_command = 'cancel' then retention end
+            paused = paused or a_command = 'pause', stays_paused = stays_paused or a_command = 'pause',
+            cancelling = case when a_command = 'cancel' then retention end
         where name = any (names) and delete_after is null returning keeper, name, run
     )
     insert into handover.notices (keeper, name, run, is_command) select keeper, name, run, true from commanded where keeper is not null;

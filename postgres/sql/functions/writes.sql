@@ -19,6 +19,13 @@ begin
     return case when exists (select from handover.tasks where name = r.name and run = r.run) then 'busy' else 'other' end;
 end $$;
 
+-- Adds a revision to a row's `crashed_revisions`, which keeps the last eight.
+create or replace function handover.with_revision(revisions text[], revision text) returns text[] language plpgsql immutable as $$
+begin
+    revisions := array_remove(revisions, coalesce(revision, '')) || coalesce(revision, '');
+    return revisions[greatest(1, cardinality(revisions) - 7):];
+end $$;
+
 -- Serves 'claim'. The lock conflicts with fenced transactions, and keeps them out.
 create or replace function handover.claim(me text, generation bigint, requests handover.request[])
 returns setof handover.reply language plpgsql as $$
@@ -29,11 +36,17 @@ declare
     same_generation boolean;
     is_repeated boolean;
     offer_is_current boolean;
+    -- The cluster did not know the run, so only the store can count its crashes.
+    is_fresh boolean;
+    is_paused boolean;
     the_deaths integer;
+    the_quarantine text;
+    the_revisions text[];
     names text[];
     leases bigint[];
     epochs bigint[];
     all_deaths integer[];
+    revisions text[];
     accepted_offers boolean[];
     cancelled text[];
 begin
@@ -43,15 +56,14 @@ begin
             (r.more->>'offer_lease')::bigint as offer_lease
         from unnest(requests) r left join lateral (
             select run, stage, owner, lease, epoch, held, paused, deaths, seq, state, output, error, delete_after, cancelling,
-                offer_epoch, command
+                offer_epoch, command, quarantine, revision, crashed_revisions, stays_paused, is_waiting
             from handover.tasks where name = r.name for update skip locked
         ) row_ on true
     loop
         reply := (t.at, null, null, null, null, null, null, null);
         same_generation := coalesce(t.epoch >> 40 = generation, false);
         is_repeated := coalesce(same_generation and t.owner = me and t.lease = t.new_lease, false);
-        the_deaths := t.deaths
-            + coalesce((t.more->>'fresh')::boolean and not is_repeated and t.lease is not null and not t.paused, false)::integer;
+        is_fresh := (t.more->>'fresh')::boolean and not is_repeated;
         if t.is_locked is not true then
             reply.answer := handover.refusal(t.request);
         elsif t.delete_after is not null and (t.stage = 'failed' and (t.more->>'revives')::boolean) is not true then
@@ -63,16 +75,39 @@ begin
         elsif t.cancelling is not null then
             cancelled := cancelled || t.name::text;
             reply.answer := 'cancelled';
-        elsif t.command = 'pause' and not is_repeated then
-            -- The claimant keeps the paused task, so the resume must reach it.
-            update handover.tasks set keeper = me where name = t.name and wake_at is null and not held;
-            reply.answer := 'paused';
-        elsif (t.more->>'fresh')::boolean and not is_repeated and (t.paused or the_deaths >= (t.more->>'max_deaths')::integer) then
-            update handover.tasks set paused = true, deaths = 0, quarantine = case when the_deaths >= (t.more->>'max_deaths')::integer
-                then format('its nodes died %s times in a row before its next checkpoint', t.more->>'max_deaths') else quarantine end
-            where name = t.name;
-            reply.answer := 'paused';
         else
+            is_paused := t.paused;
+            the_quarantine := t.quarantine;
+            the_revisions := coalesce(t.crashed_revisions, case when t.quarantine is not null then array[''] end);
+            the_deaths := case when not is_fresh or t.paused or t.lease is null then t.deaths when t.is_waiting then 0 else t.deaths + 1 end;
+            if is_fresh and the_deaths >= (t.more->>'max_deaths')::integer then
+                t.stays_paused := t.paused and (t.quarantine is null or t.stays_paused);
+                is_paused := true;
+                the_quarantine := format('its nodes died %s times in a row before its next checkpoint', t.more->>'max_deaths');
+                the_revisions := handover.with_revision(the_revisions, t.revision);
+            end if;
+            -- Another revision may have the fix. A cluster that knows the run has its own rules for a quarantine.
+            if the_quarantine is not null and not (is_fresh and coalesce(t.more->>'revision', '') = any (the_revisions)) then
+                is_paused := is_paused and t.stays_paused;
+                the_quarantine := null;
+                the_deaths := case when is_fresh then 0 else the_deaths end;
+            end if;
+            if t.command = 'pause' and not is_repeated then
+                -- The claimant keeps the paused task, so the resume must reach it.
+                update handover.tasks
+                set keeper = case when wake_at is null and not held then me else keeper end, quarantine = the_quarantine, deaths = the_deaths
+                where name = t.name;
+                reply.answer := 'paused';
+            elsif is_fresh and is_paused then
+                update handover.tasks
+                set paused = true, deaths = 0, quarantine = the_quarantine, crashed_revisions = the_revisions, stays_paused = t.stays_paused
+                where name = t.name;
+                reply.answer := 'paused';
+            end if;
+            if reply.answer = 'paused' then
+                return next reply;
+                continue;
+            end if;
             reply.epoch := case when is_repeated then t.epoch else handover.next_epoch(generation, t.epoch) end;
             if reply.epoch is null then
                 reply.answer := 'busy';
@@ -83,6 +118,10 @@ begin
             leases := leases || t.new_lease;
             epochs := epochs || reply.epoch;
             all_deaths := all_deaths || the_deaths;
+            revisions := revisions || (t.more->>'revision');
+            if the_revisions is distinct from t.crashed_revisions then
+                update handover.tasks set crashed_revisions = the_revisions where name = t.name;
+            end if;
             offer_is_current := t.offer_seq >= t.seq and case
                 -- The answer was lost, and the row has since named the claimant as its owner.
                 when t.offer_epoch = reply.epoch then true
@@ -97,19 +136,22 @@ begin
             accepted_offers := accepted_offers || offer_is_current;
             reply := case when offer_is_current then (t.at, 'holds', reply.epoch, null, null, null, null, null)::handover.reply
                 else (t.at, 'holds_from', reply.epoch, null, null, t.seq, t.state, null)::handover.reply end;
+            -- Not after one crash, because the count also rises when all nodes restart cleanly.
+            reply.text_ := case when the_deaths > 1 then 'suspect' end;
         end if;
         return next reply;
     end loop;
     if names is not null then
         update handover.tasks row_
         set stage = 'started', keeper = me, owner = me, lease = c.lease, epoch = c.epoch, deaths = c.deaths,
+            revision = c.revision, is_waiting = false,
             -- This may be a delayed copy of the claim that preceded the sleep. The run then counts
             -- as held only from its next write, so that a poll with `again` recovers it.
             held = row_.wake_at is null or row_.owner <> me,
             offer_epoch = case when c.has_offer then c.epoch else row_.offer_epoch end,
             paused = row_.command is not distinct from 'pause', command = nullif(row_.command, 'resume'),
             quarantine = null, retried = false, wake_at = null, error = null, delete_after = null, ended_ms = null
-        from unnest(names, leases, epochs, all_deaths, accepted_offers) c (name, lease, epoch, deaths, has_offer)
+        from unnest(names, leases, epochs, all_deaths, revisions, accepted_offers) c (name, lease, epoch, deaths, revision, has_offer)
         where row_.name = any (names) and row_.name = c.name collate "C";
     end if;
     if cancelled is not null then
@@ -198,7 +240,7 @@ begin
                     r.more := r.more || '{"delay_s": 0}';
                 end if;
                 -- A mere question writes nothing, nor does an end that handover.finish writes.
-                if not (is_owner and t.held and r.seq is null and (is_end or r.op = 'keep')) then
+                if not (is_owner and t.held and r.seq is null and (is_end or (r.op = 'keep' and r.more is null))) then
                     kept := kept || r;
                 end if;
             end if;
@@ -229,6 +271,8 @@ begin
             awaits = case when k.op = 'sleep' and k.more->'signals' <> '[]' then handover.texts(k.more->'signals') end,
             error = case when k.op = 'sleep' then k.more->>'error' end,
             deaths = case when k.op in ('release', 'sleep') or k.seq > row_.seq then 0 else row_.deaths end,
+            crashed_revisions = case when k.seq > row_.seq and row_.quarantine is null then null else row_.crashed_revisions end,
+            is_waiting = coalesce((k.more->>'waiting')::boolean, row_.is_waiting),
             seq = coalesce(k.seq, row_.seq), state = case when k.seq is null then row_.state else states[k.at] end
         from unnest(kept) k
         where row_.name = any (array(select name from unnest(kept))) and row_.name = k.name;

@@ -198,7 +198,9 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
         None => revision::rollout()?,
     };
     let location = super::location::detect(settings)?;
-    let new_client = |store| Arc::new(Client::new(store, &me, clock.clone(), settings.store_grace));
+    let new_client = |store| {
+        Arc::new(Client::new(store, (&me, revision.clone()), clock.clone(), settings.store_grace))
+    };
     let client = settings.store.clone().map(new_client);
     if let Some(client) = &client {
         client.admit(&settings.cluster).await?;

@@ -2,6 +2,7 @@
 
 mod commands;
 mod connection;
+mod crashes;
 mod listings;
 mod payloads;
 mod sleepers;
@@ -87,12 +88,13 @@ struct Shop {
     steps: Steps,
     is_fixed: bool,
     max_running: u32,
+    revision: &'static str,
 }
 
 impl Shop {
     fn new() -> Self {
         let store = MemoryStore::with_clock(Arc::new(TokioClock));
-        Self { store, steps: Steps::default(), is_fixed: false, max_running: 100 }
+        Self { store, steps: Steps::default(), is_fixed: false, max_running: 100, revision: "r1" }
     }
 
     async fn node(&self, id: &str, seed: Option<&Node>) -> Node {
@@ -102,7 +104,7 @@ impl Shop {
     async fn node_with(&self, id: &str, seed: Option<&Node>, store: impl Store) -> Node {
         let task = Planned { steps: self.steps.clone(), is_fixed: self.is_fixed };
         let node = builder(id, seeds_of(seed), Arc::default()).max_running(self.max_running);
-        ready(node.store(store).task(task)).await
+        ready(node.revision(self.revision).store(store).task(task)).await
     }
 
     async fn pair(&self) -> (Node, Node) {

@@ -26,6 +26,7 @@ pub(super) async fn check(store: &dyn Store, ledger: &dyn Ledger) -> Checked {
     follow_up_starts_after_the_end(&case("follow")?).await?;
     retry_waits_for_the_limit(&case("retry")?).await?;
     poison_task_is_quarantined(&case("poison")?).await?;
+    super::crash_laws::check(store, ledger).await?;
     repeated_claim_gets_the_same_answer(&case("repeat")?).await?;
     signal_reaches_its_keeper_or_wakes_its_sleeper(&case("signal")?).await?;
     inbox_is_bounded(&case("inbox")?).await?;
@@ -276,7 +277,7 @@ pub(super) fn failure(held: Held) -> Change {
 /// The store of one law. The session is always `a`.
 pub(super) struct Case<'a> {
     pub(super) bench: Bench<'a>,
-    store: &'a dyn Store,
+    pub(super) store: &'a dyn Store,
     pub(super) ledger: &'a dyn Ledger,
 }
 
@@ -303,7 +304,7 @@ impl<'a> Case<'a> {
         held.ok_or_else(|| Violation(format!("the claim of {name} must succeed, but was refused")))
     }
 
-    fn fresh_claim(&self) -> Change {
+    pub(super) fn fresh_claim(&self) -> Change {
         match self.bench.claiming(None) {
             Change::Claim(claim) => Change::Claim(Claim { fresh: true, ..claim }),
             other => other,
@@ -311,8 +312,17 @@ impl<'a> Case<'a> {
     }
 
     pub(super) async fn apply(&self, name: &str, action: Action) -> Checked<Answer> {
+        self.apply_as("a", name, action).await
+    }
+
+    pub(super) async fn apply_as(
+        &self,
+        session: &str,
+        name: &str,
+        action: Action,
+    ) -> Checked<Answer> {
         let command = Command::new(self.bench.name(name)?, RUN, action);
-        let answer = self.ledger.apply("a", &[command]).await?.pop();
+        let answer = self.ledger.apply(session, &[command]).await?.pop();
         answer.ok_or_else(|| Violation("a command has no answer".into()))
     }
 

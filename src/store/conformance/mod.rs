@@ -11,6 +11,7 @@
 //! The suite cannot trigger a failover, or lock a record from outside. Test those cases separately,
 //! with your database's own tools.
 
+mod crash_laws;
 mod dice;
 mod laws;
 mod ledger_laws;

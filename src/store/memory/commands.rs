@@ -44,17 +44,24 @@ impl Tables {
             (_, Some((end, _))) => return Answer::Ended(end.clone(), None),
             (Action::Retry, None) => {}
             (Action::Sleep(sleep), None) => return self.sleep(me, name, sleep),
+            (Action::Waiting { held, is_waiting }, None) => {
+                let confirmed = row.confirm(me, *held, &mut self.epochs);
+                if confirmed.is_ok() {
+                    row.crashes.is_waiting = *is_waiting;
+                }
+                return confirmed.map_or_else(|refusal| refusal, Answer::Holds);
+            }
             (Action::Wake, None) => {
                 if let Some(alarm) = row.sleep.as_mut().filter(|it| it.listens && !row.paused) {
                     alarm.at_ms = alarm.at_ms.min(self.now_ms);
                 }
             }
             (Action::Pause, None) if row.started => {
-                row.paused = true;
+                row.pause();
                 row.forget(&Action::Resume);
             }
             (Action::Quarantine(reason), None) if row.started => {
-                (row.paused, row.quarantine) = (true, Some(reason.clone()));
+                row.quarantine(reason.clone());
                 row.forget(&Action::Resume);
             }
             (Action::Pause | Action::Quarantine(_), None) => {}

@@ -1,6 +1,7 @@
 //! The model of a store.
 
 mod commands;
+mod crashes;
 mod listing;
 mod polls;
 mod row;
@@ -19,7 +20,7 @@ use self::row::{Epochs, Row};
 use super::{
     Action, Answer, Applied, Assigned, Change, Checkpoint, Command, Count, Filter,
     GENERATION_SHIFT, Ledger, Listing, MAX_PAYLOAD, Poll, Polled, Record, Sample, Stage, Stats,
-    Store, StoreError, StoredSignal, Summary, Write,
+    Store, StoreError, StoredSignal, Summary, Write, Written,
 };
 use crate::clock::{SharedClock, SystemClock};
 use crate::rules::controls::{ControlChange, Controls};
@@ -125,8 +126,18 @@ impl MemoryStore {
 #[async_trait]
 impl Store for MemoryStore {
     async fn write(&self, session: &str, writes: &[Write]) -> Result<Vec<Answer>, StoreError> {
+        Ok(self.write_as(session, "", writes).await?.answers)
+    }
+
+    async fn write_as(
+        &self,
+        session: &str,
+        revision: &str,
+        writes: &[Write],
+    ) -> Result<Written, StoreError> {
         let mut tables = self.begin();
-        let answers: Vec<_> = writes.iter().map(|write| tables.write(session, write)).collect();
+        let answers: Vec<_> =
+            writes.iter().map(|write| tables.write(session, revision, write)).collect();
         let is_news = |(write, answer): (&Write, &Answer)| {
             matches!(write.change, Change::Enqueue(..) | Change::End { .. })
                 || matches!((&write.change, answer), (Change::Keep { .. }, Answer::Ended(..)))
@@ -134,7 +145,15 @@ impl Store for MemoryStore {
         if writes.iter().zip(&answers).any(is_news) {
             self.wakes.send_replace(());
         }
-        Ok(answers)
+        let is_suspect = |(write, answer): &(&Write, &Answer)| {
+            matches!(
+                (&write.change, answer),
+                (Change::Claim(_), Answer::Holds(_) | Answer::HoldsFrom(..))
+            ) && tables.rows.get(&write.name).is_some_and(Row::is_suspect)
+        };
+        let suspects = writes.iter().zip(&answers).filter(is_suspect);
+        let suspects = suspects.map(|(write, _)| write.name.clone()).collect();
+        Ok(Written { answers, suspects })
     }
 
     async fn poll(&self, session: &str, poll: &Poll) -> Result<Polled, StoreError> {

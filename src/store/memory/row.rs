@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use uuid::Uuid;
 
+use super::crashes::Crashes;
 use crate::clock::ms;
 use crate::rules::ids::Name;
 use crate::rules::inbox::Inbox;
 use crate::rules::lease::Epoch;
 use crate::store::{
-    Action, Answer, Checkpoint, Claim, End, Enqueue, GENERATION_SHIFT, Held, MAX_DEATHS, Waits,
-    Work,
+    Action, Answer, Checkpoint, Claim, End, Enqueue, GENERATION_SHIFT, Held, Waits, Work,
 };
 
 #[derive(Clone, Debug, Default)]
@@ -45,6 +45,7 @@ pub(super) struct Row {
     /// The reason for the pause of a poison task.
     pub(super) quarantine: Option<String>,
     pub(super) deaths: u32,
+    pub(super) crashes: Crashes,
     pub(super) sleep: Option<Alarm>,
     /// The signals that end the sleep.
     pub(super) awaited: Vec<Name>,
@@ -125,6 +126,7 @@ impl Row {
             paused: false,
             quarantine: None,
             deaths: 0,
+            crashes: Crashes::default(),
             sleep: None,
             awaited: Vec::new(),
             inbox: Inbox::default(),
@@ -220,11 +222,18 @@ impl Row {
     }
 
     /// Applies a claim that [`Row::may_claim`] has allowed.
-    pub(super) fn claim(&mut self, me: &str, claim: &Claim, epochs: &mut Epochs) -> Answer {
+    pub(super) fn claim(
+        &mut self,
+        (me, revision): (&str, &str),
+        claim: &Claim,
+        epochs: &mut Epochs,
+    ) -> Answer {
         let last = self.sure_owner(epochs).cloned();
         let repeated = last
             .as_ref()
             .filter(|(by, held)| by == me && held.lease == claim.lease && !self.lease_is_void);
+        let is_fresh = claim.fresh && repeated.is_none();
+        self.judge_crashes(is_fresh, revision);
         let is_paused = self.command == Some(Action::Pause);
         if is_paused && repeated.is_none() {
             if self.sleep.is_none() && !self.held {
@@ -232,18 +241,11 @@ impl Row {
             }
             return Answer::Paused;
         }
-        if claim.fresh && repeated.is_none() {
-            self.deaths += u32::from(self.owner.is_some() && !self.paused && !self.lease_is_void);
-            if self.deaths >= MAX_DEATHS {
-                self.quarantine = Some(format!(
-                    "its nodes died {MAX_DEATHS} times in a row before its next checkpoint"
-                ));
-            }
-            if self.paused || self.deaths >= MAX_DEATHS {
-                (self.paused, self.deaths) = (true, 0);
-                return Answer::Paused;
-            }
+        if is_fresh && self.paused {
+            self.deaths = 0;
+            return Answer::Paused;
         }
+        (self.crashes.revision, self.crashes.is_waiting) = (revision.to_owned(), false);
         let epoch = repeated.map_or_else(|| epochs.mint(), |(_, held)| held.epoch);
         let stored = self.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.seq);
         let takes_offer = claim.offer.as_ref().is_some_and(|offer| {
@@ -326,7 +328,7 @@ impl Row {
         let stored = self.checkpoint.as_ref().map_or(0, |old| old.seq);
         if let Some(new) = new.filter(|new| new.seq >= stored) {
             if new.seq > stored {
-                self.deaths = 0;
+                self.forget_crashes();
             }
             self.checkpoint = Some(new.clone());
         }

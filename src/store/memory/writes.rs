@@ -15,13 +15,14 @@ use crate::store::{Action, Answer, Change, Claim, End, Enqueue, Work, Write};
 const LATE_CHILD_RETENTION: Duration = Duration::from_secs(3600);
 
 impl Tables {
-    pub(super) fn write(&mut self, session: &str, write: &Write) -> Answer {
-        self.try_write(session, write).unwrap_or_else(|refusal| refusal)
+    pub(super) fn write(&mut self, session: &str, revision: &str, write: &Write) -> Answer {
+        self.try_write(session, revision, write).unwrap_or_else(|refusal| refusal)
     }
 
     fn try_write(
         &mut self,
         me: &str,
+        revision: &str,
         Write { name, run, change }: &Write,
     ) -> Result<Answer, Answer> {
         match change {
@@ -49,7 +50,7 @@ impl Tables {
                 row.may_claim(me, claim, epochs)?;
                 Ok(match row.cancelling {
                     Some(retention) => self.cancel(name, retention, Some(me)),
-                    None => row.claim(me, claim, epochs),
+                    None => row.claim((me, revision), claim, epochs),
                 })
             }
             Change::Keep { held, checkpoint, release } => {
@@ -74,7 +75,7 @@ impl Tables {
             }
             Change::Pause => {
                 if row.started && row.holder(epochs).is_none() {
-                    row.paused = true;
+                    row.pause();
                     row.forget(&Action::Pause);
                 }
                 Ok(Answer::Paused)

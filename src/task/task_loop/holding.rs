@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use tokio::time::sleep;
 
+use super::waits::Waits;
 use super::{Past, TaskLoop};
 use crate::checkpoint::envelope;
 use crate::error::one_line;
@@ -44,9 +45,9 @@ impl TaskLoop {
             };
             over = has_stopped.then_some(suspect);
         }
-        loop {
+        let is_suspect = loop {
             let has = self.line.kept().map(|(header, _)| header);
-            let answer = tokio::select! {
+            let (answer, is_suspect) = tokio::select! {
                 biased;
                 () = must_go(&mut self.wires, &self.spec.name, len) => return Err(Unclaimed::Stop),
                 answer = hold.claim(has, over.take(), revives) => answer,
@@ -57,11 +58,11 @@ impl TaskLoop {
                     let offered =
                         self.line.kept().map(|(header, state)| (header.clone(), state.clone()));
                     self.line.adopt(offered);
-                    break;
+                    break is_suspect;
                 }
                 Answer::HoldsFrom(_, stored) => {
                     self.adopt(stored)?;
-                    break;
+                    break is_suspect;
                 }
                 Answer::HeldBy(by) => {
                     // Gossip would have stopped one of two copies by now: the owner has none.
@@ -117,6 +118,10 @@ impl TaskLoop {
                 () = must_go(&mut self.wires, &self.spec.name, len) => return Err(Unclaimed::Stop),
                 () = changed(&mut sights) => {}
             }
+        };
+        if is_suspect && hold.client().has_ledger() {
+            let new = || Waits::new(Arc::clone(self.cx.shared()), self.wires.events.clone());
+            self.waits.get_or_insert_with(new).report_to(Arc::clone(&hold), self.line.seq());
         }
         if hold.client().has_ledger() {
             let limits = &mut self.manners.limits;

@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use futures_util::future::Either;
+use futures_util::future::{Either, OptionFuture};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::idle::Woken;
 use crate::rules::io::Event;
 use crate::task::cx::Shared;
+use crate::task::hold::Hold;
 
 /// Shorter waits are not reported: each report is a new version of the task's claim.
 pub(super) const LONG_WAIT: Duration = Duration::from_secs(1);
@@ -20,7 +21,7 @@ pub(super) const LONG_WAIT: Duration = Duration::from_secs(1);
 /// The first wait after a start is reported sooner, because the next crash may be near.
 const FIRST_WAIT: Duration = Duration::from_millis(50);
 
-/// A task leaves its wait after this time, even if no replica has answered.
+/// A task leaves its wait after this time, even if no replica or store has answered.
 const WAKE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// See the module.
@@ -31,11 +32,18 @@ pub(super) struct Waits {
     threshold: Duration,
     /// A wait was reported, and its end was not.
     is_resting: bool,
+    /// Set if the store counts crashes against the task, until a checkpoint after this step.
+    store: Option<(Arc<Hold>, u64)>,
 }
 
 impl Waits {
     pub(super) fn new(shared: Arc<Shared>, events: mpsc::Sender<Event>) -> Box<Self> {
-        Box::new(Self { shared, events, threshold: FIRST_WAIT, is_resting: false })
+        Box::new(Self { shared, events, threshold: FIRST_WAIT, is_resting: false, store: None })
+    }
+
+    /// Reports the waits to the store too, until it has the checkpoint of a step after `seq`.
+    pub(super) fn report_to(&mut self, hold: Arc<Hold>, seq: u64) {
+        self.store = Some((hold, seq));
     }
 
     pub(super) const fn is_resting(&self) -> bool {
@@ -45,21 +53,31 @@ impl Waits {
     /// Reports that the task waits.
     pub(super) async fn begin(&mut self) {
         (self.is_resting, self.threshold) = (true, LONG_WAIT);
+        self.store.take_if(|(_, seq)| has_stored_past(&self.shared, *seq));
+        self.store.iter().for_each(|(hold, _)| drop(hold.report_wait(true)));
         self.report(true).await;
     }
 
-    /// Reports that the task wakes, and returns once a replica knows.
+    /// Reports that the task wakes, and returns once a replica and the store know.
     pub(super) async fn end(&mut self) {
         let mut orders = self.shared.orders.clone();
         let before = orders.borrow().wakes;
+        let stored =
+            OptionFuture::from(self.store.as_ref().map(|(hold, _)| hold.report_wait(false)));
         self.report(false).await;
-        let _ = timeout(WAKE_TIMEOUT, orders.wait_for(|orders| orders.wakes != before)).await;
+        let known = async {
+            stored.await;
+            drop(orders.wait_for(|orders| orders.wakes != before).await);
+        };
+        let _ = timeout(WAKE_TIMEOUT, known).await;
         self.is_resting = false;
     }
 
     /// Whether the task still has a crash against it, as of the last wake.
     pub(super) fn is_needed(&self) -> bool {
-        self.shared.orders.borrow().is_blamed
+        let is_blamed = self.shared.orders.borrow().is_blamed;
+        is_blamed
+            || self.store.as_ref().is_some_and(|(_, seq)| !has_stored_past(&self.shared, *seq))
     }
 
     async fn report(&self, resting: bool) {
@@ -93,6 +111,10 @@ impl Waits {
     fn only_waits(&self) -> bool {
         self.shared.account.lock().waits() && self.shared.tracker.is_empty()
     }
+}
+
+fn has_stored_past(shared: &Shared, seq: u64) -> bool {
+    shared.orders.borrow().acknowledged.is_some_and(|position| position.seq > seq)
 }
 
 /// Runs a step, and reports its waits if the task has a crash against it.

@@ -1,0 +1,108 @@
+//! The laws of a ledger that overrides [`Store::write_as`]: revisions and waits.
+
+use super::laws::{Checked, RUN, expect, keep};
+use super::ledger_laws::Case;
+use crate::store::{Action, Answer, Held, Ledger, MAX_DEATHS, Poll, Status, Store, Write, Written};
+
+pub(super) async fn check(store: &dyn Store, ledger: &dyn Ledger) -> Checked {
+    let task = |kind| Case::new(store, ledger, kind).map(|case| Crashing { case, lives: 0 });
+    let mut probe = task("suspect")?;
+    probe.crash("old", 2).await?;
+    // A store that names no suspects has the default `write_as`.
+    if probe.start("old").await?.suspects.is_empty() {
+        return Ok(());
+    }
+    another_revision_ends_a_quarantine(task("revision")?).await?;
+    fix_after_the_last_crash_is_not_quarantined(task("fix")?).await?;
+    another_revision_ends_no_pause(task("pause-first")?, true).await?;
+    another_revision_ends_no_pause(task("pause-last")?, false).await?;
+    crash_during_a_wait_does_not_count(task("waits")?).await
+}
+
+async fn another_revision_ends_a_quarantine(mut task: Crashing<'_>) -> Checked {
+    for revision in ["old", "new"] {
+        task.crash(revision, MAX_DEATHS).await?;
+        task.expect("crashes quarantine each revision", revision, Status::Quarantined).await?;
+    }
+    task.expect("two bad revisions do not free each other", "old", Status::Quarantined).await?;
+    let held = task.run("fixed").await?;
+    task.case.bench.write(&task.session(), "t", keep(held, 1)).await?;
+    task.case.apply("t", Action::Quarantine("poison".into())).await?;
+    task.expect("a cluster's quarantine outlasts it", "fixed", Status::Quarantined).await?;
+    task.expect("a checkpoint clears the earlier revisions", "old", Status::Active).await
+}
+
+async fn fix_after_the_last_crash_is_not_quarantined(mut task: Crashing<'_>) -> Checked {
+    task.crash("old", MAX_DEATHS).await?;
+    task.expect("crashes count against the revision that crashed", "new", Status::Active).await
+}
+
+async fn another_revision_ends_no_pause(mut task: Crashing<'_>, is_first: bool) -> Checked {
+    task.crash("old", 1).await?;
+    let mut actions = [Action::Quarantine("poison".into()), Action::Pause];
+    actions.rotate_left(is_first.into());
+    for action in actions {
+        task.case.apply("t", action).await?;
+    }
+    task.expect("a new revision ends no pause", "new", Status::Paused).await
+}
+
+async fn crash_during_a_wait_does_not_count(mut task: Crashing<'_>) -> Checked {
+    for (lives, reports) in [(2 * MAX_DEATHS, &[true][..]), (MAX_DEATHS, &[true, false])] {
+        for _ in 0..lives {
+            let held = task.run("old").await?;
+            for &is_waiting in reports {
+                let answer = task
+                    .case
+                    .apply_as(&task.session(), "t", Action::Waiting { held, is_waiting })
+                    .await?;
+                expect("the holder may report a wait", answer, Answer::Holds(held.epoch))?;
+            }
+        }
+    }
+    task.expect("a crash after a wait counts", "old", Status::Quarantined).await
+}
+
+/// A task whose clusters crash, one after the other.
+struct Crashing<'a> {
+    case: Case<'a>,
+    lives: u32,
+}
+
+impl Crashing<'_> {
+    fn session(&self) -> String {
+        format!("{}/{}", self.case.bench.work.kind, self.lives)
+    }
+
+    /// Crashes the last cluster, and claims the task for a new one.
+    async fn start(&mut self, revision: &str) -> Checked<Written> {
+        let evict = Poll { evict: vec![self.session()], ..Poll::default() };
+        self.case.ledger.assign("a", &evict).await?;
+        self.lives += 1;
+        let write =
+            Write { name: self.case.bench.name("t")?, run: RUN, change: self.case.fresh_claim() };
+        Ok(self.case.store.write_as(&self.session(), revision, &[write]).await?)
+    }
+
+    async fn run(&mut self, revision: &str) -> Checked<Held> {
+        match self.start(revision).await?.answers.pop() {
+            Some(Answer::HoldsFrom(epoch, _)) => Ok(Held { lease: 1, epoch }),
+            other => Err(super::Violation(format!(
+                "the claim of {} must succeed, but got {other:?}",
+                self.session()
+            ))),
+        }
+    }
+
+    async fn crash(&mut self, revision: &str, times: u32) -> Checked {
+        for _ in 0..times {
+            self.run(revision).await?;
+        }
+        Ok(())
+    }
+
+    async fn expect(&mut self, law: &str, revision: &str, status: Status) -> Checked {
+        self.start(revision).await?;
+        expect(law, self.case.status("t").await?, Some(status))
+    }
+}

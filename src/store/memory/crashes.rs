@@ -1,0 +1,67 @@
+//! Counts the crashes of whole clusters against a run, and begins and ends its quarantine.
+
+use super::row::Row;
+use crate::store::MAX_DEATHS;
+
+/// The most revisions for which a quarantine holds.
+const MAX_REVISIONS: usize = 8;
+
+/// What a record knows of crashes, beside their number.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Crashes {
+    /// The revision of the last claim's node; empty if the node did not name it.
+    pub(super) revision: String,
+    /// The revisions under which the run was quarantined since its last checkpoint.
+    revisions: Vec<String>,
+    /// A command has paused the run too, so the end of its quarantine does not end its pause.
+    stays_paused: bool,
+    /// The holder has reported that the task only waits.
+    pub(super) is_waiting: bool,
+}
+
+impl Row {
+    /// Pauses the run by a command.
+    pub(super) const fn pause(&mut self) {
+        (self.paused, self.crashes.stays_paused) = (true, true);
+    }
+
+    /// Pauses the run as a poison task under the revision of its last claim.
+    pub(super) fn quarantine(&mut self, reason: String) {
+        let Crashes { revision, revisions, stays_paused, .. } = &mut self.crashes;
+        *stays_paused = self.paused && (self.quarantine.is_none() || *stays_paused);
+        revisions.retain(|known| known != revision);
+        revisions.push(revision.clone());
+        revisions.drain(..revisions.len().saturating_sub(MAX_REVISIONS));
+        (self.paused, self.quarantine) = (true, Some(reason));
+    }
+
+    /// Counts the crash that a fresh claim reveals, and ends a quarantine that the claim escapes.
+    pub(super) fn judge_crashes(&mut self, is_fresh: bool, revision: &str) {
+        if is_fresh && self.owner.is_some() && !self.paused && !self.lease_is_void {
+            self.deaths = if self.crashes.is_waiting { 0 } else { self.deaths + 1 };
+        }
+        if is_fresh && self.deaths >= MAX_DEATHS {
+            self.quarantine(format!(
+                "its nodes died {MAX_DEATHS} times in a row before its next checkpoint"
+            ));
+        }
+        // Another revision may have the fix. A cluster that knows the run has its own rules for a quarantine.
+        let holds = is_fresh && self.crashes.revisions.iter().any(|known| known == revision);
+        if self.quarantine.take_if(|_| !holds).is_some() {
+            self.paused &= self.crashes.stays_paused;
+            self.deaths = if is_fresh { 0 } else { self.deaths };
+        }
+    }
+
+    /// The run has a checkpoint of a later step.
+    pub(super) fn forget_crashes(&mut self) {
+        self.deaths = 0;
+        if self.quarantine.is_none() {
+            self.crashes.revisions.clear();
+        }
+    }
+
+    pub(super) const fn is_suspect(&self) -> bool {
+        self.deaths > 1
+    }
+}
