@@ -484,12 +484,31 @@ end $$;
 
 -- Cancels some descendants of a locked run now, and leaves the others to the polls.
 create or replace function handover.cascade(a_name text, a_run uuid, a_retention interval, most integer) returns void language plpgsql as $$
+declare
+    level text := current_setting('transaction_isolation');
+    is_done boolean := false;
 begin
-    -- At a stricter isolation level the snapshot may lack children, and a child that has changed
-    -- since would abort the transaction.
-    if (case when current_setting('transaction_isolation') in ('repeatable read', 'serializable') then true
-        else not (handover.cancel_descendants(a_name, a_run, a_retention, most)).is_done end) then
+    -- The snapshot of a stricter isolation level may lack children, so a poll always looks again. A
+    -- serializable search would conflict with calls for other tasks.
+    if level = 'repeatable read' then
+        begin
+            perform handover.cancel_descendants(a_name, a_run, a_retention, most);
+        exception when serialization_failure then
+            -- A child has changed since the snapshot.
+        end;
+    elsif level <> 'serializable' then
+        is_done := (handover.cancel_descendants(a_name, a_run, a_retention, most)).is_done;
+    end if;
+    if not is_done then
         insert into handover.chores (what, name, run, retention) values ('cancel', a_name, a_run, a_retention);
+    end if;
+end $$;
+
+-- Inserts the row of handover.meta if a tool has emptied the table, or has copied the schema without rows.
+create or replace function handover.restore_meta(a_generation bigint) returns void language plpgsql as $$
+begin
+    if not exists (select from handover.meta) then
+        insert into handover.meta (generation) values (a_generation) on conflict do nothing;
     end if;
 end $$;
 
@@ -527,9 +546,8 @@ declare
     known bigint;
 begin
     select * into m from handover.meta;
-    -- A tool has emptied the tables, or has copied the schema without its rows.
     if not found then
-        insert into handover.meta (generation) values (seen >> 40) on conflict do nothing;
+        perform handover.restore_meta(seen >> 40);
         select * into m from handover.meta;
     end if;
     for is_locked in 0 .. 1 loop
@@ -1439,9 +1457,21 @@ end $$;
 create or replace function handover.restored() returns void language sql as $$
     select setval('handover.epochs',
         greatest(nextval('handover.epochs'), (extract(epoch from clock_timestamp() - '2026-01-01Z') * 250)::bigint));
-    select handover.catch_up_sequences();
-    insert into handover.meta as m (generation_offset) values (1000)
-    on conflict (only_row) do update set generation_offset = m.generation_offset + 1000
+    select handover.restore_meta(0), handover.catch_up_sequences();
+    update handover.meta set generation_offset = generation_offset + 1000
+$$;
+
+-- For users: for a server whose timeline stays the same in a failover. Each start of the server
+-- then begins a new generation.
+create or replace function handover.ignore_timeline() returns void language sql as $$
+    select handover.restore_meta(0);
+    update handover.meta set ignores_timeline = true
+$$;
+
+-- For users: admits nodes with this cluster name from now on, and no others.
+create or replace function handover.rename_cluster(name text) returns void language sql as $$
+    select handover.restore_meta(0);
+    update handover.meta set cluster = name
 $$;
 
 create or replace function handover.is_serializable() returns boolean language sql stable as $$

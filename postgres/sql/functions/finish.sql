@@ -71,11 +71,22 @@ end $$;
 
 -- Cancels some descendants of a locked run now, and leaves the others to the polls.
 create or replace function handover.cascade(a_name text, a_run uuid, a_retention interval, most integer) returns void language plpgsql as $$
+declare
+    level text := current_setting('transaction_isolation');
+    is_done boolean := false;
 begin
-    -- At a stricter isolation level the snapshot may lack children, and a child that has changed
-    -- since would abort the transaction.
-    if (case when current_setting('transaction_isolation') in ('repeatable read', 'serializable') then true
-        else not (handover.cancel_descendants(a_name, a_run, a_retention, most)).is_done end) then
+    -- The snapshot of a stricter isolation level may lack children, so a poll always looks again. A
+    -- serializable search would conflict with calls for other tasks.
+    if level = 'repeatable read' then
+        begin
+            perform handover.cancel_descendants(a_name, a_run, a_retention, most);
+        exception when serialization_failure then
+            -- A child has changed since the snapshot.
+        end;
+    elsif level <> 'serializable' then
+        is_done := (handover.cancel_descendants(a_name, a_run, a_retention, most)).is_done;
+    end if;
+    if not is_done then
         insert into handover.chores (what, name, run, retention) values ('cancel', a_name, a_run, a_retention);
     end if;
 end $$;

@@ -38,6 +38,14 @@ begin
     return greatest(m.generation, coalesce(handover.timeline(m.ignores_timeline), 1) + m.generation_offset);
 end $$;
 
+-- Inserts the row of handover.meta if a tool has emptied the table, or has copied the schema without rows.
+create or replace function handover.restore_meta(a_generation bigint) returns void language plpgsql as $$
+begin
+    if not exists (select from handover.meta) then
+        insert into handover.meta (generation) values (a_generation) on conflict do nothing;
+    end if;
+end $$;
+
 -- Moves each identity column's sequence past its rows. Logical replication, and other tools that copy
 -- only rows, leave the sequences behind: new runs and signals would overtake old ones, and ids would
 -- collide. Skips the sequences that the caller may not change.
@@ -72,9 +80,8 @@ declare
     known bigint;
 begin
     select * into m from handover.meta;
-    -- A tool has emptied the tables, or has copied the schema without its rows.
     if not found then
-        insert into handover.meta (generation) values (seen >> 40) on conflict do nothing;
+        perform handover.restore_meta(seen >> 40);
         select * into m from handover.meta;
     end if;
     for is_locked in 0 .. 1 loop

@@ -150,18 +150,19 @@ end $$;
 create or replace function handover.restored() returns void language sql as $$
     select setval('handover.epochs',
         greatest(nextval('handover.epochs'), (extract(epoch from clock_timestamp() - '2026-01-01Z') * 250)::bigint));
-    select handover.catch_up_sequences();
-    insert into handover.meta as m (generation_offset) values (1000)
-    on conflict (only_row) do update set generation_offset = m.generation_offset + 1000
+    select handover.restore_meta(0), handover.catch_up_sequences();
+    update handover.meta set generation_offset = generation_offset + 1000
 $$;
 
 -- For users: for a server whose timeline stays the same in a failover. Each start of the server
 -- then begins a new generation.
 create or replace function handover.ignore_timeline() returns void language sql as $$
+    select handover.restore_meta(0);
     update handover.meta set ignores_timeline = true
 $$;
 
 -- For users: admits nodes with this cluster name from now on, and no others.
 create or replace function handover.rename_cluster(name text) returns void language sql as $$
+    select handover.restore_meta(0);
     update handover.meta set cluster = name
 $$;
