@@ -20,7 +20,7 @@ export const taskState = (task) => state(task.rest ?? task.state);
  * A task that only the store or the queue knows has the run number 0, and names the answering node.
  * @param {TaskInfo} task
  */
-export const hasNode = (task) => task.state !== 'waiting' && task.run.number > 0;
+export const hasNode = (task) => task.state !== 'waiting' && (task.run.number > 0 || Boolean(task.unanswered));
 
 /**
  * A duration of at least a second, because milliseconds would flicker.

@@ -51,7 +51,7 @@ export function state(word, text = word) {
 const UNANSWERED = {
   old_release: 'runs a release of handover that cannot answer',
   gone: 'is down or unreachable',
-  no_link: 'cannot be reached over TCP',
+  no_link: 'has no link to this node',
   timed_out: 'did not answer in time',
   moved: 'has just handed the task over',
 };

@@ -27,6 +27,7 @@ mod polls;
 mod samples;
 mod schema;
 mod search;
+mod sessions;
 mod store;
 mod transaction;
 mod writes;

@@ -21,6 +21,7 @@ pub(crate) const STATE: &str = "handover.state_of(stage, paused, quarantine, kee
 pub(crate) const SUMMARY: &str = "
     name, run, kind, stage, handover.state_of(stage, paused, quarantine, keeper) as state,
     cancelling is not null as is_cancelling, limit_key, limit_max, nodes, ended_ms, command_version,
+    coalesce(keeper, owner) as session,
     handover.has_children(name, run) as has_children,
     coalesce(case when wake_at is not null then awaits end, '{}') as awaits,
     coalesce(case when stage <> 'failed' then quarantine end, error, '') as note,
@@ -71,6 +72,7 @@ pub(crate) fn summary(row: &Row) -> Result<Summary, Unreadable> {
     summary.ended_ms = unsigned(row, "ended_ms")?;
     summary.version = unsigned(row, "command_version")?.unwrap_or(0);
     summary.has_children = row.try_get("has_children")?;
+    summary.session = row.try_get("session")?;
     Ok(summary)
 }
 

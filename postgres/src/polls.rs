@@ -30,7 +30,10 @@ pub(crate) const SIGNALS: &str = "
     where name = $1 and run = $2 and not is_consumed and id <> all ($3) order by number";
 
 /// The limit is `MAX_PAYLOAD`.
-pub(crate) const CHECKPOINT: &str = "select seq, state from handover.tasks where name = $1 and run = $2 and octet_length(state) <= 1048576";
+pub(crate) const CHECKPOINT: &str = "select seq, state from handover.tasks where name = $1 and run = $2 and stage <> 'finished' and octet_length(state) <= 1048576";
+
+pub(crate) const CHECKPOINT_PREFIX: &str =
+    "select substring(state for $3) from handover.tasks where name = $1 and run = $2";
 
 pub(crate) fn assigned(
     rows: &[Row],

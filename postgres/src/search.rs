@@ -91,6 +91,32 @@ impl<'a> Search<'a> {
             _ => self.first_of_each_group(is_by_time, descending, most),
         };
         let matches = self.with_active(matches, if order == Order::Name { "name" } else { SORTED });
+        self.summaries_sql(&matches)
+    }
+
+    /// Counts the active runs of the sessions in the fifth parameter.
+    pub(crate) fn active_counts_sql(&self) -> String {
+        format!("select keeper, kind, count(*) as runs from ({}) t group by 1, 2", self.active())
+    }
+
+    /// Selects the summaries of a page of those runs.
+    pub(crate) fn active_page_sql(&self) -> String {
+        self.summaries_sql(&self.active())
+    }
+
+    /// The indexes for listings have no active runs, so this search reads `tasks_kept`.
+    fn active(&self) -> String {
+        let kept = format!(
+            "stage = 'started' and wake_at is null and keeper = any ($5) and {STATE} is null"
+        );
+        let group = self.group_condition("kind", IS_ATTACHED);
+        let conditions = [vec![kept, group], self.row_conditions()].concat().join(" and ");
+        format!("select {SORTED} from handover.tasks where {conditions}")
+    }
+
+    /// Sorts the matches, and selects the summaries of the page.
+    fn summaries_sql(&self, matches: &str) -> String {
+        let Filter { order, descending, offset, limit, .. } = *self.filter;
         let key = match order {
             Order::Kind => Some("kind".to_owned()),
             Order::State => {

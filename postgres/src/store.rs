@@ -6,13 +6,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use futures_util::{FutureExt, TryFutureExt};
 use handover::Name;
 use handover::controls::{Controls, Rate};
 use handover::store::{
-    Action, Answer, Applied, Assigned, Checkpoint, Command, ControlChange, Count, Filter, Ledger,
-    Listing, Permits, Poll, Polled, Record, Sample, Store, StoreError, StoredSignal, Summary,
-    Write, Written,
+    Action, ActiveRuns, Answer, Applied, Assigned, Checkpoint, Command, ControlChange, Count,
+    Filter, Ledger, Listing, Permits, Poll, Polled, Record, Sample, Session, Store, StoreError,
+    StoredSignal, Summary, Write, Written,
 };
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -29,7 +30,7 @@ use crate::floors::Floors;
 use crate::listing::{EXACT_TOTAL, SlowListings};
 use crate::search::Search;
 use crate::writes::Batch;
-use crate::{Error, Settings, controls, counts, listing, polls, samples, writes};
+use crate::{Error, Settings, controls, counts, listing, polls, samples, sessions, writes};
 
 /// A Postgres database as the [store](handover::NodeBuilder::store) of one node. Requires Postgres
 /// 13 or later. One [schema](crate::Schema) serves one cluster.
@@ -333,6 +334,43 @@ impl Ledger for Postgres {
         let params: [Param<'_>; 2] = [(&name.as_str(), Type::TEXT), (&run, Type::UUID)];
         let rows = self.query(&self.listings, polls::CHECKPOINT, &params).await?;
         rows.first().map_or(Ok(None), writes::checkpoint).map_err(unreadable)
+    }
+
+    async fn checkpoint_prefix(
+        &self,
+        name: &Name,
+        run: Uuid,
+        len: usize,
+    ) -> Result<Option<Bytes>, StoreError> {
+        let len = i32::try_from(len).unwrap_or(i32::MAX);
+        let params: [Param<'_>; 3] =
+            [(&name.as_str(), Type::TEXT), (&run, Type::UUID), (&len, Type::INT4)];
+        let rows = self.query(&self.reads, polls::CHECKPOINT_PREFIX, &params).await?;
+        Ok(rows.first().and_then(|row| row.try_get::<_, Vec<u8>>(0).ok()).map(Bytes::from))
+    }
+
+    async fn sessions(&self) -> Result<Vec<Session>, StoreError> {
+        let rows = self.query(&self.reads, sessions::SQL, &[]).await?;
+        rows.iter().map(|row| sessions::session(row).map_err(unreadable)).collect()
+    }
+
+    async fn list_active(
+        &self,
+        sessions: &[String],
+        filter: &Filter,
+    ) -> Result<ActiveRuns, StoreError> {
+        let (search, mut active) = (Search::new(filter), ActiveRuns::default());
+        let mut params = search.params().to_vec();
+        params.push((&sessions, Type::TEXT_ARRAY));
+        for row in self.query(&self.listings, &search.active_counts_sql(), &params).await? {
+            active.counts.push(sessions::count(&row).map_err(unreadable)?);
+        }
+        if filter.limit > 0 && !active.counts.is_empty() {
+            for row in self.query(&self.listings, &search.active_page_sql(), &params).await? {
+                active.runs.push(listing::summary(&row).map_err(unreadable)?);
+            }
+        }
+        Ok(active)
     }
 
     async fn list(&self, filter: &Filter) -> Result<Listing, StoreError> {

@@ -233,7 +233,7 @@ pub(crate) fn answer(row: &Row) -> Result<Answer, Unreadable> {
         "full" => INBOX_FULL,
         "other" => Answer::OtherRun,
         "busy" => Answer::Busy,
-        stage => Answer::Ended(end(stage, row)?, checkpoint),
+        stage => Answer::Ended(end(stage, row)?, checkpoint.filter(|_| stage != "finished")),
     })
 }
 

@@ -58,6 +58,14 @@ pub(crate) fn inspect(bytes: &[u8]) -> Result<(Header, Range<usize>), FrameError
     Ok((header, end - state.len()..end))
 }
 
+/// How many of a checkpoint's first bytes [`peek`] may need.
+pub(crate) const MAX_PREFIX: usize = FORMAT.max_prefix();
+
+/// The header in the first bytes of a checkpoint. It is not verified, so use it only for display.
+pub(crate) fn peek(prefix: &[u8]) -> Option<Header> {
+    parse(FORMAT.peek(prefix)?).ok()
+}
+
 fn parse(header: &[u8]) -> Result<Header, FrameError> {
     rmp_serde::from_slice(header).map_err(|_| FrameError::Corrupt("its header is unreadable"))
 }

@@ -142,6 +142,18 @@ impl Format {
             .ok_or(too_short)
     }
 
+    /// The header in the first bytes of a record. The checksum is not among them, and is not checked.
+    pub(crate) fn peek<'a>(&self, prefix: &'a [u8]) -> Option<&'a [u8]> {
+        let rest = prefix.strip_prefix(&self.magic)?.strip_prefix(&self.version.to_be_bytes())?;
+        let header_len = u32::from_be_bytes(*rest.first_chunk()?);
+        prefix.get(FIXED..)?.get(..header_len as usize)
+    }
+
+    /// How many bytes [`Format::peek`] may need.
+    pub(crate) const fn max_prefix(&self) -> usize {
+        FIXED + self.max_header
+    }
+
     /// How many bytes follow the body.
     pub(crate) const fn trailer(&self) -> usize {
         CHECKSUM

@@ -10,7 +10,12 @@ use crate::rules::io::Gone;
 use crate::rules::record::{NodeRecord, NodeState};
 
 /// "as shop-2 sees it; it reaches all 4 others". `missed` are nodes that do not answer, and do not count as gone yet.
-pub(crate) fn view(me: &NodeId, nodes: &[NodeInfo], missed: &[NodeId]) -> String {
+pub(crate) fn view(
+    me: &NodeId,
+    nodes: &[NodeInfo],
+    missed: &[NodeId],
+    unlinked: &[NodeInfo],
+) -> String {
     let unheard = nodes.iter().filter(|node| node.gone.is_some() || missed.contains(&node.node));
     let unheard: Vec<&NodeId> = unheard.map(|node| &node.node).collect();
     let heard = nodes.len().saturating_sub(unheard.len() + 1);
@@ -24,7 +29,13 @@ pub(crate) fn view(me: &NodeId, nodes: &[NodeInfo], missed: &[NodeId]) -> String
             format!("it reaches {}, but not {}", count(heard, "other", "others"), list(unheard))
         }
     };
-    format!("as {me} sees it; {hears}")
+    let unlinked: Vec<&NodeId> = unlinked.iter().map(|info| &info.node).collect();
+    let cannot_ask = format!("it has no link to {}, whose problems it cannot see", list(&unlinked));
+    match (unlinked.len(), nodes.len()) {
+        (0, _) => format!("as {me} sees it; {hears}"),
+        (_, 1) => format!("as {me} sees it; {cannot_ask}"),
+        _ => format!("as {me} sees it; among its peers {hears}; {cannot_ask}"),
+    }
 }
 
 /// The tasks that the summary takes out of "running" and "waiting".

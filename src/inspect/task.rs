@@ -20,7 +20,8 @@ pub struct TaskInfo {
     /// The task's state.
     #[serde(deserialize_with = "later::known")]
     pub state: TaskState,
-    /// The node that holds the task, or on which the task ended.
+    /// The node that holds the task, or that held it last. It is `-` if no such node is known, as
+    /// for a queued task.
     pub node: NodeId,
     /// Identifies this run among the runs with the same name.
     pub run: RunId,
@@ -217,7 +218,7 @@ impl Unanswered {
         match self {
             Self::OldRelease => "runs a release of handover that cannot answer",
             Self::Gone => "is down or unreachable",
-            Self::NoLink => "cannot be reached over TCP",
+            Self::NoLink => "has no link to this node",
             Self::TimedOut => "did not answer in time",
             Self::Moved => "has just handed the task over",
         }

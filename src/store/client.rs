@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use uuid::Uuid;
@@ -15,9 +16,9 @@ use super::heartbeats::Heartbeats;
 use super::pace::Pace;
 use super::versions::{FIRST_TIMED, StoreClock, next_version};
 use super::{
-    Action, Answer, Applied, Assigned, Change, Checkpoint, Command, ControlChange, Count, End,
-    Filter, Ledger, Listing, Permits, Poll, Record, Sample, Store, StoreError, StoredSignal,
-    Summary, Write, Written,
+    Action, ActiveRuns, Answer, Applied, Assigned, Change, Checkpoint, Command, ControlChange,
+    Count, End, Filter, Ledger, Listing, Permits, Poll, Record, Sample, Session, Store, StoreError,
+    StoredSignal, Summary, Write, Written,
 };
 use crate::clock::SharedClock;
 use crate::rules::claim::Want;
@@ -47,6 +48,11 @@ pub(crate) fn retention(own: Option<Duration>) -> Duration {
 /// A session as the store, and a fencing token, name it.
 pub(crate) fn session_text(session: &SessionId) -> String {
     Fence::of(Epoch(0), session).session
+}
+
+/// The node's id in a [`session_text`].
+pub(crate) fn node_of(session: &str) -> Option<NodeId> {
+    NodeId::new(session.rsplit_once('/')?.0).ok()
 }
 
 /// See the module.
@@ -365,6 +371,27 @@ impl Client {
         patiently(PATIENCE, self.ledger()?.checkpoint(name, run)).await
     }
 
+    pub(crate) async fn checkpoint_prefix(
+        &self,
+        name: &Name,
+        run: Uuid,
+        len: usize,
+    ) -> Result<Option<Bytes>, StoreError> {
+        patiently(PATIENCE, self.ledger()?.checkpoint_prefix(name, run, len)).await
+    }
+
+    pub(crate) async fn sessions(&self) -> Result<Vec<Session>, StoreError> {
+        patiently(PATIENCE, self.ledger()?.sessions()).await
+    }
+
+    pub(crate) async fn list_active(
+        &self,
+        sessions: &[String],
+        filter: &Filter,
+    ) -> Result<ActiveRuns, StoreError> {
+        patiently(PATIENCE, self.ledger()?.list_active(sessions, filter)).await
+    }
+
     pub(crate) async fn list(&self, filter: &Filter) -> Result<Listing, StoreError> {
         patiently(PATIENCE, self.ledger()?.list(filter)).await
     }
@@ -455,6 +482,11 @@ impl Client {
         let sight = self.sight.borrow();
         let is_settled = sight.write_failed_at.is_none_or(|at| at.elapsed() >= LATE_WRITE);
         sight.heard.is_some() && sight.older.is_none() && sight.trouble().is_none() && is_settled
+    }
+
+    /// Whether the last beat has shown a session that gossip does not reach.
+    pub(crate) fn may_have_unlinked(&self) -> bool {
+        self.heartbeats.has_others_than(&self.sight.borrow().present)
     }
 
     /// A live node of an older release, as of the last beat.

@@ -1,6 +1,6 @@
 //! Tells a killed process from one behind a rejecting firewall: only the second still beats in the store (Rule 30).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
@@ -46,6 +46,11 @@ impl Heartbeats {
             };
             *counters = beats.iter().map(read).collect();
         });
+    }
+
+    /// Whether the last beat has listed a session that is not among these.
+    pub(crate) fn has_others_than(&self, sessions: &BTreeSet<String>) -> bool {
+        self.counters.borrow().keys().any(|session| !sessions.contains(session))
     }
 
     /// Watches a session's counter until it is clear whether the session has stopped. Cancel-safe.

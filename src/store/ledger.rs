@@ -6,6 +6,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use uuid::Uuid;
 
+use super::sessions::{ActiveRuns, Session};
 use super::{Answer, Checkpoint, Held, Limit, Poll, Polled, Sample, StoreError, StoredSignal};
 use crate::rules::controls::{ControlChange, Controls};
 use crate::rules::ids::{Kind, Name};
@@ -86,6 +87,45 @@ pub trait Ledger: Send + Sync {
     /// # Errors
     /// The store did not answer.
     async fn checkpoint(&self, name: &Name, run: Uuid) -> Result<Option<Checkpoint>, StoreError>;
+
+    /// Returns the first `len` bytes of a run's checkpoint, whatever its size. Nodes read a task's
+    /// progress from them. For a finished run, a ledger may return the checkpoint that came with
+    /// [its end](super::Change::End), which holds only the last progress.
+    ///
+    /// # Errors
+    /// The store did not answer.
+    async fn checkpoint_prefix(
+        &self,
+        name: &Name,
+        run: Uuid,
+        len: usize,
+    ) -> Result<Option<Bytes>, StoreError> {
+        let checkpoint = self.checkpoint(name, run).await?;
+        Ok(checkpoint.map(|it| it.bytes.slice(..len.min(it.bytes.len()))))
+    }
+
+    /// Lists the sessions that have sent a heartbeat and were not evicted. By default the list is
+    /// empty, and a node's answers leave out the nodes to which it has no link.
+    ///
+    /// # Errors
+    /// The store did not answer.
+    async fn sessions(&self) -> Result<Vec<Session>, StoreError> {
+        Ok(Vec::new())
+    }
+
+    /// Lists and counts the [active](Status::Active) and [cancelling](Status::Cancelling) runs that
+    /// the given sessions keep. The filter's offset, states, `with_note`, `sleeping` and
+    /// `without_queued` have their default values. Implement this together with [`Ledger::sessions`].
+    ///
+    /// # Errors
+    /// The store did not answer.
+    async fn list_active(
+        &self,
+        _sessions: &[String],
+        _filter: &Filter,
+    ) -> Result<ActiveRuns, StoreError> {
+        Ok(ActiveRuns::default())
+    }
 
     /// Lists runs whose status is not [`Status::Active`]. If over 10,000 runs match, the answer may
     /// be as old as the [counts](Ledger::counts), and its total may be an estimate. With a
@@ -356,6 +396,8 @@ pub struct Summary {
     pub has_children: bool,
     /// The [version](Command::version) of the run's last command or retry, or 0.
     pub version: u64,
+    /// The run's keeper, or else the session of its last claim. A ledger may leave it out.
+    pub session: Option<String>,
 }
 
 impl Summary {
@@ -373,6 +415,7 @@ impl Summary {
             ended_ms: None,
             has_children: false,
             version: 0,
+            session: None,
         }
     }
 }

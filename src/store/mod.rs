@@ -16,6 +16,7 @@ mod ledger;
 mod memory;
 mod pace;
 mod requests;
+mod sessions;
 mod stats;
 #[cfg(test)]
 mod tests;
@@ -37,6 +38,7 @@ pub use self::requests::{
     Answer, Change, Checkpoint, Claim, End, Held, Offer, Poll, Polled, Record, Stage, Waits, Work,
     Write, Written,
 };
+pub use self::sessions::{ActiveRuns, Session};
 pub use self::stats::{Sample, Stats};
 use crate::rules::ids::Name;
 #[doc(inline)]

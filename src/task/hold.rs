@@ -11,7 +11,8 @@ use tokio_util::sync::CancellationToken;
 use super::orders::{Halt, Orders};
 use crate::checkpoint::envelope;
 use crate::error::one_line;
-use crate::rules::branch::Header;
+use crate::msgpack;
+use crate::rules::branch::{Header, Progress};
 use crate::rules::claim::Spec;
 use crate::rules::ids::{Name, SessionId};
 use crate::rules::lease::Epoch;
@@ -174,11 +175,22 @@ impl Hold {
         is_expected.then(|| self.released.clone().cancelled_owned())
     }
 
-    /// Ends the run. False if the store has refused this copy.
-    pub(super) async fn end(&self, end: End, last: Option<(&Header, &Bytes)>) -> bool {
+    /// Ends the run. A failed run keeps its last state, and a finished run its last progress. False
+    /// if the store has refused this copy.
+    pub(super) async fn end(
+        &self,
+        end: End,
+        last: Option<(&Header, &Bytes)>,
+        progress: Option<Progress>,
+    ) -> bool {
+        let checkpoint = match end {
+            End::Finished(_) => progress
+                .filter(|_| self.client().has_ledger())
+                .and_then(|it| Some(Checkpoint { seq: 0, bytes: msgpack::encode(&it).ok()? })),
+            _ => last.and_then(pack),
+        };
         let (held, retention) = (Some(self.held()), self.arrival.retention);
-        let change =
-            Change::End { held, end: end.clone(), checkpoint: last.and_then(pack), retention };
+        let change = Change::End { held, end: end.clone(), checkpoint, retention };
         match self.client().ask(self.write(change)).await {
             Answer::Ended(stands, _) if stands == end => {
                 self.orders.send_modify(|orders| orders.token = None);

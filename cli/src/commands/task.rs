@@ -160,7 +160,7 @@ fn facts(task: &TaskInfo) -> [(&'static str, Option<String>); 15] {
         ("kind", task.kind.as_ref().map(ToString::to_string)),
         ("key", task.key.as_ref().map(ToString::to_string)),
         ("state", Some(state_word(task) + &timed(" for ", since_ms))),
-        ("node", (task.run.number > 0).then(|| task.node.to_string())),
+        ("node", super::tasks::has_node(task).then(|| task.node.to_string())),
         ("run", Some(task.run.to_string())),
         ("started", task.started_unix_ms.map(moment)),
         ("ended", task.ended_unix_ms.map(moment)),

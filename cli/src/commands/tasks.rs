@@ -121,7 +121,7 @@ fn row(task: &TaskInfo, has_ends: bool) -> Vec<Span> {
         or_dash(task.kind.as_ref().map(ToString::to_string)),
         tone.of(format!("{}{mark}", state_word(task))),
         // A run without a number is only in the store or the queue.
-        or_dash((task.run.number > 0).then(|| task.node.to_string())),
+        or_dash(has_node(task).then(|| task.node.to_string())),
         or_dash(task.started_unix_ms.map(age)),
     ];
     cells.extend(has_ends.then(|| or_dash(task.ended_unix_ms.map(day_and_minute))));
@@ -160,4 +160,9 @@ fn remarks(list: &TaskPage) -> Vec<String> {
         remarks.push(format!("Waiting and ended tasks may be missing: {error}."));
     }
     remarks
+}
+
+/// A run without a number is only in the store, or on a node that the router cannot ask.
+pub(super) const fn has_node(task: &TaskInfo) -> bool {
+    task.run.number > 0 || task.unanswered.is_some()
 }

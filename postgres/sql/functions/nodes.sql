@@ -78,3 +78,12 @@ begin
         return next;
     end loop;
 end $$;
+
+-- Records the kinds that a session accepts, for the nodes that have no link to it.
+create or replace function handover.note_kinds(me text, accepted text[], rooms integer[]) returns void language plpgsql as $$
+declare
+    free text[] := array(select kind from unnest(accepted, rooms) k (kind, room) where room > 0);
+begin
+    update handover.sessions set kinds = accepted, free_kinds = free
+    where session = me and (kinds, free_kinds) is distinct from (accepted, free);
+end $$;

@@ -242,7 +242,7 @@ begin
         for text_, number_ in select * from handover.beat(me, version) loop
             return next;
         end loop;
-        perform handover.delete_expired();
+        perform handover.note_kinds(me, kinds, rooms), handover.delete_expired();
     end if;
     if evict <> '{}' then
         delete from handover.sessions
@@ -250,6 +250,8 @@ begin
         update handover.tasks set keeper = null, held = false where name = any (array(
             select name from handover.tasks where stage = 'started' and wake_at is null and keeper = any (evict)
             for no key update skip locked));
+        -- Nodes without a link to the session have no other way to learn that its runs are free.
+        perform handover.notify() where found;
     end if;
     if again then
         update handover.tasks set keeper = null, held = false where name = any (array(

@@ -235,7 +235,7 @@ begin
                     return next reply;
                     continue;
                 end if;
-                r.seq := case when r.seq >= t.seq then r.seq end;
+                r.seq := case when r.seq >= t.seq and r.op <> 'finished' then r.seq end;
                 if r.op = 'sleep' and r.more->'signals' <> '[]' and handover.has_signal(r.name, r.run, handover.texts(r.more->'signals')) then
                     r.more := r.more || '{"delay_s": 0}';
                 end if;
@@ -281,6 +281,12 @@ begin
         perform handover.finish(array_agg(name), array_agg(op), array_agg(data[at]), array_agg(more->>'error'),
             array_agg(handover.retention(more)))
         from unnest(ended);
+        -- A finished run keeps its last progress in the place of its state.
+        if exists (select from unnest(ended) e where e.op = 'finished' and states[e.at] is not null) then
+            update handover.tasks row_ set state = states[e.at] from unnest(ended) e
+            where row_.name = any (array(select name from unnest(ended))) and row_.name = e.name
+                and e.op = 'finished' and states[e.at] is not null;
+        end if;
     end if;
     if obeyed is not null then
         perform handover.obey_cancellations(me, obeyed);

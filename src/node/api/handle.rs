@@ -103,14 +103,17 @@ impl<T> Handle<T> {
     /// ended, the result is the progress that its last step reported, or the progress at its last
     /// commit if its node is gone. A task that reports no progress yields zeros.
     ///
-    /// Returns `None` if the name is unknown, the run was replaced, this node is closed, or the
-    /// owner did not respond within a few seconds.
+    /// With Postgres, the last committed progress is read from the store if no node has the task,
+    /// or if this node cannot ask the owner.
+    ///
+    /// Returns `None` if the name is unknown, the task is still queued, the run was replaced, this
+    /// node is closed, or neither the owner nor the store responded within a few seconds.
     pub async fn progress(&self) -> Option<Progress> {
-        progress::current(self.task.as_ref().ok()?).await
+        progress::current(&self.node, self.task.as_ref().ok()?).await
     }
 
-    /// Streams each change of the task's progress, polling four times a second. The stream ends
-    /// after the run's final progress, or when the node closes.
+    /// Streams each change of the task's progress, polling the owner four times a second, or the
+    /// store once a second. The stream ends after the run's final progress, or when the node closes.
     pub fn progress_stream(&self) -> impl Stream<Item = Progress> + Send + Unpin + use<T> {
         progress::changes(self.node.clone(), self.task.clone().ok())
     }

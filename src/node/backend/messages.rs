@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::Backend;
 use super::task::TaskRef;
 use crate::node::shared::mail::{MailError, Way};
+use crate::node::shared::unlinked::Unlinked;
 use crate::post::{Body, Message, Undeliverable};
 use crate::registry::TaskState;
 use crate::rules::ids::{Name, SessionId};
@@ -21,7 +22,6 @@ const RETRY: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(50
 const WAKE_AGAIN: Duration = Duration::from_millis(500);
 
 /// The answer to [`Backend::wake`].
-#[derive(Clone, Copy)]
 pub(crate) enum Wake {
     /// A node will have the task without an operator's help.
     Coming,
@@ -29,6 +29,8 @@ pub(crate) enum Wake {
     Never,
     /// The store does not know the task.
     Unknown,
+    /// A node has the task, and this node has no link to it.
+    Unlinked(Unlinked),
 }
 
 /// What is known of whoever is to take a message.
@@ -39,6 +41,8 @@ enum Taker {
     Expected,
     /// The task sleeps in the store.
     Asleep,
+    /// The store has given the task to a node that gossip does not reach.
+    Unlinked(Unlinked),
     /// Nobody here has heard of it.
     Unknown,
     /// It has ended, or waits for an order.
@@ -102,13 +106,16 @@ async fn deliver(
     let mut woken: Option<(Wake, Instant)> = None;
     loop {
         let mut taker = find_taker(task);
-        if matches!(taker, Taker::Unknown | Taker::Asleep) {
-            if woken.is_none_or(|(_, asked)| asked.elapsed() >= WAKE_AGAIN)
+        // Gossip does not report a retry or a later run on a node without a link.
+        let may_be_stale = task.active().is_none() && backend.may_have_unlinked();
+        if may_be_stale || matches!(taker, Taker::Unknown | Taker::Asleep) {
+            if woken.as_ref().is_none_or(|(_, asked)| asked.elapsed() >= WAKE_AGAIN)
                 && let Some(answer) = backend.wake(task).await
             {
                 (woken, wait) = (Some((answer, Instant::now())), RETRY[0]);
             }
-            match woken {
+            match &woken {
+                Some((Wake::Unlinked(keeper), _)) => taker = Taker::Unlinked(keeper.clone()),
                 Some((Wake::Coming, _)) => taker = Taker::Expected,
                 Some((Wake::Never, _)) => taker = Taker::Nobody,
                 Some((Wake::Unknown, _)) | None => {}
@@ -143,6 +150,13 @@ async fn deliver(
                 }
             }
             Taker::Expected | Taker::Asleep => *standing = not_found(task),
+            Taker::Unlinked(Unlinked { node, session, .. }) => {
+                *standing = MailError::NoLink { name: task.name.clone(), by: node };
+                // Gossip would have brought a new node by now, and a dead one would not poll.
+                if began.elapsed() >= hearsay + session.silent_for {
+                    return Err(standing.clone());
+                }
+            }
             Taker::Unknown if began.elapsed() < hearsay => {}
             Taker::Unknown | Taker::Nobody => return Err(not_found(task)),
         }

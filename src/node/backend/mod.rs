@@ -47,8 +47,9 @@ use crate::node::shared::error::{
 };
 use crate::node::shared::local::LocalNode;
 use crate::node::shared::records::is_in_ledger;
+use crate::node::shared::unlinked::Unlinked;
 use crate::registry::{Entry, TaskState};
-use crate::rules::branch::Header;
+use crate::rules::branch::{Header, Progress};
 use crate::rules::claim::{Spec, Want};
 use crate::rules::controls::ControlChange;
 use crate::rules::ids::{Kind, Name};
@@ -56,7 +57,7 @@ use crate::rules::inbox::StoredSignal;
 use crate::rules::nodes::Nodes;
 use crate::rules::rates::{Permits, Rate};
 use crate::store::client::Client;
-use crate::store::{Count, Enqueue, Filter, Listing, Record, Sample, Summary};
+use crate::store::{ActiveRuns, Count, Enqueue, Filter, Listing, Record, Sample, Summary};
 use crate::task::Cx;
 use crate::task::codec::Limits;
 
@@ -175,6 +176,33 @@ pub(crate) trait Backend: AsBackend + Send + Sync + 'static {
         None
     }
 
+    /// The progress in the run's record. `None` if there is no such record, or no answer.
+    async fn committed_progress(&self, _task: &TaskRef) -> Option<Committed> {
+        None
+    }
+
+    /// Whether the store does not answer.
+    fn is_unavailable(&self) -> bool {
+        false
+    }
+
+    // Nodes without a link.
+
+    /// The nodes that use the same store, and that gossip does not reach. Empty without an answer.
+    async fn unlinked(&self) -> Vec<Unlinked> {
+        Vec::new()
+    }
+
+    /// Whether there may be such nodes. The answer needs no request, and can be a second old.
+    fn may_have_unlinked(&self) -> bool {
+        false
+    }
+
+    /// Lists and counts the tasks that those nodes have.
+    async fn list_active(&self, _on: &[Unlinked], _: &Filter) -> Result<ActiveRuns, RunError> {
+        Ok(ActiveRuns::default())
+    }
+
     // Many tasks.
 
     /// Fails if a command by filter cannot be given now.
@@ -269,6 +297,14 @@ pub(crate) trait Backend: AsBackend + Send + Sync + 'static {
     fn save_samples(&self) -> BoxFuture<'static, ()> {
         Box::pin(async {})
     }
+}
+
+/// The answer to [`Backend::committed_progress`].
+pub(crate) struct Committed {
+    /// `None` if the record has no checkpoint.
+    pub(crate) progress: Option<Progress>,
+    /// `None` while a node has the task.
+    pub(crate) state: Option<TaskState>,
 }
 
 /// The answer to [`Backend::samples`].

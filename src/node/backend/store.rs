@@ -130,12 +130,23 @@ async fn start_stored(
         Some(summary) => return backend.join(spec, summary).await,
         None => {}
     }
-    // Gossip cannot carry these args, so the record has to exist before a node starts the task.
-    if spec.args.len() > limits::ARGS {
+    let enqueue = async |spec| {
         let run = backend.as_dyn().submit(spec, Enqueue { again, ..Enqueue::default() }).await?;
-        return Ok(TaskRef::joined(node, name, run, None));
+        Ok(TaskRef::joined(node, name.clone(), run, None))
+    };
+    // The record has to exist first if gossip cannot carry the args, or does not reach a node that
+    // may be starting the same name.
+    if spec.args.len() > limits::ARGS
+        || (backend.may_have_unlinked() && runs_unlinked(backend, &spec).await)
+    {
+        return enqueue(spec).await;
     }
-    let run = node.place(spec.clone(), again).await?;
+    let run = match node.place(spec.clone(), again).await {
+        Err(RunError::UnknownKind(_)) if runs_unlinked(backend, &spec).await => {
+            return enqueue(spec).await;
+        }
+        placed => placed?,
+    };
     // Also of a run that is joined: the call that started it may have failed right here.
     let has_left = |entry: Entry| entry.run.uuid == run.uuid && !entry.is_active();
     if !node.registry().get(&name).is_some_and(has_left) {
@@ -149,8 +160,16 @@ async fn start_stored(
         let write =
             Write { name: name.clone(), run: run.uuid, change: Change::Start(Work::of(&spec)) };
         if store.make_record(write).await?.0 != run.uuid {
-            return Err(RunError::Superseded);
+            // A node that this node has yet to hear of has started the name first.
+            let first = backend.previous_run(&name, false).await?.filter(|_| !again);
+            return backend.join(spec, first.ok_or(RunError::Superseded)?).await;
         }
     }
     Ok(TaskRef::placed(node, name, run))
+}
+
+/// Whether a node to which this node has no link could run the task. The store does not know labels.
+async fn runs_unlinked(backend: &dyn StoreBackend, spec: &Spec) -> bool {
+    spec.nodes.is_none()
+        && backend.unlinked().await.iter().any(|node| node.has_slot_for(&spec.kind).is_some())
 }

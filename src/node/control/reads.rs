@@ -10,6 +10,7 @@ use super::Control;
 use super::queries::Asker;
 use crate::inspect::{Happened, History, HistoryQuery, TaskInfo, Unanswered, Why};
 use crate::node::shared::control_loop::{ControlLoop, Roll};
+use crate::node::shared::unlinked::Unlinked;
 use crate::node::wire::question::Question;
 use crate::node::wire::{Answer, Query};
 use crate::rules::archive::Body;
@@ -109,11 +110,11 @@ impl ControlLoop for Control {
         Self::describe(self, name, unanswered)
     }
 
-    fn describe_inactive(&self, runs: Vec<Summary>) -> Vec<TaskInfo> {
-        self.describe_summaries(runs)
+    fn describe_inactive(&self, runs: Vec<Summary>, unlinked: &[Unlinked]) -> Vec<TaskInfo> {
+        self.describe_summaries(runs, unlinked)
     }
 
-    fn admission(&self, kind: &Kind) -> Why {
-        Self::admission(self, kind)
+    fn admission(&self, kind: &Kind, unlinked: &[Unlinked]) -> Why {
+        Self::admission(self, kind, unlinked)
     }
 }

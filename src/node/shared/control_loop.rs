@@ -7,6 +7,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use uuid::Uuid;
 
+use super::unlinked::Unlinked;
 use crate::inspect::{Happened, History, HistoryQuery, NodeInfo, TaskInfo, Unanswered, Why};
 use crate::node::wire::question::Question;
 use crate::node::wire::{Answer, Query};
@@ -72,10 +73,10 @@ pub(crate) trait ControlLoop: Any {
     fn describe(&self, name: &Name, unanswered: Option<Unanswered>) -> Option<TaskInfo>;
 
     /// Describes tasks that no node has.
-    fn describe_inactive(&self, runs: Vec<Summary>) -> Vec<TaskInfo>;
+    fn describe_inactive(&self, runs: Vec<Summary>, unlinked: &[Unlinked]) -> Vec<TaskInfo>;
 
     /// Why a task of this kind that may start has not started.
-    fn admission(&self, kind: &Kind) -> Why;
+    fn admission(&self, kind: &Kind, unlinked: &[Unlinked]) -> Why;
 }
 
 /// Code that runs on the control thread, between two events.

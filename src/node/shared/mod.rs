@@ -20,6 +20,7 @@ mod recent;
 pub(super) mod records;
 pub(super) mod samples;
 pub(super) mod status;
+pub(crate) mod unlinked;
 pub(super) mod work;
 
 use uuid::{NoContext, Timestamp, Uuid};

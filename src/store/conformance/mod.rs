@@ -17,6 +17,7 @@ mod laws;
 mod ledger_laws;
 mod model;
 mod operator_laws;
+mod session_laws;
 mod version_laws;
 
 use std::ops::Range;
@@ -53,6 +54,7 @@ pub async fn check(store: &dyn Store, seeds: Range<u64>) -> Result<(), Violation
         if ledger.versions_commands() {
             version_laws::check(store, ledger).await?;
         }
+        session_laws::check(store, ledger).await?;
         for seed in seeds {
             model::compare(store, Some(ledger), seed).await?;
         }

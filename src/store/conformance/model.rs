@@ -181,6 +181,8 @@ fn timeless(mut summary: Summary, dice: &Dice) -> Summary {
     // An ended run obeys no command, so its version means nothing.
     let has_version = dice.has_versions && !summary.status.is_ended();
     summary.version = if has_version { timeless_version(summary.version) } else { 0 };
+    // A ledger may leave it out.
+    summary.session = None;
     summary.ended_ms = summary.ended_ms.and(Some(0));
     match summary.status {
         Status::Sleeping(_) => Summary { status: Status::Sleeping(0), ..summary },

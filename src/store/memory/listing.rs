@@ -23,33 +23,26 @@ impl Tables {
             ended_ms: row.ended_ms(),
             has_children,
             version: row.version,
+            session: row.keeper.clone().or_else(|| Some(row.owner.as_ref()?.0.clone())),
             ..Summary::new(name.clone(), row.run, kind, status, note)
         }
     }
 
     pub(super) fn matches(&self, filter: &Filter, name: &Name, row: &Row) -> bool {
-        let Some(rest) = name.as_str().strip_prefix(&filter.prefix) else { return false };
         let state = self.state(row);
         let has_state = match state {
             Some(state) => filter.states.is_empty() || filter.states.contains(&state),
             None => filter.with_active && !row.work.kind.is_internal(),
         };
         let is_omitted = (filter.with_note && note(row).is_empty())
-            || (filter.without_queued && state == Some(State::Waiting) && !row.started)
-            || (filter.folded && has_child_mark(rest));
+            || (filter.without_queued && state == Some(State::Waiting) && !row.started);
         !is_omitted
-            && (filter.kinds.is_empty() || filter.kinds.contains(&row.work.kind))
+            && is_in_scope(filter, name, row)
             && has_state
-            && filter.key.as_ref().is_none_or(|key| row.key() == Some(key))
-            && filter.since_ms.is_none_or(|since| row.time_ms() >= since)
-            && filter.until_ms.is_none_or(|until| row.time_ms() < until)
             && filter.sleeping.is_none_or(|wanted| self.is_sleeping(row) == wanted)
-            && filter.after.as_ref().is_none_or(|after| name.as_str() > after.as_str())
     }
 
-    pub(super) fn list(&self, filter: &Filter) -> Listing {
-        let mut rows: Vec<_> =
-            self.rows.iter().filter(|(name, row)| self.matches(filter, name, row)).collect();
+    pub(super) fn sort(&self, rows: &mut [(&Name, &Row)], filter: &Filter) {
         rows.sort_by(|(a_name, a), (b_name, b)| {
             let order = match filter.order {
                 Order::Name => Ordering::Equal,
@@ -63,6 +56,12 @@ impl Tables {
         if filter.descending {
             rows.reverse();
         }
+    }
+
+    pub(super) fn list(&self, filter: &Filter) -> Listing {
+        let mut rows: Vec<_> =
+            self.rows.iter().filter(|(name, row)| self.matches(filter, name, row)).collect();
+        self.sort(&mut rows, filter);
         let page = rows.iter().skip(filter.offset).take(filter.limit);
         Listing {
             runs: page.map(|(name, row)| self.summary(name, row)).collect(),
@@ -98,7 +97,7 @@ impl Tables {
         matches!(self.status(row, |_| 0), Status::Scheduled(_) | Status::Sleeping(_))
     }
 
-    fn state(&self, row: &Row) -> Option<State> {
+    pub(super) fn state(&self, row: &Row) -> Option<State> {
         // A run waits whether or not its limit is reached.
         self.status(row, |_| 0).state()
     }
@@ -121,6 +120,17 @@ impl Tables {
             _ => Status::Active,
         }
     }
+}
+
+/// Whether a run matches the fields of a filter that do not depend on its state.
+pub(super) fn is_in_scope(filter: &Filter, name: &Name, row: &Row) -> bool {
+    let Some(rest) = name.as_str().strip_prefix(&filter.prefix) else { return false };
+    !(filter.folded && has_child_mark(rest))
+        && (filter.kinds.is_empty() || filter.kinds.contains(&row.work.kind))
+        && filter.key.as_ref().is_none_or(|key| row.key() == Some(key))
+        && filter.since_ms.is_none_or(|since| row.time_ms() >= since)
+        && filter.until_ms.is_none_or(|until| row.time_ms() < until)
+        && filter.after.as_ref().is_none_or(|after| name.as_str() > after.as_str())
 }
 
 fn has_child_mark(text: &str) -> bool {

@@ -6,6 +6,7 @@ mod listing;
 mod polls;
 mod row;
 mod samples;
+mod sessions;
 mod versions;
 mod writes;
 
@@ -13,14 +14,16 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use tokio::sync::watch;
 use uuid::Uuid;
 
 use self::row::{Epochs, Row};
+use self::sessions::LastBeat;
 use super::{
-    Action, Answer, Applied, Assigned, Change, Checkpoint, Command, Count, Filter,
-    GENERATION_SHIFT, Ledger, Listing, MAX_PAYLOAD, Poll, Polled, Record, Sample, Stage, Stats,
-    Store, StoreError, StoredSignal, Summary, Write, Written,
+    Action, ActiveRuns, Answer, Applied, Assigned, Change, Checkpoint, Command, Count, Filter,
+    GENERATION_SHIFT, Ledger, Listing, MAX_PAYLOAD, Poll, Polled, Record, Sample, Session, Stage,
+    Stats, Store, StoreError, StoredSignal, Summary, Write, Written,
 };
 use crate::clock::{SharedClock, SystemClock};
 use crate::rules::controls::{ControlChange, Controls};
@@ -43,6 +46,7 @@ pub struct MemoryStore {
 struct Tables {
     rows: BTreeMap<Name, Row>,
     beats: BTreeMap<String, u64>,
+    last_beats: BTreeMap<String, LastBeat>,
     epochs: Epochs,
     /// Counts the records that were made.
     made: u64,
@@ -189,7 +193,11 @@ impl Ledger for MemoryStore {
     }
 
     async fn assign(&self, session: &str, poll: &Poll) -> Result<Assigned, StoreError> {
-        Ok(self.begin().assign(session, poll, true))
+        let assigned = self.begin().assign(session, poll, true);
+        if !poll.evict.is_empty() {
+            self.wakes.send_replace(());
+        }
+        Ok(assigned)
     }
 
     async fn describe(&self, name: &Name) -> Result<Option<Summary>, StoreError> {
@@ -213,6 +221,30 @@ impl Ledger for MemoryStore {
         let tables = self.lock();
         let row = tables.rows.get(name).filter(|row| row.run == run);
         Ok(row.and_then(|row| row.checkpoint.clone()).filter(|it| it.bytes.len() <= MAX_PAYLOAD))
+    }
+
+    async fn checkpoint_prefix(
+        &self,
+        name: &Name,
+        run: Uuid,
+        len: usize,
+    ) -> Result<Option<Bytes>, StoreError> {
+        let tables = self.lock();
+        let row = tables.rows.get(name).filter(|row| row.run == run);
+        let checkpoint = row.and_then(|row| row.checkpoint.as_ref().or(row.last_progress.as_ref()));
+        Ok(checkpoint.map(|it| it.bytes.slice(..len.min(it.bytes.len()))))
+    }
+
+    async fn sessions(&self) -> Result<Vec<Session>, StoreError> {
+        Ok(self.begin().sessions())
+    }
+
+    async fn list_active(
+        &self,
+        sessions: &[String],
+        filter: &Filter,
+    ) -> Result<ActiveRuns, StoreError> {
+        Ok(self.begin().list_active(sessions, filter))
     }
 
     async fn list(&self, filter: &Filter) -> Result<Listing, StoreError> {

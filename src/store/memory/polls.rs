@@ -23,6 +23,7 @@ impl Tables {
         assigned.polled.generation = self.epochs.generation;
         assigned.controls_version = self.controls_version;
         self.promote_follow_ups();
+        self.note_session(session, poll);
         if poll.beat {
             *self.beats.entry(session.to_owned()).or_default() += 1;
             let keepers = self.rows.values().filter_map(|row| Some((row.keeper.clone()?, 0)));

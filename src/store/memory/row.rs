@@ -41,6 +41,8 @@ pub(super) struct Row {
     /// The epoch of the last claim whose offer was accepted.
     offer_epoch: Option<Epoch>,
     pub(super) checkpoint: Option<Checkpoint>,
+    /// The checkpoint that came with the end of a finished run.
+    pub(super) last_progress: Option<Checkpoint>,
     pub(super) paused: bool,
     /// The reason for the pause of a poison task.
     pub(super) quarantine: Option<String>,
@@ -123,6 +125,7 @@ impl Row {
             offer_epoch: None,
             held: false,
             checkpoint: None,
+            last_progress: None,
             paused: false,
             quarantine: None,
             deaths: 0,

@@ -70,6 +70,7 @@ impl Tables {
                     return Ok(self.cancel(name, *retention, held.map(|_| me)));
                 }
                 row.keep(checkpoint.as_ref());
+                row.last_progress = checkpoint.clone().filter(|_| matches!(end, End::Finished(_)));
                 row.finish(end.clone(), self.now_ms, *retention);
                 Ok(Answer::Ended(end.clone(), None))
             }

@@ -217,7 +217,7 @@ impl TaskLoop {
         self.show(Some(Held::Store));
         tokio::select! {
             biased;
-            is_stored = hold.end(end, last) => is_stored,
+            is_stored = hold.end(end, last, self.cx.reported()) => is_stored,
             () = overdue(&mut self.wires) => false,
         }
     }

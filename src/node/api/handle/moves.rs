@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout};
 use crate::node::Node;
 use crate::node::backend::task::{ASK_DEADLINE, RETRY, TaskRef, command_result};
 use crate::node::shared::command::Command;
-use crate::node::shared::error::HandleError;
+use crate::node::shared::error::{HandleError, NodeError};
 use crate::registry::TaskState;
 use crate::rules::ids::NodeId;
 use crate::rules::io::CallError;
@@ -28,6 +28,9 @@ pub(super) fn move_to<'a>(
             (entry.session.node == node && entry.state == TaskState::Running).then_some(())
         };
         here.backend().check_move(task).await?;
+        if let Err(error @ NodeError::Unanswered { .. }) = here.session_of(node.as_str()).await {
+            return Err(HandleError::Node(error));
+        }
         task.node.await_recent_start(name).await;
         let moving = async {
             loop {

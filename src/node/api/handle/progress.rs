@@ -11,6 +11,7 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::time::sleep;
 
 use crate::node::Node;
+use crate::node::backend::Committed;
 use crate::node::backend::task::{ATTEMPTS, RETRY, TaskRef};
 use crate::node::shared::error::NodeClosed;
 use crate::node::wire::{Answer, Query};
@@ -19,14 +20,45 @@ use crate::rules::branch::Progress;
 
 /// How often a progress stream asks.
 const POLL: Duration = Duration::from_millis(250);
+/// The same for the store, whose checkpoints change once a second by default.
+const POLL_STORE: Duration = Duration::from_secs(1);
 
-pub(super) fn current(task: &TaskRef) -> BoxFuture<'_, Option<Progress>> {
-    Box::pin(async move { ask(task).await.ok().flatten() })
+/// One look at a task's progress.
+struct Look {
+    progress: Option<Progress>,
+    /// The time until the next look. `None` if the run has ended or is unknown.
+    again_in: Option<Duration>,
+}
+
+pub(super) fn current<'a>(node: &'a Node, task: &'a TaskRef) -> BoxFuture<'a, Option<Progress>> {
+    Box::pin(async move { look(node, task).await.ok()?.progress })
+}
+
+/// Asks the task's node, or else the store.
+async fn look(node: &Node, task: &TaskRef) -> Result<Look, NodeClosed> {
+    task.node.await_recent_start(&task.name).await;
+    // Read first: the progress that is read after the end is the last.
+    let known = task.entry().and(task.state());
+    let is_on_node = known.is_some_and(|it| !it.is_ended() && it != TaskState::Waiting);
+    if is_on_node && let Some(progress) = ask(task).await? {
+        return Ok(Look { progress: Some(progress), again_in: Some(POLL) });
+    }
+    let Some(Committed { progress, state }) = node.backend().committed_progress(task).await else {
+        let progress = if is_on_node { None } else { ask(task).await? };
+        // A task in the store outlasts an outage.
+        let goes_on = known.map_or(node.backend().is_unavailable(), |it| !it.is_ended());
+        return Ok(Look { progress, again_in: goes_on.then_some(POLL) });
+    };
+    let has_ended = state.is_some_and(TaskState::is_ended);
+    // The nodes also know the progress after the last commit.
+    let remembered = if has_ended && known == state { ask(task).await? } else { None };
+    let has_begun = state != Some(TaskState::Waiting) && state != Some(TaskState::Cancelled);
+    let progress = remembered.or(progress).or_else(|| has_begun.then(Progress::default));
+    Ok(Look { progress, again_in: (!has_ended).then_some(POLL_STORE) })
 }
 
 async fn ask(task: &TaskRef) -> Result<Option<Progress>, NodeClosed> {
     let name = &task.name;
-    task.node.await_recent_start(name).await;
     for attempt in 0..ATTEMPTS {
         let known = task.entry().map(|entry| entry.run);
         let run = match (task.run, known) {
@@ -54,16 +86,14 @@ pub(super) fn changes(node: Node, task: Option<TaskRef>) -> BoxStream<'static, P
             return None;
         }
         let watched = task.as_ref()?;
-        watched.node.await_recent_start(&watched.name).await;
         loop {
-            // Looked at first: what is read after the end is the last word.
-            let ended = watched.state().is_none_or(TaskState::is_ended);
-            match ask(watched).await.ok()? {
+            let Look { progress, again_in } = look(&node, watched).await.ok()?;
+            match progress {
                 Some(progress) if last.as_ref() != Some(&progress) => {
+                    let ended = again_in.is_none();
                     return Some((progress.clone(), ((node, task), Some(progress), ended)));
                 }
-                _ if ended => return None,
-                _ => sleep(POLL).await,
+                _ => sleep(again_in?).await,
             }
         }
     }))

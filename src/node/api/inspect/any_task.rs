@@ -47,10 +47,15 @@ impl AnyTask {
     pub async fn info(&self) -> Result<TaskInfo, HandleError> {
         let mut info = self.describe().await?;
         if info.activity.as_ref().is_none_or(|it| it.steps.is_empty())
-            && let Ok(Some(Header { trail: Some(trail), wait, .. })) =
+            && let Ok(Some(Header { trail, wait, progress, .. })) =
                 timeout(PATIENCE, self.last_header(&info)).await
         {
-            info.add_steps(&trail, wait.map_or(0, |wait| wait.failed));
+            if let Some(trail) = trail {
+                info.add_steps(&trail, wait.map_or(0, |wait| wait.failed));
+            }
+            if let Some(progress) = progress {
+                info.activity.get_or_insert_default().progress.get_or_insert(progress);
+            }
         }
         // A paused sleeper comes to a node when its sleep ends, and only then learns of the pause.
         let may_be_paused = matches!(info.why.reason.as_str(), "starting" | "waits_for_store");

@@ -37,16 +37,19 @@ impl Node {
         &self,
         runs: Vec<Summary>,
     ) -> Result<Vec<TaskInfo>, NodeClosed> {
-        self.local().read(|control| control.describe_inactive(runs)).await
+        let is_open = |it: &Summary| it.status.state().is_none_or(|it| it == State::Waiting);
+        let unlinked =
+            if runs.iter().any(is_open) { self.backend().unlinked().await } else { Vec::new() };
+        self.local().read(move |control| control.describe_inactive(runs, &unlinked)).await
     }
 
     /// The kinds with waiting tasks that no node can take.
     pub(super) async fn stranded_kinds(&self, counts: &[Count]) -> Result<Vec<Count>, NodeClosed> {
-        let mut waiting = counts.to_vec();
+        let (mut waiting, unlinked) = (counts.to_vec(), self.backend().unlinked().await);
         self.local()
             .read(move |control| {
                 waiting.retain(|it| {
-                    it.state == State::Waiting && control.admission(&it.kind).needs_you
+                    it.state == State::Waiting && control.admission(&it.kind, &unlinked).needs_you
                 });
                 waiting
             })

@@ -28,10 +28,11 @@ impl Node {
             Selection { query: query.clone(), command: None, after: None, all_rows: false };
         let limit = query.limit.min(TaskQuery::MAX_LIMIT);
         let end = query.offset.saturating_add(limit);
-        // No more rows can come from memory, so the backlog's rows before these are not on the page.
+        let unlinked = self.unlinked_rows(&selection, end).await.unwrap_or_default();
+        // No more rows can come from the nodes, so the backlog's rows before these are not on the page.
         let skipped = match query.failing {
             true => 0,
-            false => query.offset.saturating_sub(self.registry().len()),
+            false => query.offset.saturating_sub(self.registry().len() + unlinked.total),
         };
         let (backlog, backlog_error) =
             match self.backlog_rows(&selection, skipped, end - skipped).await {
@@ -43,9 +44,14 @@ impl Node {
                 Err(error) => (None, Some(error.to_string())),
             };
         let is_listed = |entry: &Entry| backlog.is_some() && self.backend().lists(entry);
-        let Selected { mut rows, mut total, parents, not_asked } =
+        let Selected { mut rows, mut total, parents, mut not_asked } =
             self.select(&selection, is_listed, end).await?;
-        let Listing { runs, total: in_backlog, .. } = backlog.unwrap_or_default();
+        let Listing { mut runs, total: in_backlog, .. } = backlog.unwrap_or_default();
+        // A task may have left its node between the two requests.
+        let running: BTreeSet<&Name> = unlinked.runs.iter().map(|run| &run.name).collect();
+        let moved = runs.extract_if(.., |run| running.contains(&run.name)).count();
+        let in_backlog = (in_backlog + unlinked.total).saturating_sub(moved);
+        runs.extend(unlinked.runs);
         let in_memory: BTreeSet<Name> = rows.iter().map(|row| row.name.clone()).collect();
         // A name whose last run has ended and whose next run is queued is listed as waiting.
         let queued: BTreeSet<&Name> =
@@ -66,6 +72,11 @@ impl Node {
             if parents.contains(&Parent { name: task.name.clone(), run: family::tag(task.run) }) {
                 task.children_prefix = children_prefix(&task.name, task.run);
             }
+        }
+        if query.failing {
+            not_asked.extend(
+                self.unlinked_nodes().await.into_iter().flat_map(|it| it.nodes).map(|it| it.node),
+            );
         }
         let seen_by = self.session().node.clone();
         Ok(TaskPage { seen_by, total, offset: query.offset, tasks, not_asked, backlog_error })

@@ -11,6 +11,7 @@ mod overview;
 mod schedules;
 mod selection;
 mod stopping;
+mod unlinked;
 
 pub use self::any_task::AnyTask;
 pub use self::history::Happenings;

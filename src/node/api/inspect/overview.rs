@@ -30,8 +30,11 @@ impl Node {
             self.local().read(|control| control.roll()).await?;
         let questions: Vec<_> = nodes.iter().map(|(to, _)| (to.clone(), Question::Brief)).collect();
         let counting = timeout(PATIENCE, self.backend().count());
-        let (answers, counts) = tokio::join!(self.local().inquire_all(questions), counting);
-        let (answers, counts) = (answers?, counts.ok().and_then(Result::ok));
+        let (answers, counts, unlinked) =
+            tokio::join!(self.local().inquire_all(questions), counting, self.unlinked_nodes());
+        let (answers, counts) =
+            (answers?, counts.ok().and_then(Result::ok).filter(|_| unlinked.is_some()));
+        let unlinked = unlinked.unwrap_or_default();
 
         let backlog_unknown = counts.is_none();
         let mut counts = counts.unwrap_or_default();
@@ -39,7 +42,7 @@ impl Node {
         let (mut tasks, mut held) = (BTreeMap::<TaskState, usize>::new(), BTreeMap::new());
         let present = nodes.iter().filter(|(_, info)| info.gone.is_none());
         let present: BTreeSet<&SessionId> = present.map(|(session, _)| session).collect();
-        let (mut owned, mut ownerless) = (BTreeMap::<TaskState, usize>::new(), 0);
+        let (mut owned, mut ownerless) = (BTreeMap::<TaskState, usize>::new(), unlinked.ownerless);
         // The store has these as paused too.
         let mut parked = 0;
         self.registry().scan(|entry| {
@@ -70,9 +73,14 @@ impl Node {
                 *tasks.entry(task_state(state)).or_default() += runs;
             }
         }
+        let running: usize = unlinked.nodes.iter().map(|info| info.tasks).sum();
+        if running + unlinked.ownerless > 0 {
+            *owned.entry(TaskState::Running).or_default() += running;
+            *tasks.entry(TaskState::Running).or_default() += running + unlinked.ownerless;
+        }
         let (mut infos, mut answered) = (Vec::new(), BTreeSet::new());
         let (mut troubles, mut needs_you) = (Vec::new(), 0usize);
-        let (mut own, mut throttles) = (Vec::new(), Vec::new());
+        let (mut own, mut throttles) = (unlinked.running, Vec::new());
         for ((session, mut info), answer) in nodes.into_iter().zip(answers) {
             info.tasks = held.get(&session.nonce).copied().unwrap_or(0);
             match answer {
@@ -94,6 +102,11 @@ impl Node {
             }
             infos.push(info);
         }
+        let me = self.session().node.clone();
+        let view = summary::view(&me, &infos, &missed, &unlinked.nodes);
+        infos.extend(unlinked.nodes);
+        infos.sort_by(|a, b| a.node.cmp(&b.node));
+        let full = full && !unlinked.has_slot;
         let of_cluster =
             summary::of_cluster(&infos, full, twice).into_iter().map(|t| (t.why.reason.clone(), t));
         let unspoken = self.troubled_without(&answered).await?.into_iter().map(keyed);
@@ -126,7 +139,6 @@ impl Node {
         if last_hour.twice > 0 {
             last_hour.text += "; `handover twice` names the tasks; check their effects";
         }
-        let me = self.session().node.clone();
         let on_nodes =
             |rest| own.iter().filter(|it| it.rest == rest).map(|it| it.tasks as usize).sum();
         let resting = Resting {
@@ -137,7 +149,7 @@ impl Node {
         Ok(Overview {
             cluster: self.local().cluster.clone(),
             now_unix_ms: self.local().clock.wall_ms(),
-            view: summary::view(&me, &infos, &missed),
+            view,
             seen_by: me,
             summary: summary::summary(&owned, ownerless, &resting, needs_you),
             deploy,

@@ -39,7 +39,7 @@ impl Row {
         let run = RunId { number: 0, uuid: summary.run };
         Self {
             name: summary.name.clone(),
-            state: summary.status.state().map_or(TaskState::Waiting, task_state),
+            state: summary.status.state().map_or(TaskState::Running, task_state),
             run,
             kind: Some(summary.kind.clone()),
             time_ms: time_of(run, summary.ended_ms),
@@ -74,7 +74,7 @@ pub(super) struct Selected {
 }
 
 impl Selection {
-    fn has_state(&self, state: TaskState) -> bool {
+    pub(super) fn has_state(&self, state: TaskState) -> bool {
         let named = self.query.state;
         named.is_none_or(|named| named == state)
             && self.command.is_none_or(|it| it.applies_to(state, named.is_some()))
@@ -109,7 +109,7 @@ impl Selection {
             && (state.is_none() && node.is_none() && !failing && rest.is_none())
     }
 
-    fn filter(&self) -> Filter {
+    pub(super) fn filter(&self) -> Filter {
         use State::{Cancelled, Failed, Finished, Paused, Quarantined, Waiting};
         let query = &self.query;
         let mut states = match query.rest {

@@ -93,7 +93,7 @@ impl Node {
     }
 
     /// The oldest live session of a node, and all live sessions.
-    pub(super) async fn session_of(
+    pub(crate) async fn session_of(
         &self,
         node: &str,
     ) -> Result<(SessionId, Vec<SessionId>), NodeError> {
@@ -101,6 +101,10 @@ impl Node {
         match all.iter().find(|session| session.node.as_str() == node) {
             Some(session) => Ok((session.clone(), all)),
             None => {
+                let mut unlinked = self.backend().unlinked().await.into_iter();
+                if let Some(it) = unlinked.find(|it| it.is_live() && it.node.as_str() == node) {
+                    return Err(NodeError::Unanswered { node: it.node, why: Unanswered::NoLink });
+                }
                 let mut known: Vec<NodeId> = all.into_iter().map(|session| session.node).collect();
                 known.sort_unstable();
                 Err(NodeError::Unknown { asked: node.to_owned(), known })

@@ -6,6 +6,7 @@ mod ends;
 mod older;
 mod retry;
 mod starts;
+mod unlinked;
 
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ use super::signals::signal_in_gossip;
 use super::starts::NewRun;
 use super::store::{self, StoreAccess, StoreBackend};
 use super::task::TaskRef;
-use super::{AsBackend, Backend, Sampled, cluster};
+use super::{AsBackend, Backend, Committed, Sampled, cluster};
 use crate::checkpoint::envelope;
 use crate::inspect::bulk::Pass;
 use crate::inspect::summary::uncounted;
@@ -31,6 +32,7 @@ use crate::node::shared::error::{
 };
 use crate::node::shared::inquiry::PATIENCE;
 use crate::node::shared::local::LocalNode;
+use crate::node::shared::unlinked::Unlinked;
 use crate::registry::Entry;
 use crate::rules::branch::Header;
 use crate::rules::claim::{Spec, Want};
@@ -42,8 +44,8 @@ use crate::rules::nodes::Nodes;
 use crate::rules::rates::{Permits, Rate};
 use crate::store::client::retention;
 use crate::store::{
-    Action, Answer, Applied, Command, Count, Enqueue, Filter, INBOX_FULL, Listing, MAX_PAYLOAD,
-    Record, State, Status, Summary,
+    Action, ActiveRuns, Answer, Applied, Command, Count, Enqueue, Filter, INBOX_FULL, Listing,
+    MAX_PAYLOAD, Record, State, Status, Summary,
 };
 use crate::task::Cx;
 use crate::task::codec::Limits;
@@ -118,11 +120,14 @@ impl Backend for LedgerBackend {
     }
 
     async fn check_move(&self, task: &TaskRef) -> Result<(), HandleError> {
-        if self.as_dyn().inactive(&task.name).await?.is_some_and(|it| !it.status.is_ended()) {
-            let text = "the task was not moved, because it waits in the store and is on no node";
-            return Err(HandleError::Refused(text.to_owned()));
-        }
-        Ok(())
+        let inactive = self.as_dyn().inactive(&task.name).await?;
+        let Some(summary) = inactive.filter(|it| !it.status.is_ended()) else { return Ok(()) };
+        let why = match self.unlinked_keeper(&summary).await {
+            Some(Unlinked { node, .. }) => format!("this node has no link to {node}, which has it"),
+            None if summary.status.state().is_none() => "it is starting: try again".to_owned(),
+            None => "it waits in the store and is on no node".to_owned(),
+        };
+        Err(HandleError::Refused(format!("the task was not moved, because {why}")))
     }
 
     async fn try_signal(&self, task: &TaskRef, signal: &StoredSignal) -> Result<bool, SignalError> {
@@ -153,11 +158,40 @@ impl Backend for LedgerBackend {
             Err(HandleError::Refused(_)) => return Some(Wake::Coming),
             Err(_) => return Some(Wake::Never),
         };
+        if let Some(keeper) = self.unlinked_keeper(&summary).await {
+            return Some(Wake::Unlinked(keeper));
+        }
         if matches!(summary.status, Status::Sleeping(_)) {
             self.0.client.send(Command::new(summary.name, summary.run, Action::Wake), drop);
         }
         let comes = summary.status.state().is_none_or(|state| state == State::Waiting);
         Some(if comes { Wake::Coming } else { Wake::Never })
+    }
+
+    async fn committed_progress(&self, task: &TaskRef) -> Option<Committed> {
+        self.read_progress(task).await
+    }
+
+    fn is_unavailable(&self) -> bool {
+        self.0.client.trouble().is_some() && !self.0.node.board.view().closed
+    }
+
+    // Nodes without a link.
+
+    async fn unlinked(&self) -> Vec<Unlinked> {
+        self.read_unlinked().await.unwrap_or_default()
+    }
+
+    fn may_have_unlinked(&self) -> bool {
+        self.0.client.may_have_unlinked()
+    }
+
+    async fn list_active(&self, on: &[Unlinked], filter: &Filter) -> Result<ActiveRuns, RunError> {
+        if on.is_empty() {
+            return Ok(ActiveRuns::default());
+        }
+        let sessions: Vec<_> = on.iter().map(|it| it.session.name.clone()).collect();
+        Ok(self.0.client.list_active(&sessions, filter).await?)
     }
 
     // Many tasks.
@@ -267,8 +301,7 @@ impl Backend for LedgerBackend {
         if task.node.registry().get(&info.name).is_some_and(|it| !it.in_store || it.is_active()) {
             return cluster::inspect::last_header(task, info).await;
         }
-        let checkpoint = self.0.client.checkpoint(&info.name, info.run.uuid).await.ok()??;
-        Some(envelope::decode(&checkpoint.bytes).ok()?.0)
+        envelope::peek(&self.checkpoint_prefix(&info.name, info.run.uuid).await?)
     }
 
     async fn samples(&self, first: u32, minutes: u32) -> Result<Sampled, RunError> {

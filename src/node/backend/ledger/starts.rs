@@ -49,9 +49,10 @@ impl StoreBackend for LedgerBackend {
     }
 
     async fn join_run(&self, summary: Summary) -> Result<TaskRef, RunError> {
+        let is_in_reach = self.unlinked_keeper(&summary).await.is_none();
         let Summary { name, run, status, .. } = summary;
         let end = status.state().filter(|_| status.is_ended()).map(task_state);
-        if status.state().is_none() {
+        if status.state().is_none() && is_in_reach {
             until_gossiped(&self.0.node, &name, run).await;
         }
         Ok(TaskRef::joined(&self.0.node, name, run, end))

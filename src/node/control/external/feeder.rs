@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use tokio_util::task::AbortOnDropHandle;
 use uuid::Uuid;
 
 use super::retention;
@@ -40,6 +41,8 @@ const REVIEW: u32 = 60;
 /// The same review, this many beats after a failed poll. That poll may still reach the store, and assign runs to this
 /// node that the node never learns of.
 const REVIEW_AFTER_FAILURE: u32 = 4;
+/// Every so many beats a node checks whether nodes without a link to it have got its tasks.
+const REVIEW_UNLINKED: u32 = 10;
 /// The first and the longest pause before a run that no node has taken is offered again.
 const AGAIN: [Duration; 2] = [Duration::from_millis(20), Duration::from_secs(1)];
 /// The shortest time between two polls of a node that has no capacity, and only looks for commands.
@@ -111,6 +114,9 @@ struct Beats {
     /// Peers would take this node for dead if a firewall refused in its name.
     may_seem_dead: bool,
     has_tasks: bool,
+    /// A node without a link has polled since the last review of the paused tasks.
+    has_seen_unlinked: bool,
+    paused_review: Option<AbortOnDropHandle<Option<()>>>,
     /// The last beat that was answered: when it was sent, and the store's generation.
     last: Option<(Time, u64)>,
 }
@@ -304,9 +310,11 @@ impl Feeder {
                 it.machine.older_node(Feature::LargePayloads),
                 known_dead,
                 has_tasks,
+                it.shutdown.draining.is_some(),
             )
         };
-        let (heard, silence_floor, older, known_dead, has_tasks) = self.read(view).await?;
+        let (heard, silence_floor, older, known_dead, has_tasks, is_draining) =
+            self.read(view).await?;
         (state.may_seem_dead, state.has_tasks) = (known_dead && heard.len() > 1, has_tasks);
         let patience = u32::try_from(silence_floor.as_secs()).unwrap_or(u32::MAX).max(2);
         let of = |session: &str| heard.get(session).copied().unwrap_or(Heard::Missed);
@@ -319,7 +327,22 @@ impl Feeder {
         let was_absent = last.is_some_and(|(before, _)| sent.since(before) >= BEAT * 2);
         state.until_review = state.until_review.checked_sub(1).unwrap_or(REVIEW - 1);
         (next.evict, next.again) = (roll.evict, has_failed_over || state.until_review == 0);
-        if has_failed_over || was_absent || roll.is_cut {
+        let is_alone = heard.iter().filter(|(_, it)| **it == Heard::Present).count() == 1;
+        // Only the store can give the stopped tasks to those nodes, which need not wait for the others.
+        next.again |= is_draining && is_alone && roll.is_cut;
+        let is_review = state.until_review.is_multiple_of(REVIEW_UNLINKED);
+        if is_review
+            && state.paused_review.as_ref().is_none_or(AbortOnDropHandle::is_finished)
+            && std::mem::take(&mut state.has_seen_unlinked)
+        {
+            let review = tokio::spawn(self.clone().review_paused());
+            state.paused_review = Some(AbortOnDropHandle::new(review));
+        }
+        state.has_seen_unlinked |= roll.is_cut;
+        // Nodes that have never met this node take its tasks only after `patience` polls without a beat.
+        let is_partitioned =
+            roll.is_cut && (is_review || heard.values().any(|it| *it != Heard::Present));
+        if has_failed_over || was_absent || is_partitioned {
             // A task in a long step writes nothing, and would not learn that it has been given away.
             self.read(|control| control.runner.check_holds()).await?;
         }
@@ -368,8 +391,10 @@ impl Feeder {
             TaskState::Starting | TaskState::Released => is_retried,
             _ => false,
         };
-        // A cached failure may predate a retry that this node has missed, as in a partition.
-        let may_be_retried = |it: &Entry| is_retried || (it.in_store && it.retired.is_some());
+        // A cached failure may predate a retry on a node to which this node has no link.
+        let may_be_retried = |it: &Entry| {
+            is_retried || (it.in_store && (it.retired.is_some() || self.client.has_ledger()))
+        };
         let mut last_turn = polled;
         loop {
             let now = self.clock.boot();
@@ -467,7 +492,7 @@ impl Feeder {
         None
     }
 
-    async fn read<R: Send + 'static>(
+    pub(super) async fn read<R: Send + 'static>(
         &self,
         read: impl FnOnce(&mut Control) -> R + Send + 'static,
     ) -> Option<R> {

@@ -2,6 +2,7 @@
 
 mod commands;
 mod feeder;
+mod paused;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -4,25 +4,38 @@ use std::collections::BTreeMap;
 
 use crate::inspect::scope::children_prefix;
 use crate::inspect::why::{self, child_in, failed};
-use crate::inspect::words::span;
-use crate::inspect::{Activity, Rest, TaskInfo, Why};
+use crate::inspect::words::{ms, span};
+use crate::inspect::{Activity, Rest, TaskInfo, Unanswered, Why};
 use crate::node::control::Control;
 use crate::node::shared::records::task_state;
+use crate::node::shared::unlinked::Unlinked;
 use crate::node::shared::work::trace_in;
 use crate::registry::TaskState;
 use crate::rules::family;
-use crate::rules::ids::{Kind, RunId};
+use crate::rules::ids::{Kind, NodeId, RunId};
 use crate::rules::mode::Mode;
 use crate::rules::record::NodeState;
+use crate::store::client::node_of;
 use crate::store::{State, Status, Summary};
 
 impl Control {
-    pub(crate) fn describe_summaries(&self, runs: Vec<Summary>) -> Vec<TaskInfo> {
+    pub(crate) fn describe_summaries(
+        &self,
+        runs: Vec<Summary>,
+        unlinked: &[Unlinked],
+    ) -> Vec<TaskInfo> {
         let mut admissions = BTreeMap::new();
         let describe = |summary: Summary| {
             let kind = &summary.kind;
-            let admission = admissions.entry(kind.clone()).or_insert_with(|| self.admission(kind));
-            self.describe_summary(summary, admission)
+            let admission =
+                admissions.entry(kind.clone()).or_insert_with(|| self.admission(kind, unlinked));
+            let keeper = Unlinked::find(unlinked, summary.session.as_deref());
+            let keeper = keeper.filter(|_| summary.status.state().is_none());
+            let info = self.describe_summary(summary, admission);
+            match keeper {
+                Some(keeper) => on_unlinked_node(info, keeper),
+                None => info,
+            }
         };
         runs.into_iter().map(describe).collect()
     }
@@ -39,6 +52,7 @@ impl Control {
             nodes,
             ended_ms,
             has_children,
+            session,
             ..
         } = summary;
         let entry = self.board.registry.get(&name).filter(|entry| entry.run.uuid == run);
@@ -126,7 +140,11 @@ impl Control {
             name,
             kind: Some(kind),
             state: status.state().map_or(TaskState::Waiting, task_state),
-            node: entry.map_or_else(|| self.me.node.clone(), |entry| entry.node),
+            node: session
+                .as_deref()
+                .and_then(node_of)
+                .or(entry.map(|it| it.node))
+                .unwrap_or_else(no_node),
             run,
             started_unix_ms: run.started_unix_ms(),
             why,
@@ -141,7 +159,7 @@ impl Control {
     }
 
     /// Why a task of this kind that may start has not started, from the facts that this node has.
-    pub(crate) fn admission(&self, kind: &Kind) -> Why {
+    pub(crate) fn admission(&self, kind: &Kind, unlinked: &[Unlinked]) -> Why {
         let config = self.machine.config();
         let mut peers = self.peers.shown(self.machine.members());
         let is_unread = peers.iter().any(|peer| peer.gone.is_none() && peer.revision.is_none());
@@ -149,10 +167,19 @@ impl Control {
         let (me, mode) = (&self.me.node, config.mode_of(kind));
         let is_own = config.record.kinds.contains_key(kind);
         let turn = Why::calm("waits_for_turn", "is ready to start, and waits for its turn");
-        if is_unread || self.machine.state() == NodeState::Joining {
+        let has_slots: Vec<bool> = unlinked.iter().filter_map(|it| it.has_slot_for(kind)).collect();
+        if is_unread || self.machine.state() == NodeState::Joining || has_slots.contains(&true) {
             return turn;
         }
-        if !is_own && peers.is_empty() {
+        if !is_own && peers.is_empty() && has_slots.is_empty() {
+            // The store does not know why a node asks for no task of a kind.
+            if unlinked.iter().any(Unlinked::is_live) {
+                return Why::urgent(
+                    "no_kind",
+                    format!("waits, and no node accepts the kind {kind}"),
+                    format!("start or uncordon a node that registers {kind}, or cancel the task"),
+                );
+            }
             return Why::urgent(
                 "no_kind",
                 format!("waits, and no node runs the kind {kind}"),
@@ -167,7 +194,9 @@ impl Control {
             );
         }
         let own = is_own.then(|| (self.machine.state(), self.machine.is_full()));
-        let nodes: Vec<_> = peers.iter().map(|peer| (peer.state, peer.full)).chain(own).collect();
+        let full = has_slots.iter().map(|_| (NodeState::Up, true));
+        let nodes: Vec<_> =
+            peers.iter().map(|peer| (peer.state, peer.full)).chain(own).chain(full).collect();
         let mut up = nodes.iter().filter(|(state, _)| *state == NodeState::Up).peekable();
         if up.peek().is_none() {
             let is_cordoned = nodes.iter().any(|(state, _)| *state == NodeState::Cordoned);
@@ -196,4 +225,29 @@ impl Control {
         }
         turn
     }
+}
+
+/// [`TaskInfo::node`] of a task that no known node has had.
+#[expect(clippy::expect_used, reason = "the id is a constant")]
+fn no_node() -> NodeId {
+    NodeId::new("-").expect("a valid id")
+}
+
+/// Completes the description of a task whose node cannot be asked.
+fn on_unlinked_node(info: TaskInfo, keeper: &Unlinked) -> TaskInfo {
+    let (node, no_link) = (&keeper.node, Unanswered::NoLink.text());
+    let (state, why) = if keeper.is_live() {
+        let why = Why::calm("in_store", format!("runs on {node}, which {no_link}"));
+        (TaskState::Running, why.advise(format!("ask {node} what the task is doing")))
+    } else {
+        let silence = span(ms(keeper.session.silent_for));
+        let text = format!(
+            "is assigned to {node}, which {no_link} and has not polled the store for {silence}; \
+             if that node stays silent, another node resumes the task"
+        );
+        (TaskState::Waiting, Why::calm("in_store", text))
+    };
+    // Tools add the node to the sentence of a run that has a number.
+    let run = RunId { number: 0, ..info.run };
+    TaskInfo { state, why, run, unanswered: Some(Unanswered::NoLink), ..info }
 }

@@ -1,0 +1,38 @@
+//! Ends the pause of a copy that the store has given to a node without a link to this one. The
+//! resume goes only to that node, and a paused copy writes nothing from which it could learn of it.
+
+use super::feeder::Feeder;
+use crate::registry::TaskState;
+use crate::rules::claim::Want;
+use crate::store::Summary;
+
+impl Feeder {
+    /// A resumed copy claims its row, and so learns who has the task, or how it has ended.
+    pub(super) async fn review_paused(self) -> Option<()> {
+        let mut paused = Vec::new();
+        self.board.registry.scan(|entry| {
+            if entry.in_store && entry.state == TaskState::Paused {
+                paused.push((entry.name.clone(), entry.run.uuid));
+            }
+        });
+        for (name, run) in paused {
+            let row = self.client.describe(&name).await.ok()?;
+            let Some(Summary { status, version, .. }) = row.filter(|it| it.run == run) else {
+                continue;
+            };
+            self.read(move |control| {
+                let Some((Want::Pause, known)) = control.machine.command_of(&name, run) else {
+                    return;
+                };
+                // Only a pause has an odd version.
+                if status.is_ended() {
+                    control.obey_row(name, run, Want::Run, known.saturating_add(1));
+                } else if version > known && version.is_multiple_of(2) {
+                    control.obey_row(name, run, Want::Run, version);
+                }
+            })
+            .await?;
+        }
+        Some(())
+    }
+}

@@ -1,0 +1,194 @@
+//! Nodes that share only the store: none of them has a seed.
+
+use super::*;
+use crate::inspect::{TaskQuery, Unanswered};
+use crate::task::signals::Signal;
+
+const ENDLESS: CountTo = CountTo { end: u64::MAX, pause_ms: 100 };
+const GO: Signal<u64> = Signal::new("go");
+
+/// Reports progress, and sleeps until its signal. Its state is too large for `Ledger::checkpoint`.
+struct Export;
+
+impl Task for Export {
+    const KIND: &'static str = "export";
+    type Args = ();
+    type State = String;
+    type Output = u64;
+
+    async fn step(&self, cx: &mut Cx, (): &(), state: &mut String) -> Result<Step<u64>> {
+        *state = "x".repeat(2 << 20);
+        let go = cx.try_signal(GO).await?;
+        cx.progress(1 + u64::from(go.is_some()), 2);
+        Ok(go.map_or(Step::Wait(HOUR), Step::Done))
+    }
+}
+
+impl Shop {
+    async fn worker(&self, id: &str) -> Node {
+        let task = Planned { steps: self.steps.clone(), is_fixed: self.is_fixed };
+        let node = builder(id, Seeds::None, Arc::new(AtomicBool::new(true)));
+        let node = node.max_running(self.max_running).store(self.store.clone());
+        let node = ready(node.task(task).task(Export)).await;
+        sleep(Duration::from_secs(2)).await;
+        node
+    }
+
+    /// A node that runs no kind.
+    async fn web(&self) -> Node {
+        let node = simulated(Node::builder(cluster_name())).node_id("web").timing(timing());
+        ready(node.revision("r1").store(self.store.clone())).await
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn web_node_starts_signals_and_awaits_a_task() {
+    let shop = Shop::new();
+    let web = shop.web().await;
+    assert!(matches!(web.run::<Export>("export", ()).await, Err(RunError::UnknownKind(_))));
+    let _worker = shop.worker("worker").await;
+    let export = web.run::<Export>("export", ()).await.unwrap();
+    let progress = tokio::spawn(export.progress_stream().map(|it| it.done).collect::<Vec<_>>());
+    until_reason(&web, "export", "waits_for_signal").await;
+    sleep(Duration::from_secs(2)).await;
+    export.signal(GO, 7).await.unwrap();
+    assert_eq!(timeout(SOON, export.output()).await.unwrap(), Ok(7));
+    assert!(timeout(SOON, progress).await.unwrap().unwrap().ends_with(&[1, 2]));
+    assert_eq!(web.task("export").info().await.unwrap().node.as_str(), "worker");
+}
+
+#[tokio::test(start_paused = true)]
+async fn simultaneous_starts_make_one_run() {
+    let shop = Shop::new();
+    let (a, b) = (shop.worker("a").await, shop.worker("b").await);
+    let plan = Plan { steps: 1, children: 3, ..Plan::default() };
+    let (first, second) =
+        tokio::join!(a.run::<Planned>("once", plan.clone()), b.run::<Planned>("once", plan));
+    let (first, second) = (first.unwrap(), second.unwrap());
+    assert_eq!(first.run().map(|it| it.uuid), second.run().map(|it| it.uuid));
+    for task in [first, second] {
+        timeout(SOON, task.output()).await.unwrap().unwrap();
+    }
+    assert_eq!(shop.begun("once"), [0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn committed_progress_outlives_a_deploy() {
+    let shop = Shop::new();
+    let (web, old) = (shop.web().await, shop.worker("old").await);
+    let count = web.run::<Count>("count", ENDLESS).await.unwrap();
+    web.run::<Count>("done", CountTo { end: 3, pause_ms: 1 }).await.unwrap();
+    web.run::<Export>("export", ()).await.unwrap();
+    shop.until_asleep("export").await;
+    counted(&count, 10).await;
+    old.leave().await.unwrap();
+    let stopped = count.progress().await.unwrap().done;
+    assert!(stopped >= 10, "{stopped}");
+
+    let new = shop.worker("new").await;
+    for node in [&web, &new] {
+        assert_eq!(node.get::<Count>("done").progress().await.unwrap().done, 3);
+        assert_eq!(node.get::<Export>("export").progress().await.unwrap().done, 1);
+        let activity = node.task("export").info().await.unwrap().activity.unwrap();
+        assert_eq!(activity.progress.unwrap().done, 1);
+        assert!(node.get::<Count>("count").progress().await.unwrap().done >= stopped);
+    }
+    counted(&count, stopped + 10).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn stopped_task_does_not_wait_for_the_rest_of_the_drain() {
+    let shop = Shop::new();
+    let old = shop.worker("old").await;
+    old.run::<Count>("quick", ENDLESS).await.unwrap();
+    old.run::<Count>("slow", CountTo { end: 9, pause_ms: 20_000 }).await.unwrap();
+    let new = shop.worker("new").await;
+    let (began, draining) = (Instant::now(), tokio::spawn(async move { old.drain().await }));
+    until("it continues", || new.whereis("quick").is_some()).await;
+    assert!(!draining.is_finished(), "{:?}", began.elapsed());
+    assert!(draining.await.unwrap().is_clean());
+}
+
+#[tokio::test(start_paused = true)]
+async fn why_and_the_first_screen_show_the_other_nodes_and_their_tasks() {
+    let shop = Shop { max_running: 1, ..Shop::new() };
+    let (web, worker) = (shop.web().await, shop.worker("worker").await);
+    counted(&web.run::<Count>("runs", ENDLESS).await.unwrap(), 1).await;
+    web.enqueue::<Count>("waits", ENDLESS, Enqueue::default()).await.unwrap();
+    until_reason(&web, "waits", "waits_for_room").await;
+    assert_eq!(web.task("waits").info().await.unwrap().node.as_str(), "-");
+    let runs = web.task("runs").info().await.unwrap();
+    assert_eq!((runs.state, runs.node.as_str()), (TaskState::Running, "worker"));
+    assert_eq!(runs.why.text, "runs on worker, which has no link to this node");
+
+    let screen = web.overview().await.unwrap();
+    assert_eq!(screen.summary, "2 tasks: 1 running, 1 waiting; nothing needs you");
+    assert_eq!(
+        screen.view,
+        "as web sees it; it has no link to worker, whose problems it cannot see"
+    );
+    let nodes = screen.nodes.iter().map(|it| (it.node.as_str(), it.tasks, it.unanswered));
+    assert_eq!(Vec::from_iter(nodes), [("web", 0, None), ("worker", 1, Some(Unanswered::NoLink))]);
+    assert_eq!(screen.kinds[&Kind::new("count").unwrap()].running, 1);
+    let page = web.tasks(&TaskQuery::default()).await.unwrap();
+    let tasks = Vec::from_iter(page.tasks.iter().map(|it| (it.name.as_str(), it.state)));
+    assert_eq!(tasks, [("runs", TaskState::Running), ("waits", TaskState::Waiting)]);
+    assert_eq!(page.total, 2);
+
+    worker.close().await;
+    sleep(Duration::from_millis(3100)).await;
+    let why = web.task("runs").why().await.unwrap();
+    assert!(why.text.contains("has not polled the store for"), "{why:?}");
+    until_reason(&web, "runs", "no_kind").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_that_need_a_link_are_refused_by_name() {
+    let shop = Shop::new();
+    let (web, _worker) = (shop.web().await, shop.worker("worker").await);
+    let asked = web.run::<Asked>("asked", ()).await.unwrap();
+    let called = asked.call::<String, u64>(SOON, "hello".into()).await;
+    for error in [called.unwrap_err(), asked.cast("hello".to_owned()).await.unwrap_err()] {
+        assert!(
+            matches!(&error, MailError::NoLink { by, .. } if by.as_str() == "worker"),
+            "{error}"
+        );
+    }
+    let moved = asked.move_to("web").await.unwrap_err().to_string();
+    assert!(moved.contains("no link to worker"), "{moved}");
+    let ordered = web.order("worker", NodeOrder::Cordon).await.unwrap_err().to_string();
+    assert!(ordered.starts_with("worker has no link"), "{ordered}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_that_remembers_a_failure_does_not_undo_its_retry_on_another_node() {
+    let shop = Shop::new();
+    let a = shop.worker("a").await;
+    let plan = Plan { steps: 1, work_s: 3, fails: Some(Failure::Fatal), ..Plan::default() };
+    let task = a.run::<Planned>("fails", plan).await.unwrap();
+    task.output().await.unwrap_err();
+    a.cordon().await.unwrap();
+    let b = shop.worker("b").await;
+    b.task("fails").retry().await.unwrap();
+    until("it runs again", || shop.begun("fails").len() == 2).await;
+    b.close().await;
+    a.uncordon().await.unwrap();
+    until("the first node continues it", || shop.begun("fails").len() == 3).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn paused_copy_learns_that_its_task_was_resumed_on_another_node() {
+    let shop = Shop::new();
+    let a = shop.worker("a").await;
+    let task = a.run::<Count>("count", CountTo { end: 20, pause_ms: 100 }).await.unwrap();
+    counted(&task, 1).await;
+    task.pause().await.unwrap();
+    // At its next review, the node returns the row to the store, and does not take it again.
+    a.cordon().await.unwrap();
+    let b = shop.worker("b").await;
+    sleep(Duration::from_secs(60)).await;
+    until("the other node has it", || b.whereis("count").is_some()).await;
+    b.task("count").resume().await.unwrap();
+    assert_eq!(timeout(SOON, task.output()).await.unwrap().unwrap().at, 20);
+    until_reason(&a, "count", "finished").await;
+}

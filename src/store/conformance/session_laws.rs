@@ -1,0 +1,57 @@
+//! The laws that nodes without links rely on. A ledger that lists no sessions need not keep them.
+
+use bytes::Bytes;
+
+use super::laws::{Checked, RUN, checkpoint, expect, keep};
+use super::ledger_laws::{Case, HOUR};
+use crate::store::{Change, Checkpoint, End, Filter, Ledger, Poll, Store};
+
+pub(super) async fn check(store: &dyn Store, ledger: &dyn Ledger) -> Checked {
+    let case = Case::new(store, ledger, "sessions")?;
+    let (bench, kind) = (&case.bench, &case.bench.work.kind);
+    let own = async || -> Checked<_> {
+        Ok(ledger.sessions().await?.into_iter().find(|it| it.name == "lone"))
+    };
+    for room in [0, 3] {
+        let poll = Poll { beat: true, room, kinds: vec![(kind.clone(), room)], ..Poll::default() };
+        ledger.assign("lone", &poll).await?;
+        let Some(session) = own().await? else { return Ok(()) };
+        expect("a session has its last kinds", session.kinds, vec![(kind.clone(), room > 0)])?;
+        expect("a session has just sent a heartbeat", session.silent_for < HOUR, true)?;
+    }
+
+    bench.claim("other", "elsewhere", None).await?;
+    bench.claim("lone", "1", None).await?;
+    let held = bench.claim("lone", "2", None).await?;
+    let (name, sessions) = (bench.name("2")?, ["lone".to_owned()]);
+    let last = Filter { descending: true, limit: 1, ..Filter::default() };
+    let active = ledger.list_active(&sessions, &last).await?;
+    let runs = active.runs.into_iter().map(|it| (it.name, it.session)).collect();
+    expect("active runs name their keeper", runs, vec![(name.clone(), Some("lone".into()))])?;
+    expect("all active runs count", active.counts, vec![("lone".into(), kind.clone(), 2)])?;
+    let none = Filter { prefix: "none".into(), ..last.clone() };
+    expect("the filter applies", ledger.list_active(&sessions, &none).await?.counts, vec![])?;
+
+    let Some(held) = held else { return expect("a new run can be claimed", false, true) };
+    bench.write("lone", "2", keep(held, 1)).await?;
+    let prefix = ledger.checkpoint_prefix(&name, RUN, 1).await?;
+    expect("a prefix has its length", prefix, Some(checkpoint(1).bytes.slice(..1)))?;
+    let progress = Bytes::from_static(b"all");
+    let end = Change::End {
+        held: Some(held),
+        end: End::Finished(Bytes::new()),
+        checkpoint: Some(Checkpoint { seq: 0, bytes: progress.clone() }),
+        retention: HOUR,
+    };
+    bench.write("lone", "2", end).await?;
+    let prefix = ledger.checkpoint_prefix(&name, RUN, 9).await?;
+    expect("a finished run keeps no state", prefix.filter(|it| *it != progress), None)?;
+    let session = ledger.describe(&name).await?.and_then(|it| it.session);
+    expect("an ended run names its last session", session.as_deref(), Some("lone"))?;
+    let counts = ledger.list_active(&sessions, &last).await?.counts;
+    expect("an ended run is not active", counts, vec![("lone".into(), kind.clone(), 1)])?;
+
+    let evict = vec!["lone".into(), "other".into()];
+    ledger.assign("a", &Poll { evict, ..Poll::default() }).await?;
+    expect("an evicted session is not listed", own().await?, None)
+}

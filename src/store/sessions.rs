@@ -1,0 +1,35 @@
+//! What a ledger knows of the nodes. A node needs it for the nodes to which it has no link.
+
+use std::time::Duration;
+
+use super::Summary;
+use crate::rules::ids::Kind;
+
+/// One process that polls the store. See [`Ledger::sessions`](super::Ledger::sessions).
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Session {
+    /// The name under which the session polls and writes.
+    pub name: String,
+    /// The time since its last [heartbeat](super::Poll::beat), on the store's clock.
+    pub silent_for: Duration,
+    /// The [kinds](super::Poll::kinds) of that poll, each with whether its number was above 0.
+    pub kinds: Vec<(Kind, bool)>,
+}
+
+impl Session {
+    /// Creates a session.
+    pub const fn new(name: String, silent_for: Duration, kinds: Vec<(Kind, bool)>) -> Self {
+        Self { name, silent_for, kinds }
+    }
+}
+
+/// The answer to [`Ledger::list_active`](super::Ledger::list_active).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ActiveRuns {
+    /// The requested runs, in order.
+    pub runs: Vec<Summary>,
+    /// The number of all matching runs for each session and kind that has any, in any order.
+    pub counts: Vec<(String, Kind, usize)>,
+}
