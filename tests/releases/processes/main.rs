@@ -16,6 +16,7 @@ mod orders;
 #[allow(dead_code, reason = "other tests use the rest of it")]
 #[path = "../../../postgres/tests/support/mod.rs"]
 mod postgres;
+mod promises;
 mod release;
 mod schema;
 mod stored;
@@ -44,6 +45,7 @@ fn main() -> ExitCode {
         superset::only_additions_pass();
         Ok(())
     })];
+    tests.extend(promises::tests());
     for release in &RELEASES {
         tests.extend(of_the_library(release));
         if release.has_all_crates {

@@ -33,6 +33,7 @@ pub struct Builds {
 pub fn today(name: &str) -> Build {
     let program = match name {
         "talker" => env!("CARGO_BIN_EXE_talker").into(),
+        "subject" => env!("CARGO_BIN_EXE_subject").into(),
         "worker" => env!("CARGO_BIN_EXE_worker").into(),
         "handover" => {
             let worker = Path::new(env!("CARGO_BIN_EXE_worker"));

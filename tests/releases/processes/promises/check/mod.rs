@@ -1,0 +1,206 @@
+//! Judges a history. It is pure, and knows of the library only what the manual promises.
+//!
+//! Requests that overlap may take effect in either order, and one with an unknown outcome at any
+//! later time. So the checker rejects a history only if no order explains it.
+//!
+//! To check a new kind of request, add it to `Call` and its traces to `Effect`, and add a file with
+//! its rules to [`RULES`].
+
+mod commands;
+mod ends;
+mod signals;
+pub mod tests;
+
+use std::collections::BTreeMap;
+
+use super::history::{Entry, What};
+use super::protocol::{Answer, Call, Command, Effect, End, Plan};
+
+/// How long an owner may take to learn of a command, while the database is up. It takes milliseconds.
+pub const GRACE: u64 = 8_000_000_000;
+const NEVER: u64 = u64::MAX;
+
+type Rule = fn(&Task<'_>) -> Option<(Fault, String)>;
+
+const RULES: [Rule; 8] = [
+    commands::stop_is_obeyed,
+    commands::retry_is_obeyed,
+    commands::task_runs_unless_stopped,
+    signals::only_sent_signals_are_read,
+    signals::accepted_signals_are_in_the_output,
+    ends::only_a_started_task_runs,
+    ends::end_has_a_cause_and_is_final,
+    ends::started_task_ends,
+];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Fault {
+    IgnoredCommand,
+    LostSignal,
+    RepeatedSignal,
+    /// No request explains what has happened, or only a refused one.
+    Uncaused,
+    /// The task should have done something by now. More time can mend this fault, and no other.
+    Stalled,
+}
+
+#[derive(Debug)]
+pub struct Violation {
+    pub task: String,
+    pub fault: Fault,
+    pub text: String,
+}
+
+pub fn check(history: &[Entry]) -> Vec<Violation> {
+    let (round, mut violations) = (Round::of(history), Vec::new());
+    for (name, task) in tasks(history, &round) {
+        let found = RULES.iter().filter_map(|rule| rule(&task));
+        violations.extend(found.map(|(fault, text)| Violation { task: name.into(), fault, text }));
+    }
+    violations
+}
+
+/// The number of accepted signals that came after their task's last look, and were never read.
+pub fn signals_at_the_end(history: &[Entry]) -> usize {
+    tasks(history, &Round::of(history)).values().map(signals::too_late).sum()
+}
+
+/// The entries that concern all tasks.
+struct Round {
+    outages: Vec<(u64, u64)>,
+    upgraded: u64,
+    settled: Option<u64>,
+}
+
+impl Round {
+    fn of(history: &[Entry]) -> Self {
+        let mut round = Self { outages: Vec::new(), upgraded: NEVER, settled: None };
+        for Entry { at, what } in history {
+            match what {
+                What::DatabaseDown => round.outages.push((*at, NEVER)),
+                What::DatabaseUp => round.outages.last_mut().unwrap().1 = *at,
+                What::Upgraded => round.upgraded = *at,
+                What::Settled => round.settled = Some(*at),
+                _ => {}
+            }
+        }
+        round
+    }
+
+    /// The end of the first [`GRACE`] without an outage after a time.
+    fn grace_after(&self, time: u64) -> u64 {
+        let from = self.outages.iter().fold(time, |from, (down, up)| {
+            if *down < from.saturating_add(GRACE) { from.max(*up) } else { from }
+        });
+        from.saturating_add(GRACE)
+    }
+}
+
+/// A request with its answer.
+#[derive(Clone, Copy)]
+struct Operation<'a> {
+    id: u64,
+    call: &'a Call,
+    answer: Option<&'a Answer>,
+    sent: u64,
+    /// [`NEVER`] if the outcome is unknown.
+    answered: u64,
+}
+
+impl Operation<'_> {
+    fn is_accepted(&self) -> bool {
+        self.answer == Some(&Answer::Accepted)
+    }
+
+    const fn is_refused(&self) -> bool {
+        matches!(self.answer, Some(Answer::Refused(_)))
+    }
+
+    const fn command(&self) -> Option<Command> {
+        match self.call {
+            Call::Command(command) | Call::ByFilter(command) => Some(*command),
+            _ => None,
+        }
+    }
+}
+
+/// All that the history has of one task. Operations are in the order in which they were sent.
+struct Task<'a> {
+    round: &'a Round,
+    plan: Plan,
+    start: Operation<'a>,
+    operations: Vec<Operation<'a>>,
+    effects: Vec<(u64, Effect)>,
+}
+
+impl<'a> Task<'a> {
+    /// The times at which steps began.
+    fn steps(&self) -> impl Iterator<Item = u64> {
+        self.effects.iter().filter(|(_, it)| matches!(it, Effect::Step(_))).map(|(at, _)| *at)
+    }
+
+    /// The ends that callers have seen.
+    fn ends(&self) -> impl Iterator<Item = (Operation<'a>, &'a End)> {
+        self.operations.iter().filter_map(|it| match it.answer {
+            Some(Answer::Ended(end)) => Some((*it, end)),
+            _ => None,
+        })
+    }
+
+    /// The commands of one sort that may have taken effect.
+    fn possible(&self, command: Command) -> impl Iterator<Item = Operation<'a>> {
+        let may_apply = |it: &Operation<'_>| !it.is_refused() || it.sent < self.round.upgraded;
+        let all = self.operations.iter().copied();
+        all.filter(move |it| it.command() == Some(command) && may_apply(it))
+    }
+
+    /// The commands of one sort that must take effect, unless a later command supersedes them.
+    fn promised(&self, command: Command) -> impl Iterator<Item = Operation<'a>> {
+        // A filter selects the tasks that exist, and a pause by filter may leave out queued ones.
+        let selectable_from = match command {
+            Command::Pause => self.steps().min().unwrap_or(NEVER).max(self.start.answered),
+            _ => self.start.answered,
+        };
+        self.possible(command).filter(move |it| {
+            let is_selected = !matches!(it.call, Call::ByFilter(_)) || selectable_from < it.sent;
+            it.is_accepted() && is_selected && it.sent >= self.round.upgraded
+        })
+    }
+}
+
+fn tasks<'a>(history: &'a [Entry], round: &'a Round) -> BTreeMap<&'a str, Task<'a>> {
+    let mut answers = BTreeMap::new();
+    for Entry { at, what } in history {
+        if let What::Answer(id, answer) = what
+            && !matches!(answer, Answer::Unknown(_))
+        {
+            answers.insert(*id, (*at, answer));
+        }
+    }
+    let (mut operations, mut tasks) = (Vec::new(), BTreeMap::new());
+    for Entry { at, what } in history {
+        let What::Request(_, request) = what else { continue };
+        let (answered, answer) = answers.get(&request.id).copied().unzip();
+        let (id, call, answered) = (request.id, &request.call, answered.unwrap_or(NEVER));
+        let start = Operation { id, call, answer, sent: *at, answered };
+        operations.push((request, start));
+        if let Call::Run(plan) | Call::Enqueue(plan, _) = *call {
+            let task = Task { round, plan, start, operations: Vec::new(), effects: Vec::new() };
+            tasks.insert(request.target.as_str(), task);
+        }
+    }
+    for (name, task) in &mut tasks {
+        let own = operations.iter().filter(|(request, _)| request.concerns(name));
+        task.operations.extend(own.map(|(_, operation)| *operation));
+    }
+    for Entry { at, what } in history {
+        if let What::Effect { task, effect, .. } = what {
+            tasks
+                .get_mut(task.as_str())
+                .expect("a start is logged first")
+                .effects
+                .push((*at, *effect));
+        }
+    }
+    tasks
+}

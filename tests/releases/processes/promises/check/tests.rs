@@ -1,0 +1,183 @@
+//! Histories that the checker must reject, each beside a similar one that it must accept.
+
+use super::super::history::{Entry, What};
+use super::super::protocol::Command::{Cancel, Pause, Resume, Retry};
+use super::super::protocol::{Answer, Call, Command, Effect, End, Plan, Request};
+use super::Fault::{IgnoredCommand, LostSignal, RepeatedSignal, Stalled, Uncaused};
+use super::{Fault, check, signals_at_the_end};
+
+pub const ALL: [(&str, fn()); 10] = [
+    ("step_long_after_a_stop", step_long_after_a_stop),
+    ("step_of_a_task_that_was_stopped_while_queued", step_of_a_task_that_was_stopped_while_queued),
+    ("step_after_a_command_by_filter", step_after_a_command_by_filter),
+    ("lost_resume", lost_resume),
+    ("lost_retry", lost_retry),
+    ("effect_of_a_refused_request", effect_of_a_refused_request),
+    ("lost_or_repeated_signal", lost_or_repeated_signal),
+    ("step_after_the_end", step_after_the_end),
+    ("lost_task", lost_task),
+    ("lost_command_only_after_the_upgrade", lost_command_only_after_the_upgrade),
+];
+
+const OK: Answer = Answer::Accepted;
+const REFUSED: Answer = Answer::Refused(String::new());
+const UNKNOWN: Answer = Answer::Unknown(String::new());
+
+/// The history of the task `g/t`, in seconds.
+#[derive(Clone)]
+struct History(Vec<Entry>);
+
+impl History {
+    fn starting(call: Call, answer: Answer) -> Self {
+        Self(Vec::new()).log(0, What::Upgraded).call(0, 1, call, answer)
+    }
+
+    fn of(plan: Plan) -> Self {
+        Self::starting(Call::Run(plan), OK).step(1)
+    }
+
+    fn log(mut self, second: u64, what: What) -> Self {
+        self.0.push(Entry { at: second * 1_000_000_000, what });
+        self
+    }
+
+    fn call(self, sent: u64, answered: u64, call: Call, answer: Answer) -> Self {
+        let id = self.0.len() as u64;
+        let target = if matches!(call, Call::ByFilter(_)) { "g/" } else { "g/t" }.to_owned();
+        let request = What::Request("a".into(), Request { id, target, call });
+        self.log(sent, request).log(answered, What::Answer(id, answer))
+    }
+
+    fn command(self, sent: u64, command: Command, answer: Answer) -> Self {
+        self.call(sent, sent + 1, Call::Command(command), answer)
+    }
+
+    fn signal(self, sent: u64, answer: Answer) -> Self {
+        self.call(sent, sent + 1, Call::Signal(7), answer)
+    }
+
+    fn end(self, sent: u64, end: End) -> Self {
+        self.call(sent, sent + 1, Call::Output(0), Answer::Ended(end))
+    }
+
+    fn effect(self, second: u64, effect: Effect) -> Self {
+        self.log(second, What::Effect { node: "a".into(), task: "g/t".into(), effect })
+    }
+
+    fn step(self, second: u64) -> Self {
+        self.effect(second, Effect::Step(0))
+    }
+
+    /// Sends a signal that the task does not read.
+    fn stands_still(self) -> Self {
+        self.signal(50, OK).log(99, What::Settled)
+    }
+
+    #[track_caller]
+    fn has(&self, faults: &[Fault]) {
+        let found = check(&self.0);
+        assert_eq!(Vec::from_iter(found.iter().map(|it| it.fault)), faults, "{found:?}");
+    }
+}
+
+fn failed() -> End {
+    End::Failed("as planned".into())
+}
+
+fn step_long_after_a_stop() {
+    for stop in [Pause, Cancel] {
+        let stopped = |answer| History::of(Plan::Ticks).command(5, stop, answer);
+        stopped(OK).step(20).has(&[IgnoredCommand]);
+        stopped(OK).step(7).has(&[]);
+        stopped(UNKNOWN).step(20).has(&[]);
+        let outage = stopped(OK).log(7, What::DatabaseDown).log(15, What::DatabaseUp);
+        outage.clone().step(20).has(&[]);
+        outage.step(30).has(&[IgnoredCommand]);
+    }
+    let resumed =
+        |at, answer| History::of(Plan::Ticks).command(5, Pause, OK).command(at, Resume, answer);
+    resumed(5, OK).step(20).has(&[]);
+    resumed(2, UNKNOWN).step(20).has(&[]);
+    resumed(2, OK).step(20).has(&[IgnoredCommand]);
+    resumed(10, REFUSED).step(20).has(&[IgnoredCommand]);
+    resumed(25, OK).step(20).has(&[IgnoredCommand]);
+    let cancelled = History::of(Plan::Ticks).command(5, Cancel, OK);
+    cancelled.command(7, Resume, OK).step(20).has(&[IgnoredCommand]);
+}
+
+fn step_of_a_task_that_was_stopped_while_queued() {
+    let queued = History::starting(Call::Enqueue(Plan::Ticks, 5000), OK);
+    queued.clone().command(2, Cancel, OK).step(5).has(&[IgnoredCommand]);
+    queued.command(5, Cancel, OK).step(7).has(&[]);
+}
+
+fn step_after_a_command_by_filter() {
+    let cancel = |sent| History::of(Plan::Ticks).call(sent, 5, Call::ByFilter(Cancel), OK).step(20);
+    cancel(2).has(&[IgnoredCommand]);
+    cancel(0).has(&[]);
+}
+
+fn lost_resume() {
+    let paused = |answer| History::of(Plan::Ticks).command(5, Pause, answer);
+    let resumed = paused(OK).command(10, Resume, OK).stands_still();
+    resumed.has(&[Stalled]);
+    resumed.effect(51, Effect::Read(7)).has(&[]);
+    paused(OK).command(5, Resume, OK).stands_still().has(&[]);
+    paused(OK).command(10, Resume, UNKNOWN).stands_still().has(&[]);
+    paused(UNKNOWN).command(10, Resume, OK).stands_still().has(&[]);
+}
+
+fn lost_retry() {
+    let retried = History::of(Plan::Fails).end(2, failed()).command(5, Retry, OK);
+    retried.has(&[Stalled]);
+    retried.clone().step(6).has(&[]);
+    retried.command(6, Cancel, OK).has(&[]);
+    History::of(Plan::Fails).command(2, Retry, OK).end(5, failed()).has(&[]);
+}
+
+fn effect_of_a_refused_request() {
+    for (answer, uncaused, stalled) in
+        [(REFUSED, &[Uncaused][..], &[Stalled][..]), (UNKNOWN, &[], &[])]
+    {
+        let (answer, task) = (|| answer.clone(), || History::of(Plan::Ticks));
+        History::starting(Call::Run(Plan::Ticks), answer()).step(2).has(uncaused);
+        task().signal(2, answer()).effect(4, Effect::Read(7)).has(uncaused);
+        task().command(2, Cancel, answer()).end(5, End::Cancelled).has(uncaused);
+        task().command(2, Pause, answer()).stands_still().has(stalled);
+        History::of(Plan::Fails).end(2, failed()).command(5, Retry, answer()).step(7).has(uncaused);
+    }
+}
+
+fn lost_or_repeated_signal() {
+    let finished = |sent, answer, output: &[u64]| {
+        let task = History::of(Plan::Finishes).signal(sent, answer);
+        task.effect(5, Effect::LastLook).end(9, End::Finished(output.to_vec()))
+    };
+    finished(2, OK, &[7]).has(&[]);
+    finished(2, OK, &[]).has(&[LostSignal]);
+    finished(2, OK, &[7, 7]).has(&[RepeatedSignal]);
+    finished(2, UNKNOWN, &[]).has(&[]);
+    finished(5, OK, &[]).has(&[]);
+    assert_eq!(signals_at_the_end(&finished(5, OK, &[]).0), 1);
+}
+
+fn step_after_the_end() {
+    let finished = History::of(Plan::Finishes).end(2, End::Finished(Vec::new()));
+    finished.has(&[]);
+    finished.clone().step(4).has(&[Uncaused]);
+    finished.command(2, Cancel, OK).end(5, End::Cancelled).has(&[Uncaused]);
+    History::of(Plan::Ticks).end(2, failed()).has(&[Uncaused]);
+}
+
+fn lost_task() {
+    for (answer, faults) in [(OK, &[Stalled][..]), (UNKNOWN, &[])] {
+        let task = History::starting(Call::Run(Plan::Ticks), answer).log(9, What::Settled);
+        task.call(10, 11, Call::Output(0), REFUSED).has(faults);
+    }
+}
+
+fn lost_command_only_after_the_upgrade() {
+    let cancelled = History::of(Plan::Ticks).command(5, Cancel, OK).step(20);
+    cancelled.clone().log(9, What::Upgraded).has(&[]);
+    cancelled.log(3, What::Upgraded).has(&[IgnoredCommand]);
+}

@@ -1,0 +1,165 @@
+//! Whether `Ok` means done, in the manner of Jepsen. Clients send requests to real processes while
+//! those are deployed and killed and lose their database. A checker then reads the log.
+//!
+//! Each test runs one round, of about a minute. `PROMISES_SEED` sets the first round's seed, and with
+//! `PROMISES_SECONDS` further rounds begin until that time has passed. A seed fixes the clients'
+//! choices and the faults, but not the timing of the processes.
+
+mod check;
+mod clients;
+mod cluster;
+mod dice;
+mod faults;
+mod history;
+#[path = "../../subject/protocol.rs"]
+mod protocol;
+mod round;
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, anyhow, ensure};
+use libtest_mimic::{Completion, Trial};
+use tokio::task::LocalSet;
+
+use self::check::{Fault, check, signals_at_the_end};
+use self::history::{Entry, What};
+use self::protocol::Answer;
+use crate::fixtures::THIRD;
+use crate::postgres::programs::should_ignore;
+use crate::release::{RELEASES, Release, today};
+use crate::support::Build;
+
+/// The number of tasks whose histories a failure shows.
+const SHOWN: usize = 3;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Topology {
+    /// Three linked nodes without a store.
+    Queue,
+    /// Three linked nodes with Postgres.
+    Postgres,
+    /// Two workers and a web node that share only Postgres.
+    OnlyPostgres,
+}
+
+pub fn tests() -> Vec<Trial> {
+    let rejects = check::tests::ALL.map(|(name, test)| {
+        Trial::test(format!("promises::checker_rejects::{name}"), move || {
+            test();
+            Ok(())
+        })
+    });
+    let old = RELEASES.iter().find(|release| release.commit == THIRD).unwrap();
+    let kept = |name, topology| {
+        test(name, topology, None, move || are_kept(topology, &[today("subject")]))
+    };
+    let mut tests = vec![
+        kept("promises::are_kept_without_a_store", Topology::Queue),
+        kept("promises::are_kept_with_postgres", Topology::Postgres),
+        kept("promises::are_kept_with_only_postgres", Topology::OnlyPostgres),
+        test("5d8bce0::promises_are_kept_in_an_upgrade", Topology::Postgres, Some(old), || {
+            are_kept(Topology::Postgres, &[old.program("subject")?, today("subject")])
+        }),
+        test("5d8bce0::promises_are_broken_by_the_release", Topology::Postgres, Some(old), || {
+            is_caught(old.program("subject")?)
+        }),
+    ];
+    tests.extend(rejects);
+    tests
+}
+
+fn test(
+    name: &str,
+    topology: Topology,
+    release: Option<&'static Release>,
+    test: impl FnOnce() -> Result<()> + Send + 'static,
+) -> Trial {
+    Trial::ignorable_test(name, move || {
+        if release.map_or(Ok(true), Release::is_selected).is_ok_and(|is_selected| !is_selected) {
+            return Ok(Completion::ignored_with("builds a release: set RELEASES=all"));
+        }
+        if topology != Topology::Queue && should_ignore(&["initdb"]) {
+            return Ok(Completion::ignored_with("needs Postgres"));
+        }
+        test().map(|()| Completion::Completed).map_err(|error| format!("{error:#}").into())
+    })
+}
+
+fn number(variable: &str, default: u64) -> Result<u64> {
+    let Ok(text) = std::env::var(variable) else { return Ok(default) };
+    text.parse().map_err(|_| anyhow!("{variable} is {text:?}: give a number"))
+}
+
+fn are_kept(topology: Topology, builds: &[Build]) -> Result<()> {
+    let until = Instant::now() + Duration::from_secs(number("PROMISES_SECONDS", 0)?);
+    for seed in number("PROMISES_SEED", 1)?.. {
+        // A panic keeps the folder too.
+        let folder = tempfile::Builder::new().prefix("promises-").tempdir()?.keep();
+        let history = record(topology, builds, seed, &folder)?;
+        let (violations, mut shown) = (check(&history), String::new());
+        for (number, it) in violations.iter().enumerate() {
+            shown += &format!("\n{}: {:?}: {}\n", it.task, it.fault, it.text);
+            if number < SHOWN {
+                shown += &history::of_task(&history, &it.task);
+            }
+        }
+        ensure!(
+            violations.is_empty(),
+            "PROMISES_SEED={seed}, logs in {}\n{shown}",
+            folder.display()
+        );
+        std::fs::remove_dir_all(folder)?;
+        let is_accepted = |it: &&Entry| matches!(it.what, What::Answer(_, Answer::Accepted));
+        ensure!(
+            history.iter().filter(is_accepted).count() >= 200,
+            "too few requests were accepted"
+        );
+        if Instant::now() >= until {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// The release loses some commands among linked nodes, depending on their timing, and always some
+/// among nodes without links.
+fn is_caught(old: Build) -> Result<()> {
+    let (builds, seed) = ([old], number("PROMISES_SEED", 1)?);
+    for topology in [Topology::Postgres, Topology::OnlyPostgres] {
+        let folder = tempfile::Builder::new().prefix("promises-").tempdir()?;
+        let history = record(topology, &builds, seed, folder.path())?;
+        if let Some(it) = check(&history).iter().find(|it| it.fault == Fault::IgnoredCommand) {
+            println!("{}: {}\n{}", it.task, it.text, history::of_task(&history, &it.task));
+            return Ok(());
+        }
+    }
+    Err(anyhow!("the checker has found none of the commands that {THIRD} loses"))
+}
+
+/// Runs one round, and prints its numbers.
+fn record(
+    topology: Topology,
+    builds: &[Build],
+    seed: u64,
+    folder: &std::path::Path,
+) -> Result<Vec<Entry>> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let history = LocalSet::new().block_on(&runtime, round::run(topology, builds, seed, folder));
+    let mut numbers = BTreeMap::<String, usize>::new();
+    let answers = history.iter().filter_map(|entry| match &entry.what {
+        What::Answer(_, Answer::Accepted) => Some("accepted".to_owned()),
+        What::Answer(_, Answer::Refused(_)) => Some("refused".to_owned()),
+        What::Answer(_, Answer::Unknown(_)) => Some("unknown".to_owned()),
+        _ => None,
+    });
+    for word in answers.chain(check(&history).iter().map(|it| format!("{:?}", it.fault))) {
+        *numbers.entry(word).or_default() += 1;
+    }
+    let late = signals_at_the_end(&history);
+    let revisions = Vec::from_iter(builds.iter().map(|build| build.revision)).join(" and ");
+    println!(
+        "{topology:?}, {revisions}, seed {seed}: {numbers:?}, {late} signals after a last look"
+    );
+    Ok(history)
+}

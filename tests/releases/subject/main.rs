@@ -1,0 +1,153 @@
+//! The node that the tests in `processes/promises` put under faults. It is also built with the
+//! crates of 5d8bce0: use nothing that came later.
+
+#![allow(unreachable_pub, reason = "a program has no callers")]
+
+mod protocol;
+mod task;
+#[path = "../../../examples/ledger_node/timing.rs"]
+mod timing;
+
+use std::net::SocketAddr;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Parser;
+use handover::errors::{HandleError, OutputError, RunError, SignalError};
+use handover::inspect::{BulkCommand, TaskQuery};
+use handover::{Enqueue, Key, Mode, Node, Seeds};
+use handover_postgres::Postgres;
+use observer::stdio::{commands, say};
+use tokio::time::timeout;
+
+use self::protocol::{Answer, Call, Command, End, Event, Request};
+use self::task::{NOTE, Planned};
+
+#[derive(Debug, Parser)]
+struct Options {
+    /// The node's id.
+    #[arg(long)]
+    id: String,
+    /// The address for gossip and links.
+    #[arg(long)]
+    listen: String,
+    /// The label of the program's revision.
+    #[arg(long)]
+    revision: String,
+    /// The text from which the cluster's key is derived.
+    #[arg(long)]
+    secret: String,
+    /// Addresses of nodes that are there already.
+    #[arg(long)]
+    seed: Vec<SocketAddr>,
+    /// The URL of the store. Without it the nodes keep a queue.
+    #[arg(long)]
+    database: Option<String>,
+    /// Run no tasks.
+    #[arg(long)]
+    web: bool,
+}
+
+#[tokio::main(worker_threads = 2)]
+async fn main() -> anyhow::Result<ExitCode> {
+    observer::log::to_stderr();
+    let node = start(Options::parse()).await?;
+    say(&Event::Listening(node.address()));
+    let server = node.clone();
+    tokio::spawn(async move {
+        let mut requests = commands::<Request>();
+        while let Some(Request { id, target, call }) = requests.recv().await {
+            let node = server.clone();
+            tokio::spawn(async move { say(&Event::Answer(id, serve(&node, &target, call).await)) });
+        }
+    });
+    let waiter = node.clone();
+    tokio::spawn(async move { waiter.wait_ready().await.map(|()| say(&Event::Ready)) });
+    let report = node.drain_on(handover::signal::term_or_int()).await;
+    node.leave().await?;
+    Ok(report.exit_code())
+}
+
+async fn start(options: Options) -> anyhow::Result<Node> {
+    let node = Node::builder("subjects")
+        .node_id(options.id)
+        .listen(options.listen)
+        .revision(options.revision)
+        .key(Key::from_secret(&options.secret)?)
+        .seeds(Seeds::Addresses(options.seed))
+        .timing(timing::timing(Mode::Available, None, None, None))
+        .accept_delay(Duration::ZERO);
+    let node = if options.web { node } else { node.task(Planned) };
+    let node = match &options.database {
+        Some(url) => node.store(Postgres::connect(url).await?),
+        None => node.queue(),
+    };
+    Ok(node.start().await?)
+}
+
+async fn serve(node: &Node, target: &str, call: Call) -> Answer {
+    let task = node.get::<Planned>(target);
+    match call {
+        Call::Run(plan) => answer(node.run::<Planned>(target, plan).await, is_start_unknown),
+        Call::Enqueue(plan, delay_ms) => {
+            let how = Enqueue::default().after(Duration::from_millis(delay_ms));
+            answer(node.enqueue::<Planned>(target, plan, how).await, is_start_unknown)
+        }
+        Call::Command(Command::Pause) => answer(task.pause().await, is_unknown),
+        Call::Command(Command::Resume) => answer(task.resume().await, is_unknown),
+        Call::Command(Command::Cancel) => answer(task.cancel().await, is_unknown),
+        Call::Command(Command::Retry) => answer(task.retry().await, is_unknown),
+        Call::ByFilter(command) => by_filter(node, target, command).await,
+        Call::Signal(value) => {
+            answer(task.signal(NOTE, value).key(value.to_string()).await, |error| match error {
+                SignalError::Task(error) => is_unknown(error),
+                error => matches!(error, SignalError::TimedOut),
+            })
+        }
+        Call::Why => {
+            let info = node.task(target).info().await;
+            Answer::Unknown(format!("{:?}", info.map(|it| (it.state, it.node, it.why.text))))
+        }
+        Call::MoveTo(to) => answer(task.move_to(to).await, is_unknown),
+        Call::Output(ms) => match timeout(Duration::from_millis(ms), task.output()).await {
+            Ok(Ok(signals)) => Answer::Ended(End::Finished(signals)),
+            Ok(Err(OutputError::Failed(error))) => Answer::Ended(End::Failed(error)),
+            Ok(Err(OutputError::Cancelled)) => Answer::Ended(End::Cancelled),
+            Ok(Err(error)) => Answer::Refused(error.to_string()),
+            Err(_) => Answer::Unknown("it has not ended".to_owned()),
+        },
+    }
+}
+
+async fn by_filter(node: &Node, prefix: &str, command: Command) -> Answer {
+    let command = match command {
+        Command::Pause => BulkCommand::Pause,
+        Command::Resume => BulkCommand::Resume,
+        Command::Cancel => BulkCommand::Cancel,
+        Command::Retry => BulkCommand::Retry,
+    };
+    let mut query = TaskQuery::default();
+    query.prefix = prefix.to_owned();
+    match node.bulk(command, &query).await {
+        Ok(progress) if progress.failed > 0 => Answer::Unknown(progress.errors.join("; ")),
+        // After any error, some tasks may have changed.
+        result => answer(result, |_| true),
+    }
+}
+
+fn answer<T, E: ToString>(result: Result<T, E>, is_unknown: impl Fn(&E) -> bool) -> Answer {
+    match result {
+        Ok(_) => Answer::Accepted,
+        Err(error) if is_unknown(&error) => Answer::Unknown(error.to_string()),
+        Err(error) => Answer::Refused(error.to_string()),
+    }
+}
+
+const fn is_unknown(error: &HandleError) -> bool {
+    matches!(error, HandleError::TimedOut | HandleError::Closed(_))
+}
+
+const fn is_start_unknown(error: &RunError) -> bool {
+    use RunError::{Closed, Store, Superseded, TimedOut};
+    matches!(error, TimedOut | Store(_) | Superseded | Closed(_))
+}

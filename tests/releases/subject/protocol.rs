@@ -1,0 +1,98 @@
+//! The requests that a subject takes, and the answers and effects that it reports. Times are
+//! nanoseconds of `observer::meter::now`, which all processes share.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+/// The length of a step at which requests are aimed.
+pub const WORK: Duration = Duration::from_millis(40);
+/// The shortest wait for which a store takes the task from its node.
+pub const SLEEP: Duration = Duration::from_secs(10);
+/// The value of the signal that makes a task finish. All other values are only recorded.
+pub const FINISH: u64 = 0;
+
+/// What a task does. Unless it ends by itself, it reads signals until [`FINISH`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Plan {
+    /// Waits briefly between its steps, and so stays on a node.
+    Ticks,
+    /// Works, sleeps for [`SLEEP`] without looking for signals, and then ticks.
+    Sleeps,
+    /// Sleeps until each next signal.
+    Listens,
+    /// Works twice, and finishes.
+    Finishes,
+    /// Works twice, and fails, also after each retry.
+    Fails,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Command {
+    Pause,
+    Resume,
+    Cancel,
+    Retry,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Call {
+    Run(Plan),
+    /// With a delay in milliseconds.
+    Enqueue(Plan, u64),
+    Command(Command),
+    /// For all tasks whose names begin with the request's target.
+    ByFilter(Command),
+    Signal(u64),
+    MoveTo(String),
+    /// Waits for the end, for at most so many milliseconds.
+    Output(u64),
+    /// Its answer is [`Answer::Unknown`], with the node's explanation.
+    Why,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Request {
+    pub id: u64,
+    /// A task's name, or a prefix.
+    pub target: String,
+    pub call: Call,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Answer {
+    Accepted,
+    /// The error says that nothing has happened.
+    Refused(String),
+    /// The request may take effect, at any later time.
+    Unknown(String),
+    Ended(End),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum End {
+    /// With the signals in the task's state.
+    Finished(Vec<u64>),
+    Failed(String),
+    Cancelled,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Effect {
+    /// The step with this number begins.
+    Step(u64),
+    Read(u64),
+    /// The task's last step is about to look for signals, for the last time.
+    LastLook,
+    /// The step returns a wait of [`SLEEP`] or more.
+    Sleeps,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Event {
+    Listening(SocketAddr),
+    Ready,
+    Answer(u64, Answer),
+    Effect { at: u64, task: String, effect: Effect },
+}
