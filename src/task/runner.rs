@@ -353,7 +353,7 @@ impl Runner {
         };
     }
 
-    /// Lets each task sleep in the store whose former owners' claims have left gossip.
+    /// Lets each task sleep in the store that no other live node claims any more.
     pub(crate) fn note_sole_claims(&self, is_sole: impl Fn(&Name) -> bool) {
         for (name, entry) in &self.tasks {
             let waiting = entry.hold.as_ref().filter(|hold| !hold.is_sole.load(Ordering::Relaxed));

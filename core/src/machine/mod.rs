@@ -200,6 +200,7 @@ impl Machine {
         self.tick_retire();
         self.tick_archive();
         self.env.tick_exchange();
+        self.env.tick_reminders();
         self.tick_burials();
         self.env.tick_inquiry();
         self.tick_versions();

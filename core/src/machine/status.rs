@@ -72,7 +72,7 @@ impl<'a> Own<'a> {
         self.task.claims.retried(self.claim.run).is_some()
     }
 
-    /// Whether no other session's claim of the name is left in gossip.
+    /// Whether no other live node claims the name.
     pub fn is_sole(self) -> bool {
         self.task.has_sole_claim(self.env)
     }

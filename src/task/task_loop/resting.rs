@@ -34,10 +34,9 @@ impl TaskLoop {
             return false;
         };
         sleep.store_at = Some(now + STAY).filter(|at| *at + STAY < sleep.until);
-        // The store keeps neither messages nor the crashes that count against a task.
+        // The store keeps no messages.
         self.cx.shared().inbox.is_empty()
             && self.reader().is_none_or(|reader| reader.may_rest(sleep.ends_on_signal))
-            && !self.wires.orders.borrow().is_blamed
             && hold.is_sole.load(Ordering::Relaxed)
             && hold.client().takes_sleepers()
     }

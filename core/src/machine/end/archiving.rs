@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use super::exchange::Exchange;
+use super::reminders::Reminders;
 use crate::archive::{Archive, Archives, Change, SharedArchives, Tombstone};
 use crate::claim::Phase;
 use crate::compat::Feature;
@@ -36,6 +37,7 @@ pub(crate) struct Retired {
     /// [`Env::may_retire`] at the last tick.
     pub is_allowed: bool,
     pub exchange: Exchange,
+    pub reminders: Reminders,
     /// The number of the last [`Action::Archive`], and of the last one that was answered.
     pub written: (u64, u64),
     /// The kinds of archived runs, for callers that borrow a kind.
@@ -57,6 +59,7 @@ impl Retired {
             retractions: VecDeque::new(),
             is_allowed: false,
             exchange: Exchange::default(),
+            reminders: Reminders::default(),
             written: (0, 0),
             unsent: (Vec::new(), 0),
             has_warned: false,
@@ -75,6 +78,7 @@ impl Env {
         if self.retired.kinds.len() < MAX_KINDS {
             self.retired.kinds.insert(tombstone.kind.clone());
         }
+        self.retired.reminders.update(tombstone, self.now.at);
         let Archives { replicated, cached } = &mut *self.retired.archives.write();
         let (to, other) =
             if tombstone.in_ledger { (cached, replicated) } else { (replicated, cached) };

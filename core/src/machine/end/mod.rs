@@ -4,6 +4,7 @@ pub(crate) mod archiving;
 pub(crate) mod cleanup;
 pub(crate) mod exchange;
 pub(crate) mod outputs;
+pub(crate) mod reminders;
 pub(crate) mod retire;
 pub(crate) mod retry;
 pub(crate) mod thaw;

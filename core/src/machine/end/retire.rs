@@ -242,7 +242,10 @@ impl Task {
     fn purge(&mut self, env: &mut Env, tombstone: &Tombstone) {
         let covered = self.claims.iter().filter(|claim| tombstone.covers(claim));
         for session in covered.map(|claim| claim.session.clone()).collect::<Vec<_>>() {
-            env.known.claims.remove(&mut self.claims, &session);
+            if let Some(claim) = env.known.claims.remove(&mut self.claims, &session) {
+                env.remind_of(tombstone, &claim);
+                env.trials.forget_claim(&claim);
+            }
             if let Some(local) = self.local.take_if(|_| session == env.config.me) {
                 env.numbers.holding.remove(local.draft.number);
                 env.retract_later(&self.name);

@@ -26,6 +26,7 @@ impl Task {
             || env.known.claims.is_covered(claim)
             || claim.session == tombstone.session && claim.run == tombstone.run;
         if has_stopped || tombstone.in_ledger {
+            env.remind_of(&tombstone, claim);
             return true;
         }
         self.thaw(env, &tombstone);

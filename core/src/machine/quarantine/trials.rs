@@ -71,6 +71,13 @@ impl Trials {
         self.others.len() + self.waiting.len() + self.early.len()
     }
 
+    /// A claim has left gossip. Its task may have gone to sleep in the store during its trial.
+    pub(crate) fn forget_claim(&mut self, claim: &Claim) {
+        if self.others.get(&claim.session).is_some_and(|(_, tried)| *tried == claim.name) {
+            self.others.remove(&claim.session);
+        }
+    }
+
     pub(crate) fn forget_session(&mut self, session: &SessionId) {
         self.others.remove(session);
     }

@@ -11,13 +11,15 @@ use crate::machine::phases::Last;
 use crate::machine::task::Task;
 
 impl Task {
-    /// Whether gossip has no claim of the name but this node's. Gossip shows a former owner's claim
-    /// to each node that joins, and that node would wait for the task, or take it over.
+    /// Whether no other live node claims the name. Such a node may not know yet that its handover
+    /// has succeeded. The tombstone covers the claims of nodes that are gone.
     pub(crate) fn has_sole_claim(&self, env: &Env) -> bool {
+        let run = self.local.as_deref().map(|local| local.draft.run);
         let is_silent = |claim: &Claim| {
             claim.session == env.config.me
                 || claim.phase == Phase::Superseded
                 || env.is_buried(&claim.session)
+                || (env.is_void(claim) && Some(claim.run) <= run)
         };
         self.claims.iter().all(is_silent)
     }

@@ -142,6 +142,7 @@ impl Machine {
         self.found_to(with);
         self.env.leave_again(with);
         self.env.retired.exchange.offer_again(with);
+        self.env.retired.reminders.send_again(with);
         self.ask_again(with);
         self.env.backpressure.forget(with);
         self.each(|task, env| {

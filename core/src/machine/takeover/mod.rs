@@ -76,6 +76,9 @@ impl Task {
         if env.now.at < env.fencing.informed() {
             return env.alarm(&self.name, env.fencing.informed());
         }
+        if let Some(until) = self.awaits_tombstone(env, &top).filter(|until| env.now.at < *until) {
+            return env.alarm(&self.name, until);
+        }
         if let Some(until) = env.members.brake().filter(|until| env.now.at < *until)
             && cause == Cause::Crash
         {

@@ -174,3 +174,39 @@ async fn pause_from_a_departed_node_does_not_stop_a_resumed_sleeper_on_a_new_nod
     until("it wakes", || shop.begun("t").contains(&1)).await;
     tokio::join!(a.close(), c.close());
 }
+
+/// Each node of a rollout learns from gossip that the first node had the task.
+async fn moved_sleeper_leaves_memory(crashes: bool) {
+    let shop = Shop::new();
+    let a = shop.node("a", None).await;
+    a.run::<Planned>("t", Plan { steps: 3, work_s: 3, ..sleeper(40) }).await.unwrap();
+    let mut last = shop.node("b", Some(&a)).await;
+    sleep(Duration::from_secs(1)).await;
+    match crashes {
+        true => a.close().await,
+        false => a.leave().await.unwrap(),
+    }
+    sleep(Duration::from_secs(10)).await;
+    let (asleep, steps) = (shop.status("t").await, shop.begun("t").len());
+    assert!(matches!(asleep, Some(Status::Sleeping(_))), "{asleep:?}");
+    for id in ["c", "d"] {
+        let next = shop.node(id, Some(&last)).await;
+        sleep(Duration::from_secs(2)).await;
+        assert_eq!((known(&last).await, known(&next).await), (0, 0), "beside {id}");
+        std::mem::replace(&mut last, next).leave().await.unwrap();
+    }
+    assert_eq!(shop.status("t").await, asleep);
+    sleep(Duration::from_secs(40)).await;
+    assert_eq!(shop.begun("t").len(), steps + 1);
+    assert!(shop.gap("t") < Duration::from_secs(44), "{:?}", shop.gap("t"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn sleeper_that_a_deploy_has_moved_leaves_memory() {
+    moved_sleeper_leaves_memory(false).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn sleeper_that_a_crash_has_moved_leaves_memory() {
+    moved_sleeper_leaves_memory(true).await;
+}

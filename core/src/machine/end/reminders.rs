@@ -1,0 +1,129 @@
+//! Tombstones of the ledger that new peers need (Rule 30).
+//!
+//! Gossip shows the claims of a departed node to each node that joins, for `dead_node_grace`. If
+//! such a task has since gone to sleep in the store, the new node would wait for the task, or take
+//! it over. So every node that drops such a claim keeps the tombstone that long, and sends it over
+//! each new link.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use crate::archive::Tombstone;
+use crate::claim::{Claim, Phase};
+use crate::compat::Feature;
+use crate::ids::{Name, SessionId};
+use crate::limits;
+use crate::machine::task::Task;
+use crate::machine::{Env, TICK};
+use crate::members::Peer;
+use crate::message::Message;
+use crate::time::Time;
+
+/// The most messages to one peer in a tick.
+const MESSAGES_PER_TICK: usize = 4;
+/// The ticks for which a new node waits for these tombstones.
+const AWAITED_TICKS: u32 = 5;
+
+/// See the module.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Reminders {
+    all: BTreeMap<Name, Reminder>,
+    /// The peers that lack some of them, each with the last name that it was sent.
+    cursors: BTreeMap<SessionId, Option<Name>>,
+    swept: Time,
+}
+
+#[derive(Clone, Debug)]
+struct Reminder {
+    tombstone: Tombstone,
+    /// When the tombstone had its age.
+    at: Time,
+    /// By then gossip has forgotten the claim.
+    until: Time,
+}
+
+impl Reminders {
+    /// A link has come up, and the peer may be new.
+    pub(crate) fn send_again(&mut self, to: &SessionId) {
+        if !self.all.is_empty() {
+            self.cursors.insert(to.clone(), None);
+        }
+    }
+
+    /// Takes in a later sleep or end of a task, so that new peers learn nothing outdated.
+    pub(crate) fn update(&mut self, later: &Tombstone, now: Time) {
+        if let Some(known) = self.all.get_mut(&later.name)
+            && later.in_ledger
+            && later.covers(&known.tombstone.claim())
+        {
+            (known.tombstone, known.at) = (later.clone(), now);
+        }
+    }
+}
+
+impl Task {
+    /// Until when a new node leaves a departed node's claim alone, because a tombstone may be on its way.
+    pub(crate) fn awaits_tombstone(&self, env: &Env, claim: &Claim) -> Option<Time> {
+        let was_met = env.members.get(&claim.session).is_some_and(Peer::was_met);
+        let may_sleep = self.is_in_ledger(env) && env.is_void(claim) && !was_met;
+        env.boot.up_since().filter(|_| may_sleep).map(|up| up + TICK * AWAITED_TICKS)
+    }
+}
+
+impl Env {
+    /// Notes that a tombstone has replaced a claim, which its session may never retract.
+    pub(crate) fn remind_of(&mut self, tombstone: &Tombstone, claim: &Claim) {
+        let is_retracted = claim.session == tombstone.session || claim.session == self.config.me;
+        if !tombstone.in_ledger || is_retracted || claim.phase == Phase::Superseded {
+            return;
+        }
+        let (at, reminders) = (self.now.at, &mut self.retired.reminders);
+        let until = at + self.config.timing.dead_node_grace + self.config.timing.silence_floor;
+        if let Some(known) = reminders.all.get_mut(&tombstone.name) {
+            known.until = until;
+            reminders.update(tombstone, at);
+        } else if reminders.all.len() < self.config.max_names {
+            let reminder = Reminder { tombstone: tombstone.clone(), at, until };
+            reminders.all.insert(tombstone.name.clone(), reminder);
+        }
+    }
+
+    /// Sends new peers their next portions, and forgets what has expired.
+    pub(crate) fn tick_reminders(&mut self) {
+        let (now, reminders) = (self.now.at, &mut self.retired.reminders);
+        if !reminders.all.is_empty()
+            && now.since(reminders.swept) >= self.config.timing.silence_floor
+        {
+            reminders.swept = now;
+            reminders.all.retain(|_, reminder| now < reminder.until);
+        }
+        for (to, mut cursor) in std::mem::take(&mut reminders.cursors) {
+            let peer = self.members.get(&to).filter(|peer| peer.linked && peer.gone.is_none());
+            let is_unfinished = match peer {
+                // Its record says whether it reads tombstones.
+                Some(peer) if peer.record.is_none() => true,
+                Some(peer) if peer.supports(Feature::Retirement) => {
+                    (0..MESSAGES_PER_TICK).all(|_| self.send_reminders(&to, &mut cursor))
+                }
+                _ => false,
+            };
+            self.retired.reminders.cursors.extend(is_unfinished.then_some((to, cursor)));
+        }
+    }
+
+    /// Sends one message with the tombstones after the cursor. False if there are none.
+    fn send_reminders(&mut self, to: &SessionId, cursor: &mut Option<Name>) -> bool {
+        let after = cursor.take().map_or(Bound::Unbounded, Bound::Excluded);
+        let rest = self.retired.reminders.all.range((after, Bound::Unbounded));
+        let aged = |(_, Reminder { tombstone, at, .. }): (_, &Reminder)| Tombstone {
+            age: tombstone.age.saturating_add(self.now.at.since(*at)),
+            ..tombstone.clone()
+        };
+        let tombstones: Vec<Tombstone> = rest.take(limits::LISTED).map(aged).collect();
+        *cursor = tombstones.last().map(|last| last.name.clone());
+        if cursor.is_some() {
+            self.send(to, Message::Retired { tombstones });
+        }
+        cursor.is_some()
+    }
+}
