@@ -67,7 +67,7 @@ impl Error {
     /// instead.
     ///
     /// A drain, a pause or a cancellation does not wait for the delay. After a move, or a pause
-    /// and a resume, the step is repeated at once. Only [`Task::run_timeout`](crate::Task::run_timeout) limits
+    /// and a resume, the delay continues. Only [`Task::run_timeout`](crate::Task::run_timeout) limits
     /// how long a task can repeat a step this way.
     ///
     /// ```

@@ -88,6 +88,9 @@ pub struct Wait {
     /// The failed attempts in a row, if the wait is a backoff.
     #[serde(rename = "f", default, skip_serializing_if = "is_zero")]
     pub failed: u32,
+    /// The wait follows an error. Releases before 0.3.0 set only `failed`.
+    #[serde(rename = "b", default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_backoff: bool,
 }
 
 const fn is_zero(number: &u32) -> bool {
@@ -103,7 +106,14 @@ impl Wait {
     /// A `Step::Wait`, rounded up to whole milliseconds.
     pub fn new(length: Duration, listens: bool) -> Self {
         let ms = u64::try_from(length.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
-        Self { ms, listens, failed: 0 }
+        Self { ms, listens, failed: 0, is_backoff: false }
+    }
+
+    /// The rest of a wait that began at `began_ms`: at most the whole wait, whatever the clocks say.
+    pub const fn rest(self, began_ms: u64, wall_ms: u64) -> Duration {
+        // Both readings are rounded down, so their difference may be almost 1 ms too long.
+        let elapsed = wall_ms.saturating_sub(began_ms).saturating_sub(1);
+        Duration::from_millis(self.ms.saturating_sub(elapsed))
     }
 
     /// Whether it lasts for at least [`Wait::LONG`].
@@ -249,11 +259,9 @@ impl Header {
         self.wait.map(|wait| self.wall_ms.saturating_add(wait.ms))
     }
 
-    /// The rest of its wait: at most the whole wait, whatever the clocks say.
+    /// The rest of its wait.
     pub fn rest_of_wait(&self, wall_ms: u64) -> Duration {
-        // Both readings are rounded down, so their difference may be almost 1 ms too long.
-        let elapsed = wall_ms.saturating_sub(self.wall_ms).saturating_sub(1);
-        Duration::from_millis(self.wait.map_or(0, |wait| wait.ms.saturating_sub(elapsed)))
+        self.wait.map_or(Duration::ZERO, |wait| wait.rest(self.wall_ms, wall_ms))
     }
 
     /// Whether a state is the one that it speaks of.

@@ -191,7 +191,7 @@ pub struct Claim<P = Phase> {
     /// not know this field drop it, and the name may then be offered to such a build once more.
     #[serde(rename = "u", default, skip_serializing_if = "Option::is_none")]
     pub unread: Option<Box<Unread>>,
-    /// Its attempts at other nodes, since which it has made no progress. Builds that do not know this field begin anew to
+    /// Its failed attempts, since which it has made no progress. Builds that do not know this field begin anew to
     /// count.
     #[serde(rename = "q", default, skip_serializing_if = "Option::is_none")]
     pub failed: Option<Box<Failed>>,
@@ -210,6 +210,29 @@ pub struct Failed {
     /// Where.
     #[serde(rename = "n", deserialize_with = "limits::list::<_, _, { limits::OF_ONE }>")]
     pub nodes: Vec<NodeId>,
+    /// The delay before the next attempt. Releases before 0.3.0 drop it.
+    #[serde(rename = "b", default, skip_serializing_if = "Option::is_none")]
+    pub backoff: Option<Backoff>,
+}
+
+/// The delay after a failed attempt, or after `Error::retry_after`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Backoff {
+    /// The number of steps before the failing one. The state of a later step ends the backoff.
+    #[serde(rename = "s")]
+    pub seq: u64,
+    /// When the delay began, in Unix milliseconds.
+    #[serde(rename = "b")]
+    pub began_ms: u64,
+    /// Its length in milliseconds.
+    #[serde(rename = "m")]
+    pub ms: u64,
+    /// The step has asked for the delay, and has not failed.
+    #[serde(rename = "r", default, skip_serializing_if = "is_default")]
+    pub is_requested: bool,
+    /// The step's error; empty if it is not known.
+    #[serde(rename = "e", default, deserialize_with = "limits::text::<_, { Claim::MAX_NOTE }>")]
+    pub error: String,
 }
 
 /// A step that drains cut off, and how often in a row. Of two the greater is the later.

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::branch::Header;
-use super::claim::{Claim, Cut, Desired, Spec};
+use super::claim::{Claim, Cut, Desired, Failed, Spec};
 use super::deaths::Deaths;
 use super::lease::Epoch;
 
@@ -48,6 +48,9 @@ pub struct StoredDeaths {
     /// The last step that a drain has cut off.
     #[serde(rename = "c", default, skip_serializing_if = "Option::is_none")]
     pub cut: Option<Cut>,
+    /// The failed attempts, if the task is in a backoff.
+    #[serde(rename = "f", default, skip_serializing_if = "Option::is_none")]
+    pub failed: Option<Box<Failed>>,
 }
 
 /// A process that has a task in hand.

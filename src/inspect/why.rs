@@ -612,9 +612,10 @@ pub(crate) fn waits_for_signal(names: &[Name], left_ms: Option<u64>) -> Why {
 fn failing(name: &str, activity: &Activity, is_inherited: bool) -> Why {
     let Activity { attempts, .. } = *activity;
     let lasts = activity.failing_ms.unwrap_or(0);
-    let error = activity.last_error.as_deref().unwrap_or(
-        "the task has just moved here, and `handover show` has the error from its previous node",
-    );
+    let error = activity
+        .last_error
+        .as_deref()
+        .unwrap_or("the error is in the log of the node that made the last attempt");
     let of = activity.max_attempts.filter(|max| *max < u32::MAX);
     let of = of.map_or_else(String::new, |max| format!(" of {max}"));
     let next = match activity.next_try_ms {

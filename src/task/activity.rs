@@ -83,7 +83,7 @@ pub(crate) struct Failure {
     pub(crate) since: Time,
     /// The row began on another node, at `since` or later.
     pub(crate) is_inherited: bool,
-    /// None if that was on another node.
+    /// None if that was in an earlier loop, which has not passed the error on.
     pub(crate) error: Option<String>,
 }
 
@@ -142,13 +142,13 @@ impl Account {
     /// The account of a task that starts here. Its last good step, which wrote its state, ended at `written`.
     pub(super) fn resumed(step: u64, attempts: u32, written: Time) -> Self {
         let mut account = Self { step, progressed: written, ..Self::default() };
-        account.inherit_failures(attempts);
+        account.inherit_failures(attempts, None);
         account
     }
 
     /// Before the first step here: this many attempts in a row have failed in earlier loops.
-    pub(super) fn inherit_failures(&mut self, attempts: u32) {
-        let failure = Failure { since: self.progressed, is_inherited: true, error: None };
+    pub(super) fn inherit_failures(&mut self, attempts: u32, error: Option<String>) {
+        let failure = Failure { since: self.progressed, is_inherited: true, error };
         (self.attempts, self.failure) = (attempts, (attempts > 0).then(|| Box::new(failure)));
     }
 

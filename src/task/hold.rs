@@ -1,7 +1,7 @@
 //! A task's right to run in an external store, for as long as one loop runs it (Rule 30).
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,7 +12,7 @@ use super::orders::{Halt, Orders};
 use crate::checkpoint::envelope;
 use crate::error::one_line;
 use crate::msgpack;
-use crate::rules::branch::{Header, Progress};
+use crate::rules::branch::{Header, Progress, Wait};
 use crate::rules::claim::Spec;
 use crate::rules::ids::{Name, SessionId};
 use crate::rules::lease::Epoch;
@@ -32,7 +32,7 @@ pub(crate) struct Arrival {
     pub(crate) follows_refusal: bool,
     /// The cluster did not know the run.
     pub(crate) fresh: bool,
-    /// Gossip has no other session's claim of the task.
+    /// No other live node claims the task.
     pub(crate) is_sole: bool,
     /// A node in another mode wrote its checkpoint.
     pub(crate) foreign: bool,
@@ -55,6 +55,8 @@ pub(crate) struct Hold {
     is_claiming: AtomicBool,
     /// [`Arrival::is_sole`] has been true since the task started. Only then may it sleep in the store.
     pub(super) is_sole: AtomicBool,
+    /// The last backoff: the step of the state that it follows, and when it began.
+    backoff: Mutex<Option<(u64, u64, Wait)>>,
     /// Cancelled when the store has answered [`Hold::release`].
     released: CancellationToken,
 }
@@ -75,6 +77,7 @@ impl Hold {
             orders,
             stopping,
             is_claiming: AtomicBool::new(false),
+            backoff: Mutex::default(),
             released: CancellationToken::new(),
         })
     }
@@ -128,7 +131,7 @@ impl Hold {
         if self.orders.borrow().token.is_none() {
             return;
         }
-        let checkpoint = state.and_then(pack);
+        let checkpoint = state.and_then(|state| self.pack_with_backoff(state));
         let position = state.filter(|_| checkpoint.is_some()).map(|(header, _)| header.position);
         let keep = Change::Keep { held: self.held(), checkpoint, release: false };
         let hold = Arc::clone(self);
@@ -160,7 +163,7 @@ impl Hold {
         }
         // Until the answer to the claim, the state is what gossip brought, which the store may have refused.
         let sealed = sealed.filter(|(header, _)| holds && header.position.epoch >= self.lease);
-        let checkpoint = sealed.and_then(|(header, state)| pack((header, state)));
+        let checkpoint = sealed.and_then(|(header, state)| self.pack_with_backoff((header, state)));
         let keep = Change::Keep { held: self.held(), checkpoint, release: true };
         let released = self.released.clone();
         self.client().send(self.write(keep), move |_| released.cancel());
@@ -210,7 +213,7 @@ impl Hold {
         error: Option<String>,
     ) -> impl Future<Output = bool> + use<> {
         let (reply, answer) = oneshot::channel();
-        if let Some(checkpoint) = pack(state) {
+        if let Some(checkpoint) = self.pack_with_backoff(state) {
             let action = Action::Sleep(Sleep {
                 held: self.held(),
                 checkpoint,
@@ -249,6 +252,21 @@ impl Hold {
             orders.stop(Halt::By(Time::ZERO));
         });
         false
+    }
+
+    /// Notes the backoff that follows the state of step `seq`, from `began_ms` on.
+    pub(super) fn note_backoff(&self, seq: u64, began_ms: u64, wait: Wait) {
+        *self.backoff.lock().unwrap_or_else(PoisonError::into_inner) = Some((seq, began_ms, wait));
+    }
+
+    fn pack_with_backoff(&self, (header, state): (&Header, &Bytes)) -> Option<Checkpoint> {
+        let backoff = *self.backoff.lock().unwrap_or_else(PoisonError::into_inner);
+        match backoff.filter(|(seq, ..)| *seq == header.position.seq) {
+            Some((_, wall_ms, wait)) => {
+                pack((&Header { wall_ms, wait: Some(wait), ..header.clone() }, state))
+            }
+            None => pack((header, state)),
+        }
     }
 
     fn held(&self) -> Held {

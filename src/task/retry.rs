@@ -5,12 +5,13 @@ use std::time::Duration;
 /// The retry policy of a kind of task: exponential backoff with jitter, and a limit on consecutive
 /// attempts.
 ///
-/// Each task counts its own attempts. The count is reset when the failed step succeeds, and after
-/// every handover and takeover. A move never uses up an attempt.
+/// Each task counts its own attempts. The count is reset when the failed step succeeds, and by
+/// [`Handle::retry`](crate::Handle::retry). The count and the delay continue after a move, and after a
+/// pause. A move never uses up an attempt. A crash can forget failures whose delays were under a second.
 ///
 /// The node itself may be the cause of the failures. So after half of the attempts, or at most
-/// eight, the task moves to a node that has not tried the step yet, if there is one. This move
-/// keeps the count of attempts. Tasks that are [pinned](crate::Task::pin) do not move.
+/// eight, the task moves to a node that has not tried the step yet, if there is one.
+/// Tasks that are [pinned](crate::Task::pin) do not move.
 ///
 /// ```
 /// use std::time::Duration;

@@ -1,5 +1,6 @@
 //! The loop of one task: boundary, step, boundary, until it ends or is told to stop.
 
+mod backoff;
 mod boundary;
 mod ending;
 mod failing;
@@ -43,7 +44,7 @@ use super::{Retry, Step};
 use crate::error::{Error, Result, one_line};
 use crate::planted::{Bug, planted};
 use crate::rules::branch::{Position, Wait};
-use crate::rules::claim::Spec;
+use crate::rules::claim::{Backoff, Spec};
 use crate::rules::io::{Event, Outcome, Stuck};
 use crate::rules::time::Time;
 
@@ -61,12 +62,14 @@ pub(crate) struct Manners {
 }
 
 /// The past of a task that starts.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Past {
     /// Somebody has resumed it although this build would drop a part of its state: it does without that part.
     pub(crate) as_is: bool,
     /// How many attempts in a row at its next step have failed on other nodes.
     pub(crate) failed: u32,
+    /// The delay after the last of them.
+    pub(crate) backoff: Option<Box<Backoff>>,
     /// For so long every state is committed.
     pub(crate) closely: Duration,
     /// The first state after so long is committed at once.
@@ -119,6 +122,8 @@ struct Failures {
     at: u64,
     /// Every state is kept, since a failure costs what was not.
     careful: bool,
+    /// The last backoff, unless the task's claim has it.
+    unreported: Option<Box<Backoff>>,
 }
 
 /// What follows a boundary.
@@ -161,7 +166,13 @@ impl TaskLoop {
         };
         let in_a_row = manners.past.failed;
         let scrutiny = Scrutiny::after(line.kept_seq());
-        let failures = Failures { retry: kind.retry, in_a_row, at: line.seq(), careful: false };
+        let failures = Failures {
+            retry: kind.retry,
+            in_a_row,
+            at: line.seq(),
+            careful: false,
+            unreported: None,
+        };
         let is_blamed = wires.orders.borrow().is_blamed;
         let waits = is_blamed.then(|| Waits::new(Arc::clone(cx.shared()), wires.events.clone()));
         // What it is moved through is one future inside another, and each would hold all of it.
@@ -237,7 +248,8 @@ impl TaskLoop {
                 Attempt::Aborted(error) if !planted(Bug::TimeoutBeforeClaim) => Err(error),
                 Attempt::Failed(error) | Attempt::Aborted(error) => {
                     if let Some(delay) = error.requested_delay() {
-                        asleep = Some(Sleep::until(self.postpone(&error, delay)));
+                        self.postpone(&error, delay);
+                        asleep = Some(Box::pin(self.back_off(&error, delay, true)).await);
                         continue;
                     }
                     // The step gave up a wait because the task leaves: that is no failure.
@@ -263,7 +275,7 @@ impl TaskLoop {
                 let step = self.line.seq();
                 match self.failed(&error) {
                     Ok(delay) => {
-                        asleep = Some(Sleep::until(self.wires.now() + delay));
+                        asleep = Some(Box::pin(self.back_off(&error, delay, false)).await);
                         self.tell_failing().await;
                     }
                     Err(text) if error.is_stuck() => {

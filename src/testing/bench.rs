@@ -384,6 +384,7 @@ impl Bench {
 
     fn on_old_copy(&mut self, event: Event) {
         match (event, &mut self.old_copy) {
+            (Event::Backoff { .. }, _) => {}
             (Event::Committed { .. }, _) if self.setup.has_store => {}
             (Event::Committed { header, .. }, Some(old)) => {
                 old.replicated(&header.name, header.position, 1, 1);

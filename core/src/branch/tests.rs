@@ -296,7 +296,7 @@ fn merged_state_wakes_when_the_first_side_would() {
     use crate::reconcile::{Choice, reconcile};
 
     let side = |by, wall_ms, ms: Option<u64>| {
-        let wait = ms.map(|ms| Wait { ms, listens: false, failed: 0 });
+        let wait = ms.map(|ms| Wait { ms, listens: false, failed: 0, is_backoff: false });
         (Header { wall_ms, wait, ..first(10, by, 3) }, bytes::Bytes::new())
     };
     for (theirs, wakes_ms) in [(Some(100), Some(2_100)), (Some(9_000), Some(6_000)), (None, None)] {

@@ -258,6 +258,17 @@ pub enum Event {
         /// The task.
         name: Name,
     },
+    /// A task waits for its next attempt. The loop reports long delays at once, and the last one when it stops.
+    Backoff {
+        /// The task.
+        name: Name,
+        /// The epoch it runs under.
+        epoch: Epoch,
+        /// The failed attempts in a row, other nodes included.
+        times: u32,
+        /// The delay.
+        backoff: Box<crate::claim::Backoff>,
+    },
     /// A task has failed so often in a row that another node should try it.
     Failing {
         /// The task.

@@ -104,6 +104,9 @@ impl Machine {
                 self.on(&name, |task, env| task.on_unstoppable(env, epoch));
             }
             Event::Noticed { text } => self.env.tell(Notice::Warning(text)),
+            Event::Backoff { name, epoch, times, backoff } => {
+                self.on(&name, |task, env| task.on_backoff(env, epoch, times, *backoff));
+            }
             Event::Failing { name, epoch, times } => {
                 self.on(&name, |task, env| task.on_failing(env, epoch, times));
             }

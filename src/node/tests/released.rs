@@ -96,7 +96,7 @@ fn fields_that_came_later_are_read_and_written_alike() {
     let unread = Unread { revisions: vec![Revision("r2".into())], why: "no such field".into() };
     let parked = Phase::Parked { until_resumed: false };
     let unread = Claim { unread: Some(Box::new(unread)), ..claim("t", 3, parked) };
-    let failed = Failed { times: 8, nodes: vec![NodeId::new("a").unwrap()] };
+    let failed = Failed { times: 8, nodes: vec![NodeId::new("a").unwrap()], backoff: None };
     let failed = Claim { failed: Some(Box::new(failed)), ..claim("t", 3, Phase::Running) };
     let mut deaths = Deaths::default();
     let node = NodeId::new("a").unwrap();

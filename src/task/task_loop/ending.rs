@@ -109,6 +109,7 @@ impl TaskLoop {
 
     /// Seals the kept state, once nothing of the task runs any more.
     pub(super) async fn stopped(mut self: Box<Self>, lost: Option<Duration>) -> Event {
+        self.report_backoff().await;
         self.joined().await;
         self.obey();
         // No drain has cut off the step of a copy that the store has refused.

@@ -7,7 +7,6 @@ use super::users::discard;
 use crate::error::{Error, one_line};
 use crate::rules::claim::Claim;
 use crate::rules::limits;
-use crate::rules::time::Time;
 use crate::task::Retry;
 use crate::task::hold::Hold;
 
@@ -23,15 +22,14 @@ impl TaskLoop {
         self.fall_back();
     }
 
-    /// Handles `Error::retry_after`. Returns when the step is to be repeated.
-    pub(super) fn postpone(&mut self, error: &Error, delay: Duration) -> Time {
+    /// Handles `Error::retry_after`.
+    pub(super) fn postpone(&mut self, error: &Error, delay: Duration) {
         self.undo_attempt();
         let (now, cause) = (self.wires.now(), limits::clipped(one_line(error), Claim::MAX_NOTE));
         tracing::debug!(target: "handover::task", cause, ?delay, "the step is repeated later");
         self.cx.shared().account.lock().postpone(now, now + delay, cause);
         // The task writes no checkpoint meanwhile, and would not learn of a cancel in the store.
         self.wires.hold.iter().for_each(Hold::recheck);
-        now + delay
     }
 
     /// Discards what the attempt did; the delay before the next, or why there is none.

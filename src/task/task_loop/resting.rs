@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use super::TaskLoop;
 use super::holding::must_go;
-use super::run_start::keep_initial;
 use super::sleep::Sleep;
 use crate::error::one_line;
 use crate::rules::branch::Wait;
@@ -46,24 +45,18 @@ impl TaskLoop {
         if self.keep().is_err() {
             return self.stop(None).await;
         }
-        if self.line.kept().is_none()
-            && self.open().is_ok()
-            && let Some(instance) = &mut self.instance
-        {
-            keep_initial(&mut self.line, instance.as_mut(), self.wires.clock.wall_ms());
-        }
+        self.keep_initial_if_none();
         let (Some(hold), Some((header, state))) = (self.wires.hold.clone(), self.line.kept())
         else {
             return self.stop(None).await;
         };
-        let (mut header, state) = (header.clone(), state.clone());
+        let (header, state) = (header.clone(), state.clone());
         let (failed, mut error) = (self.failures.in_a_row, None);
-        if sleep.is_backoff {
-            header.wait = Some(Wait { ms: 0, listens: false, failed });
+        if sleep.is_backoff && failed > 0 {
             let account = self.cx.shared().account.lock();
             let last = account.failure.as_ref().and_then(|failure| failure.error.as_ref());
-            let last = last.filter(|_| failed > 0 && account.postponed.is_none());
-            error = last.map(|last| format!("attempt {failed} failed: {}", one_line(last)));
+            let last = last.map(|last| format!(": {}", one_line(last))).unwrap_or_default();
+            error = account.postponed.is_none().then(|| format!("attempt {failed} failed{last}"));
         }
         self.cx.shared().inbox.close();
         self.joined().await;

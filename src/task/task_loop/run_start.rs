@@ -21,6 +21,17 @@ impl TaskLoop {
             self.line.record_retry();
         }
     }
+
+    /// Gives a task that has made no step a checkpoint, whose header a store can keep. Call it
+    /// between two attempts.
+    pub(super) fn keep_initial_if_none(&mut self) {
+        if self.line.kept().is_none()
+            && self.open().is_ok()
+            && let Some(instance) = &mut self.instance
+        {
+            keep_initial(&mut self.line, instance.as_mut(), self.wires.clock.wall_ms());
+        }
+    }
 }
 
 /// Keeps the state from before the first step, so that it is committed while that step runs. Without

@@ -43,22 +43,28 @@ impl TaskLoop {
         (sleep, (wait.ms > 0 && self.spec.takes_place()).then_some(wait))
     }
 
-    /// Continues the wait of the checkpoint from which this loop starts. With a store, call this
+    /// Continues the wait or the backoff with which this loop starts. With a store, call this
     /// after the claim, which brings the checkpoint.
     ///
     /// # Errors
     /// This build cannot read the task. That must show now, while the previous build may still run.
     pub(super) fn resume_wait(&mut self) -> Result<Option<Sleep>, String> {
-        let Some((header, _)) = self.line.kept() else { return Ok(None) };
-        let Some(wait) = header.wait else { return Ok(None) };
-        let rest = header.rest_of_wait(self.wires.clock.wall_ms());
-        self.failures.in_a_row = self.failures.in_a_row.max(wait.failed);
-        self.cx.shared().account.lock().inherit_failures(self.failures.in_a_row);
-        self.open()?;
-        if wait.listens {
+        let wall_ms = self.wires.clock.wall_ms();
+        let wait = self.line.kept().and_then(|(it, _)| Some((it.wait?, it.rest_of_wait(wall_ms))));
+        // Before `resume_backoff`, which would hide the error of a first `open`.
+        if wait.is_some() || self.manners.past.backoff.is_some() {
+            self.open()?;
+        }
+        let backoff = self.resume_backoff();
+        if wait.is_some_and(|(wait, _)| wait.listens) {
             self.cx.shared().inbox.listen();
         }
-        Ok(Some(self.sleep_of(wait, self.wires.now() + rest)))
+        let now = self.wires.now();
+        Ok(match (backoff, wait) {
+            (Some(rest), _) if !rest.is_zero() => Some(Sleep::until(now + rest)),
+            (_, Some((wait, rest))) if !wait.is_backoff => Some(self.sleep_of(wait, now + rest)),
+            _ => None,
+        })
     }
 
     /// The delay that the loop is about to begin, ended by the run's time limit at the latest.

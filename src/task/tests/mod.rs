@@ -244,9 +244,12 @@ impl World {
 
     /// The next event, which must be a commit.
     async fn commit(&mut self) -> (Header, Bytes, bool) {
-        match self.next().await {
-            Event::Committed { header, state, forced } => (header, state, forced),
-            other => panic!("expected a commit: {other:?}"),
+        loop {
+            match self.next().await {
+                Event::Committed { header, state, forced } => return (header, state, forced),
+                Event::Backoff { .. } => {}
+                other => panic!("expected a commit: {other:?}"),
+            }
         }
     }
 
@@ -256,6 +259,7 @@ impl World {
             match self.next().await {
                 Event::Committed { .. }
                 | Event::Resting { .. }
+                | Event::Backoff { .. }
                 | Event::Failing { .. }
                 | Event::Noticed { .. } => {}
                 other => return other,

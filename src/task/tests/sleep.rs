@@ -89,7 +89,10 @@ async fn endless_wait_ends_at_the_run_timeout_and_leaves_no_wait_for_a_retry() {
     let mut world = World::new(Script { run_timeout: Some(HOUR / 2), ..script });
     world.start("a");
     let (header, state) = stopped_after(&mut world, ms(5_000)).await;
-    assert_eq!(header.wait, Some(Wait { ms: u64::MAX, listens: false, failed: 0 }));
+    assert_eq!(
+        header.wait,
+        Some(Wait { ms: u64::MAX, listens: false, failed: 0, is_backoff: false })
+    );
     world.resume(2, header, state);
     let Event::Ended { last: Some(last), .. } = world.last().await else { panic!() };
     assert_about(steps.all()[0].elapsed(), HOUR / 2);

@@ -433,6 +433,7 @@ impl Task {
             let have = have.map(|(session, _)| session).filter(|s| !env.members.is_gone(s));
             have.for_each(|session| local.replicas.copies.acknowledge(session, header.position));
         }
+        self.inherit_backoff(header.as_ref().map_or(0, |header| header.position.seq));
         if self.keep_instead(env) {
             return;
         }

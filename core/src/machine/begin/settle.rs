@@ -68,7 +68,8 @@ impl Task {
             unread: top.and_then(|top| top.unread.clone()),
             failed: top
                 .filter(|top| top.session == env.config.me)
-                .and_then(|top| top.failed.clone()),
+                .and_then(|top| top.failed.clone())
+                .or_else(|| self.last_backoff(spec.run)),
             retried: self.claims.retried(spec.run),
         };
         let until = env.now.at + env.patience(env.config.timing.convergence());

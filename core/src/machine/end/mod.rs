@@ -229,6 +229,7 @@ impl Task {
         if waiting.is_empty() {
             waiting.extend(targets);
         }
+        local.draft.failed.take_if(|failed| failed.backoff.is_some());
         let mut claim = local.draft.clone().with_phase(phase);
         let Some(phase) = local.doing.same_phase() else { return };
         claim.note = limits::clipped(note, Claim::MAX_NOTE);

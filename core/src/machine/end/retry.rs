@@ -66,7 +66,7 @@ impl Task {
         let failed = self.claims.ended().map(|failed| failed.epoch);
         self.claim(env, spec.clone(), Cause::Unparked, purpose);
         if let Some(local) = &mut self.local {
-            (local.draft.strikes, local.draft.retried) = (0, failed);
+            (local.draft.strikes, local.draft.retried, local.draft.failed) = (0, failed, None);
             local.callers.push(caller);
         }
         self.publish(env);

@@ -126,8 +126,9 @@ impl Task {
         terms: &OfferTerms,
     ) {
         let &OfferTerms { epoch, idle, cause, .. } = terms;
-        // A deploy costs no attempt.
-        let failed = source.failed.clone().filter(|_| cause == Cause::Moved);
+        // A count without a backoff names no step, so it may be outdated.
+        let failed =
+            source.failed.clone().filter(|it| it.backoff.is_some() || cause == Cause::Moved);
         let keep = Still::until_resumed(&source.phase);
         let draft = Claim {
             session: env.config.me.clone(),

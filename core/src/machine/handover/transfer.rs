@@ -328,6 +328,10 @@ impl Task {
             sealed: local.latest.clone(),
         };
         let to = hand.to.clone();
+        // Attempts may have failed since the offer.
+        let has_backoff =
+            |claim: &&Claim| claim.failed.as_ref().is_some_and(|it| it.backoff.is_some());
+        env.send_claims(&to, self.claims.get(&env.config.me).filter(has_backoff));
         env.send(&to, message);
         env.alarm_in(&self.name, RESEND);
     }

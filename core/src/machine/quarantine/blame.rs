@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::trials::is_in_hand;
 use crate::branch::{Branches, Header};
-use crate::claim::{Claim, Cut, Phase};
+use crate::claim::{Claim, Cut, Failed, Phase};
 use crate::deaths::{Death, Deaths, STOPPED, SUSPECTS, process, revision};
 use crate::ids::{Name, RunId, SessionId};
 use crate::io::{Cause, Gone};
@@ -30,6 +30,8 @@ pub(crate) struct Blame {
     stored: Option<Box<(RunId, Deaths)>>,
     /// The step of a run that the process before this one had cut off.
     pub(crate) cut: Option<Box<(RunId, Cut)>>,
+    /// The attempts at a run that failed in the process before this one.
+    pub(crate) failed: Option<Box<(RunId, Failed)>>,
 }
 
 impl Task {
@@ -112,6 +114,9 @@ impl Task {
     pub(crate) fn load_deaths(&mut self, env: &Env, run: &StoredRun, on_trial: Option<&Name>) {
         if let Some(cut) = run.deaths.cut.filter(|_| run.end.is_none()) {
             self.blame.cut = Some(Box::new((run.spec.run, cut)));
+        }
+        if let Some(failed) = run.deaths.failed.as_deref().filter(|_| run.end.is_none()) {
+            self.blame.failed = Some(Box::new((run.spec.run, failed.clone())));
         }
         let mut deaths = run.deaths.known.clone().tried(false);
         if let Some(running) = env.died_with(run) {
@@ -210,7 +215,8 @@ impl Env {
                 millis: Some((since % 1000) as u16),
             }
         });
-        StoredDeaths { known: local.draft.deaths.clone(), running, cut: local.draft.cut }
+        let failed = local.draft.failed.clone().filter(|failed| failed.backoff.is_some());
+        StoredDeaths { known: local.draft.deaths.clone(), running, cut: local.draft.cut, failed }
     }
 
     /// After how long a commit of so many bytes shows that a task does not end its process.

@@ -5,6 +5,7 @@
 //! cannot run.
 
 mod asleep;
+mod backoff;
 pub(crate) mod backpressure;
 pub(crate) mod children;
 mod commanded;

@@ -109,7 +109,7 @@ impl Task {
         }
         local.latest = Some(header.clone());
         local.steps.went_on = env.now.at;
-        local.draft.failed = None;
+        local.draft.failed.take_if(|it| it.backoff.is_none() || it.is_before(header.position.seq));
         // The claim is published anyway when its first checkpoint is acknowledged.
         local.draft.waits |= !local.draft.checkpointed && header.wait.is_some_and(Wait::is_long);
         // An answer to it may come much later.

@@ -1,0 +1,99 @@
+//! Keeps the failed attempts and the delay before the next one across a move, a pause or a crash.
+//!
+//! A failed attempt makes no new checkpoint, so gossip carries both in the task's claim. A store
+//! gets them in the header of the last checkpoint, which it lets its holder overwrite.
+
+use std::time::Duration;
+
+use super::TaskLoop;
+use super::sleep::Sleep;
+use super::waits::LONG_WAIT;
+use crate::error::{Error, one_line};
+use crate::rules::branch::Wait;
+use crate::rules::claim::{Backoff, Claim};
+use crate::rules::io::Event;
+use crate::rules::limits;
+
+impl TaskLoop {
+    /// Begins the delay after an attempt that has been undone.
+    pub(super) async fn back_off(
+        &mut self,
+        error: &Error,
+        delay: Duration,
+        is_requested: bool,
+    ) -> Sleep {
+        let sleep = Sleep::until(self.wires.now() + delay);
+        let backoff = Backoff {
+            seq: self.failures.at,
+            began_ms: self.wires.clock.wall_ms(),
+            ms: Wait::new(delay, false).ms,
+            is_requested,
+            error: limits::clipped(one_line(error), Claim::MAX_NOTE),
+        };
+        self.note_for_store(&backoff);
+        self.failures.unreported = Some(Box::new(backoff));
+        // Each report is a new version of the claim, and a step may ask for delays without end.
+        if delay >= if is_requested { Wait::LONG } else { LONG_WAIT } {
+            self.report_backoff().await;
+            // Otherwise the header goes with the sleep or the commit that follows, or with the release.
+            let is_due = delay < Wait::LONG && self.line.is_small() && !self.line.is_uncommitted();
+            if let Some(hold) = self.wires.hold.as_ref().filter(|_| is_due) {
+                hold.keep(self.line.kept());
+            }
+        }
+        sleep
+    }
+
+    /// Puts the last backoff into the task's claim, unless its step has succeeded since.
+    pub(super) async fn report_backoff(&mut self) {
+        let unreported = self.failures.unreported.take();
+        if let Some(backoff) = unreported.filter(|backoff| self.line.seq() <= backoff.seq) {
+            let (name, epoch) = (self.spec.name.clone(), self.line.lease().epoch);
+            let times = self.failures.in_a_row;
+            self.wires.send(Event::Backoff { name, epoch, times, backoff }).await;
+        }
+    }
+
+    /// Continues the attempts of an earlier loop, by the claim or the checkpoint, whichever is later.
+    /// Returns the rest of the delay, if there was one.
+    pub(super) fn resume_backoff(&mut self) -> Option<Duration> {
+        let seq = self.line.seq();
+        let stored = self.line.kept().and_then(|(header, _)| {
+            let Wait { ms, failed, .. } =
+                header.wait.filter(|it| it.is_backoff || it.failed > 0)?;
+            let (began_ms, is_requested) = (header.wall_ms, failed == 0);
+            Some((failed, Backoff { seq, began_ms, ms, is_requested, error: String::new() }))
+        });
+        let mut claimed = self.manners.past.backoff.take().map(|it| (self.failures.in_a_row, *it));
+        // A store may have had a later state than gossip.
+        if claimed.take_if(|(_, backoff)| backoff.seq < seq).is_some() {
+            self.failures.in_a_row = 0;
+            self.cx.shared().account.lock().inherit_failures(0, None);
+        }
+        let both = stored.into_iter().chain(claimed);
+        let (failed, backoff) = both.max_by_key(|(failed, backoff)| (*failed, backoff.began_ms))?;
+        self.failures.in_a_row = self.failures.in_a_row.max(failed);
+        self.failures.at = self.failures.at.max(backoff.seq);
+        self.note_for_store(&backoff);
+
+        let length = Duration::from_millis(backoff.ms);
+        let rest = Wait::new(length, false).rest(backoff.began_ms, self.wires.clock.wall_ms());
+        let mut error = Some(backoff.error).filter(|error| !error.is_empty());
+        let (now, mut account) = (self.wires.now(), self.cx.shared().account.lock());
+        if backoff.is_requested {
+            let cause = error.take().unwrap_or_else(|| "the step asked for a delay".to_owned());
+            account.postpone(now.back(length - rest), now + rest, cause);
+        }
+        account.inherit_failures(self.failures.in_a_row, error);
+        Some(rest)
+    }
+
+    /// Has every later write of the kept state to the store carry the backoff.
+    fn note_for_store(&mut self, backoff: &Backoff) {
+        let Some(hold) = &self.wires.hold else { return };
+        let failed = self.failures.in_a_row;
+        let wait = Wait { ms: backoff.ms, listens: false, failed, is_backoff: true };
+        hold.note_backoff(self.line.seq(), backoff.began_ms, wait);
+        self.keep_initial_if_none();
+    }
+}
