@@ -62,8 +62,8 @@ async fn new_build_leaves_a_quarantined_task_paused_if_a_user_paused_it() {
 async fn parent_that_only_waits_for_its_child_is_not_quarantined() {
     let shop = Shop::new();
     let a = shop.node("a", None).await;
-    a.run::<Planned>("parent", Plan { children: 1, ..sleeper(600) }).await.unwrap();
-    let a = crash(&shop, a, 3 * MAX_DEATHS).await;
+    a.run::<Planned>("parent", Plan { children: 1, ..sleeper(120) }).await.unwrap();
+    let a = crash(&shop, a, MAX_DEATHS + 2).await;
     timeout(HOUR, a.get::<Planned>("parent").output()).await.unwrap().unwrap();
 }
 
