@@ -188,6 +188,7 @@ async fn paused_copy_learns_that_its_task_was_resumed_on_another_node() {
     let b = shop.worker("b").await;
     sleep(Duration::from_secs(60)).await;
     until("the other node has it", || b.whereis("count").is_some()).await;
+    a.uncordon().await.unwrap();
     b.task("count").resume().await.unwrap();
     assert_eq!(timeout(SOON, task.output()).await.unwrap().unwrap().at, 20);
     until_reason(&a, "count", "finished").await;
