@@ -155,6 +155,11 @@ impl Hold {
         self.heed(&self.client().ask(self.write(keep)).await);
     }
 
+    /// Whether the store may still have this loop as the task's holder.
+    pub(super) fn needs_release(&self) -> bool {
+        self.orders.borrow().token.is_some() || self.is_claiming.load(Ordering::Acquire)
+    }
+
     /// Gives the right up, with the last state. Does not wait.
     pub(crate) fn release(&self, sealed: Option<&(Header, Bytes)>) {
         let holds = self.orders.borrow().token.is_some();

@@ -635,7 +635,9 @@ impl Runner {
     /// start would make a takeover of many tasks quadratic.
     fn sweep(&mut self) {
         if self.tasks.len() > self.swept * 2 {
-            self.tasks.retain(|_, entry| !entry.told.load(Ordering::Acquire));
+            // The last event may still wait for the control loop, which needs the hold to release the task.
+            let is_held = |entry: &Entry| entry.hold.as_ref().is_some_and(|it| it.needs_release());
+            self.tasks.retain(|_, entry| !entry.told.load(Ordering::Acquire) || is_held(entry));
             self.swept = self.tasks.len();
         }
     }

@@ -10,6 +10,7 @@ mod ledger;
 mod limits;
 mod quiet;
 mod reconcile;
+mod release;
 mod retry_after;
 mod run_timeout;
 mod running;

@@ -70,18 +70,20 @@ impl Control {
             return;
         }
         stored.freed.notify_one();
-        let Some(own) =
-            self.machine.own(&claim.name).filter(|_| claim.terms.mode == Mode::External)
-        else {
+        if claim.terms.mode != Mode::External {
             return;
-        };
+        }
         let (name, run) = (claim.name.clone(), claim.run.uuid);
         let change = match &claim.phase {
             Phase::Quarantined if stored.client.has_ledger() => {
                 let action = Action::Quarantine(crate::error::one_line(&claim.note));
                 return stored.client.send(Command::new(name, run, action), drop);
             }
-            Phase::Cancelled => ended(End::Cancelled, retention(self.machine.config(), own.kind())),
+            Phase::Cancelled => {
+                let kind = self.machine.kind_of(&name, claim.run);
+                let own = kind.map(|kind| retention(self.machine.config(), kind));
+                ended(End::Cancelled, own.unwrap_or(crate::store::client::retention(None)))
+            }
             Phase::Paused => return self.store_pause(&name, run),
             phase if phase.waits_for_resume() => Change::Pause,
             _ => return,
