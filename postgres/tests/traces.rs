@@ -14,7 +14,9 @@ use handover::prelude::*;
 use opentelemetry::trace::{SpanId, TraceId, TracerProvider};
 use opentelemetry_sdk::trace::{InMemorySpanExporter, SdkTracerProvider, SpanData};
 use tokio::sync::Mutex;
-use tracing::{Instrument, info_span};
+use tracing::level_filters::LevelFilter;
+use tracing::{Instrument, debug_span, info_span};
+use tracing_opentelemetry::OpenTelemetrySpanExt;
 use tracing_subscriber::prelude::*;
 
 use self::support::{Server, until};
@@ -26,10 +28,7 @@ static EXPORTER: LazyLock<Mutex<InMemorySpanExporter>> = LazyLock::new(|| {
     let exporter = InMemorySpanExporter::default();
     let provider = SdkTracerProvider::builder().with_simple_exporter(exporter.clone()).build();
     let layer = tracing_opentelemetry::layer().with_tracer(provider.tracer("test"));
-    tracing_subscriber::registry()
-        .with(layer)
-        .with(tracing::level_filters::LevelFilter::INFO)
-        .init();
+    tracing_subscriber::registry().with(layer).with(LevelFilter::INFO).init();
     Mutex::new(exporter)
 });
 
@@ -105,6 +104,30 @@ async fn spans_on_another_node_descend_from_the_request_that_started_the_task() 
 async fn spans_descend_from_the_request_through_postgres() {
     LazyLock::force(&EXPORTER); // before the server sets a subscriber of its own
     check_spans(Some(&Server::new().await)).await;
+}
+
+#[test]
+fn context_is_found_inside_spans_that_the_layer_filters_out() {
+    for activates_contexts in [true, false] {
+        let tracer = SdkTracerProvider::builder().build().tracer("test");
+        let layer = tracing_opentelemetry::layer().with_tracer(tracer);
+        let layer =
+            layer.with_context_activation(activates_contexts).with_filter(LevelFilter::INFO);
+        // Another layer wants the debug spans, as a log does.
+        let log = tracing_subscriber::fmt::layer().with_test_writer();
+        let _default = tracing_subscriber::registry().with(layer).with(log).set_default();
+        let request = info_span!("request");
+        let expected = request.in_scope(handover::trace::current);
+        assert!(expected.is_some());
+        let inner = request.in_scope(|| debug_span!("outer").in_scope(|| debug_span!("inner")));
+        assert_eq!(request.in_scope(|| inner.in_scope(handover::trace::current)), expected);
+        // A spawned future enters only its own span.
+        assert_eq!(inner.in_scope(handover::trace::current), expected);
+        assert_eq!(debug_span!("alone").in_scope(handover::trace::current), None);
+        // Middleware may attach a context without a span of `tracing`.
+        let _attached = request.context().attach();
+        assert_eq!(handover::trace::current(), expected);
+    }
 }
 
 async fn check_spans(server: Option<&Server>) {

@@ -3,7 +3,8 @@
 use opentelemetry::Context;
 use opentelemetry::trace::{SpanContext, TraceContextExt, TraceFlags};
 use tracing::Span;
-use tracing_opentelemetry::OpenTelemetrySpanExt;
+use tracing_opentelemetry::{OpenTelemetrySpanExt, get_otel_context};
+use tracing_subscriber::registry::{LookupSpan, Registry};
 
 use super::{Bridge, TraceContext};
 
@@ -11,7 +12,7 @@ pub(super) struct OpenTelemetry;
 
 impl Bridge for OpenTelemetry {
     fn current(&self) -> Option<TraceContext> {
-        let context = Span::current().context();
+        let context = nearest_exported().unwrap_or_else(Context::current);
         let span = context.span();
         let it = Some(span.span_context()).filter(|it| it.is_valid())?;
         let parent = format!("00-{}-{}-{:02x}", it.trace_id(), it.span_id(), it.trace_flags());
@@ -28,6 +29,16 @@ impl Bridge for OpenTelemetry {
     fn add_link(&self, span: &Span, to: &TraceContext) {
         remote(to).into_iter().for_each(|to| span.add_link(to));
     }
+}
+
+/// The context of the current span, or of its nearest ancestor that the layer's filter lets through.
+fn nearest_exported() -> Option<Context> {
+    Span::current().with_subscriber(|(id, dispatch)| {
+        get_otel_context(id, dispatch).or_else(|| {
+            let span = dispatch.downcast_ref::<Registry>()?.span(id)?;
+            span.scope().skip(1).find_map(|ancestor| get_otel_context(&ancestor.id(), dispatch))
+        })
+    })?
 }
 
 fn remote(context: &TraceContext) -> Option<SpanContext> {
