@@ -5,6 +5,7 @@ mod dialer;
 mod listener;
 mod settings;
 mod socket;
+mod stream;
 mod tls;
 mod url;
 mod verifier;

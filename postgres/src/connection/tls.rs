@@ -15,9 +15,9 @@ use tokio::task::spawn_blocking;
 use tokio_postgres::config::SslMode;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Config, NoTls};
-use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::socket::{Opened, connector};
+use super::stream::Encryption;
 use super::url::Parameters;
 use super::verifier::{Trust, Verifier, is_authority};
 use crate::Error;
@@ -117,7 +117,7 @@ impl Tls {
         let tls = self.clone();
         let client =
             spawn_blocking(move || tls.client_config()).await.map_err(Error::settings)??;
-        Ok(connector(MakeRustlsConnect::new(client))(config).await?)
+        Ok(connector(Encryption(Arc::new(client)))(config).await?)
     }
 
     fn client_config(&self) -> Result<ClientConfig, Error> {

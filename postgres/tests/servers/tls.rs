@@ -216,3 +216,24 @@ async fn listener_without_tls_parameters_has_the_protection_of_the_store() {
     let _wakes = store.wakes();
     until("the store listens", async || server.number(listens).await > 0).await;
 }
+
+#[needs::postgres]
+#[tokio::test]
+async fn channel_binding_uses_the_hash_of_the_certificates_signature() {
+    let mut server = server().await;
+    let curve = "ec -pkeyopt ec_paramgen_curve:P-256";
+    for (key, signature) in [
+        (curve, "-sha512"),
+        (curve, "-sha384"),
+        (curve, "-sha224"),
+        ("rsa:2048", "-sha384 -sigopt rsa_padding_mode:pss"),
+    ] {
+        let line = format!(
+            "req -x509 -newkey {key} {signature} -nodes -keyout own.key -out own.crt -subj /CN=db"
+        );
+        server.run("openssl", line.split(' '));
+        serve(&mut server, "own", "").await;
+        let url = url(&server, SHOP, "127.0.0.1", "channel_binding=require");
+        assert!(is_encrypted(&url).await.unwrap(), "{key} {signature}");
+    }
+}
