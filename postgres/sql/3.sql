@@ -1555,6 +1555,7 @@ begin
             -- Cancellations.
             ('UPDATE', 'insert on handover.freed, handover.notices, handover.chores, handover.fences'),
             ('UPDATE', 'select, update, delete on handover.follow_ups'),
+            ('UPDATE', 'select (session) on handover.sessions'),
             -- Starts that replace an ended run, and polls.
             ('DELETE', 'insert on handover.chores, handover.signalled'),
             ('DELETE', 'select, insert, update, delete on handover.follow_ups'),
