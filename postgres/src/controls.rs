@@ -15,7 +15,8 @@ use crate::writes::text;
 pub(crate) const READ: &str =
     "select controls_version, c.* from handover.meta left join handover.controls c on true";
 pub(crate) const CHANGE: &str = "select handover.control($1, $2, $3, $4, $5)";
-pub(crate) const RESERVE: &str = "select * from handover.reserve($1, $2, $3)";
+pub(crate) const RESERVE: &str =
+    "select *, true as is_found from handover.reserve_many($1, $2, $3)";
 
 /// A row of `handover.controls`. Without a value, the row is to be deleted.
 pub(crate) struct ControlRow<'a> {

@@ -24,6 +24,7 @@ mod floors;
 mod listing;
 mod migration;
 mod polls;
+mod reads;
 mod samples;
 mod schema;
 mod search;

@@ -39,10 +39,6 @@ pub(crate) const STATES: [(State, &str); 6] = [
     (State::Waiting, "waiting"),
 ];
 
-pub(crate) fn describe_sql() -> String {
-    format!("select {SUMMARY} from handover.tasks t where name = $1")
-}
-
 pub(crate) fn summary(row: &Row) -> Result<Summary, Unreadable> {
     let status = match row.try_get::<_, Option<&str>>("state")?.map(state).transpose()? {
         None if row.try_get("is_cancelling")? => Status::Cancelling,

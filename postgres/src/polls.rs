@@ -18,20 +18,6 @@ use crate::writes::end;
 pub(crate) const POLL: &str =
     "select * from handover.poll_2($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)";
 
-pub(crate) const READ: &str = "
-    select run as run_, kind as kind_, args as args_, args_json::text as json_, nodes as nodes_, stage, output, error as text_,
-        case when not_before > clock_timestamp() then (extract(epoch from not_before) * 1000)::bigint end as not_before_ms,
-        limit_key, limit_max,
-        case when stage in ('later', 'blocked', 'ready') then handover.is_full(limit_key, limit_max) end as is_full
-    from handover.tasks t where name = $1";
-
-pub(crate) const SIGNALS: &str = "
-    select id, signal, value, value_json::text, trace from handover.signals
-    where name = $1 and run = $2 and not is_consumed and id <> all ($3) order by number";
-
-/// The limit is `MAX_PAYLOAD`.
-pub(crate) const CHECKPOINT: &str = "select seq, state from handover.tasks where name = $1 and run = $2 and stage <> 'finished' and octet_length(state) <= 1048576";
-
 pub(crate) const CHECKPOINT_PREFIX: &str =
     "select substring(state for $3) from handover.tasks where name = $1 and run = $2";
 

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::net::SocketAddr;
+use std::slice;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -30,7 +31,7 @@ use crate::floors::Floors;
 use crate::listing::{EXACT_TOTAL, SlowListings};
 use crate::search::Search;
 use crate::writes::Batch;
-use crate::{Error, Settings, controls, counts, listing, polls, samples, sessions, writes};
+use crate::{Error, Settings, controls, counts, listing, polls, reads, samples, sessions, writes};
 
 /// A Postgres database as the [store](handover::NodeBuilder::store) of one node. Requires Postgres
 /// 13 or later. One [schema](crate::Schema) serves one cluster.
@@ -254,8 +255,13 @@ impl Store for Postgres {
     }
 
     async fn read(&self, name: &Name) -> Result<Option<Record>, StoreError> {
-        let rows = self.query(&self.reads, polls::READ, &[(&name.as_str(), Type::TEXT)]).await?;
-        rows.first().map(polls::record).transpose().map_err(unreadable)
+        reads::only(self.read_many(slice::from_ref(name)).await)
+    }
+
+    async fn read_many(&self, names: &[Name]) -> Vec<Result<Option<Record>, StoreError>> {
+        let names: Vec<_> = names.iter().map(Name::as_str).collect();
+        let rows = self.query(&self.reads, &reads::records(), &[(&names, Type::TEXT_ARRAY)]).await;
+        reads::answers(rows, names.len(), |rows| rows.first().map(polls::record).transpose())
     }
 
     async fn admit(&self, cluster: &str) -> Result<(), StoreError> {
@@ -313,9 +319,14 @@ impl Ledger for Postgres {
     }
 
     async fn describe(&self, name: &Name) -> Result<Option<Summary>, StoreError> {
-        let sql = listing::describe_sql();
-        let rows = self.query(&self.reads, &sql, &[(&name.as_str(), Type::TEXT)]).await?;
-        rows.first().map(listing::summary).transpose().map_err(unreadable)
+        reads::only(self.describe_many(slice::from_ref(name)).await)
+    }
+
+    async fn describe_many(&self, names: &[Name]) -> Vec<Result<Option<Summary>, StoreError>> {
+        let names: Vec<_> = names.iter().map(Name::as_str).collect();
+        let rows =
+            self.query(&self.reads, &reads::summaries(), &[(&names, Type::TEXT_ARRAY)]).await;
+        reads::answers(rows, names.len(), |rows| rows.first().map(listing::summary).transpose())
     }
 
     async fn signals(
@@ -324,16 +335,36 @@ impl Ledger for Postgres {
         run: Uuid,
         known: &[i64],
     ) -> Result<Vec<StoredSignal>, StoreError> {
+        reads::only(self.signals_many(&[(name.clone(), run, known.to_vec())]).await)
+    }
+
+    async fn signals_many(
+        &self,
+        runs: &[(Name, Uuid, Vec<i64>)],
+    ) -> Vec<Result<Vec<StoredSignal>, StoreError>> {
+        let (names, runs, known): (Vec<_>, Vec<_>, Vec<_>) = runs
+            .iter()
+            .map(|(name, run, known)| (name.as_str(), run, reads::array(known)))
+            .collect();
         let params: [Param<'_>; 3] =
-            [(&name.as_str(), Type::TEXT), (&run, Type::UUID), (&known, Type::INT8_ARRAY)];
-        let rows = self.query(&self.reads, polls::SIGNALS, &params).await?;
-        rows.iter().map(|row| polls::signal(row).map_err(unreadable)).collect()
+            [(&names, Type::TEXT_ARRAY), (&runs, Type::UUID_ARRAY), (&known, Type::TEXT_ARRAY)];
+        let rows = self.query(&self.reads, &reads::signals(), &params).await;
+        reads::answers(rows, names.len(), |rows| rows.iter().map(polls::signal).collect())
     }
 
     async fn checkpoint(&self, name: &Name, run: Uuid) -> Result<Option<Checkpoint>, StoreError> {
-        let params: [Param<'_>; 2] = [(&name.as_str(), Type::TEXT), (&run, Type::UUID)];
-        let rows = self.query(&self.listings, polls::CHECKPOINT, &params).await?;
-        rows.first().map_or(Ok(None), writes::checkpoint).map_err(unreadable)
+        reads::only(self.checkpoint_many(&[(name.clone(), run)]).await)
+    }
+
+    async fn checkpoint_many(
+        &self,
+        runs: &[(Name, Uuid)],
+    ) -> Vec<Result<Option<Checkpoint>, StoreError>> {
+        let (names, runs): (Vec<_>, Vec<_>) =
+            runs.iter().map(|(name, run)| (name.as_str(), run)).unzip();
+        let params: [Param<'_>; 2] = [(&names, Type::TEXT_ARRAY), (&runs, Type::UUID_ARRAY)];
+        let rows = self.query(&self.listings, &reads::checkpoints(), &params).await;
+        reads::answers(rows, names.len(), |rows| rows.first().map_or(Ok(None), writes::checkpoint))
     }
 
     async fn checkpoint_prefix(
@@ -442,13 +473,23 @@ impl Ledger for Postgres {
     }
 
     async fn reserve(&self, key: &Name, rate: Rate, wanted: u32) -> Result<Permits, StoreError> {
+        reads::only(self.reserve_many(&[(key.clone(), rate, wanted)]).await)
+    }
+
+    async fn reserve_many(&self, keys: &[(Name, Rate, u32)]) -> Vec<Result<Permits, StoreError>> {
+        let (keys, intervals, wanted): (Vec<_>, Vec<_>, Vec<_>) = keys
+            .iter()
+            .map(|(key, rate, wanted)| {
+                (key.as_str(), controls::interval_us(*rate), i64::from(*wanted).max(1))
+            })
+            .collect();
         let params: [Param<'_>; 3] = [
-            (&key.as_str(), Type::TEXT),
-            (&controls::interval_us(rate), Type::INT8),
-            (&i64::from(wanted.max(1)), Type::INT8),
+            (&keys, Type::TEXT_ARRAY),
+            (&intervals, Type::INT8_ARRAY),
+            (&wanted, Type::INT8_ARRAY),
         ];
-        let rows = self.query(&self.permits, controls::RESERVE, &params).await?;
-        controls::permits(&rows).map_err(unreadable)
+        let rows = self.query(&self.permits, controls::RESERVE, &params).await;
+        reads::answers(rows, keys.len(), controls::permits)
     }
 
     async fn add_samples(&self, samples: &[Sample]) -> Result<(), StoreError> {
@@ -477,7 +518,7 @@ fn unknown_command() -> StoreError {
 /// A row that is not as the schema's functions make it.
 pub(crate) type Unreadable = Box<dyn std::error::Error + Send + Sync>;
 
-fn unreadable(error: Unreadable) -> StoreError {
+pub(crate) fn unreadable(error: Unreadable) -> StoreError {
     StoreError::new(format!(
         "a row of the store cannot be read ({error}): check the row for manual changes"
     ))

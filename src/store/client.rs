@@ -1,5 +1,8 @@
 //! A node's side of its store: one queue of writes, sent in batches and repeated until they are answered.
 
+mod batcher;
+mod reads;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::net::SocketAddr;
@@ -10,22 +13,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use uuid::Uuid;
 
+use self::reads::Reads;
 use super::heartbeats::Heartbeats;
 use super::pace::Pace;
 use super::versions::{FIRST_TIMED, StoreClock, next_version};
 use super::{
-    Action, ActiveRuns, Answer, Applied, Assigned, Change, Checkpoint, Command, ControlChange,
-    Count, End, Filter, Ledger, Listing, Permits, Poll, Record, Sample, Session, Store, StoreError,
-    StoredSignal, Summary, Write, Written,
+    Action, ActiveRuns, Answer, Applied, Assigned, Change, Checkpoint, Command, End, Filter, Ledger, Poll,
+    Sample, Session, Store, StoreError, Write, Written,
 };
 use crate::clock::SharedClock;
 use crate::rules::claim::Want;
-use crate::rules::controls::Controls;
 use crate::rules::ids::{Name, NodeId, SessionId};
 use crate::rules::lease::{Epoch, Fence};
-use crate::rules::rates::Rate;
 use crate::rules::time::Time;
 
 /// A batch ends with so many writes, or once it has so many bytes.
@@ -67,6 +67,7 @@ pub(crate) struct Client {
     grace: Duration,
     queue: Mutex<Queue>,
     queued: Notify,
+    reads: Reads,
     sight: watch::Sender<Sight>,
 }
 
@@ -138,7 +139,7 @@ impl Client {
         clock: SharedClock,
         grace: Duration,
     ) -> Self {
-        let (queue, queued, sight, heartbeats, store_clock) = Default::default();
+        let (queue, queued, reads, sight, heartbeats, store_clock) = Default::default();
         Self {
             store,
             session: session_text(me),
@@ -149,6 +150,7 @@ impl Client {
             grace,
             queue,
             queued,
+            reads,
             sight,
         }
     }
@@ -330,10 +332,6 @@ impl Client {
         polled
     }
 
-    pub(crate) async fn read(&self, name: &Name) -> Result<Option<Record>, StoreError> {
-        patiently(PATIENCE, self.store.read(name)).await
-    }
-
     pub(crate) async fn admit(&self, cluster: &str) -> Result<(), StoreError> {
         patiently(STARTING, self.store.admit(cluster)).await
     }
@@ -348,27 +346,6 @@ impl Client {
     /// Whether the store answers for tasks that sleep or have ended. Only then may commands be sent.
     pub(crate) fn has_ledger(&self) -> bool {
         self.store.ledger().is_some()
-    }
-
-    pub(crate) async fn describe(&self, name: &Name) -> Result<Option<Summary>, StoreError> {
-        patiently(PATIENCE, self.ledger()?.describe(name)).await
-    }
-
-    pub(crate) async fn signals(
-        &self,
-        name: &Name,
-        run: Uuid,
-        known: &[i64],
-    ) -> Result<Vec<StoredSignal>, StoreError> {
-        patiently(PATIENCE, self.ledger()?.signals(name, run, known)).await
-    }
-
-    pub(crate) async fn checkpoint(
-        &self,
-        name: &Name,
-        run: Uuid,
-    ) -> Result<Option<Checkpoint>, StoreError> {
-        patiently(PATIENCE, self.ledger()?.checkpoint(name, run)).await
     }
 
     pub(crate) async fn checkpoint_prefix(
@@ -390,14 +367,6 @@ impl Client {
         filter: &Filter,
     ) -> Result<ActiveRuns, StoreError> {
         patiently(PATIENCE, self.ledger()?.list_active(sessions, filter)).await
-    }
-
-    pub(crate) async fn list(&self, filter: &Filter) -> Result<Listing, StoreError> {
-        patiently(PATIENCE, self.ledger()?.list(filter)).await
-    }
-
-    pub(crate) async fn counts(&self) -> Result<Vec<Count>, StoreError> {
-        patiently(PATIENCE, self.ledger()?.counts()).await
     }
 
     pub(crate) async fn apply_all(
@@ -425,23 +394,6 @@ impl Client {
         action: &Action,
     ) -> Result<Applied, StoreError> {
         patiently(PATIENCE, self.ledger()?.command_all(filter, action)).await
-    }
-
-    pub(crate) async fn controls(&self) -> Result<(u64, Controls), StoreError> {
-        patiently(PATIENCE, self.ledger()?.controls()).await
-    }
-
-    pub(crate) async fn control(&self, change: &ControlChange) -> Result<(), StoreError> {
-        patiently(PATIENCE, self.ledger()?.control(change)).await
-    }
-
-    pub(crate) async fn reserve(
-        &self,
-        key: &Name,
-        rate: Rate,
-        wanted: u32,
-    ) -> Result<Permits, StoreError> {
-        patiently(PATIENCE, self.ledger()?.reserve(key, rate, wanted)).await
     }
 
     pub(crate) async fn add_samples(&self, samples: &[Sample]) -> Result<(), StoreError> {
@@ -670,6 +622,9 @@ async fn patiently<T>(
     patience: Duration,
     call: impl Future<Output = Result<T, StoreError>>,
 ) -> Result<T, StoreError> {
-    let late = |_| Err(StoreError::new(format!("no answer came in {} s", patience.as_secs())));
-    timeout(patience, call).await.unwrap_or_else(late)
+    timeout(patience, call).await.unwrap_or_else(|_| Err(timed_out(patience)))
+}
+
+fn timed_out(after: Duration) -> StoreError {
+    StoreError::new(format!("no answer came in {} s", after.as_secs()))
 }

@@ -7,7 +7,9 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use super::sessions::{ActiveRuns, Session};
-use super::{Answer, Checkpoint, Held, Limit, Poll, Polled, Sample, StoreError, StoredSignal};
+use super::{
+    Answer, Checkpoint, Held, Limit, Poll, Polled, Sample, StoreError, StoredSignal, singly,
+};
 use crate::rules::controls::{ControlChange, Controls};
 use crate::rules::ids::{Kind, Name};
 use crate::rules::rates::{Permits, Rate};
@@ -208,6 +210,34 @@ pub trait Ledger: Send + Sync {
     /// # Errors
     /// The store did not answer.
     async fn samples(&self, first: u32, minutes: u32) -> Result<Vec<Sample>, StoreError>;
+
+    /// Answers [`Ledger::describe`] for many names. This method and the next three follow the rules
+    /// of [`Store::read_many`](super::Store::read_many), and have the same default.
+    async fn describe_many(&self, names: &[Name]) -> Vec<Result<Option<Summary>, StoreError>> {
+        singly(names, |name| self.describe(name)).await
+    }
+
+    /// Answers [`Ledger::signals`] for many runs, each with its name and its known ids.
+    async fn signals_many(
+        &self,
+        runs: &[(Name, Uuid, Vec<i64>)],
+    ) -> Vec<Result<Vec<StoredSignal>, StoreError>> {
+        singly(runs, |(name, run, known)| self.signals(name, *run, known)).await
+    }
+
+    /// Answers [`Ledger::checkpoint`] for many runs.
+    async fn checkpoint_many(
+        &self,
+        runs: &[(Name, Uuid)],
+    ) -> Vec<Result<Option<Checkpoint>, StoreError>> {
+        singly(runs, |(name, run)| self.checkpoint(name, *run)).await
+    }
+
+    /// Answers [`Ledger::reserve`] for many keys, each with its rate and the number of wanted turns.
+    /// No key occurs twice in one call.
+    async fn reserve_many(&self, keys: &[(Name, Rate, u32)]) -> Vec<Result<Permits, StoreError>> {
+        singly(keys, |(key, rate, wanted)| self.reserve(key, *rate, *wanted)).await
+    }
 }
 
 /// The answer to [`Ledger::apply_all`].

@@ -104,6 +104,16 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     /// The store did not answer.
     async fn read(&self, name: &Name) -> Result<Option<Record>, StoreError>;
 
+    /// Answers [`Store::read`] for many names. A node sends all its concurrent reads through this
+    /// method, one call at a time.
+    ///
+    /// Returns one result per name, in the same order. A store may answer only the first names, for
+    /// example to limit the size of the answer, but must answer at least one. The node then asks
+    /// again for the others. The default makes up to 32 single calls concurrently.
+    async fn read_many(&self, names: &[Name]) -> Vec<Result<Option<Record>, StoreError>> {
+        singly(names, |name| self.read(name)).await
+    }
+
     /// Checks that a node of this cluster may use the store. Each node calls this method once, when
     /// it starts. By default, every cluster is admitted.
     ///
@@ -138,6 +148,15 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     fn ledger(&self) -> Option<&dyn Ledger> {
         None
     }
+}
+
+/// Answers the first requests of a batch with one call each. They are few, because they share one
+/// timeout, and the store may serve them one after another.
+async fn singly<'a, R, F: Future>(
+    requests: &'a [R],
+    call: impl FnMut(&'a R) -> F,
+) -> Vec<F::Output> {
+    futures_util::future::join_all(requests.iter().take(32).map(call)).await
 }
 
 /// A request to the store failed, or got an invalid answer. The requested change may or may not

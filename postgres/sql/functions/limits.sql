@@ -4,34 +4,47 @@ create or replace function handover.now_us() returns bigint language sql as $$
     select (date_part('epoch', clock_timestamp()) * 1000000)::bigint
 $$;
 
--- Reserves turns for calls, unless the first is over a second away.
-create or replace function handover.reserve(a_key text, interval_us bigint, wanted bigint, out delay_us bigint, out turns bigint)
+-- Reserves turns for the calls with each key, unless the key's first turn is over a second away.
+create or replace function handover.reserve_many(keys text[], intervals_us bigint[], wanted bigint[])
+returns table (at bigint, delay_us bigint, turns bigint)
 language plpgsql set lock_timeout = '2s' set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
 declare
-    turn_us bigint;
+    has_new_keys boolean;
     now_us bigint;
 begin
     perform set_config('synchronous_commit', 'off', true);
-    loop
-        select last_us + interval_us into turn_us from handover.call_turns where key = a_key for update;
-        exit when found;
-        insert into handover.call_turns values (a_key, 0, now()) on conflict do nothing;
-        -- Each new key deletes old ones. A poll would keep their locks for too long.
-        delete from handover.call_turns where key = any (array(
-            select key from handover.call_turns where delete_after < now() order by delete_after limit 20 for update skip locked));
-    end loop;
+    -- This locks the existing rows too. All nodes lock them in the same order.
+    insert into handover.call_turns select key, 0, now() from unnest(keys) key order by key collate "C"
+    on conflict (key) do update set last_us = 0 where false;
+    has_new_keys := found;
     now_us := handover.now_us();
-    delay_us := greatest(0, turn_us - now_us);
-    if delay_us > 1000000 then
-        delay_us := delay_us - 500000;
-        turns := 0;
-        return;
+    return query
+    with asked as (
+        select a.*, greatest(0, (select last_us from handover.call_turns where key = a.key) + interval_us - now_us) as delay
+        from unnest(keys, intervals_us, wanted) with ordinality a (key, interval_us, count, number)
+    ), reserved as (
+        insert into handover.call_turns
+        select key, turn_us, to_timestamp(((turn_us + interval_us) / 60000000 + 2) * 60)
+        -- Three hundred years at most, so that nothing overflows.
+        from asked, lateral (select now_us + delay + least((count - 1)::numeric * interval_us, 1e16)::bigint) last (turn_us)
+        where delay <= 1000000
+        on conflict (key) do update set last_us = excluded.last_us, delete_after = excluded.delete_after
+    )
+    select number, case when delay > 1000000 then delay - 500000 else delay end, case when delay > 1000000 then 0 else count end
+    from asked order by number;
+    -- New keys delete old ones. A poll would keep their locks for too long.
+    if has_new_keys then
+        delete from handover.call_turns where key = any (array(
+            select key from handover.call_turns where delete_after < now() order by delete_after
+            limit 20 + 2 * cardinality(keys) for update skip locked));
     end if;
-    turns := wanted;
-    -- Three hundred years at most, so that nothing overflows.
-    turn_us := now_us + delay_us + least((wanted - 1)::numeric * interval_us, 1e16);
-    update handover.call_turns set last_us = turn_us, delete_after = to_timestamp(((turn_us + interval_us) / 60000000 + 2) * 60)
-    where key = a_key;
+end $$;
+
+-- The same for one key, for nodes that know only version 2 of the schema.
+create or replace function handover.reserve(a_key text, interval_us bigint, wanted bigint, out delay_us bigint, out turns bigint)
+language plpgsql as $$
+begin
+    select r.delay_us, r.turns into delay_us, turns from handover.reserve_many(array[a_key], array[interval_us], array[wanted]) r;
 end $$;
 
 -- The number of runs that a key's pause and rate allow to start now, or null for any number.

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+mod bursts;
 mod cluster;
 mod connections;
 mod controls;

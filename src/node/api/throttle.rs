@@ -36,12 +36,12 @@ async fn serve(node: WeakNode, board: Arc<Board>, key: Name) {
         let rate = current.rates.get(&key).copied().unwrap_or(default);
         let batch =
             (TOLERANCE.as_micros() / rate.interval().as_micros()).clamp(1, calls as u128) as u32;
-        let sent = Instant::now();
         let permits = match current.paused_keys.contains_key(&key) {
-            true => Some(Permits::new(REVIEW, 0)),
+            true => Some((Permits::new(REVIEW, 0), Instant::now())),
             false => reserve(&node, &key, rate, batch).await,
         };
-        let Permits { delay, count, .. } = permits.unwrap_or(Permits::new(backoff, 0));
+        let (Permits { delay, count, .. }, sent) =
+            permits.unwrap_or((Permits::new(backoff, 0), Instant::now()));
         let delay = delay.min(REVIEW);
         backoff = if permits.is_some() { BACKOFF[0] } else { (backoff * 2).min(BACKOFF[1]) };
         if count == 0 {
@@ -65,7 +65,12 @@ async fn serve(node: WeakNode, board: Arc<Board>, key: Name) {
     }
 }
 
-async fn reserve(node: &WeakNode, key: &Name, rate: Rate, wanted: u32) -> Option<Permits> {
+async fn reserve(
+    node: &WeakNode,
+    key: &Name,
+    rate: Rate,
+    wanted: u32,
+) -> Option<(Permits, Instant)> {
     node.upgrade()?.backend().reserve(key, rate, wanted).await
 }
 

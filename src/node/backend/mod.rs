@@ -30,6 +30,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use tokio::time::Instant;
 use uuid::Uuid;
 
 use self::basic::BasicBackend;
@@ -235,9 +236,11 @@ pub(crate) trait Backend: AsBackend + Send + Sync + 'static {
         cluster::pauses::change_controls(self.node(), change).await
     }
 
-    /// Reserves turns under a key's rate. `None` if no answer came.
-    async fn reserve(&self, key: &Name, rate: Rate, wanted: u32) -> Option<Permits> {
-        cluster::pauses::reserve(self.node(), key, rate, wanted).await
+    /// Reserves turns under a key's rate. Also returns when the request left this node. `None` if
+    /// no answer came.
+    async fn reserve(&self, key: &Name, rate: Rate, wanted: u32) -> Option<(Permits, Instant)> {
+        let sent = Instant::now();
+        Some((cluster::pauses::reserve(self.node(), key, rate, wanted).await?, sent))
     }
 
     // Inspection.

@@ -130,7 +130,7 @@ pub(super) const fn end(held: Held) -> Change {
 
 /// A store, with names and a kind that one law has to itself.
 pub(super) struct Bench<'a> {
-    store: &'a dyn Store,
+    pub(super) store: &'a dyn Store,
     pub(super) work: Work,
 }
 

@@ -11,6 +11,7 @@
 //! The suite cannot trigger a failover, or lock a record from outside. Test those cases separately,
 //! with your database's own tools.
 
+mod batch_laws;
 mod crash_laws;
 mod dice;
 mod laws;
@@ -55,6 +56,7 @@ pub async fn check(store: &dyn Store, seeds: Range<u64>) -> Result<(), Violation
             version_laws::check(store, ledger).await?;
         }
         session_laws::check(store, ledger).await?;
+        batch_laws::check(store, ledger).await?;
         for seed in seeds {
             model::compare(store, Some(ledger), seed).await?;
         }

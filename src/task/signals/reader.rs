@@ -38,7 +38,7 @@ pub(crate) trait Inboxes: Send + Sync {
 impl Inboxes for Client {
     async fn fetch(&self, of: &Spec, wanted: Wanted) -> Result<Vec<StoredSignal>, String> {
         let known = Vec::from_iter(wanted.known);
-        self.signals(&of.name, of.run.uuid, &known).await.map_err(|error| error.to_string())
+        self.signals(&of.name, of.run.uuid, known).await.map_err(|error| error.to_string())
     }
 
     async fn consume(&self, of: &Spec, ids: &[i64]) -> Result<(), String> {

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use uuid::Uuid;
 
 use super::messages::Wake;
@@ -250,7 +250,7 @@ impl Backend for LedgerBackend {
         Ok(self.0.node.board.controls.refresh(&self.0.client).await?)
     }
 
-    async fn reserve(&self, key: &Name, rate: Rate, wanted: u32) -> Option<Permits> {
+    async fn reserve(&self, key: &Name, rate: Rate, wanted: u32) -> Option<(Permits, Instant)> {
         self.0.client.reserve(key, rate, wanted).await.ok()
     }
 

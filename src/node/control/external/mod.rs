@@ -40,6 +40,7 @@ pub(crate) struct Stored {
     ends_drain: bool,
     feeder: AbortOnDropHandle<()>,
     _writer: AbortOnDropHandle<()>,
+    _reader: AbortOnDropHandle<()>,
 }
 
 impl Stored {
@@ -51,6 +52,7 @@ impl Stored {
     ) -> Self {
         let freed = Arc::new(Notify::new());
         let writer = write_all(client.clone(), board.clone());
+        let reader = client.clone();
         let feeder =
             Feeder { client: client.clone(), commands, board, clock, freed: freed.clone() };
         Self {
@@ -58,6 +60,7 @@ impl Stored {
             freed,
             ends_drain: false,
             feeder: AbortOnDropHandle::new(tokio::spawn(feeder.run())),
+            _reader: AbortOnDropHandle::new(tokio::spawn(async move { reader.read_all().await })),
             _writer: AbortOnDropHandle::new(tokio::spawn(writer)),
         }
     }

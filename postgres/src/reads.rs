@@ -1,0 +1,90 @@
+//! The statements that read many tasks at once. Each yields its rows in the order of the requests,
+//! with the request's number in the column `at`, and whether it has found anything in `is_found`.
+
+use handover::store::StoreError;
+use tokio_postgres::Row;
+
+use crate::listing::SUMMARY;
+use crate::store::{Unreadable, unreadable};
+
+/// A statement answers no further request once its answers have this many bytes.
+const MAX_BYTES: usize = 8 << 20;
+
+/// `$1` has the names.
+pub(crate) fn summaries() -> String {
+    format!(
+        "select at, run is not null as is_found, t.* from unnest($1) with ordinality q (asked, at)
+        left join lateral (select {SUMMARY} from handover.tasks t where name = asked limit 1) t on true order by at"
+    )
+}
+
+/// `$1` has the names.
+pub(crate) fn records() -> String {
+    format!(
+        "select at, run is not null as is_found,
+            run as run_, kind as kind_, args as args_, args_json::text as json_, nodes as nodes_, stage, output, error as text_,
+            case when not_before > clock_timestamp() then (extract(epoch from not_before) * 1000)::bigint end as not_before_ms,
+            limit_key, limit_max,
+            case when stage in ('later', 'blocked', 'ready') then handover.is_full(limit_key, limit_max) end as is_full
+        from (
+            select at, t.*, sum(is_large::integer * (1 << 20) + coalesce(octet_length(output), 0)) over earlier as bytes
+            from unnest($1) with ordinality q (asked, at)
+            left join lateral (select * from handover.tasks where name = asked limit 1) t on true {EARLIER}
+        ) t where coalesce(bytes, 0) < {MAX_BYTES} order by at"
+    )
+}
+
+/// `$1` has the names, and `$2` the runs. The limit is `MAX_PAYLOAD`.
+pub(crate) fn checkpoints() -> String {
+    format!(
+        "select at, state is not null as is_found, seq, state from (
+            select at, t.*, sum(octet_length(state)) over earlier as bytes
+            from unnest($1, $2) with ordinality q (name, run, at) left join lateral (
+                select seq, state from handover.tasks where name = q.name and run = q.run and stage <> 'finished' and octet_length(state) <= 1048576 limit 1
+            ) t on true {EARLIER}
+        ) t where coalesce(bytes, 0) < {MAX_BYTES} order by at"
+    )
+}
+
+/// `$1` has the names, `$2` the runs, and `$3` the text of each array of known ids.
+pub(crate) fn signals() -> String {
+    let unread = "handover.signals where name = q.name and run = q.run and not is_consumed and id <> all (q.known)";
+    format!(
+        "select at, id is not null as is_found, id, signal, value, value_json::text, trace from (
+            select q.*, sum(size) over earlier as bytes
+            from (select name, run, known::bigint[], at from unnest($1, $2, $3) with ordinality q (name, run, known, at) offset 0) q,
+                lateral (select sum(size) as size from {unread}) s {EARLIER}
+        ) q left join lateral (select * from {unread} offset 0) s on true
+        where coalesce(bytes, 0) < {MAX_BYTES} order by at, number"
+    )
+}
+
+/// The text of an array. Postgres has no array of arrays with different lengths.
+pub(crate) fn array(ids: &[i64]) -> String {
+    format!("{{{}}}", ids.iter().map(i64::to_string).collect::<Vec<_>>().join(","))
+}
+
+const EARLIER: &str =
+    "window earlier as (order by at rows between unbounded preceding and 1 preceding)";
+
+/// Turns the rows of each request into its answer.
+pub(crate) fn answers<T>(
+    rows: Result<Vec<Row>, StoreError>,
+    requests: usize,
+    answer: impl Fn(&[Row]) -> Result<T, Unreadable>,
+) -> Vec<Result<T, StoreError>> {
+    let rows = match rows {
+        Ok(rows) => rows,
+        Err(error) => return (0..requests).map(|_| Err(error.clone())).collect(),
+    };
+    let at = |row: &Row| row.try_get::<_, i64>("at").ok();
+    let is_found = |row: &Row| row.try_get("is_found").unwrap_or(true);
+    let of_each = rows.chunk_by(|a, b| at(a) == at(b));
+    let of_each = of_each.map(|rows| if rows.iter().all(is_found) { rows } else { &[] });
+    of_each.map(|rows| answer(rows).map_err(unreadable)).collect()
+}
+
+/// The answer to a call with one request.
+pub(crate) fn only<T>(mut answers: Vec<Result<T, StoreError>>) -> Result<T, StoreError> {
+    answers.pop().unwrap_or_else(|| Err(unreadable("the answer is empty".into())))
+}

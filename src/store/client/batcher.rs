@@ -1,0 +1,163 @@
+//! Collects the concurrent calls of one kind, and sends them to the store together.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tokio::sync::{Notify, oneshot};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{BACKOFF, Client, PATIENCE, timed_out};
+use crate::store::StoreError;
+
+/// A request that fails within this time is sent once more, so that one broken connection does not
+/// fail hundreds of callers.
+const QUICK_FAILURE: Duration = Duration::from_secs(1);
+
+type Answered<A> = Result<A, StoreError>;
+
+/// Asks the store. The answers are for the first requests, and there is at least one.
+pub(super) type Call<R, A> = for<'a> fn(&'a Client, &'a [R]) -> BoxFuture<'a, Vec<Answered<A>>>;
+
+/// The queue of one kind of request. Equal requests in a batch share an answer.
+pub(super) struct Batcher<R, A> {
+    call: Call<R, A>,
+    max_batch: usize,
+    /// `None` unless [`Batcher::serve`] runs. Each entry has a caller, or is dropped with the next batch.
+    queue: Mutex<Option<Queue<R, A>>>,
+    queued: Notify,
+    /// The number of calls that the store has answered.
+    progress: AtomicU64,
+}
+
+type Queue<R, A> = VecDeque<(R, oneshot::Sender<Answered<A>>)>;
+
+/// The callers who wait for one request of a batch.
+struct Callers<A> {
+    senders: Vec<oneshot::Sender<Answered<A>>>,
+    has_failed: bool,
+}
+
+impl<R: Clone + PartialEq, A: Clone> Batcher<R, A> {
+    pub(super) fn new(max_batch: usize, call: Call<R, A>) -> Self {
+        let (queue, queued, progress) = Default::default();
+        Self { call, max_batch, queue, queued, progress }
+    }
+
+    /// Returns the answer of a call that begins after this one. Waits in the queue for as long as
+    /// the store keeps answering other requests. Cancel-safe.
+    pub(super) async fn ask(&self, client: &Client, request: R) -> Answered<A> {
+        let (sender, mut answer) = oneshot::channel();
+        if let Some(queue) = &mut *self.lock() {
+            queue.push_back((request.clone(), sender));
+            self.queued.notify_one();
+        } else {
+            drop(sender);
+        }
+        loop {
+            let before = self.progress.load(Ordering::Relaxed);
+            match timeout(PATIENCE, &mut answer).await {
+                Ok(Ok(answer)) => return answer,
+                // The node is starting, or has ended.
+                Ok(Err(_)) => return self.send(client, &[request]).await.swap_remove(0),
+                Err(_) if self.progress.load(Ordering::Relaxed) != before => {}
+                Err(_) => return Err(timed_out(PATIENCE)),
+            }
+        }
+    }
+
+    /// Sends the queue, for ever.
+    pub(super) async fn serve(&self, client: &Client) {
+        let _serving = Serving::begin(&self.queue);
+        let (mut requests, mut callers) = (Vec::new(), Vec::new());
+        loop {
+            self.fill(&mut requests, &mut callers);
+            if requests.is_empty() {
+                self.queued.notified().await;
+                continue;
+            }
+            let sent = Instant::now();
+            let mut answers = self.send(client, &requests).await.into_iter();
+            let (may_repeat, mut repeats) = (sent.elapsed() < QUICK_FAILURE, false);
+            let batch = std::mem::take(&mut requests).into_iter().zip(std::mem::take(&mut callers));
+            for (request, mut waiting) in batch {
+                match answers.next() {
+                    Some(Err(_)) if may_repeat && !waiting.has_failed => {
+                        (waiting.has_failed, repeats) = (true, true);
+                    }
+                    Some(answer) => {
+                        waiting.senders.drain(..).for_each(|to| drop(to.send(answer.clone())));
+                    }
+                    None => {}
+                }
+                if waiting.senders.iter().any(|sender| !sender.is_closed()) {
+                    requests.push(request);
+                    callers.push(waiting);
+                }
+            }
+            match repeats {
+                true => sleep(BACKOFF[0]).await,
+                // A store in memory never waits, and the control loop shares this thread.
+                false => tokio::task::yield_now().await,
+            }
+        }
+    }
+
+    /// Moves requests from the queue into the batch, until that is full.
+    fn fill(&self, requests: &mut Vec<R>, callers: &mut Vec<Callers<A>>) {
+        while let Some((request, sender)) = self.pop() {
+            match requests.iter().position(|known| *known == request) {
+                _ if sender.is_closed() => {}
+                Some(at) => callers[at].senders.push(sender),
+                None if requests.len() < self.max_batch => {
+                    requests.push(request);
+                    callers.push(Callers { senders: vec![sender], has_failed: false });
+                }
+                None => return self.lock().get_or_insert_default().push_front((request, sender)),
+            }
+        }
+    }
+
+    /// Returns at least one answer.
+    async fn send(&self, client: &Client, requests: &[R]) -> Vec<Answered<A>> {
+        let error = match timeout(PATIENCE, (self.call)(client, requests)).await {
+            Ok(answers) if (1..=requests.len()).contains(&answers.len()) => {
+                self.progress
+                    .fetch_add(answers.iter().any(Result::is_ok).into(), Ordering::Relaxed);
+                return answers;
+            }
+            Ok(_) => StoreError::new("the number of answers does not fit the number of requests"),
+            Err(_) => timed_out(PATIENCE),
+        };
+        vec![Err(error); requests.len()]
+    }
+
+    fn pop(&self) -> Option<(R, oneshot::Sender<Answered<A>>)> {
+        self.lock().as_mut()?.pop_front()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<Queue<R, A>>> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Keeps a queue open.
+struct Serving<'a, Q>(&'a Mutex<Option<Q>>);
+
+impl<'a, Q: Default> Serving<'a, Q> {
+    fn begin(queue: &'a Mutex<Option<Q>>) -> Self {
+        *queue.lock().unwrap_or_else(PoisonError::into_inner) = Some(Q::default());
+        Self(queue)
+    }
+}
+
+impl<Q> Drop for Serving<'_, Q> {
+    fn drop(&mut self) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+    }
+}

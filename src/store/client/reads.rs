@@ -1,0 +1,134 @@
+//! Reads, permits and the other calls that users can make by the thousand. Each kind has a queue.
+
+use tokio::time::Instant;
+use uuid::Uuid;
+
+use super::Client;
+use super::batcher::Batcher;
+use crate::rules::controls::Controls;
+use crate::rules::ids::Name;
+use crate::rules::rates::Rate;
+use crate::store::{
+    Checkpoint, ControlChange, Count, Filter, Listing, Permits, Record, StoreError, StoredSignal,
+    Summary,
+};
+
+/// The maximum number of requests in one call.
+const BATCH: usize = 256;
+
+/// See the module.
+pub(super) struct Reads {
+    records: Batcher<Name, Option<Record>>,
+    summaries: Batcher<Name, Option<Summary>>,
+    signals: Batcher<(Name, Uuid, Vec<i64>), Vec<StoredSignal>>,
+    checkpoints: Batcher<(Name, Uuid), Option<Checkpoint>>,
+    permits: Batcher<(Name, Rate, u32), (Permits, Instant)>,
+    listings: Batcher<Filter, Listing>,
+    counts: Batcher<(), Vec<Count>>,
+    controls: Batcher<(), (u64, Controls)>,
+    control_changes: Batcher<ControlChange, ()>,
+}
+
+/// A [`Batcher`] whose call needs a ledger.
+macro_rules! with_ledger {
+    ($max_batch:expr, |$ledger:ident, $requests:pat_param| $answers:expr) => {
+        Batcher::new($max_batch, |client, $requests| {
+            Box::pin(async move {
+                match client.ledger() {
+                    Ok($ledger) => $answers,
+                    Err(error) => vec![Err(error)],
+                }
+            })
+        })
+    };
+}
+
+impl Default for Reads {
+    fn default() -> Self {
+        Self {
+            records: Batcher::new(BATCH, |client, names| client.store.read_many(names)),
+            summaries: with_ledger!(BATCH, |ledger, names| ledger.describe_many(names).await),
+            signals: with_ledger!(BATCH, |ledger, runs| ledger.signals_many(runs).await),
+            checkpoints: with_ledger!(BATCH, |ledger, runs| ledger.checkpoint_many(runs).await),
+            permits: with_ledger!(BATCH, |ledger, keys| {
+                let sent = Instant::now();
+                let answers = ledger.reserve_many(keys).await.into_iter();
+                answers.map(|answer| answer.map(|permits| (permits, sent))).collect()
+            }),
+            listings: with_ledger!(1, |ledger, filters| vec![ledger.list(&filters[0]).await]),
+            counts: with_ledger!(1, |ledger, _| vec![ledger.counts().await]),
+            controls: with_ledger!(1, |ledger, _| vec![ledger.controls().await]),
+            control_changes: with_ledger!(1, |ledger, one| vec![ledger.control(&one[0]).await]),
+        }
+    }
+}
+
+impl Client {
+    /// Sends the queues, for ever. Before and after this future runs, each caller asks by itself.
+    pub(crate) async fn read_all(&self) {
+        let reads = &self.reads;
+        tokio::join!(
+            reads.records.serve(self),
+            reads.summaries.serve(self),
+            reads.signals.serve(self),
+            reads.checkpoints.serve(self),
+            reads.permits.serve(self),
+            reads.listings.serve(self),
+            reads.counts.serve(self),
+            reads.controls.serve(self),
+            reads.control_changes.serve(self),
+        );
+    }
+
+    pub(crate) async fn read(&self, name: &Name) -> Result<Option<Record>, StoreError> {
+        self.reads.records.ask(self, name.clone()).await
+    }
+
+    pub(crate) async fn describe(&self, name: &Name) -> Result<Option<Summary>, StoreError> {
+        self.reads.summaries.ask(self, name.clone()).await
+    }
+
+    pub(crate) async fn signals(
+        &self,
+        name: &Name,
+        run: Uuid,
+        known: Vec<i64>,
+    ) -> Result<Vec<StoredSignal>, StoreError> {
+        self.reads.signals.ask(self, (name.clone(), run, known)).await
+    }
+
+    pub(crate) async fn checkpoint(
+        &self,
+        name: &Name,
+        run: Uuid,
+    ) -> Result<Option<Checkpoint>, StoreError> {
+        self.reads.checkpoints.ask(self, (name.clone(), run)).await
+    }
+
+    /// Returns the permits, and when their request left the queue. A key must have one caller at a
+    /// time, because two callers would share the same turns.
+    pub(crate) async fn reserve(
+        &self,
+        key: &Name,
+        rate: Rate,
+        wanted: u32,
+    ) -> Result<(Permits, Instant), StoreError> {
+        self.reads.permits.ask(self, (key.clone(), rate, wanted)).await
+    }
+
+    pub(crate) async fn list(&self, filter: &Filter) -> Result<Listing, StoreError> {
+        self.reads.listings.ask(self, filter.clone()).await
+    }
+
+    pub(crate) async fn counts(&self) -> Result<Vec<Count>, StoreError> {
+        self.reads.counts.ask(self, ()).await
+    }
+
+    pub(crate) async fn controls(&self) -> Result<(u64, Controls), StoreError> {
+        self.reads.controls.ask(self, ()).await
+    }
+
+    pub(crate) async fn control(&self, change: &ControlChange) -> Result<(), StoreError> {
+        self.reads.control_changes.ask(self, change.clone()).await
+    }
+}

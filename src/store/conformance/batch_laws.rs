@@ -1,0 +1,77 @@
+//! The laws of the methods that serve many tasks in one call.
+
+use std::fmt::Debug;
+use std::time::Duration;
+
+use super::Violation;
+use super::laws::{Checked, RUN, expect, keep};
+use super::ledger_laws::{CANCEL, Case, HOUR};
+use crate::rules::ids::Name;
+use crate::rules::rates::{Permits, Rate};
+use crate::store::{Action, Enqueue, Ledger, Store, StoreError, StoredSignal};
+
+pub(super) async fn check(store: &dyn Store, ledger: &dyn Ledger) -> Checked {
+    let case = |kind| Case::new(store, ledger, kind);
+    batch_is_answered_like_single_reads(&case("batch")?).await?;
+    each_key_of_a_batch_has_its_own_turns(&case("permits")?).await
+}
+
+async fn batch_is_answered_like_single_reads(case: &Case<'_>) -> Checked {
+    let (store, ledger) = (case.bench.store, case.ledger);
+    case.bench.write("a", "kept", keep(case.claim("kept").await?, 1)).await?;
+    for name in ["queued", "ended"] {
+        case.enqueue(name, &Enqueue::default()).await?;
+    }
+    case.apply("ended", CANCEL).await?;
+    for (name, id) in [("queued", 2), ("kept", 3), ("queued", 1), ("kept", -4)] {
+        let signal = StoredSignal::new(id, Name::new("s")?, vec![0].into());
+        case.apply(name, Action::Signal(signal)).await?;
+    }
+    let names = ["queued", "missing", "kept", "ended", "kept"].map(|name| case.bench.name(name));
+    let names = names.into_iter().collect::<Checked<Vec<_>>>()?;
+    let runs: Vec<_> = names.iter().map(|name| (name.clone(), RUN)).collect();
+    let known = [vec![], vec![], vec![-4, 9], vec![], vec![3]];
+    let inboxes: Vec<_> = names.iter().cloned().zip(known).map(|(n, ids)| (n, RUN, ids)).collect();
+
+    let (mut records, mut summaries, mut states, mut signals) = (vec![], vec![], vec![], vec![]);
+    for (name, run, known) in &inboxes {
+        records.push(store.read(name).await?);
+        summaries.push(ledger.describe(name).await?);
+        states.push(ledger.checkpoint(name, *run).await?);
+        signals.push(ledger.signals(name, *run, known).await?);
+    }
+    expect_first("read_many answers like read", store.read_many(&names).await, records)?;
+    expect_first(
+        "describe_many answers like describe",
+        ledger.describe_many(&names).await,
+        summaries,
+    )?;
+    expect_first(
+        "checkpoint_many answers like checkpoint",
+        ledger.checkpoint_many(&runs).await,
+        states,
+    )?;
+    expect_first("signals_many answers like signals", ledger.signals_many(&inboxes).await, signals)
+}
+
+async fn each_key_of_a_batch_has_its_own_turns(case: &Case<'_>) -> Checked {
+    let (hourly, name) = (Rate::new(1, HOUR), |key| case.bench.name(key));
+    case.ledger.reserve(&name("used")?, hourly, 1).await?;
+    let keys = [(name("z")?, hourly, 2), (name("used")?, hourly, 1), (name("a")?, hourly, 3)];
+    let turns = |it: Permits| (it.count, it.delay > Duration::ZERO);
+    let found = case.ledger.reserve_many(&keys).await.into_iter().map(|it| it.map(turns));
+    let expected = vec![(2, false), (0, true), (3, false)];
+    expect_first("reserve_many answers like reserve", found.collect(), expected)?;
+    let next = case.ledger.reserve(&name("z")?, hourly, 1).await?;
+    expect("the turns of a batch are reserved", next.delay > HOUR, true)
+}
+
+/// A store may answer only the first requests of a batch.
+fn expect_first<T: Debug + PartialEq>(
+    law: &str,
+    found: Vec<Result<T, StoreError>>,
+    mut expected: Vec<T>,
+) -> Result<(), Violation> {
+    expected.truncate(found.len().max(1));
+    expect(law, found.into_iter().collect::<Result<_, _>>()?, expected)
+}
