@@ -15,7 +15,7 @@ create or replace function handover.make_1(
     a_name text, a_run uuid, a_kind text, a_args bytea, a_json jsonb, a_nodes bytea, a_keeper text,
     a_priority integer, a_not_before timestamptz, a_key text, a_max integer, a_again boolean,
     out the_run uuid, out the_kind text
-) language plpgsql as $$
+) language plpgsql set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
 begin
     select * into the_run, the_kind from handover.create_run(
         (a_name, a_run, a_kind, a_args, a_json, a_nodes, a_priority, a_not_before, a_key, a_max), a_keeper, coalesce(a_again, false), false);

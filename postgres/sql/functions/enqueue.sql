@@ -1,4 +1,7 @@
 -- Creating runs.
+--
+-- A session keeps the plans of a function's statements. One that was made for a small table would
+-- read the whole table for each run of a large batch, so each entry point forbids sequential scans.
 
 -- Unlike version 1's, this pattern does not depend on the setting standard_conforming_strings.
 create or replace function handover.check_name(what text, value text, longest integer) returns void language plpgsql immutable as $$
@@ -221,7 +224,8 @@ end $$;
 
 -- Creates the runs of a `Call` from Rust. Returns the first name that has a run of another kind,
 -- and on a second line that kind, or null.
-create or replace function handover.enqueue_many_2(request jsonb) returns text language plpgsql as $$
+create or replace function handover.enqueue_many_2(request jsonb) returns text
+language plpgsql set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
 declare
     how jsonb;
     task jsonb := request->'tasks'->0;
@@ -249,7 +253,7 @@ end $$;
 create or replace function handover.start_checked(
     name text, kind text, args jsonb, priority integer, not_before timestamptz, limit_key text, limit_max integer,
     again boolean, follows boolean
-) returns uuid language plpgsql as $$
+) returns uuid language plpgsql set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
 declare
     -- Version 7: the time in milliseconds, then random bits.
     id uuid := overlay(overlay(replace(gen_random_uuid()::text, '-', '')

@@ -75,3 +75,48 @@ async fn nodes_reserve_the_same_keys_in_any_order_without_deadlock_or_a_shared_t
         assert_eq!(turns.sum::<u32>(), 200);
     }
 }
+
+#[needs::postgres]
+#[tokio::test]
+async fn no_function_keeps_a_plan_that_reads_the_whole_of_a_young_table() {
+    let server = Server::with(&["fsync=off", "autovacuum=off"]).await;
+    server.store().await;
+    let start = "handover.start(name, 'k')";
+    let many = r#"handover.enqueue_many_2('{"kind": "k", "again": false, "follow_up": false}'
+        || jsonb_build_object('tasks', jsonb_build_array(jsonb_build_array(name, gen_random_uuid(), 'AA=='))))"#;
+    let cases: [&[&str]; 8] = [
+        &[start, start],
+        &[many],
+        &[
+            "handover.make_1(name, gen_random_uuid(), 'k', '', null, '', null, 0, null, null, null, false)",
+        ],
+        &[start, "handover.start(name || '~0000000a/child', 'k', limit_key => 'key')"],
+        &[start, "handover.follow_up(name, 'k')"],
+        &[
+            "handover.signal(name, 's', kind => 'k')",
+            "handover.signal_2(name, 1, 's', '', null, null)",
+        ],
+        &[start, "handover.cancel(name)", "handover.start(name, 'k', again => true)"],
+        &[start, "hold(name)", "handover.fence(name, handover.generation() << 40, 's')::text"],
+    ];
+    let hold = "create function hold(a_name text) returns boolean language sql set enable_seqscan = off as $$
+        update handover.tasks set stage = 'started', owner = 's', epoch = handover.generation() << 40 where name = a_name returning true $$";
+    server.execute(hold).await;
+    for calls in cases {
+        server.execute("truncate handover.tasks cascade; analyze").await;
+        let db = server.client().await;
+        db.batch_execute("begin").await.unwrap();
+        // A session keeps a plan from the sixth call on.
+        for (prefix, count) in [("first", 8), ("then", 200)] {
+            for call in calls {
+                let names =
+                    format!("(select '{prefix}/' || generate_series(1, {count})) names (name)");
+                db.batch_execute(&format!("select count({call}) from {names}")).await.unwrap();
+            }
+        }
+        let read = "select pg_stat_get_xact_tuples_returned('handover.tasks'::regclass)";
+        let read: i64 = db.query_one(read, &[]).await.unwrap().get(0);
+        assert!(read < 2000, "{calls:?} read {read} rows");
+        db.batch_execute("rollback").await.unwrap();
+    }
+}
