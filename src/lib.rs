@@ -153,6 +153,7 @@ mod test_support;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 pub mod trace;
+mod waiters;
 
 pub(crate) use handover_core as rules;
 #[doc(hidden)]

@@ -50,6 +50,9 @@ end $$;
 ---------------------------------------------------------------------------------------------------
 -- Tables
 
+-- The sessions on which callers wait for the end of the run or of its follow-up.
+alter table handover.tasks add column waiters text[];
+
 alter table handover.tasks
     -- The last command: 'pause', 'cancel', or a 'resume' that no claim has followed yet.
     add command text,

@@ -38,6 +38,7 @@ pub(crate) fn assigned(
             "next" => polled.next = Some(Duration::from_millis(number()?)),
             "skipped" if was_full_search => floors.note_full_search(number()?),
             "woken" => assigned.woken.extend(Name::new(row.try_get::<_, &str>("text_")?).ok()),
+            "ended" => assigned.ended.extend(Name::new(row.try_get::<_, &str>("text_")?).ok()),
             "signalled" => {
                 assigned.signalled.extend(Name::new(row.try_get::<_, &str>("text_")?).ok());
             }

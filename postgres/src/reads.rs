@@ -1,7 +1,7 @@
 //! The statements that read many tasks at once. Each yields its rows in the order of the requests,
 //! with the request's number in the column `at`, and whether it has found anything in `is_found`.
 
-use handover::store::StoreError;
+use handover::store::{StoreError, Watched};
 use tokio_postgres::Row;
 
 use crate::listing::SUMMARY;
@@ -57,6 +57,16 @@ pub(crate) fn signals() -> String {
         ) q left join lateral (select * from {unread} offset 0) s on true
         where coalesce(bytes, 0) < {MAX_BYTES} order by at, number"
     )
+}
+
+pub(crate) const WATCH: &str = "select *, true as is_found from handover.watch($1, $2, $3)";
+
+pub(crate) fn watched(rows: &[Row]) -> Result<Watched, Unreadable> {
+    Ok(match rows.first().ok_or("the answer is empty")?.try_get("outcome")? {
+        "open" => Watched::Open,
+        "ended" => Watched::Ended,
+        _ => Watched::Busy,
+    })
 }
 
 /// The text of an array. Postgres has no array of arrays with different lengths.

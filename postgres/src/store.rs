@@ -14,7 +14,7 @@ use handover::controls::{Controls, Rate};
 use handover::store::{
     Action, ActiveRuns, Answer, Applied, Assigned, Checkpoint, Command, ControlChange, Count,
     Filter, Ledger, Listing, Permits, Poll, Polled, Record, Sample, Session, Store, StoreError,
-    StoredSignal, Summary, Write, Written,
+    StoredSignal, Summary, Watched, Write, Written,
 };
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -490,6 +490,22 @@ impl Ledger for Postgres {
         ];
         let rows = self.query(&self.permits, controls::RESERVE, &params).await;
         reads::answers(rows, keys.len(), controls::permits)
+    }
+
+    async fn watch(
+        &self,
+        session: &str,
+        runs: &[(Name, Uuid)],
+    ) -> Vec<Result<Watched, StoreError>> {
+        let (names, runs): (Vec<_>, Vec<_>) =
+            runs.iter().map(|(name, run)| (name.as_str(), run)).unzip();
+        let params: [Param<'_>; 3] =
+            [(&session, Type::TEXT), (&names, Type::TEXT_ARRAY), (&runs, Type::UUID_ARRAY)];
+        reads::answers(
+            self.query(&self.reads, reads::WATCH, &params).await,
+            names.len(),
+            reads::watched,
+        )
     }
 
     async fn add_samples(&self, samples: &[Sample]) -> Result<(), StoreError> {

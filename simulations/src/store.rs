@@ -9,7 +9,7 @@ use handover::controls::{Controls, Rate};
 use handover::store::{
     Action, Answer, Applied, Assigned, Change, Checkpoint, Command, ControlChange, Count, Filter,
     Ledger, Listing, MemoryStore, Permits, Poll, Polled, Record, Sample, Store, StoreError,
-    StoredSignal, Summary, Write, Written,
+    StoredSignal, Summary, Watched, Write, Written,
 };
 use handover::{Fence, Name};
 use rand::Rng;
@@ -369,6 +369,18 @@ impl Ledger for Connection {
     async fn reserve(&self, key: &Name, rate: Rate, wanted: u32) -> Result<Permits, StoreError> {
         let (records, key) = (self.database.records.clone(), key.clone());
         self.call(async move { records.reserve(&key, rate, wanted).await }).await
+    }
+
+    async fn watch(
+        &self,
+        session: &str,
+        runs: &[(Name, Uuid)],
+    ) -> Vec<Result<Watched, StoreError>> {
+        runs.iter().for_each(|(name, _)| self.database.count(name.as_str()));
+        let (records, session, asked) =
+            (self.database.records.clone(), session.to_owned(), runs.to_vec());
+        let answers = self.call(async move { Ok(records.watch(&session, &asked).await) }).await;
+        answers.unwrap_or_else(|error| vec![Err(error); runs.len()])
     }
 
     async fn add_samples(&self, samples: &[Sample]) -> Result<(), StoreError> {

@@ -3,7 +3,6 @@
 mod directory;
 mod entry;
 mod retired;
-mod waiters;
 mod watch;
 
 pub(crate) use directory::Directory;
@@ -19,7 +18,7 @@ use tokio::sync::broadcast;
 
 use crate::rules::claim::Claim;
 use crate::rules::ids::Name;
-use waiters::{Changes, Waiters};
+use crate::waiters::{Changes, Waiters};
 pub(crate) use watch::Change;
 
 /// Fixed, so that a replayed run visits the shards in the same order.

@@ -1,6 +1,7 @@
 //! A node's side of its store: one queue of writes, sent in batches and repeated until they are answered.
 
 mod batcher;
+mod ends;
 mod reads;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -14,6 +15,7 @@ use bytes::Bytes;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use self::ends::Ends;
 use self::reads::Reads;
 use super::heartbeats::Heartbeats;
 use super::pace::Pace;
@@ -68,6 +70,7 @@ pub(crate) struct Client {
     queue: Mutex<Queue>,
     queued: Notify,
     reads: Reads,
+    ends: Ends,
     sight: watch::Sender<Sight>,
 }
 
@@ -139,7 +142,7 @@ impl Client {
         clock: SharedClock,
         grace: Duration,
     ) -> Self {
-        let (queue, queued, reads, sight, heartbeats, store_clock) = Default::default();
+        let (queue, queued, reads, ends, sight, heartbeats, store_clock) = Default::default();
         Self {
             store,
             session: session_text(me),
@@ -151,6 +154,7 @@ impl Client {
             queue,
             queued,
             reads,
+            ends,
             sight,
         }
     }
@@ -329,6 +333,7 @@ impl Client {
             self.store_clock.record(assigned.clock_us, self.clock.boot());
         }
         self.note(0, polled.as_ref().err());
+        self.ends.report(polled.as_ref().ok());
         polled
     }
 

@@ -238,6 +238,31 @@ pub trait Ledger: Send + Sync {
     async fn reserve_many(&self, keys: &[(Name, Rate, u32)]) -> Vec<Result<Permits, StoreError>> {
         singly(keys, |(key, rate, wanted)| self.reserve(key, *rate, *wanted)).await
     }
+
+    /// Asks that the session's polls [report](Assigned::ended) the end of each run, which may be a
+    /// follow-up. Follows the rules of [`Store::read_many`](super::Store::read_many). The request
+    /// need not be durable. By default, a node keeps asking about each run that a caller waits for.
+    async fn watch(
+        &self,
+        _session: &str,
+        runs: &[(Name, Uuid)],
+    ) -> Vec<Result<Watched, StoreError>> {
+        vec![Ok(Watched::Unsupported); runs.len()]
+    }
+}
+
+/// The answer to [`Ledger::watch`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Watched {
+    /// The run has not ended, and a poll will report its end.
+    Open,
+    /// The run has ended, or is neither the name's run nor its follow-up.
+    Ended,
+    /// The record cannot be watched now, for example because a transaction has locked it.
+    Busy,
+    /// The ledger reports no ends.
+    Unsupported,
 }
 
 /// The answer to [`Ledger::apply_all`].
@@ -382,6 +407,9 @@ pub struct Assigned {
     pub clock_us: u64,
     /// Runs that this session keeps, and that have received a signal since they were last reported.
     pub signalled: Vec<Name>,
+    /// The names of runs that this session [watches](Ledger::watch), and that may have ended since
+    /// they were last reported.
+    pub ended: Vec<Name>,
     /// More about each of the [assigned runs](Polled::runs), in the same order.
     pub admitted: Vec<Admitted>,
     /// A number that differs after each change of the [controls](Ledger::controls), also if a

@@ -5,6 +5,7 @@ create or replace function handover.finish(names text[], stages text[], outputs 
 returns void language plpgsql as $$
 declare
     has_freed boolean;
+    awaited text[];
 begin
     with ended as (
         update handover.tasks t
@@ -13,13 +14,16 @@ begin
             wake_at = null, quarantine = null, cancelling = null, command = null, ended_ms = handover.unix_ms(clock_timestamp())
         from unnest(names, stages, outputs, errors, retentions) e (name, stage, output, error, retention)
         where t.name = any (names) and t.name = e.name collate "C"
-        returning t.limit_key
+        returning t.name, t.limit_key, t.waiters
     ), freed as (
         insert into handover.freed (limit_key) select distinct limit_key from ended where limit_key is not null returning 1
     ), followed as (
         insert into handover.chores (what, name) select 'follow_up', name from handover.follow_ups where name = any (names)
     )
-    select exists (select from freed) into has_freed;
+    select exists (select from freed), (select array_agg(name) from ended where waiters is not null) into has_freed, awaited;
+    if awaited is not null then
+        perform handover.tell_waiters(awaited);
+    end if;
     if has_freed then
         perform handover.notify();
     end if;
@@ -30,6 +34,9 @@ create or replace function handover.drop_follow_ups(names text[]) returns void l
 begin
     delete from handover.follow_ups where name = any (array(
         select name from handover.follow_ups where name = any (names) for update skip locked));
+    if found then
+        perform handover.tell_waiters(names);
+    end if;
 end $$;
 
 -- Ends locked rows as cancelled, and leaves a notice for each keeper except `informed`.

@@ -187,6 +187,7 @@ end $$;
 --   'cancelled'   text_ is the name, with run_
 --   'pause', 'resume' or 'cancel'   a command for the run text_ with run_; number_ is its version
 --   'clock'       number_ is the Unix time in microseconds
+--   'ended'       text_ is a name that this node watches
 --   'signalled'   text_ is the name
 --   'next'        number_ is the milliseconds until the next poll
 --   'skipped'     number_ is the dead index entries that the search for ready runs has read
@@ -215,6 +216,7 @@ declare
     is_command boolean;
     commanded text[];
     has_signals boolean;
+    has_ends boolean;
     delivered record;
     first_later timestamptz;
     has_more boolean := false;
@@ -230,8 +232,9 @@ begin
     -- One statement finds the usual case, in which there is none of this to do.
     select (select min(id) from handover.chores) is not null, exists (select from handover.notices where keeper = me),
         (select min(id) from handover.signalled) is not null, (select controls_version from handover.meta),
-        array(select name from handover.controls where topic = 'paused_kind')
-    into has_chores, has_notices, has_signals, number_, paused_kinds;
+        array(select name from handover.controls where topic = 'paused_kind'),
+        exists (select from handover.notices where keeper = handover.waiter(me))
+    into has_chores, has_notices, has_signals, number_, paused_kinds, has_ends;
     what := 'controls';
     return next;
     if has_chores then
@@ -278,6 +281,12 @@ begin
             perform handover.obey_cancellations(null, array(
                 select name from handover.tasks where name = any (commanded) and command = 'cancel' for update skip locked));
         end if;
+    end if;
+    if has_ends or has_chores then
+        what := 'ended';
+        for text_ in select handover.fetch_ends(me) loop
+            return next;
+        end loop;
     end if;
     if has_signals then
         what := 'signalled';

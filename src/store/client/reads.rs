@@ -10,7 +10,7 @@ use crate::rules::ids::Name;
 use crate::rules::rates::Rate;
 use crate::store::{
     Checkpoint, ControlChange, Count, Filter, Listing, Permits, Record, StoreError, StoredSignal,
-    Summary,
+    Summary, Watched,
 };
 
 /// The maximum number of requests in one call.
@@ -23,6 +23,7 @@ pub(super) struct Reads {
     signals: Batcher<(Name, Uuid, Vec<i64>), Vec<StoredSignal>>,
     checkpoints: Batcher<(Name, Uuid), Option<Checkpoint>>,
     permits: Batcher<(Name, Rate, u32), (Permits, Instant)>,
+    watches: Batcher<(Name, Uuid), Watched>,
     listings: Batcher<Filter, Listing>,
     counts: Batcher<(), Vec<Count>>,
     controls: Batcher<(), (u64, Controls)>,
@@ -55,6 +56,10 @@ impl Default for Reads {
                 let answers = ledger.reserve_many(keys).await.into_iter();
                 answers.map(|answer| answer.map(|permits| (permits, sent))).collect()
             }),
+            watches: Batcher::new(BATCH, |client, runs| match client.ledger() {
+                Ok(ledger) => ledger.watch(&client.session, runs),
+                Err(error) => Box::pin(async { vec![Err(error)] }),
+            }),
             listings: with_ledger!(1, |ledger, filters| vec![ledger.list(&filters[0]).await]),
             counts: with_ledger!(1, |ledger, _| vec![ledger.counts().await]),
             controls: with_ledger!(1, |ledger, _| vec![ledger.controls().await]),
@@ -73,6 +78,7 @@ impl Client {
             reads.signals.serve(self),
             reads.checkpoints.serve(self),
             reads.permits.serve(self),
+            reads.watches.serve(self),
             reads.listings.serve(self),
             reads.counts.serve(self),
             reads.controls.serve(self),
@@ -114,6 +120,11 @@ impl Client {
         wanted: u32,
     ) -> Result<(Permits, Instant), StoreError> {
         self.reads.permits.ask(self, (key.clone(), rate, wanted)).await
+    }
+
+    /// Subscribe with [`Client::ends_of`] first.
+    pub(crate) async fn watch(&self, name: &Name, run: Uuid) -> Result<Watched, StoreError> {
+        self.reads.watches.ask(self, (name.clone(), run)).await
     }
 
     pub(crate) async fn list(&self, filter: &Filter) -> Result<Listing, StoreError> {

@@ -4,15 +4,18 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use super::Violation;
-use super::laws::{Checked, RUN, expect, keep};
+use super::laws::{Checked, RUN, end, expect, keep};
 use super::ledger_laws::{CANCEL, Case, HOUR};
 use crate::rules::ids::Name;
 use crate::rules::rates::{Permits, Rate};
-use crate::store::{Action, Enqueue, Ledger, Store, StoreError, StoredSignal};
+use crate::store::{
+    Action, Command, Enqueue, Ledger, Poll, Store, StoreError, StoredSignal, Watched,
+};
 
 pub(super) async fn check(store: &dyn Store, ledger: &dyn Ledger) -> Checked {
     let case = |kind| Case::new(store, ledger, kind);
     batch_is_answered_like_single_reads(&case("batch")?).await?;
+    poll_reports_the_end_of_a_watched_run(&case("watch")?).await?;
     each_key_of_a_batch_has_its_own_turns(&case("permits")?).await
 }
 
@@ -52,6 +55,45 @@ async fn batch_is_answered_like_single_reads(case: &Case<'_>) -> Checked {
         states,
     )?;
     expect_first("signals_many answers like signals", ledger.signals_many(&inboxes).await, signals)
+}
+
+async fn poll_reports_the_end_of_a_watched_run(case: &Case<'_>) -> Checked {
+    let watch = async |name, run| {
+        let answer = case.ledger.watch("w", &[(case.bench.name(name)?, run)]).await.pop();
+        Checked::Ok(answer.transpose()?)
+    };
+    let expect_reported = async |law, names: &[&str]| {
+        let ended = case.ledger.assign("w", &Poll { beat: true, ..Poll::default() }).await?.ended;
+        expect(law, ended, names.iter().map(|name| case.bench.name(name)).collect::<Checked<_>>()?)
+    };
+    if watch("missing", RUN).await? == Some(Watched::Unsupported) {
+        return Ok(());
+    }
+    let (held, child) = (case.claim("held").await?, "parent~0000000a/child");
+    case.claim("followed").await?;
+    let follow_up = case.enqueue_next("followed", Enqueue::default().follow_up()).await?;
+    for name in ["parent", child] {
+        case.enqueue(name, &Enqueue::default()).await?;
+    }
+    let runs = [("held", RUN), (child, RUN), ("followed", follow_up)];
+    for (name, run) in runs.into_iter().chain(runs) {
+        expect("an open run is watched", watch(name, run).await?, Some(Watched::Open))?;
+    }
+    expect_reported("an open run is not reported", &[]).await?;
+    case.bench.write("a", "held", end(held)).await?;
+    expect("only the watcher gets a report", case.assign(0).await?.ended, vec![])?;
+    expect_reported("the holder's end is reported", &["held"]).await?;
+    case.apply("parent", CANCEL).await?;
+    expect_reported("the cancellation of a descendant is reported", &[child]).await?;
+    case.ledger
+        .apply("a", &[Command::new(case.bench.name("followed")?, follow_up, CANCEL)])
+        .await?;
+    expect_reported("a dropped follow-up is reported", &["followed"]).await?;
+    for (name, run) in runs.into_iter().chain([("missing", RUN)]) {
+        expect("an ended run is not watched", watch(name, run).await?, Some(Watched::Ended))?;
+    }
+    case.bench.store.poll("w", &Poll { evict: vec!["w".into()], ..Poll::default() }).await?;
+    Ok(())
 }
 
 async fn each_key_of_a_batch_has_its_own_turns(case: &Case<'_>) -> Checked {

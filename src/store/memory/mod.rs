@@ -8,9 +8,10 @@ mod row;
 mod samples;
 mod sessions;
 mod versions;
+mod watches;
 mod writes;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use async_trait::async_trait;
@@ -23,7 +24,7 @@ use self::sessions::LastBeat;
 use super::{
     Action, ActiveRuns, Answer, Applied, Assigned, Change, Checkpoint, Command, Count, Filter,
     GENERATION_SHIFT, Ledger, Listing, MAX_PAYLOAD, Poll, Polled, Record, Sample, Session, Stage,
-    Stats, Store, StoreError, StoredSignal, Summary, Write, Written,
+    Stats, Store, StoreError, StoredSignal, Summary, Watched, Write, Written,
 };
 use crate::clock::{SharedClock, SystemClock};
 use crate::rules::controls::{ControlChange, Controls};
@@ -51,6 +52,8 @@ struct Tables {
     /// Counts the records that were made.
     made: u64,
     notices: Vec<Notice>,
+    /// Each session with a run whose end it waits for.
+    watches: BTreeSet<(String, Name, Uuid)>,
     controls: Controls,
     controls_version: u64,
     start_turns: Pacer,
@@ -291,6 +294,15 @@ impl Ledger for MemoryStore {
         let mut tables = self.begin();
         let now = tables.now();
         Ok(tables.call_turns.reserve(key, rate, wanted, now))
+    }
+
+    async fn watch(
+        &self,
+        session: &str,
+        runs: &[(Name, Uuid)],
+    ) -> Vec<Result<Watched, StoreError>> {
+        let mut tables = self.lock();
+        runs.iter().map(|(name, run)| Ok(tables.watch(session, name, *run))).collect()
     }
 
     async fn add_samples(&self, samples: &[Sample]) -> Result<(), StoreError> {

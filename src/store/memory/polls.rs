@@ -47,6 +47,7 @@ impl Tables {
                 false => assigned.cancelled.push((name, run)),
             }
         }
+        assigned.ended = self.report_ends(session);
         assigned.signalled = self.deliver_signals(session);
         if poll.room > 0 || uses_ledger {
             self.take(session, poll, uses_ledger, &mut assigned);

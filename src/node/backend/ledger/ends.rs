@@ -1,16 +1,31 @@
 //! Waits for a run to end in the ledger.
+//!
+//! Gossip brings most ends. A caller that has waited for a moment also has the ledger watch the run.
+//! The node's polls then report the end, so the caller sends no further request until then.
 
+use std::future::pending;
 use std::time::Duration;
 
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep};
+use uuid::Uuid;
 
 use super::LedgerBackend;
 use crate::node::backend::output::LOOK;
 use crate::node::backend::task::TaskRef;
 use crate::node::shared::error::{NodeClosed, OutputError};
 use crate::registry::{Entry, TaskState};
-use crate::store::{Record, Stage, Summary};
+use crate::rules::ids::Name;
+use crate::store::client::{Client, session_text};
+use crate::store::{Record, Stage, Status, Summary, Watched};
+use crate::waiters::Changes;
 
+/// A watch is a write, which a short run is not worth. So it begins after this time.
+const SHORT_RUN: Duration = Duration::from_millis(250);
+/// The same for a run that gossip shows on a node, and the longest pause for a locked record.
+const ACTIVE_RUN: Duration = Duration::from_secs(1);
+/// The time that gossip gets to bring an end that the store has reported, so that `whereis` agrees
+/// with the caller's result.
+const GOSSIP: Duration = Duration::from_millis(500);
 /// The store enqueues a follow-up within this time after the previous run has ended.
 const FOLLOW_UP: Duration = Duration::from_secs(5);
 
@@ -21,11 +36,16 @@ impl LedgerBackend {
         let (client, name) = (&self.0.client, &task.name);
         let mut changes = task.node.registry().changes_of(name);
         let unknown_at = Instant::now() + task.node.hearsay_of(task.run);
-        let (mut pause, mut dropped_at) = (LOOK[0], None);
+        let mut watch = EndWatch { client, name, reports: client.ends_of(name), pause: SHORT_RUN };
+        let (mut watched, mut dropped_at) = (None, None);
         loop {
-            while task.active().is_some() {
-                changes.next().await.map_err(|_| NodeClosed)?;
-                pause = LOOK[0];
+            if task.active().is_some() {
+                tokio::select! {
+                    biased;
+                    left = until_inactive(task, &mut changes) => left?,
+                    () = watch.until_gossip_is_outdated(task) => {}
+                }
+                watch.pause = SHORT_RUN;
             }
             let entry = task.node.registry().get(name);
             let has_ended = task.state().is_some_and(TaskState::is_ended);
@@ -43,8 +63,12 @@ impl LedgerBackend {
                 false => Some(client.describe(name).await),
             };
             let is_open = |it: &Summary| !it.status.is_ended() && task.means(it.run);
+            let mut open_run = None;
             let record = match summary {
-                Some(Ok(Some(summary))) if is_open(&summary) => Err(()),
+                Some(Ok(Some(summary))) if is_open(&summary) => {
+                    open_run = Some(summary.run);
+                    Err(())
+                }
                 Some(Ok(None)) => Ok(None),
                 Some(Err(_)) => Err(()),
                 _ => match client.read(name).await {
@@ -58,11 +82,15 @@ impl LedgerBackend {
             match record {
                 // The handle is for a follow-up, which a cancellation of the run before it drops.
                 Ok(Some(Record { run, stage, .. })) if task.stored > Some(run) => {
+                    if watched == Some((task.stored, Watched::Ended)) {
+                        return Err(OutputError::Cancelled);
+                    }
+                    open_run = task.stored;
                     if matches!(stage, Stage::Ended(_)) {
                         if Instant::now() >= *dropped_at.get_or_insert(Instant::now() + FOLLOW_UP) {
                             return Err(OutputError::Cancelled);
                         }
-                        pause = pause.min(FOLLOW_UP / 10);
+                        watch.pause = watch.pause.min(FOLLOW_UP / 10);
                     }
                 }
                 Ok(Some(record)) if task.uuid().is_some_and(|run| run != record.run) => {
@@ -72,6 +100,7 @@ impl LedgerBackend {
                 Ok(Some(record)) if matches!(record.stage, Stage::Ended(_)) => {
                     return Ok(Some(record));
                 }
+                Ok(Some(record)) => open_run = Some(record.run),
                 Ok(None) if entry.is_some_and(|entry| !entry.in_store) => return Ok(None),
                 Ok(None) if Instant::now() >= unknown_at => {
                     let was_known = task.uuid().is_some() || has_ended;
@@ -79,11 +108,78 @@ impl LedgerBackend {
                 }
                 _ => {}
             }
-            if let Ok(changed) = timeout(pause, changes.next()).await {
-                changed.map_err(|_| NodeClosed)?;
-            } else {
-                pause = (pause * 2).min(LOOK[1]);
+            watched = tokio::select! {
+                biased;
+                changed = changes.next() => changed.map(|()| None).map_err(|_| NodeClosed)?,
+                answer = watch.next(open_run) => answer.map(|answer| (open_run, answer)),
+            };
+        }
+    }
+}
+
+async fn until_inactive(task: &TaskRef, changes: &mut Changes<'_>) -> Result<(), NodeClosed> {
+    while task.active().is_some() {
+        changes.next().await.map_err(|_| NodeClosed)?;
+    }
+    Ok(())
+}
+
+/// Decides when a caller looks at the record of its run again.
+struct EndWatch<'a> {
+    client: &'a Client,
+    name: &'a Name,
+    reports: Changes<'a>,
+    /// The time before the next request.
+    pause: Duration,
+}
+
+impl EndWatch<'_> {
+    /// Completes when the run may have ended. Without a run, or if the store does not watch it,
+    /// completes after a pause that grows. Returns the store's reason for that. Cancel-safe.
+    async fn next(&mut self, run: Option<Uuid>) -> Option<Watched> {
+        let unwatched = async {
+            sleep(self.pause).await;
+            match self.client.watch(self.name, run?).await.ok()? {
+                Watched::Open => pending().await,
+                answer => Some(answer),
+            }
+        };
+        tokio::select! {
+            biased;
+            Ok(()) = self.reports.next() => {
+                self.pause = SHORT_RUN;
+                None
+            }
+            answer = unwatched => {
+                let longest = if answer == Some(Watched::Busy) { ACTIVE_RUN } else { LOOK[1] };
+                self.pause = (self.pause * 2).min(longest);
+                answer
             }
         }
+    }
+
+    /// Completes if the run has ended in the store, and gossip still shows it on a node, as it does
+    /// after this node has lost its link to the owner.
+    async fn until_gossip_is_outdated(&mut self, task: &TaskRef) {
+        self.pause = ACTIVE_RUN;
+        while let Some(Entry { run, in_store: true, .. }) = task.active()
+            && self.next(Some(run.uuid)).await != Some(Watched::Unsupported)
+        {
+            let summary = self.client.describe(self.name).await.ok().flatten();
+            let has_ended = match summary.filter(|it| it.run == run.uuid).map(|it| it.status) {
+                // The owner may be retrying the run, and not have claimed it yet.
+                Some(Status::Failed) => !self.reaches_owner(task),
+                status => status.is_some_and(|status| status.is_ended()),
+            };
+            if has_ended {
+                return sleep(GOSSIP).await;
+            }
+        }
+        pending().await
+    }
+
+    fn reaches_owner(&self, task: &TaskRef) -> bool {
+        let owner = task.active().map(|entry| session_text(&entry.session));
+        owner.is_some_and(|owner| self.client.sights().borrow().present.contains(&owner))
     }
 }

@@ -160,6 +160,7 @@ impl Feeder {
                         signalled,
                         admitted,
                         controls_version,
+                        ended: _,
                     }) => {
                         if poll.beat {
                             self.client.heartbeats.record(&polled.beats, sent, self.clock.boot());

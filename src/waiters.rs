@@ -11,7 +11,7 @@ type Senders = HashMap<Name, watch::Sender<()>>;
 
 /// One channel for each name that has a waiter. None once the node has closed.
 #[derive(Debug)]
-pub(super) struct Waiters(Mutex<Option<Senders>>);
+pub(crate) struct Waiters(Mutex<Option<Senders>>);
 
 /// The changes of one name since this value was created.
 pub(crate) struct Changes<'a> {
@@ -21,11 +21,11 @@ pub(crate) struct Changes<'a> {
 }
 
 impl Waiters {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self(Mutex::new(Some(Senders::new())))
     }
 
-    pub(super) fn subscribe(&self, name: &Name) -> Changes<'_> {
+    pub(crate) fn subscribe(&self, name: &Name) -> Changes<'_> {
         let receiver = match &mut *self.lock() {
             Some(senders) => senders.entry(name.clone()).or_default().subscribe(),
             None => watch::channel(()).1,
@@ -33,13 +33,17 @@ impl Waiters {
         Changes { waiters: self, name: name.clone(), receiver }
     }
 
-    pub(super) fn notify(&self, name: &Name) {
+    pub(crate) fn notify(&self, name: &Name) {
         if let Some(sender) = self.lock().as_ref().and_then(|senders| senders.get(name)) {
             sender.send_replace(());
         }
     }
 
-    pub(super) fn close(&self) {
+    pub(crate) fn notify_all(&self) {
+        self.lock().iter().flat_map(Senders::values).for_each(|sender| sender.send_replace(()));
+    }
+
+    pub(crate) fn close(&self) {
         self.lock().take();
     }
 
