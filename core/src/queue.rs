@@ -254,6 +254,11 @@ impl Queue {
         self.turns.set_closed(key, is_closed);
     }
 
+    /// Like [`Self::set_closed`], for the tasks of one kind with the key.
+    pub fn set_held_back(&mut self, kind: &Kind, key: &Name, is_held_back: bool) {
+        self.turns.set_held_back(kind, key, is_held_back);
+    }
+
     /// Returns the task that starts next, apart from tasks of the `refused` kinds.
     pub fn next(&self, refused: &BTreeSet<Kind>) -> Option<&Waiter> {
         self.get(self.turns.first(refused)?.1)

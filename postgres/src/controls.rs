@@ -15,6 +15,7 @@ use crate::writes::text;
 pub(crate) const READ: &str =
     "select controls_version, c.* from handover.meta left join handover.controls c on true";
 pub(crate) const CHANGE: &str = "select handover.control($1, $2, $3, $4, $5)";
+pub(crate) const HOLD_BACK: &str = "select handover.hold_back($1, $2, $3)";
 pub(crate) const RESERVE: &str =
     "select *, true as is_found from handover.reserve_many($1, $2, $3)";
 

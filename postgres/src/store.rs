@@ -5,17 +5,18 @@ use std::net::SocketAddr;
 use std::slice;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{FutureExt, TryFutureExt};
-use handover::Name;
 use handover::controls::{Controls, Rate};
 use handover::store::{
     Action, ActiveRuns, Answer, Applied, Assigned, Checkpoint, Command, ControlChange, Count,
     Filter, Ledger, Listing, Permits, Poll, Polled, Record, Sample, Session, Store, StoreError,
     StoredSignal, Summary, Watched, Write, Written,
 };
+use handover::{Kind, Name};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tokio_postgres::tls::{MakeTlsConnect, TlsConnect};
@@ -490,6 +491,17 @@ impl Ledger for Postgres {
         ];
         let rows = self.query(&self.permits, controls::RESERVE, &params).await;
         reads::answers(rows, keys.len(), controls::permits)
+    }
+
+    async fn hold_back(&self, keys: &[(Kind, Name, Duration)]) -> Result<(), StoreError> {
+        let (kinds, keys, seconds): (Vec<_>, Vec<_>, Vec<_>) = keys
+            .iter()
+            .map(|(kind, key, delay)| (kind.as_str(), key.as_str(), writes::seconds(*delay)))
+            .collect();
+        let params: [Param<'_>; 3] =
+            [(&kinds, Type::TEXT_ARRAY), (&keys, Type::TEXT_ARRAY), (&seconds, Type::FLOAT8_ARRAY)];
+        // The function waits for the same lock as polls do.
+        self.query(&self.polls, controls::HOLD_BACK, &params).await.map(drop)
     }
 
     async fn watch(

@@ -11,7 +11,7 @@ use handover::store::{
     Ledger, Listing, MemoryStore, Permits, Poll, Polled, Record, Sample, Store, StoreError,
     StoredSignal, Summary, Watched, Write, Written,
 };
-use handover::{Fence, Name};
+use handover::{Fence, Kind, Name};
 use rand::Rng;
 use serde::Deserialize;
 use tokio::sync::watch;
@@ -369,6 +369,12 @@ impl Ledger for Connection {
     async fn reserve(&self, key: &Name, rate: Rate, wanted: u32) -> Result<Permits, StoreError> {
         let (records, key) = (self.database.records.clone(), key.clone());
         self.call(async move { records.reserve(&key, rate, wanted).await }).await
+    }
+
+    async fn hold_back(&self, keys: &[(Kind, Name, Duration)]) -> Result<(), StoreError> {
+        keys.iter().for_each(|(_, key, _)| self.database.count(key.as_str()));
+        let (records, keys) = (self.database.records.clone(), keys.to_vec());
+        self.call(async move { records.hold_back(&keys).await }).await
     }
 
     async fn watch(

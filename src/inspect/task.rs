@@ -63,7 +63,8 @@ pub enum Rest {
     /// The task's state says all there is to say.
     #[default]
     Awake,
-    /// The task waits for a time, a retry, a signal, a message or a child, and needs no slot.
+    /// The task waits for a time, a retry, a signal, a message, a child or the rate of its key, and
+    /// needs no slot.
     Sleeping,
     /// The task has started, and waits because its kind or key is [paused](crate::Node::pause_all).
     Held,
@@ -74,7 +75,7 @@ impl later::Public for Rest {
 }
 
 impl Rest {
-    pub(crate) const fn of(account: &Account) -> Self {
+    pub(crate) fn of(account: &Account) -> Self {
         match account.held {
             Some(Held::Paused(_)) => Self::Held,
             _ if account.next.is_some() || account.is_idle() => Self::Sleeping,

@@ -239,6 +239,17 @@ pub trait Ledger: Send + Sync {
         singly(keys, |(key, rate, wanted)| self.reserve(key, *rate, *wanted)).await
     }
 
+    /// For each kind and key, keeps the runs that have not started from starting for the given
+    /// time, or until an earlier call's time if that is later. A node asks for this while many of
+    /// its tasks wait in [`Cx::throttle`](crate::Cx::throttle) for their own key. The request need
+    /// not be durable. By default it is ignored, and those tasks then fill the nodes' slots.
+    ///
+    /// # Errors
+    /// After an error, any of the runs may be held back.
+    async fn hold_back(&self, _keys: &[(Kind, Name, Duration)]) -> Result<(), StoreError> {
+        Ok(())
+    }
+
     /// Asks that the session's polls [report](Assigned::ended) the end of each run, which may be a
     /// follow-up. Follows the rules of [`Store::read_many`](super::Store::read_many). The request
     /// need not be durable. By default, a node keeps asking about each run that a caller waits for.

@@ -70,6 +70,8 @@ pub(crate) struct Account {
 struct Throttled {
     /// One key for each call that waits.
     keys: Vec<Name>,
+    /// How many of those calls need no slot.
+    idle: usize,
     /// Since when any call has waited.
     since: Time,
     /// The length of the earlier waits.
@@ -136,6 +138,8 @@ pub(crate) enum Wait {
     Child(ChildWait),
     Signals(Vec<Name>),
     Rate(Name),
+    /// Stands beside `Rate`, while that call needs no slot.
+    IdleRate,
 }
 
 impl Account {
@@ -172,8 +176,12 @@ impl Account {
     }
 
     /// Whether its step waits for something for which it gives up its slot at once.
-    pub(crate) const fn is_idle(&self) -> bool {
-        self.receives() || self.long_calls > 0 || !self.children.is_empty()
+    pub(crate) fn is_idle(&self) -> bool {
+        let is_throttled = |it: &Throttled| it.idle > 0 && it.idle == it.keys.len();
+        self.throttled.as_deref().is_some_and(is_throttled)
+            || self.receives()
+            || self.long_calls > 0
+            || !self.children.is_empty()
     }
 
     /// The key of a rate for which the step waits.
@@ -199,7 +207,7 @@ impl Account {
 
     /// A call has its turn. The wait does not count as work.
     fn unthrottle(&mut self, key: &Name, now: Time) {
-        let Throttled { keys, since, before } = &mut **self.throttled.get_or_insert_default();
+        let Throttled { keys, since, before, .. } = &mut **self.throttled.get_or_insert_default();
         remove_one(keys, key);
         if keys.is_empty() {
             *before += now.since(*since);
@@ -296,6 +304,7 @@ impl<'a> Waiting<'a> {
         match &wait {
             Wait::Message => account.receivers += 1,
             Wait::Rate(key) => account.throttle(key, shared.clock.boot()),
+            Wait::IdleRate => account.throttled.get_or_insert_default().idle += 1,
             Wait::Call => account.calls += 1,
             Wait::LongCall => account.long_calls += 1,
             Wait::Answer => account.answers += 1,
@@ -313,6 +322,7 @@ impl Drop for Waiting<'_> {
         let mut account = self.shared.account.lock();
         match &self.wait {
             Wait::Rate(key) => return account.unthrottle(key, self.shared.clock.boot()),
+            Wait::IdleRate => return account.throttled.get_or_insert_default().idle -= 1,
             Wait::Call => return account.calls -= 1,
             Wait::LongCall => return account.long_calls -= 1,
             Wait::Answer => return account.answers -= 1,

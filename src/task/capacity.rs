@@ -246,6 +246,12 @@ impl Seat {
         self.shift(&mut self.lock(), |state| state.hold(self.kind));
     }
 
+    /// The number of slots that the tasks of this kind can hold together.
+    pub(crate) fn limit(&self) -> usize {
+        let state = self.capacity.lock();
+        state.kinds.get(self.kind).map_or(state.limit, |of| of.limit.min(state.limit))
+    }
+
     /// Whether other tasks are queued for a slot.
     pub(super) fn is_wanted(&self) -> bool {
         self.capacity.is_wanted.load(Ordering::Relaxed)

@@ -34,6 +34,8 @@ struct Group {
     taken: usize,
     /// The key is paused, or waits for its rate.
     is_closed: bool,
+    /// The kinds whose started tasks already wait for the key's rate in great numbers.
+    held_back: BTreeSet<Kind>,
     /// The due tasks, by kind and maximum. If a lane's first task cannot start, none of it can.
     lanes: BTreeMap<(Kind, usize), Lane>,
 }
@@ -41,7 +43,9 @@ struct Group {
 impl Group {
     /// The first task of each lane that the limit does not block.
     fn heads(&self) -> impl Iterator<Item = (&Kind, &Turn, &Name)> {
-        let open = self.lanes.iter().filter(|((_, max), _)| !self.is_closed && self.taken < *max);
+        let open = self.lanes.iter().filter(|((kind, max), _)| {
+            !self.is_closed && self.taken < *max && !self.held_back.contains(kind)
+        });
         open.filter_map(|((kind, _), lane)| lane.first_key_value().map(|it| (kind, it.0, it.1)))
     }
 }
@@ -116,6 +120,13 @@ impl Turns {
         self.edit(Some(key.clone()), |group| group.is_closed = is_closed);
     }
 
+    pub(super) fn set_held_back(&mut self, kind: &Kind, key: &Name, is_held_back: bool) {
+        self.edit(Some(key.clone()), |group| match is_held_back {
+            true => _ = group.held_back.insert(kind.clone()),
+            false => _ = group.held_back.remove(kind),
+        });
+    }
+
     /// Changes a group, and keeps its heads current.
     fn edit(&mut self, key: Option<Name>, change: impl FnOnce(&mut Group)) {
         let group = self.groups.entry(key.clone()).or_default();
@@ -124,7 +135,11 @@ impl Turns {
         for (kind, turn, name) in group.heads() {
             self.heads.entry(kind.clone()).or_default().insert(*turn, name.clone());
         }
-        if group.taken == 0 && !group.is_closed && group.lanes.is_empty() {
+        if group.taken == 0
+            && !group.is_closed
+            && group.held_back.is_empty()
+            && group.lanes.is_empty()
+        {
             self.groups.remove(&key);
         }
     }

@@ -83,6 +83,27 @@ begin
     return allowed.starts > 0;
 end $$;
 
+-- Keeps the waiting runs of each kind and key from starting for a while. The end of that time is a
+-- row of start_turns, whose key is the limit key, a line feed and the kind.
+create or replace function handover.hold_back(kinds text[], keys text[], seconds float8[]) returns void
+language plpgsql set lock_timeout = '2s' set jit = off as $$
+declare
+    now_us bigint := handover.now_us();
+begin
+    perform set_config('synchronous_commit', 'off', true), handover.lock_limits();
+    insert into handover.start_turns as s
+    select h.key || chr(10) || h.kind, max(until_us), max(until_us)
+    from unnest(kinds, keys, seconds) h (kind, key, delay_s), lateral (select now_us + (delay_s * 1000000)::bigint) u (until_us) group by 1
+    on conflict (key) do update set last_us = excluded.last_us, unblock_us = excluded.unblock_us where s.last_us < excluded.last_us;
+    delete from handover.start_turns where unblock_us is null and last_us < now_us - 60000000 and strpos(key, chr(10)) > 0;
+end $$;
+
+-- The Unix microsecond until which a kind and key are held back, or were recently. Otherwise 0.
+create or replace function handover.held_back_until(a_kind text, a_key text) returns bigint language plpgsql as $$
+begin
+    return coalesce((select last_us from handover.start_turns where key = a_key || chr(10) || a_kind), 0);
+end $$;
+
 -- Limits are exact because polls take turns in starting, blocking and unblocking limited runs.
 create or replace function handover.lock_limits() returns void language sql as $$
     select pg_advisory_xact_lock(1751215716, 2)
@@ -114,6 +135,8 @@ declare
     started bigint;
     the_kind text collate "C";
     the_max integer;
+    held_us bigint;
+    most integer;
     wanted text[];
     budget integer := 3000;
     unblocked integer;
@@ -134,7 +157,7 @@ begin
     where s.key = any (keys) and not exists (select from handover.controls where topic = 'rate' and name = s.key);
     if has_turns then
         with due as (update handover.start_turns s set unblock_us = null where unblock_us <= now_us returning s.key)
-        select array_agg(due.key) || keys into keys from due;
+        select array_agg(split_part(due.key, chr(10), 1)) || keys into keys from due;
     end if;
     foreach key in array coalesce(keys, '{}') loop
         if budget <= 0 then
@@ -159,6 +182,10 @@ begin
             where stage in ('blocked', 'ready') and limit_key = key and (kind, limit_max) > (the_kind, the_max)
             order by kind, limit_max limit 1;
             exit when not found;
+            held_us := handover.held_back_until(the_kind, key);
+            continue when held_us > now_us;
+            -- The line may soon be held back again. handover.take refills only lines with a high limit.
+            most := case when held_us > now_us - 10000000 and the_max > 500 then 100 else 500 end;
             if the_max < handover.no_limit() then
                 started := coalesce(started, handover.started_with(key));
                 continue when started >= the_max;
@@ -167,7 +194,7 @@ begin
                 select name from (
                     select name, stage from handover.tasks
                     where stage in ('blocked', 'ready') and limit_key = key and kind = the_kind and limit_max = the_max
-                    order by priority desc, number limit least(the_max - started, allowed.starts, 500)
+                    order by priority desc, number limit least(the_max - started, allowed.starts, most)
                 ) head where stage = 'blocked');
             continue when wanted = '{}';
             update handover.tasks set stage = 'ready' where name = any (array(
@@ -196,7 +223,8 @@ begin
             select name, limit_key, limit_max from handover.tasks where stage = 'ready' and kind = a_kind
             order by priority desc, number limit 1000
         ), counts as materialized (
-            select limit_key, case when (handover.allowed_starts(limit_key)).starts = 0 then handover.no_limit()
+            select limit_key, case when (handover.allowed_starts(limit_key)).starts = 0
+                    or handover.held_back_until(a_kind, limit_key) > handover.now_us() then handover.no_limit()
                 when lowest < handover.no_limit() then handover.started_with(limit_key) end as started
             from (select limit_key, min(limit_max) as lowest from head where limit_key is not null group by 1) keys
         )

@@ -14,6 +14,7 @@ declare
     counts jsonb := '{}';
     started bigint;
     has_controls boolean;
+    may_be_held_back boolean;
     has_turn boolean;
     may_start boolean;
     has_used_turns boolean := false;
@@ -49,12 +50,16 @@ begin
                 if has_controls is null then
                     perform handover.lock_limits();
                     has_controls := exists (select from handover.controls where topic in ('paused_key', 'rate'));
+                    may_be_held_back := (select max(unblock_us) from handover.start_turns) is not null;
                 end if;
                 started := (counts->>next.limit_key)::bigint;
                 if started is null and next.limit_max < handover.no_limit() then
                     started := handover.started_with(next.limit_key) + cardinality(array_positions(chosen_keys, next.limit_key));
                 end if;
                 may_start := coalesce(started < next.limit_max, true);
+                if may_start and may_be_held_back then
+                    may_start := handover.held_back_until(kinds[next.at], next.limit_key) <= handover.now_us();
+                end if;
                 has_turn := case when may_start and has_controls then handover.take_turn(next.limit_key) end;
                 may_start := coalesce(has_turn, may_start);
                 if started is not null then

@@ -1,14 +1,17 @@
 //! Thousands of calls at once. The tests count statements and rows, and measure no time.
 
+use std::time::Duration;
+
 use futures_util::future::{join_all, try_join_all};
 use handover::controls::Rate;
-use handover::store::{Ledger, Store};
+use handover::errors::OutputError;
+use handover::store::{Ledger, Poll, Store};
 use handover::tasks::{Name, Signal};
-use handover::{Enqueue, Node};
+use handover::{Enqueue, Kind, Node};
 
 use crate::cluster::{Count, Order, soon};
 use crate::proxy::Proxy;
-use crate::support::Server;
+use crate::support::{Server, until};
 
 fn names(count: usize) -> Vec<Name> {
     (0..count).map(|n| Name::new(format!("t/{n}")).unwrap()).collect()
@@ -16,7 +19,7 @@ fn names(count: usize) -> Vec<Name> {
 
 /// Enqueues tasks that are due in an hour.
 async fn enqueue_later(node: &Node, names: &[Name]) {
-    let later = Enqueue::default().after(std::time::Duration::from_secs(3600));
+    let later = Enqueue::default().after(Duration::from_secs(3600));
     let enqueue = |name| node.enqueue::<Count>(name, Order::of(1), later.clone());
     try_join_all(names.iter().map(Name::as_str).map(enqueue)).await.unwrap();
 }
@@ -118,5 +121,63 @@ async fn no_function_keeps_a_plan_that_reads_the_whole_of_a_young_table() {
         let read: i64 = db.query_one(read, &[]).await.unwrap().get(0);
         assert!(read < 2000, "{calls:?} read {read} rows");
         db.batch_execute("rollback").await.unwrap();
+    }
+}
+
+#[needs::postgres]
+#[tokio::test]
+async fn waiters_learn_of_cancellations_in_sql_that_commit_before_and_after_their_watch() {
+    let server = Server::new().await;
+    let (node, names) = (Count::default().node("a", &server.url(), None).await, names(40));
+    enqueue_later(&node, &names).await;
+    let (db, cancel) =
+        (server.client().await, "select handover.cancel('t/' || n) from generate_series");
+    db.batch_execute(&format!("begin; {cancel}(0, 19) n")).await.unwrap();
+    let outputs =
+        join_all(names.iter().map(async |it| node.get::<Count>(it.as_str()).output().await));
+    let cancelling = async {
+        let watched = "select count(waiters) from handover.tasks";
+        until("the other rows are watched", async || server.number(watched).await == 20).await;
+        db.batch_execute(&format!("{cancel}(20, 39) n; commit")).await.unwrap();
+    };
+    let (outputs, ()) = tokio::join!(soon(outputs), cancelling);
+    assert!(outputs.iter().all(|it| matches!(it, Err(OutputError::Cancelled))), "{outputs:?}");
+    let notices = "select count(*) from handover.notices";
+    until("the notices are fetched", async || server.number(notices).await == 0).await;
+    node.close().await;
+}
+
+#[needs::postgres]
+#[tokio::test]
+async fn held_back_runs_let_others_pass_and_start_when_their_time_is_over() {
+    let server = Server::new().await;
+    let (store, kind) = (server.store().await, Kind::new("k").unwrap());
+    let take = async |room| {
+        let poll = Poll { room, kinds: vec![(kind.clone(), room)], ..Poll::default() };
+        let runs = store.assign("a", &poll).await.unwrap().polled.runs;
+        runs.into_iter().map(|(name, ..)| name.to_string()).collect::<Vec<_>>()
+    };
+    server
+        .execute(
+            "select handover.start('big/' || n, 'k', limit_key => 'big') from generate_series(1, 600) n;
+            select handover.start('small', 'k', limit_key => 'small')",
+        )
+        .await;
+    assert_eq!(take(1).await, ["big/1"]);
+    for seconds in [3600, 0] {
+        let big = (kind.clone(), Name::new("big").unwrap(), Duration::from_secs(seconds));
+        store.hold_back(&[big]).await.unwrap();
+    }
+    assert_eq!(take(9).await, ["small"]);
+    assert_eq!(take(9).await, [""; 0]);
+    let hour = 3_600_000_000_u64;
+    server
+        .execute(&format!("update handover.start_turns set last_us = last_us - {hour}, unblock_us = unblock_us - {hour}"))
+        .await;
+    for first in [2, 102, 202] {
+        assert_eq!(
+            take(100).await,
+            Vec::from_iter((first..first + 100).map(|n| format!("big/{n}")))
+        );
     }
 }

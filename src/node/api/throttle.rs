@@ -1,6 +1,11 @@
 //! Calls that wait for their turn under a rate. One background task for each key reserves the turns
 //! for all of this node's steps, so a step that is not being polled delays no other step.
+//!
+//! A task that waits for its own limit key gives up its slot. The queue would then send the key's
+//! whole backlog, so the node has it hold those tasks back while enough of them wait here.
 
+use std::convert::Infallible;
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,6 +14,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::error::{Classify, Error, Result};
 use crate::node::shared::board::Board;
+use crate::node::shared::throttled::{Group, MAX_HOLD_BACK};
 use crate::node::{Node, NodeClosed, WeakNode};
 use crate::rules::ids::Name;
 use crate::rules::rates::{Permits, Rate, TOLERANCE};
@@ -19,11 +25,13 @@ use crate::task::{Cx, Wait, changed};
 const BACKOFF: [Duration; 2] = [Duration::from_millis(20), Duration::from_secs(1)];
 /// The longest time between two looks at a key's waiting calls.
 const REVIEW: Duration = Duration::from_secs(60);
+/// A call keeps its slot for this long. Under a rate that is not used up, its turn comes sooner.
+const SHORT_WAIT: Duration = Duration::from_millis(100);
 
 /// Adds a call to those that wait for a key.
-fn join(node: &Node, key: &Name, rate: Rate) -> oneshot::Receiver<Instant> {
+fn join(node: &Node, key: &Name, rate: Rate, has_missed_turn: bool) -> oneshot::Receiver<Instant> {
     let board = &node.local().board;
-    board.lanes.join(key, rate, || {
+    board.lanes.join(key, rate, has_missed_turn, || {
         tokio::spawn(serve(node.downgrade(), board.clone(), key.clone()));
     })
 }
@@ -74,6 +82,22 @@ async fn reserve(
     node.upgrade()?.backend().reserve(key, rate, wanted).await
 }
 
+/// Keeps a group's queued tasks from starting, while its waiting tasks would fill this node's slots.
+async fn hold_back(node: WeakNode, board: Arc<Board>, group: Group, default: Rate, slots: usize) {
+    let (kind, key) = &group;
+    while let Some(tasks) = board.throttled.excess(&group, slots) {
+        let rate = board.controls.get().rates.get(key).copied().unwrap_or(default);
+        // New tasks can start before the waiting ones have had their turns, so no turn goes unused.
+        let backlog = rate.interval().saturating_mul(u32::try_from(tasks).unwrap_or(u32::MAX));
+        let delay = (backlog / 2).clamp(SHORT_WAIT, MAX_HOLD_BACK);
+        let renewal = Instant::now() + delay / 2;
+        if let Some(node) = node.upgrade() {
+            node.backend().hold_back(kind, key, delay).await;
+        }
+        sleep_until(renewal).await;
+    }
+}
+
 impl Cx {
     /// Waits until one call may be made under a rate that the whole cluster shares for `key`. Make
     /// the call right after this method returns. Pass the same rate wherever you use the key.
@@ -83,9 +107,11 @@ impl Cx {
     /// network partition, and calls wait while the store is unavailable. Without a store, each side
     /// of a partition has the whole rate.
     ///
-    /// The wait does not count towards the step's timeout. The task keeps its slot, so that a
-    /// backlog stays in the queue. Set [`Task::max_running`](crate::Task::max_running) to leave
-    /// slots for other kinds. In `handover::testing`, the method returns at once. Cancel-safe.
+    /// The wait does not count towards the step's timeout. If the task was
+    /// [enqueued with `key`](crate::Enqueue::key), it gives up its slot during a long wait, and the
+    /// key's backlog stays in the queue. So one customer's rate delays no other customer. Any other
+    /// task keeps its slot: set [`Task::max_running`](crate::Task::max_running) to leave slots for
+    /// other kinds. In `handover::testing`, the method returns at once. Cancel-safe.
     ///
     /// # Errors
     /// Returns a fatal error if the key is not valid as a task name. If the task must move or stop
@@ -105,14 +131,28 @@ impl Cx {
         if self.node()?.local().detached.is_some() {
             return Ok(());
         }
+        let shared = self.shared();
+        // A task that has the rate to itself would have to compete for a slot at each of its calls.
+        let is_only_user = !shared.account.lock().throttled_for(shared.clock.boot()).is_zero()
+            && !self.node()?.local().board.lanes.has_calls(&key);
+        let needs_slot = is_only_user || shared.spec.key() != Some(&key);
         let _waiting = self.waiting(Wait::Rate(key.clone()));
         let turn = async {
+            let mut has_missed_turn = false;
             loop {
                 // The node ends with its last handle, so none is held during the wait.
-                let turn = self.node().map(|node| join(&node, &key, rate))?;
-                if turn.await.map_err(|_| NodeClosed)? > Instant::now() {
+                let turn = self.node().map(|node| join(&node, &key, rate, has_missed_turn))?;
+                // A call that got its slot too late for one turn keeps the slot for the next.
+                let is_idle = !needs_slot && !has_missed_turn;
+                let until = tokio::select! {
+                    biased;
+                    until = turn => until.map_err(|_| NodeClosed)?,
+                    never = Box::pin(self.give_up_slot(&key, rate)), if is_idle => match never {},
+                };
+                if until > Instant::now() {
                     return Ok(());
                 }
+                has_missed_turn = true;
             }
         };
         tokio::select! {
@@ -120,5 +160,21 @@ impl Cx {
             result = turn => result,
             () = async { sleep(PATIENCE).await; self.leaving().await } => Err(Error::moved()),
         }
+    }
+
+    /// After a short wait, lets the task give up its slot until this future is dropped.
+    async fn give_up_slot(&self, key: &Name, rate: Rate) -> Infallible {
+        sleep(SHORT_WAIT).await;
+        let Ok((node, board)) = self.node().map(|it| (it.downgrade(), it.local().board.clone()))
+        else {
+            return pending().await;
+        };
+        let (spec, slots) = (&self.shared().spec, self.shared().seat.limit());
+        let group = (spec.kind.clone(), key.clone());
+        let counted = board.throttled.count((&group, &spec.name), slots, || {
+            tokio::spawn(hold_back(node, board.clone(), group.clone(), rate, slots));
+        });
+        let _idle = counted.as_ref().map(|_| self.waiting(Wait::IdleRate));
+        pending().await
     }
 }

@@ -26,6 +26,7 @@ mod store;
 pub(super) mod task;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -242,6 +243,10 @@ pub(crate) trait Backend: AsBackend + Send + Sync + 'static {
         let sent = Instant::now();
         Some((cluster::pauses::reserve(self.node(), key, rate, wanted).await?, sent))
     }
+
+    /// Keeps the queued tasks of a kind with a key from starting for a while. Ignores a failure,
+    /// because the caller repeats the request.
+    async fn hold_back(&self, _kind: &Kind, _key: &Name, _delay: Duration) {}
 
     // Inspection.
 

@@ -14,6 +14,7 @@ use super::event::{Events, NodeEvent};
 use super::lanes::Lanes;
 use super::samples::Samples;
 use super::status::PeerStatus;
+use super::throttled::ThrottledTasks;
 use crate::inspect::log::Record;
 use crate::inspect::{DrainProgress, Happening};
 use crate::post::{Office, Offices};
@@ -67,6 +68,7 @@ pub(crate) struct Board {
     pub(crate) members: AtomicU64,
     pub(crate) controls: CurrentControls,
     pub(crate) lanes: Lanes,
+    pub(crate) throttled: ThrottledTasks,
     pub(crate) samples: Samples,
     /// An `Arc<dyn ScheduleSource>`. That trait names `Node`, which is built on this module.
     pub(crate) schedules: Mutex<Option<Box<dyn Any + Send>>>,
@@ -107,6 +109,7 @@ impl Board {
             members: AtomicU64::new(0),
             controls: CurrentControls::default(),
             lanes: Lanes::default(),
+            throttled: ThrottledTasks::default(),
             samples: Samples::default(),
             schedules: Mutex::default(),
             view: watch::Sender::new(View {

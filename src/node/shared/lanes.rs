@@ -31,11 +31,18 @@ impl Lanes {
         self.lock().iter().filter_map(describe).take(Overview::MAX_THROTTLES).collect()
     }
 
-    /// Adds a call. For the first call of a key, `serve` must start the task that grants the turns.
+    /// Whether a call waits for a key.
+    pub(crate) fn has_calls(&self, key: &Name) -> bool {
+        self.lock().get(key).is_some_and(|calls| !calls.is_empty())
+    }
+
+    /// Adds a call, at the front if it has missed a turn. For the first call of a key, `serve` must
+    /// start the task that grants the turns.
     pub(crate) fn join(
         &self,
         key: &Name,
         rate: Rate,
+        has_missed_turn: bool,
         serve: impl FnOnce(),
     ) -> oneshot::Receiver<Instant> {
         let (turn, granted) = oneshot::channel();
@@ -44,7 +51,7 @@ impl Lanes {
             serve();
             VecDeque::new()
         });
-        calls.push_back(WaitingCall { rate, turn });
+        calls.insert(if has_missed_turn { 0 } else { calls.len() }, WaitingCall { rate, turn });
         granted
     }
 

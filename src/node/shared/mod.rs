@@ -20,6 +20,7 @@ mod recent;
 pub(super) mod records;
 pub(super) mod samples;
 pub(super) mod status;
+pub(super) mod throttled;
 pub(crate) mod unlinked;
 pub(super) mod work;
 

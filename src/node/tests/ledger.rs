@@ -7,6 +7,7 @@ mod listings;
 mod payloads;
 mod sleepers;
 mod versions;
+mod waiters;
 mod without_links;
 
 use std::sync::Mutex;

@@ -1,12 +1,14 @@
 //! Reads, permits and the other calls that users can make by the thousand. Each kind has a queue.
 
+use std::time::Duration;
+
 use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::Client;
 use super::batcher::Batcher;
 use crate::rules::controls::Controls;
-use crate::rules::ids::Name;
+use crate::rules::ids::{Kind, Name};
 use crate::rules::rates::Rate;
 use crate::store::{
     Checkpoint, ControlChange, Count, Filter, Listing, Permits, Record, StoreError, StoredSignal,
@@ -23,6 +25,7 @@ pub(super) struct Reads {
     signals: Batcher<(Name, Uuid, Vec<i64>), Vec<StoredSignal>>,
     checkpoints: Batcher<(Name, Uuid), Option<Checkpoint>>,
     permits: Batcher<(Name, Rate, u32), (Permits, Instant)>,
+    held_back: Batcher<(Kind, Name, Duration), ()>,
     watches: Batcher<(Name, Uuid), Watched>,
     listings: Batcher<Filter, Listing>,
     counts: Batcher<(), Vec<Count>>,
@@ -56,6 +59,9 @@ impl Default for Reads {
                 let answers = ledger.reserve_many(keys).await.into_iter();
                 answers.map(|answer| answer.map(|permits| (permits, sent))).collect()
             }),
+            held_back: with_ledger!(BATCH, |ledger, keys| {
+                vec![ledger.hold_back(keys).await; keys.len()]
+            }),
             watches: Batcher::new(BATCH, |client, runs| match client.ledger() {
                 Ok(ledger) => ledger.watch(&client.session, runs),
                 Err(error) => Box::pin(async { vec![Err(error)] }),
@@ -78,6 +84,7 @@ impl Client {
             reads.signals.serve(self),
             reads.checkpoints.serve(self),
             reads.permits.serve(self),
+            reads.held_back.serve(self),
             reads.watches.serve(self),
             reads.listings.serve(self),
             reads.counts.serve(self),
@@ -120,6 +127,15 @@ impl Client {
         wanted: u32,
     ) -> Result<(Permits, Instant), StoreError> {
         self.reads.permits.ask(self, (key.clone(), rate, wanted)).await
+    }
+
+    pub(crate) async fn hold_back(
+        &self,
+        kind: &Kind,
+        key: &Name,
+        delay: Duration,
+    ) -> Result<(), StoreError> {
+        self.reads.held_back.ask(self, (kind.clone(), key.clone(), delay)).await
     }
 
     /// Subscribe with [`Client::ends_of`] first.

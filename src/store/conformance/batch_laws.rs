@@ -3,7 +3,8 @@
 use std::fmt::Debug;
 use std::time::Duration;
 
-use super::Violation;
+use uuid::Uuid;
+
 use super::laws::{Checked, RUN, end, expect, keep};
 use super::ledger_laws::{CANCEL, Case, HOUR};
 use crate::rules::ids::Name;
@@ -16,6 +17,7 @@ pub(super) async fn check(store: &dyn Store, ledger: &dyn Ledger) -> Checked {
     let case = |kind| Case::new(store, ledger, kind);
     batch_is_answered_like_single_reads(&case("batch")?).await?;
     poll_reports_the_end_of_a_watched_run(&case("watch")?).await?;
+    holding_back_delays_only_its_kind_and_key_and_ends(&case("held")?, &case("free")?).await?;
     each_key_of_a_batch_has_its_own_turns(&case("permits")?).await
 }
 
@@ -58,15 +60,7 @@ async fn batch_is_answered_like_single_reads(case: &Case<'_>) -> Checked {
 }
 
 async fn poll_reports_the_end_of_a_watched_run(case: &Case<'_>) -> Checked {
-    let watch = async |name, run| {
-        let answer = case.ledger.watch("w", &[(case.bench.name(name)?, run)]).await.pop();
-        Checked::Ok(answer.transpose()?)
-    };
-    let expect_reported = async |law, names: &[&str]| {
-        let ended = case.ledger.assign("w", &Poll { beat: true, ..Poll::default() }).await?.ended;
-        expect(law, ended, names.iter().map(|name| case.bench.name(name)).collect::<Checked<_>>()?)
-    };
-    if watch("missing", RUN).await? == Some(Watched::Unsupported) {
+    if watch(case, "missing", RUN).await? == Some(Watched::Unsupported) {
         return Ok(());
     }
     let (held, child) = (case.claim("held").await?, "parent~0000000a/child");
@@ -77,23 +71,47 @@ async fn poll_reports_the_end_of_a_watched_run(case: &Case<'_>) -> Checked {
     }
     let runs = [("held", RUN), (child, RUN), ("followed", follow_up)];
     for (name, run) in runs.into_iter().chain(runs) {
-        expect("an open run is watched", watch(name, run).await?, Some(Watched::Open))?;
+        expect("an open run is watched", watch(case, name, run).await?, Some(Watched::Open))?;
     }
-    expect_reported("an open run is not reported", &[]).await?;
+    expect_reported(case, "an open run is not reported", &[]).await?;
     case.bench.write("a", "held", end(held)).await?;
     expect("only the watcher gets a report", case.assign(0).await?.ended, vec![])?;
-    expect_reported("the holder's end is reported", &["held"]).await?;
+    expect_reported(case, "the holder's end is reported", &["held"]).await?;
     case.apply("parent", CANCEL).await?;
-    expect_reported("the cancellation of a descendant is reported", &[child]).await?;
+    expect_reported(case, "the cancellation of a descendant is reported", &[child]).await?;
     case.ledger
         .apply("a", &[Command::new(case.bench.name("followed")?, follow_up, CANCEL)])
         .await?;
-    expect_reported("a dropped follow-up is reported", &["followed"]).await?;
+    expect_reported(case, "a dropped follow-up is reported", &["followed"]).await?;
     for (name, run) in runs.into_iter().chain([("missing", RUN)]) {
-        expect("an ended run is not watched", watch(name, run).await?, Some(Watched::Ended))?;
+        expect("an ended run is not watched", watch(case, name, run).await?, Some(Watched::Ended))?;
     }
     case.bench.store.poll("w", &Poll { evict: vec!["w".into()], ..Poll::default() }).await?;
     Ok(())
+}
+
+async fn watch(case: &Case<'_>, name: &str, run: Uuid) -> Checked<Option<Watched>> {
+    Ok(case.ledger.watch("w", &[(case.bench.name(name)?, run)]).await.pop().transpose()?)
+}
+
+async fn expect_reported(case: &Case<'_>, law: &str, names: &[&str]) -> Checked {
+    let ended = case.ledger.assign("w", &Poll { beat: true, ..Poll::default() }).await?.ended;
+    expect(law, ended, names.iter().map(|name| case.bench.name(name)).collect::<Checked<_>>()?)
+}
+
+/// A ledger may ignore the request, so no law says that the runs are delayed.
+async fn holding_back_delays_only_its_kind_and_key_and_ends(
+    held: &Case<'_>,
+    free: &Case<'_>,
+) -> Checked {
+    let (kind, [long, short]) = (&held.bench.work.kind, ["held/long", "held/short"]);
+    let keys =
+        [(kind.clone(), Name::new(long)?, HOUR), (kind.clone(), Name::new(short)?, Duration::ZERO)];
+    held.ledger.hold_back(&keys).await?;
+    free.enqueue("t", &Enqueue::default().key(long)?).await?;
+    free.expect_taken("another kind is not held back", 9, &["t"]).await?;
+    held.enqueue("t", &Enqueue::default().key(short)?).await?;
+    held.expect_taken("a key is held back only for its time", 9, &["t"]).await
 }
 
 async fn each_key_of_a_batch_has_its_own_turns(case: &Case<'_>) -> Checked {
@@ -113,7 +131,7 @@ fn expect_first<T: Debug + PartialEq>(
     law: &str,
     found: Vec<Result<T, StoreError>>,
     mut expected: Vec<T>,
-) -> Result<(), Violation> {
+) -> Checked {
     expected.truncate(found.len().max(1));
     expect(law, found.into_iter().collect::<Result<_, _>>()?, expected)
 }

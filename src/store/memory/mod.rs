@@ -13,6 +13,7 @@ mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -26,7 +27,7 @@ use super::{
     GENERATION_SHIFT, Ledger, Listing, MAX_PAYLOAD, Poll, Polled, Record, Sample, Session, Stage,
     Stats, Store, StoreError, StoredSignal, Summary, Watched, Write, Written,
 };
-use crate::clock::{SharedClock, SystemClock};
+use crate::clock::{SharedClock, SystemClock, ms};
 use crate::rules::controls::{ControlChange, Controls};
 use crate::rules::ids::{Kind, Name};
 use crate::rules::inbox::Wanted;
@@ -58,6 +59,8 @@ struct Tables {
     controls_version: u64,
     start_turns: Pacer,
     call_turns: Pacer,
+    /// No run of the kind with the key starts before this Unix millisecond.
+    held_back: BTreeMap<(Kind, Name), u64>,
     samples: BTreeMap<(u32, Kind), Stats>,
     /// The time of the current request, in Unix milliseconds.
     now_ms: u64,
@@ -294,6 +297,16 @@ impl Ledger for MemoryStore {
         let mut tables = self.begin();
         let now = tables.now();
         Ok(tables.call_turns.reserve(key, rate, wanted, now))
+    }
+
+    async fn hold_back(&self, keys: &[(Kind, Name, Duration)]) -> Result<(), StoreError> {
+        let Tables { held_back, now_ms, .. } = &mut *self.begin();
+        held_back.retain(|_, until_ms| until_ms > now_ms);
+        for (kind, key, delay) in keys {
+            let until_ms = held_back.entry((kind.clone(), key.clone())).or_default();
+            *until_ms = now_ms.saturating_add(ms(*delay)).max(*until_ms);
+        }
+        Ok(())
     }
 
     async fn watch(

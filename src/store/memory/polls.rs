@@ -129,6 +129,10 @@ impl Tables {
             let rate = key.and_then(|key| self.controls.rates.get_key_value(key));
             let delay = rate.map(|(key, rate)| self.start_turns.delay(key, *rate, now));
             let delay_ms = delay.unwrap_or_default().as_micros().div_ceil(1000) as u64;
+            let held_ms =
+                key.and_then(|key| self.held_back.get(&(row.work.kind.clone(), key.clone())));
+            let delay_ms =
+                held_ms.map_or(0, |until| until.saturating_sub(self.now_ms)).max(delay_ms);
             let waits = match row.sleep {
                 Some(alarm) if self.now_ms < alarm.at_ms => Waits::Time(alarm.at_ms),
                 _ if row.started => Waits::Room,

@@ -9,6 +9,7 @@ mod starts;
 mod unlinked;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -252,6 +253,10 @@ impl Backend for LedgerBackend {
 
     async fn reserve(&self, key: &Name, rate: Rate, wanted: u32) -> Option<(Permits, Instant)> {
         self.0.client.reserve(key, rate, wanted).await.ok()
+    }
+
+    async fn hold_back(&self, kind: &Kind, key: &Name, delay: Duration) {
+        let _ = self.0.client.hold_back(kind, key, delay).await;
     }
 
     // Inspection.

@@ -9,6 +9,7 @@ use super::messages::{Ask, Child, Found};
 use super::{cancelled_run, listing};
 use crate::node::shared::error::NodeClosed;
 use crate::node::shared::local::LocalNode;
+use crate::node::shared::throttled::MAX_HOLD_BACK;
 use crate::post::Request;
 use crate::registry::Entry;
 use crate::rules::queue::Waiter;
@@ -61,6 +62,13 @@ impl Kept {
         if let Some(query) = &ask.query {
             let page = listing::answer(&self.queue, node, query);
             request.answer(page);
+            return Ok(());
+        }
+        if let Some((kind, ms)) = &ask.hold_back {
+            let delay = Duration::from_millis(*ms).min(MAX_HOLD_BACK);
+            self.gates.hold_back(&mut self.queue, kind, &ask.name, node.clock.boot() + delay);
+            self.pace.hurry(delay);
+            request.answer(None::<Found>);
             return Ok(());
         }
         self.observe(node, &ask.name);

@@ -1,10 +1,10 @@
 //! Applies the pauses and rates of keys to the queue's starts.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::rules::controls::Controls;
-use crate::rules::ids::Name;
+use crate::rules::ids::{Kind, Name};
 use crate::rules::queue::Queue;
 use crate::rules::rates::Pacer;
 use crate::rules::time::Time;
@@ -15,6 +15,8 @@ pub(super) struct Gates {
     pacer: Pacer,
     /// The keys that are closed in the queue.
     closed: BTreeSet<Name>,
+    /// The kinds and keys that nodes have held back, and until when.
+    held_back: BTreeMap<(Kind, Name), Time>,
 }
 
 impl Gates {
@@ -39,7 +41,21 @@ impl Gates {
                 }
             }
         }
+        self.held_back.retain(|(kind, key), until| {
+            match *until > now {
+                true => next = next.min(until.since(now)),
+                false => queue.set_held_back(kind, key, false),
+            }
+            *until > now
+        });
         next
+    }
+
+    /// Starts no task of a kind with a key before this time.
+    pub(super) fn hold_back(&mut self, queue: &mut Queue, kind: &Kind, key: &Name, until: Time) {
+        queue.set_held_back(kind, key, true);
+        let known = self.held_back.entry((kind.clone(), key.clone())).or_insert(until);
+        *known = until.max(*known);
     }
 
     /// Closes a key if none of its tasks may start now. Returns whether the key is closed.

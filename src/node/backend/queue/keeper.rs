@@ -51,7 +51,7 @@ pub(in crate::node) struct Kept {
     #[serde(skip)]
     pub(super) pace: Pace,
     #[serde(skip)]
-    gates: Gates,
+    pub(super) gates: Gates,
     #[serde(skip)]
     changes: Option<Receiver<Change>>,
 }

@@ -28,11 +28,23 @@ pub(super) struct Ask {
     /// A question about all tasks. The name is then unused, and the reply has another type.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) query: Option<Query>,
+    /// The name is a key, whose tasks of this kind are not to start for so many milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) hold_back: Option<(Kind, u64)>,
 }
 
 impl Ask {
     pub(super) const fn read(name: Name, run: Option<Uuid>) -> Self {
-        Self { name, run, add: None, cancel: false, follow: None, child: None, query: None }
+        Self {
+            name,
+            run,
+            add: None,
+            cancel: false,
+            follow: None,
+            child: None,
+            query: None,
+            hold_back: None,
+        }
     }
 
     /// Whether the queue's task must be started for this message.

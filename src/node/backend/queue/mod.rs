@@ -101,6 +101,12 @@ impl Backend for QueueBackend {
         }
     }
 
+    async fn hold_back(&self, kind: &Kind, key: &Name, delay: Duration) {
+        let hold_back = Some((kind.clone(), crate::clock::ms(delay)));
+        let ask = Ask { hold_back, ..Ask::read(key.clone(), None) };
+        let _ = self.call::<Option<Found>>(PATIENCE, ask).await;
+    }
+
     async fn list(&self, filter: &Filter) -> Result<Listing, RunError> {
         self.list_queue(filter).await
     }

@@ -70,6 +70,11 @@ impl Control {
                     format!("waits for its turn; tasks with the key {key} start at {rate}"),
                 )
             });
+        let rate = rate.or_else(|| {
+            let group = (kind.clone(), key.clone()?);
+            let text = format!("waits behind tasks that already wait for the rate of {}", group.1);
+            self.board.throttled.is_held_back(&group).then(|| Why::calm("waits_for_rate", text))
+        });
         let why = match &status {
             _ if status.state() == Some(State::Waiting) && admission.needs_you => admission.clone(),
             Status::Ready => pause.or(rate).unwrap_or_else(|| admission.clone()),

@@ -62,3 +62,40 @@ async fn tasks_with_a_key_start_at_its_rate_and_delay_no_others() {
     })
     .await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn backlog_of_a_throttled_key_stays_queued_and_delays_no_other_key_or_kind() {
+    for steps in [1, u32::MAX] {
+        with_both(async |it| {
+            let order = Order { steps, is_throttled: true, ..Order::default() };
+            it.enqueue("t", 300, order, keyed("provider")).await;
+            assert!((90..=101).contains(&it.next_calls("t/").await));
+            let counts = it.until_counts(|_| true).await;
+            assert!(counts.waiting > 120, "{counts:?}");
+
+            let begun = Instant::now();
+            it.enqueue("other", 20, Order::default(), keyed("other")).await;
+            let same_key =
+                it.node().enqueue::<Invite>("invite", 0, keyed("provider")).await.unwrap();
+            sleep(SECOND).await;
+            assert_eq!(it.calls_since("other", begun).len(), 20);
+            assert!(same_key.state().is_some(), "the task has started");
+        })
+        .await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn throttled_tasks_that_gave_up_their_slots_get_their_turns_on_full_nodes() {
+    with_both(async |it| {
+        let throttled = Order { is_throttled: true, ..Order::default() };
+        it.enqueue("t", 40, throttled, keyed("provider")).await;
+        it.enqueue("busy", 100, Order { work_ms: 3000, ..Order::default() }, Enqueue::default())
+            .await;
+        let begun = Instant::now();
+        sleep(SECOND * 25).await;
+        assert!(it.calls_since("busy", begun).len() > 12);
+        assert_eq!(it.calls_since("t/", begun - SECOND).len(), 40);
+    })
+    .await;
+}
