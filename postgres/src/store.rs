@@ -343,9 +343,9 @@ impl Ledger for Postgres {
         &self,
         runs: &[(Name, Uuid, Vec<i64>)],
     ) -> Vec<Result<Vec<StoredSignal>, StoreError>> {
-        let (names, runs, known): (Vec<_>, Vec<_>, Vec<_>) = runs
+        let (names, runs, known): (Vec<_>, Vec<Uuid>, Vec<_>) = runs
             .iter()
-            .map(|(name, run, known)| (name.as_str(), run, reads::array(known)))
+            .map(|(name, run, known)| (name.as_str(), *run, reads::array(known)))
             .collect();
         let params: [Param<'_>; 3] =
             [(&names, Type::TEXT_ARRAY), (&runs, Type::UUID_ARRAY), (&known, Type::TEXT_ARRAY)];
@@ -361,8 +361,8 @@ impl Ledger for Postgres {
         &self,
         runs: &[(Name, Uuid)],
     ) -> Vec<Result<Option<Checkpoint>, StoreError>> {
-        let (names, runs): (Vec<_>, Vec<_>) =
-            runs.iter().map(|(name, run)| (name.as_str(), run)).unzip();
+        let (names, runs): (Vec<_>, Vec<Uuid>) =
+            runs.iter().map(|(name, run)| (name.as_str(), *run)).unzip();
         let params: [Param<'_>; 2] = [(&names, Type::TEXT_ARRAY), (&runs, Type::UUID_ARRAY)];
         let rows = self.query(&self.listings, &reads::checkpoints(), &params).await;
         reads::answers(rows, names.len(), |rows| rows.first().map_or(Ok(None), writes::checkpoint))
@@ -509,8 +509,8 @@ impl Ledger for Postgres {
         session: &str,
         runs: &[(Name, Uuid)],
     ) -> Vec<Result<Watched, StoreError>> {
-        let (names, runs): (Vec<_>, Vec<_>) =
-            runs.iter().map(|(name, run)| (name.as_str(), run)).unzip();
+        let (names, runs): (Vec<_>, Vec<Uuid>) =
+            runs.iter().map(|(name, run)| (name.as_str(), *run)).unzip();
         let params: [Param<'_>; 3] =
             [(&session, Type::TEXT), (&names, Type::TEXT_ARRAY), (&runs, Type::UUID_ARRAY)];
         reads::answers(
