@@ -138,7 +138,10 @@ async fn waiters_learn_of_cancellations_in_sql_that_commit_before_and_after_thei
     let cancelling = async {
         let watched = "select count(waiters) from handover.tasks";
         until("the other rows are watched", async || server.number(watched).await == 20).await;
-        db.batch_execute(&format!("{cancel}(20, 39) n; commit")).await.unwrap();
+        db.batch_execute(&format!("{cancel}(20, 29) n; commit")).await.unwrap();
+        let serializable =
+            format!("begin isolation level serializable; {cancel}(30, 39) n; commit");
+        db.batch_execute(&serializable).await.unwrap();
     };
     let (outputs, ()) = tokio::join!(soon(outputs), cancelling);
     assert!(outputs.iter().all(|it| matches!(it, Err(OutputError::Cancelled))), "{outputs:?}");
