@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::cancellations::Cancelled;
 use super::keeper::Kept;
 use super::messages::{Ask, Child, Found};
 use super::{cancelled_run, listing};
@@ -62,6 +63,10 @@ impl Kept {
         if let Some(query) = &ask.query {
             let page = listing::answer(&self.queue, node, query);
             request.answer(page);
+            return Ok(());
+        }
+        if let Some(last) = ask.cancelled_after {
+            request.answer(Cancelled::after(&self.queue, last));
             return Ok(());
         }
         if let Some((kind, ms)) = &ask.hold_back {

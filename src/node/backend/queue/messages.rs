@@ -31,6 +31,10 @@ pub(super) struct Ask {
     /// The name is a key, whose tasks of this kind are not to start for so many milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) hold_back: Option<(Kind, u64)>,
+    /// Asks for the cancellations after that of this run. The name is then unused, and the reply has
+    /// another type.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) cancelled_after: Option<Uuid>,
 }
 
 impl Ask {
@@ -44,6 +48,7 @@ impl Ask {
             child: None,
             query: None,
             hold_back: None,
+            cancelled_after: None,
         }
     }
 

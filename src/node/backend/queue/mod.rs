@@ -1,6 +1,7 @@
 //! The queue that the nodes keep in a cluster without a store: the calls that reach its task.
 
 mod answers;
+mod cancellations;
 mod children;
 mod gates;
 mod keeper;
@@ -17,6 +18,7 @@ use async_trait::async_trait;
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
+use self::cancellations::Cancellations;
 pub(in crate::node) use self::keeper::Keeper;
 use self::messages::{Ask, Follow, Found};
 use super::messages::Errand;
@@ -24,7 +26,7 @@ use super::starts::NewRun;
 use super::task::TaskRef;
 use super::{AsBackend, Backend};
 use crate::node::shared::QUEUE;
-use crate::node::shared::error::{HandleError, NodeClosed, RunError};
+use crate::node::shared::error::{HandleError, NodeClosed, OutputError, RunError};
 use crate::node::shared::local::LocalNode;
 use crate::node::shared::mail::{MailError, PATIENCE};
 use crate::post::{Body, Message};
@@ -43,6 +45,7 @@ const RESEND: Duration = Duration::from_millis(20);
 /// A cluster without a store whose nodes keep a queue. Only tasks that wait there are special.
 pub(super) struct QueueBackend {
     queue: TaskRef,
+    cancellations: Cancellations,
 }
 
 #[async_trait]
@@ -88,6 +91,13 @@ impl Backend for QueueBackend {
         Ok(found.filter(|it| Some(it.run) != known).map(|it| it.into_summary(name.clone())))
     }
 
+    async fn ended_record(&self, task: &TaskRef) -> Result<Option<Record>, OutputError> {
+        match task.run.is_none() || task.stored.is_some() {
+            true => Ok(self.until_started(task).await?),
+            false => Ok(None),
+        }
+    }
+
     async fn cancel_inactive(&self, summary: Summary) -> Result<(), HandleError> {
         let Summary { name, run, .. } = summary;
         let found = self.ask_queue(Ask { cancel: true, ..Ask::read(name, Some(run)) }).await;
@@ -120,7 +130,10 @@ impl QueueBackend {
     /// `None` unless the node has registered the queue's task.
     pub(super) fn new(node: &Arc<LocalNode>) -> Option<Self> {
         node.kinds.get(&Kind::new(QUEUE).ok()?)?;
-        Some(Self { queue: TaskRef::named(node, Name::new(QUEUE).ok()?) })
+        Some(Self {
+            queue: TaskRef::named(node, Name::new(QUEUE).ok()?),
+            cancellations: Cancellations::default(),
+        })
     }
 
     /// Sends a message to the queue's task once.

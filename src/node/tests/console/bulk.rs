@@ -85,3 +85,22 @@ async fn resumes_a_task_that_has_not_finished_the_step_before_its_pause() {
     })
     .await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn waiters_learn_within_a_second_that_their_queued_tasks_were_cancelled() {
+    with_both(async |it| {
+        it.enqueue("t", 3, Order::default(), Enqueue::default().after(SECOND * 3600)).await;
+        let wait = |name: &'static str| {
+            let task = it.nodes[1].get::<Import>(name);
+            (name, tokio::spawn(async move { task.output().await }))
+        };
+        let waiters = ["t/0", "t/1", "t/2"].map(wait);
+        sleep(SECOND * 17).await;
+        for (name, waiter) in waiters {
+            it.node().task(name).cancel().await.unwrap();
+            let output = timeout(SECOND * 3 / 2, waiter).await.unwrap().unwrap();
+            assert_eq!(output, Err(OutputError::Cancelled));
+        }
+    })
+    .await;
+}
