@@ -1,6 +1,7 @@
 //! The statements that read many tasks at once. Each yields its rows in the order of the requests,
 //! with the request's number in the column `at`, and whether it has found anything in `is_found`.
 
+use bytes::Bytes;
 use handover::store::{StoreError, Watched};
 use tokio_postgres::Row;
 
@@ -34,16 +35,19 @@ pub(crate) fn records() -> String {
     )
 }
 
-/// `$1` has the names, and `$2` the runs. The limit is `MAX_PAYLOAD`.
-pub(crate) fn checkpoints() -> String {
+/// `$1` has the names, `$2` the runs, and `$3` the lengths.
+pub(crate) fn checkpoint_prefixes() -> String {
     format!(
-        "select at, state is not null as is_found, seq, state from (
-            select at, t.*, sum(octet_length(state)) over earlier as bytes
-            from unnest($1, $2) with ordinality q (name, run, at) left join lateral (
-                select seq, state from handover.tasks where name = q.name and run = q.run and stage <> 'finished' and octet_length(state) <= 1048576 limit 1
-            ) t on true {EARLIER}
+        "select at, state is not null as is_found, substring(state for len) as prefix from (
+            select at, len, state, sum(least(len, octet_length(state))) over earlier as bytes
+            from unnest($1, $2, $3) with ordinality q (name, run, len, at)
+            left join lateral (select state from handover.tasks where name = q.name and run = q.run limit 1) t on true {EARLIER}
         ) t where coalesce(bytes, 0) < {MAX_BYTES} order by at"
     )
+}
+
+pub(crate) fn checkpoint_prefix(rows: &[Row]) -> Result<Option<Bytes>, Unreadable> {
+    Ok(rows.first().map(|row| row.try_get::<_, Vec<u8>>("prefix")).transpose()?.map(Bytes::from))
 }
 
 /// `$1` has the names, `$2` the runs, and `$3` the text of each array of known ids.

@@ -354,18 +354,9 @@ impl Ledger for Postgres {
     }
 
     async fn checkpoint(&self, name: &Name, run: Uuid) -> Result<Option<Checkpoint>, StoreError> {
-        reads::only(self.checkpoint_many(&[(name.clone(), run)]).await)
-    }
-
-    async fn checkpoint_many(
-        &self,
-        runs: &[(Name, Uuid)],
-    ) -> Vec<Result<Option<Checkpoint>, StoreError>> {
-        let (names, runs): (Vec<_>, Vec<Uuid>) =
-            runs.iter().map(|(name, run)| (name.as_str(), *run)).unzip();
-        let params: [Param<'_>; 2] = [(&names, Type::TEXT_ARRAY), (&runs, Type::UUID_ARRAY)];
-        let rows = self.query(&self.listings, &reads::checkpoints(), &params).await;
-        reads::answers(rows, names.len(), |rows| rows.first().map_or(Ok(None), writes::checkpoint))
+        let params: [Param<'_>; 2] = [(&name.as_str(), Type::TEXT), (&run, Type::UUID)];
+        let rows = self.query(&self.listings, polls::CHECKPOINT, &params).await?;
+        rows.first().map_or(Ok(None), writes::checkpoint).map_err(unreadable)
     }
 
     async fn checkpoint_prefix(
@@ -374,11 +365,21 @@ impl Ledger for Postgres {
         run: Uuid,
         len: usize,
     ) -> Result<Option<Bytes>, StoreError> {
-        let len = i32::try_from(len).unwrap_or(i32::MAX);
+        reads::only(self.checkpoint_prefix_many(&[(name.clone(), run, len)]).await)
+    }
+
+    async fn checkpoint_prefix_many(
+        &self,
+        runs: &[(Name, Uuid, usize)],
+    ) -> Vec<Result<Option<Bytes>, StoreError>> {
+        let (names, runs, lens): (Vec<&str>, Vec<Uuid>, Vec<i32>) = runs
+            .iter()
+            .map(|(name, run, len)| (name.as_str(), *run, i32::try_from(*len).unwrap_or(i32::MAX)))
+            .collect();
         let params: [Param<'_>; 3] =
-            [(&name.as_str(), Type::TEXT), (&run, Type::UUID), (&len, Type::INT4)];
-        let rows = self.query(&self.reads, polls::CHECKPOINT_PREFIX, &params).await?;
-        Ok(rows.first().and_then(|row| row.try_get::<_, Vec<u8>>(0).ok()).map(Bytes::from))
+            [(&names, Type::TEXT_ARRAY), (&runs, Type::UUID_ARRAY), (&lens, Type::INT4_ARRAY)];
+        let rows = self.query(&self.reads, &reads::checkpoint_prefixes(), &params).await;
+        reads::answers(rows, names.len(), reads::checkpoint_prefix)
     }
 
     async fn sessions(&self) -> Result<Vec<Session>, StoreError> {

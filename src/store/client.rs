@@ -11,7 +11,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -21,8 +20,8 @@ use super::heartbeats::Heartbeats;
 use super::pace::Pace;
 use super::versions::{FIRST_TIMED, StoreClock, next_version};
 use super::{
-    Action, ActiveRuns, Answer, Applied, Assigned, Change, Checkpoint, Command, End, Filter, Ledger, Poll,
-    Sample, Session, Store, StoreError, Write, Written,
+    Action, Answer, Applied, Assigned, Change, Checkpoint, Command, End, Filter, Ledger, Poll,
+    Sample, Store, StoreError, Write, Written,
 };
 use crate::clock::SharedClock;
 use crate::rules::claim::Want;
@@ -351,27 +350,6 @@ impl Client {
     /// Whether the store answers for tasks that sleep or have ended. Only then may commands be sent.
     pub(crate) fn has_ledger(&self) -> bool {
         self.store.ledger().is_some()
-    }
-
-    pub(crate) async fn checkpoint_prefix(
-        &self,
-        name: &Name,
-        run: Uuid,
-        len: usize,
-    ) -> Result<Option<Bytes>, StoreError> {
-        patiently(PATIENCE, self.ledger()?.checkpoint_prefix(name, run, len)).await
-    }
-
-    pub(crate) async fn sessions(&self) -> Result<Vec<Session>, StoreError> {
-        patiently(PATIENCE, self.ledger()?.sessions()).await
-    }
-
-    pub(crate) async fn list_active(
-        &self,
-        sessions: &[String],
-        filter: &Filter,
-    ) -> Result<ActiveRuns, StoreError> {
-        patiently(PATIENCE, self.ledger()?.list_active(sessions, filter)).await
     }
 
     pub(crate) async fn apply_all(

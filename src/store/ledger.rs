@@ -225,12 +225,12 @@ pub trait Ledger: Send + Sync {
         singly(runs, |(name, run, known)| self.signals(name, *run, known)).await
     }
 
-    /// Answers [`Ledger::checkpoint`] for many runs.
-    async fn checkpoint_many(
+    /// Answers [`Ledger::checkpoint_prefix`] for many runs, each with its name and a length.
+    async fn checkpoint_prefix_many(
         &self,
-        runs: &[(Name, Uuid)],
-    ) -> Vec<Result<Option<Checkpoint>, StoreError>> {
-        singly(runs, |(name, run)| self.checkpoint(name, *run)).await
+        runs: &[(Name, Uuid, usize)],
+    ) -> Vec<Result<Option<Bytes>, StoreError>> {
+        singly(runs, |(name, run, len)| self.checkpoint_prefix(name, *run, *len)).await
     }
 
     /// Answers [`Ledger::reserve`] for many keys, each with its rate and the number of wanted turns.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::time::Instant;
 use uuid::Uuid;
 
@@ -11,8 +12,8 @@ use crate::rules::controls::Controls;
 use crate::rules::ids::{Kind, Name};
 use crate::rules::rates::Rate;
 use crate::store::{
-    Checkpoint, ControlChange, Count, Filter, Listing, Permits, Record, StoreError, StoredSignal,
-    Summary, Watched,
+    ActiveRuns, Checkpoint, ControlChange, Count, Filter, Listing, Permits, Record, Session,
+    StoreError, StoredSignal, Summary, Watched,
 };
 
 /// The maximum number of requests in one call.
@@ -24,6 +25,9 @@ pub(super) struct Reads {
     summaries: Batcher<Name, Option<Summary>>,
     signals: Batcher<(Name, Uuid, Vec<i64>), Vec<StoredSignal>>,
     checkpoints: Batcher<(Name, Uuid), Option<Checkpoint>>,
+    prefixes: Batcher<(Name, Uuid, usize), Option<Bytes>>,
+    sessions: Batcher<(), Vec<Session>>,
+    active: Batcher<(Vec<String>, Filter), ActiveRuns>,
     permits: Batcher<(Name, Rate, u32), (Permits, Instant)>,
     held_back: Batcher<(Kind, Name, Duration), ()>,
     watches: Batcher<(Name, Uuid), Watched>,
@@ -53,7 +57,14 @@ impl Default for Reads {
             records: Batcher::new(BATCH, |client, names| client.store.read_many(names)),
             summaries: with_ledger!(BATCH, |ledger, names| ledger.describe_many(names).await),
             signals: with_ledger!(BATCH, |ledger, runs| ledger.signals_many(runs).await),
-            checkpoints: with_ledger!(BATCH, |ledger, runs| ledger.checkpoint_many(runs).await),
+            checkpoints: with_ledger!(1, |ledger, runs| vec![
+                ledger.checkpoint(&runs[0].0, runs[0].1).await
+            ]),
+            prefixes: with_ledger!(BATCH, |ledger, runs| ledger.checkpoint_prefix_many(runs).await),
+            sessions: with_ledger!(1, |ledger, _| vec![ledger.sessions().await]),
+            active: with_ledger!(1, |ledger, one| vec![
+                ledger.list_active(&one[0].0, &one[0].1).await
+            ]),
             permits: with_ledger!(BATCH, |ledger, keys| {
                 let sent = Instant::now();
                 let answers = ledger.reserve_many(keys).await.into_iter();
@@ -83,6 +94,9 @@ impl Client {
             reads.summaries.serve(self),
             reads.signals.serve(self),
             reads.checkpoints.serve(self),
+            reads.prefixes.serve(self),
+            reads.sessions.serve(self),
+            reads.active.serve(self),
             reads.permits.serve(self),
             reads.held_back.serve(self),
             reads.watches.serve(self),
@@ -116,6 +130,27 @@ impl Client {
         run: Uuid,
     ) -> Result<Option<Checkpoint>, StoreError> {
         self.reads.checkpoints.ask(self, (name.clone(), run)).await
+    }
+
+    pub(crate) async fn checkpoint_prefix(
+        &self,
+        name: &Name,
+        run: Uuid,
+        len: usize,
+    ) -> Result<Option<Bytes>, StoreError> {
+        self.reads.prefixes.ask(self, (name.clone(), run, len)).await
+    }
+
+    pub(crate) async fn sessions(&self) -> Result<Vec<Session>, StoreError> {
+        self.reads.sessions.ask(self, ()).await
+    }
+
+    pub(crate) async fn list_active(
+        &self,
+        sessions: &[String],
+        filter: &Filter,
+    ) -> Result<ActiveRuns, StoreError> {
+        self.reads.active.ask(self, (sessions.to_vec(), filter.clone())).await
     }
 
     /// Returns the permits, and when their request left the queue. A key must have one caller at a

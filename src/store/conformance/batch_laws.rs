@@ -34,7 +34,7 @@ async fn batch_is_answered_like_single_reads(case: &Case<'_>) -> Checked {
     }
     let names = ["queued", "missing", "kept", "ended", "kept"].map(|name| case.bench.name(name));
     let names = names.into_iter().collect::<Checked<Vec<_>>>()?;
-    let runs: Vec<_> = names.iter().map(|name| (name.clone(), RUN)).collect();
+    let runs: Vec<_> = names.iter().map(|name| (name.clone(), RUN, 2)).collect();
     let known = [vec![], vec![], vec![-4, 9], vec![], vec![3]];
     let inboxes: Vec<_> = names.iter().cloned().zip(known).map(|(n, ids)| (n, RUN, ids)).collect();
 
@@ -42,7 +42,7 @@ async fn batch_is_answered_like_single_reads(case: &Case<'_>) -> Checked {
     for (name, run, known) in &inboxes {
         records.push(store.read(name).await?);
         summaries.push(ledger.describe(name).await?);
-        states.push(ledger.checkpoint(name, *run).await?);
+        states.push(ledger.checkpoint_prefix(name, *run, 2).await?);
         signals.push(ledger.signals(name, *run, known).await?);
     }
     expect_first("read_many answers like read", store.read_many(&names).await, records)?;
@@ -52,8 +52,8 @@ async fn batch_is_answered_like_single_reads(case: &Case<'_>) -> Checked {
         summaries,
     )?;
     expect_first(
-        "checkpoint_many answers like checkpoint",
-        ledger.checkpoint_many(&runs).await,
+        "checkpoint_prefix_many answers like checkpoint_prefix",
+        ledger.checkpoint_prefix_many(&runs).await,
         states,
     )?;
     expect_first("signals_many answers like signals", ledger.signals_many(&inboxes).await, signals)

@@ -59,7 +59,12 @@ async fn burst(
 ) -> (Vec<Option<u128>>, u64) {
     let (connection, reads) = (Semaphore::new(1), AtomicU64::new(0));
     let store = Arc::new(OneConnection { connection, round_trip, failures, reads });
-    let client = Client::new(store.clone(), &session("a"), Arc::new(SystemClock), Duration::MAX);
+    let client = Client::new(
+        store.clone(),
+        (&session("a"), "r1".into()),
+        Arc::new(SystemClock),
+        Duration::MAX,
+    );
     let read = async |name: String| {
         Some(client.read(&Name::new(name).unwrap()).await.ok()??.run.as_u128())
     };
