@@ -92,7 +92,7 @@ async fn signals_and_waiters(size: usize) {
 
     let idle = it.transactions().await;
     let mut waiters: JoinSet<_> = names(size)
-        .map(|name| it.node.get::<Sleeper>(name))
+        .map(|name| it.node.get::<Sleeper>(&name))
         .map(|task| async move { task.output().await })
         .collect();
     it.until("waiters is not null", size).await;
@@ -104,7 +104,7 @@ async fn signals_and_waiters(size: usize) {
 
     let began = Instant::now();
     it.burst("signal", size, async |node, name| {
-        name == "t/0" || node.get::<Sleeper>(name).signal(GO, ()).await.is_ok()
+        name == "t/0" || node.get::<Sleeper>(&name).signal(GO, ()).await.is_ok()
     })
     .await;
     let failed = waiters.join_all().await.iter().filter(|output| output.is_err()).count();
