@@ -1,11 +1,17 @@
 //! Users' values as bytes: MessagePack with field names, so that a field can be added on either
 //! side of a deploy, and an unknown enum variant is an error rather than another variant.
 
+mod mismatch;
+mod trail;
+
 use std::io;
 
 use bytes::Bytes;
+use rmp_serde::decode::ReadRefReader;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
+
+use self::mismatch::Mismatch;
 
 /// Bound on containers inside containers, the same as serde_json's: deeper values would overflow
 /// the stack of whoever decodes them.
@@ -27,7 +33,7 @@ pub(crate) enum EncodeError {
     Unencodable(String),
 }
 
-/// Why bytes could not be decoded as a value of the expected type.
+/// Why bytes could not be decoded as a value of the expected type. The text quotes no value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum DecodeError {
     /// They are no such value: a missing field without a default, an unknown variant, another type.
@@ -82,9 +88,25 @@ pub(crate) fn encode<T: Serialize + ?Sized>(value: &T, limit: usize) -> Result<B
 /// See [`DecodeError`].
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     check(bytes)?;
+    T::deserialize(&mut deserializer(bytes))
+        .map_err(|_| DecodeError::Mismatch(mismatch::<T>(bytes).to_string()))
+}
+
+/// Decodes a value, without the second pass that finds the cause of a failure.
+pub(crate) fn try_decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    check(bytes).ok()?;
+    T::deserialize(&mut deserializer(bytes)).ok()
+}
+
+/// Finds where a well-formed value does not fit a type.
+pub(crate) fn mismatch<T: DeserializeOwned>(bytes: &[u8]) -> Mismatch {
+    Mismatch::find::<T>(&mut deserializer(bytes))
+}
+
+fn deserializer(bytes: &[u8]) -> rmp_serde::Deserializer<ReadRefReader<'_, [u8]>> {
     let mut deserializer = rmp_serde::Deserializer::from_read_ref(bytes);
     deserializer.set_max_depth(MAX_DEPTH + 1);
-    T::deserialize(&mut deserializer).map_err(|error| DecodeError::Mismatch(error.to_string()))
+    deserializer
 }
 
 /// Decodes a value that may have been converted from JSON without knowing its type. Types such as
@@ -93,15 +115,18 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError
 /// # Errors
 /// Returns the description of the mismatch.
 pub(crate) fn decode_or_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
-    decode(bytes).or_else(|error| {
-        let why = error.into_cause();
-        match decode::<serde_json::Value>(bytes).map(T::deserialize) {
-            Ok(Ok(value)) => Ok(value),
-            Ok(Err(as_json)) if !why.contains(&as_json.to_string()) => {
-                Err(format!("{why}; read as JSON: {as_json}"))
-            }
-            _ => Err(why),
-        }
+    check(bytes).map_err(DecodeError::into_cause)?;
+    if let Ok(value) = T::deserialize(&mut deserializer(bytes)) {
+        return Ok(value);
+    }
+    let json = try_decode::<serde_json::Value>(bytes);
+    if let Some(Ok(value)) = json.as_ref().map(T::deserialize) {
+        return Ok(value);
+    }
+    let why = mismatch::<T>(bytes);
+    Err(match json.as_ref().map(Mismatch::find::<T>) {
+        Some(as_json) if as_json != why => format!("{why}; read as JSON: {as_json}"),
+        _ => why.to_string(),
     })
 }
 

@@ -30,6 +30,16 @@ impl Value {
         }
     }
 
+    const fn advice_for_mismatch(self) -> &'static str {
+        match self {
+            Self::Args => "start the task with other args, or deploy a build that reads these",
+            Self::State => {
+                "a field that only one build has needs a default; any other change needs a new version of the state"
+            }
+            Self::Output => "a field that only one build has needs a default",
+        }
+    }
+
     const fn advice(self) -> &'static str {
         match self {
             Self::Args => "put the data where every node can read it and pass its address",
@@ -106,15 +116,16 @@ pub enum DecodeError {
     },
     /// The bytes cannot be deserialized as the expected type.
     #[error(
-        "{} of {len} bytes does not fit the type of this build ({why}): a field that only one build has needs a default; any other change needs a new version of the state",
-        what.noun()
+        "{} of {len} bytes does not fit the type of this build ({why}): {}",
+        what.noun(),
+        what.advice_for_mismatch()
     )]
     Mismatch {
         /// The part of the task that could not be decoded.
         what: Value,
         /// The length of the encoded value, in bytes.
         len: usize,
-        /// The deserializer's description of the mismatch.
+        /// The field that does not fit, and the expected type. The text quotes no value.
         why: String,
     },
 }
@@ -151,7 +162,7 @@ pub(crate) fn decode<T: DeserializeOwned>(
     codec::decode(bytes).map_err(|error| DecodeError::Mismatch {
         what,
         len,
-        why: error.to_string(),
+        why: error.into_cause(),
     })
 }
 

@@ -15,6 +15,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::codec::{Limits, Value, decode, encode};
 use super::replaced::replaced;
+use crate::codec::{mismatch, try_decode};
 
 /// Bound on the fields that are looked at more closely.
 const MOST: usize = 32;
@@ -27,7 +28,7 @@ pub(super) const FOREIGN: [&[u8]; 2] = [b"\xa9handover?", b"\xaahandover??"];
 pub(crate) enum Loss {
     /// By the names of fields.
     Fields { dropped: Vec<String>, filled: Vec<String> },
-    /// Values of fields, for people.
+    /// The paths of the fields whose values would be replaced.
     Values(Vec<String>),
 }
 
@@ -46,7 +47,7 @@ impl Loss {
                 )
             }
             Self::Values(values) => format!(
-                "this build does not know the value {}, and would read something else, as with `#[serde(other)]`: run a build that knows the value, or make a variant read it {read}; `resume` continues without that value",
+                "this build does not know the value of {}, and would read something else, as with `#[serde(other)]`: run a build that knows the value, or make a variant read it {read}; `resume` continues without that value",
                 few(values),
             ),
         }
@@ -70,13 +71,17 @@ pub(crate) fn loss<V: Serialize + DeserializeOwned>(
     what: Value,
     limits: &Limits,
 ) -> Option<Loss> {
-    let again = |bytes: &[u8]| encode(&decode::<V>(bytes, what, limits).ok()?, what, limits).ok();
+    let again = |bytes: &[u8]| encode(&try_decode::<V>(bytes)?, what, limits).ok();
     let read = again(stored)?;
     if *read == *stored {
         return None;
     }
     lost_fields(stored, &read, again).or_else(|| {
-        let values = replaced(stored, &read, |other| Some(again(other)?.len()));
+        let path = |refused: &[u8]| match mismatch::<V>(refused).path {
+            path if path.is_empty() => "the enum".to_owned(),
+            path => format!("`{path}`"),
+        };
+        let values = replaced(stored, &read, |other| Some(again(other)?.len()), path);
         (!values.is_empty()).then_some(Loss::Values(values))
     })
 }

@@ -176,8 +176,11 @@ pub(crate) fn open(
     state: Option<(u32, &Bytes)>,
     writing: Writing,
 ) -> Result<Box<dyn Instance>, Unreadable> {
-    catch_unwind(AssertUnwindSafe(|| kind.open(args, state, writing)))
-        .unwrap_or_else(|panic| Err(Unreadable(Error::panicked("decoding", &*panic).to_string())))
+    catch_unwind(AssertUnwindSafe(|| kind.open(args, state, writing))).unwrap_or_else(|panic| {
+        // A formatted message, such as that of `unwrap`, may quote the value.
+        let text = panic.downcast_ref().unwrap_or(&"see the standard error of the node's process");
+        Err(Unreadable(format!("decoding panicked: {text}")))
+    })
 }
 
 /// Why this build should not go on with what another one wrote, although it reads it. Code that panics meanwhile says so

@@ -19,8 +19,6 @@ const LIST: &[u8] = b"\x90";
 /// A short text in an encoding.
 #[derive(Clone)]
 struct Text<'a> {
-    /// The key of the field that it is in, encoded.
-    key: &'a [u8],
     value: &'a [u8],
     at: usize,
 }
@@ -28,12 +26,13 @@ struct Text<'a> {
 /// The different texts at each place, one more than [`VARIETY`] at most.
 type Texts<'a> = HashMap<u64, Vec<Text<'a>>, FixedState>;
 
-/// The texts of a stored value that become others when it is read, whatever they are. `again` reads a value and writes
-/// what came of it; `read` is what that makes of the stored one.
+/// The places of the texts that become others when a stored value is read, whatever they are. `again` reads a value and
+/// writes what came of it; `read` is what that makes of the stored one. `path` says where a value cannot be read.
 pub(super) fn replaced(
     stored: &[u8],
     read: &[u8],
     again: impl Fn(&[u8]) -> Option<usize>,
+    path: impl Fn(&[u8]) -> String,
 ) -> Vec<String> {
     let known = texts(read);
     let is_new = |place: &u64, text: &Text<'_>| {
@@ -42,50 +41,38 @@ pub(super) fn replaced(
     };
     let with = |text: &Text<'_>, other: &[u8]| {
         let (before, after) = (&stored[..text.at], &stored[text.at + text.value.len()..]);
-        again(&[before, other, after].concat())
+        [before, other, after].concat()
     };
     // Code that converts texts makes another one of another text.
     let is_lost = |text: &Text<'_>| {
         let foreign = FOREIGN.iter().find(|foreign| foreign.len() != text.value.len());
-        let same = foreign.is_some_and(|foreign| with(text, foreign) == Some(read.len()));
-        same && with(text, LIST).is_none()
+        let same = foreign.is_some_and(|foreign| again(&with(text, foreign)) == Some(read.len()));
+        same && again(&with(text, LIST)).is_none()
     };
     let few = texts(stored).into_iter().filter(|(_, texts)| texts.len() <= VARIETY);
     let all = few.flat_map(|(place, texts)| texts.into_iter().map(move |text| (place, text)));
     let new = all.filter(|(place, text)| is_new(place, text)).map(|(_, text)| text);
-    let mut lost: Vec<String> = new.take(MOST).filter(is_lost).map(|text| text.told()).collect();
+    let lost = new.take(MOST).filter(is_lost);
+    let mut lost: Vec<String> = lost.map(|text| path(&with(&text, LIST))).collect();
     lost.sort();
+    lost.dedup();
     lost
-}
-
-impl Text<'_> {
-    /// For people.
-    fn told(&self) -> String {
-        let text = |bytes| rmp_serde::from_slice::<String>(bytes).ok();
-        let value = text(self.value).unwrap_or_default();
-        text(self.key).map_or_else(|| format!("`{value}`"), |key| format!("`{value}` of `{key}`"))
-    }
 }
 
 fn texts(bytes: &[u8]) -> Texts<'_> {
     let mut texts = Texts::default();
-    let _ = gather(&mut Reader { bytes, at: 0 }, 0, &[], &mut texts);
+    let _ = gather(&mut Reader { bytes, at: 0 }, 0, &mut texts);
     texts
 }
 
-fn gather<'a>(
-    reader: &mut Reader<'a>,
-    of: u64,
-    key: &'a [u8],
-    texts: &mut Texts<'a>,
-) -> Option<()> {
+fn gather<'a>(reader: &mut Reader<'a>, of: u64, texts: &mut Texts<'a>) -> Option<()> {
     let at = reader.at;
     match reader.token()? {
-        Token::List(len) => (0..len).try_for_each(|_| gather(reader, of, key, texts))?,
+        Token::List(len) => (0..len).try_for_each(|_| gather(reader, of, texts))?,
         Token::Map(len) => {
             for _ in 0..len {
-                let (place, key) = reader.key(of)?;
-                gather(reader, place, reader.bytes.get(key)?, texts)?;
+                let (place, _) = reader.key(of)?;
+                gather(reader, place, texts)?;
             }
         }
         Token::Scalar => {
@@ -94,7 +81,7 @@ fn gather<'a>(
             if is_text && value.len() <= LONGEST {
                 let known = texts.entry(of).or_default();
                 if known.len() <= VARIETY && known.iter().all(|known| known.value != value) {
-                    known.push(Text { key, value, at });
+                    known.push(Text { value, at });
                 }
             }
         }

@@ -371,14 +371,11 @@ struct Cached {
 fn a_variant_that_a_catch_all_swallows_is_a_loss_and_its_alias_reads_it() {
     let state = |phase, done| In { file: "a.csv".to_owned(), phase, done };
     let moved_on = state(Phase::Sum, vec![Phase::Load]);
-    assert_eq!(lost::<_, In<Later>>(&moved_on), some("`Sum` of `phase`", ""));
+    assert_eq!(lost::<_, In<Later>>(&moved_on), some("`phase`", ""));
     assert_eq!(lost::<_, In<LaterAliased>>(&moved_on), None);
-    assert_eq!(
-        lost::<_, In<Later>>(&state(Phase::Load, vec![Phase::Sum])),
-        some("`Sum` of `done`", "")
-    );
+    assert_eq!(lost::<_, In<Later>>(&state(Phase::Load, vec![Phase::Sum])), some("`done[1]`", ""));
     assert_eq!(lost::<_, In<Later>>(&state(Phase::Load, vec![Phase::Load])), None);
-    assert_eq!(lost::<_, Later>(&Phase::Sum), some("`Sum`", ""));
+    assert_eq!(lost::<_, Later>(&Phase::Sum), some("the enum", ""));
 }
 
 #[test]

@@ -1,0 +1,239 @@
+//! Follows a deserializer into a value, to know where the decoding stops.
+//!
+//! `serde_path_to_error` does the same, but its paths contain the keys of maps, which are data.
+
+use std::any::type_name;
+use std::cell::{Cell, RefCell};
+use std::fmt;
+
+use serde::de::{
+    DeserializeSeed, Deserializer, EnumAccess, Error, MapAccess, SeqAccess, VariantAccess, Visitor,
+};
+
+/// The way from the whole value to the part that is being decoded.
+#[derive(Default)]
+pub(super) struct Trail {
+    /// Each step's text, such as `.price` or `[2]`, and the type that is decoded there.
+    steps: RefCell<Vec<(String, &'static str)>>,
+    /// The name of the field or the variant whose value comes next. A name that the type does not
+    /// know is in no path, because skipping its value cannot fail.
+    name: Cell<Option<String>>,
+}
+
+impl Trail {
+    pub(super) const fn follow<X>(&self, inner: X) -> Followed<'_, X> {
+        Followed { inner, trail: self, is_name: false, index: 0 }
+    }
+
+    pub(super) fn path(&self) -> String {
+        let path: String = self.steps.borrow().iter().map(|(text, _)| text.as_str()).collect();
+        path.trim_start_matches('.').to_owned()
+    }
+
+    /// The type of the innermost part.
+    pub(super) fn type_name(&self) -> Option<&'static str> {
+        self.steps.borrow().last().map(|(_, name)| *name)
+    }
+
+    /// Decodes a part. The step stays on the trail if that fails.
+    fn enter<T, E>(&self, step: String, decode: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
+        self.enter_as(type_name::<T>(), step, decode)
+    }
+
+    fn enter_as<T, E>(
+        &self,
+        type_name: &'static str,
+        step: String,
+        decode: impl FnOnce() -> Result<T, E>,
+    ) -> Result<T, E> {
+        let depth = self.steps.borrow().len();
+        self.steps.borrow_mut().push((step, type_name));
+        decode().inspect(|_| self.steps.borrow_mut().truncate(depth))
+    }
+
+    fn next_name(&self) -> String {
+        format!(".{}", self.name.take().as_deref().unwrap_or("*"))
+    }
+}
+
+/// Passes every call on to one of serde's objects, and wraps the objects that the call involves.
+pub(super) struct Followed<'a, X> {
+    inner: X,
+    trail: &'a Trail,
+    /// For a visitor: whether it reads the name of a field or a variant.
+    is_name: bool,
+    /// For a list: the index of the next element.
+    index: usize,
+}
+
+macro_rules! deserialize {
+    ($($method:ident($($arg:ident: $type:ty),*))*) => {$(
+        fn $method<V: Visitor<'de>>(self, $($arg: $type,)* visitor: V) -> Result<V::Value, D::Error> {
+            self.inner.$method($($arg,)* self.trail.follow(visitor))
+        }
+    )*};
+}
+
+impl<'de, D: Deserializer<'de>> Deserializer<'de> for Followed<'_, D> {
+    type Error = D::Error;
+
+    deserialize! {
+        deserialize_any() deserialize_ignored_any() deserialize_bool() deserialize_char()
+        deserialize_i8() deserialize_i16() deserialize_i32() deserialize_i64() deserialize_i128()
+        deserialize_u8() deserialize_u16() deserialize_u32() deserialize_u64() deserialize_u128()
+        deserialize_f32() deserialize_f64() deserialize_str() deserialize_string()
+        deserialize_bytes() deserialize_byte_buf() deserialize_option() deserialize_unit()
+        deserialize_seq() deserialize_map() deserialize_tuple(len: usize)
+        deserialize_unit_struct(name: &'static str)
+        deserialize_newtype_struct(name: &'static str)
+        deserialize_tuple_struct(name: &'static str, len: usize)
+        deserialize_struct(name: &'static str, fields: &'static [&'static str])
+        deserialize_enum(name: &'static str, variants: &'static [&'static str])
+    }
+
+    fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
+        self.inner.deserialize_identifier(Followed { is_name: true, ..self.trail.follow(visitor) })
+    }
+
+    fn is_human_readable(&self) -> bool {
+        self.inner.is_human_readable()
+    }
+}
+
+macro_rules! visit {
+    ($($method:ident($($value:ident: $type:ty)?))*) => {$(
+        fn $method<E: Error>(self, $($value: $type)?) -> Result<V::Value, E> {
+            self.inner.$method($($value)?)
+        }
+    )*};
+}
+
+macro_rules! visit_text {
+    ($($method:ident($type:ty))*) => {$(
+        fn $method<E: Error>(self, text: $type) -> Result<V::Value, E> {
+            if self.is_name {
+                self.trail.name.set(Some(String::from(&*text)));
+            }
+            self.inner.$method(text)
+        }
+    )*};
+}
+
+macro_rules! visit_parts {
+    ($($method:ident($parts:ident))*) => {$(
+        fn $method<P: $parts<'de>>(self, parts: P) -> Result<V::Value, P::Error> {
+            self.inner.$method(self.trail.follow(parts))
+        }
+    )*};
+}
+
+impl<'de, V: Visitor<'de>> Visitor<'de> for Followed<'_, V> {
+    type Value = V::Value;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.inner.expecting(f)
+    }
+
+    visit! {
+        visit_none() visit_unit() visit_bool(it: bool) visit_char(it: char)
+        visit_i8(it: i8) visit_i16(it: i16) visit_i32(it: i32) visit_i64(it: i64) visit_i128(it: i128)
+        visit_u8(it: u8) visit_u16(it: u16) visit_u32(it: u32) visit_u64(it: u64) visit_u128(it: u128)
+        visit_f32(it: f32) visit_f64(it: f64)
+        visit_bytes(it: &[u8]) visit_borrowed_bytes(it: &'de [u8]) visit_byte_buf(it: Vec<u8>)
+    }
+
+    visit_text! { visit_str(&str) visit_borrowed_str(&'de str) visit_string(String) }
+
+    visit_parts! {
+        visit_some(Deserializer) visit_newtype_struct(Deserializer)
+        visit_seq(SeqAccess) visit_map(MapAccess) visit_enum(EnumAccess)
+    }
+}
+
+impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for Followed<'_, S> {
+    type Value = S::Value;
+
+    fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<S::Value, D::Error> {
+        self.inner.deserialize(self.trail.follow(from))
+    }
+}
+
+impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Followed<'_, A> {
+    type Error = A::Error;
+
+    fn next_element_seed<S: DeserializeSeed<'de>>(
+        &mut self,
+        seed: S,
+    ) -> Result<Option<S::Value>, A::Error> {
+        let (trail, step) = (self.trail, format!("[{}]", self.index));
+        self.index += 1;
+        let next = || self.inner.next_element_seed(trail.follow(seed));
+        trail.enter_as(type_name::<S::Value>(), step, next)
+    }
+
+    fn size_hint(&self) -> Option<usize> {
+        self.inner.size_hint()
+    }
+}
+
+impl<'de, A: MapAccess<'de>> MapAccess<'de> for Followed<'_, A> {
+    type Error = A::Error;
+
+    fn next_key_seed<S: DeserializeSeed<'de>>(
+        &mut self,
+        seed: S,
+    ) -> Result<Option<S::Value>, A::Error> {
+        self.trail.name.set(None);
+        self.inner.next_key_seed(self.trail.follow(seed))
+    }
+
+    fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, A::Error> {
+        let trail = self.trail;
+        trail.enter(trail.next_name(), || self.inner.next_value_seed(trail.follow(seed)))
+    }
+
+    fn size_hint(&self) -> Option<usize> {
+        self.inner.size_hint()
+    }
+}
+
+impl<'a, 'de, A: EnumAccess<'de>> EnumAccess<'de> for Followed<'a, A> {
+    type Error = A::Error;
+    type Variant = Followed<'a, A::Variant>;
+
+    fn variant_seed<S: DeserializeSeed<'de>>(
+        self,
+        seed: S,
+    ) -> Result<(S::Value, Self::Variant), A::Error> {
+        self.trail.name.set(None);
+        let (name, variant) = self.inner.variant_seed(self.trail.follow(seed))?;
+        Ok((name, self.trail.follow(variant)))
+    }
+}
+
+impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Followed<'_, A> {
+    type Error = A::Error;
+
+    fn unit_variant(self) -> Result<(), A::Error> {
+        self.inner.unit_variant()
+    }
+
+    fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, A::Error> {
+        let trail = self.trail;
+        trail.enter(trail.next_name(), || self.inner.newtype_variant_seed(trail.follow(seed)))
+    }
+
+    fn tuple_variant<V: Visitor<'de>>(self, len: usize, visitor: V) -> Result<V::Value, A::Error> {
+        let trail = self.trail;
+        trail.enter(trail.next_name(), || self.inner.tuple_variant(len, trail.follow(visitor)))
+    }
+
+    fn struct_variant<V: Visitor<'de>>(
+        self,
+        fields: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, A::Error> {
+        let trail = self.trail;
+        trail.enter(trail.next_name(), || self.inner.struct_variant(fields, trail.follow(visitor)))
+    }
+}
