@@ -23,11 +23,12 @@
 //! a repeated step joins the existing run instead of starting another.
 //!
 //! The cron expression is part of your code, not of the task's arguments, so a new expression
-//! applies once it is deployed. To suspend a schedule, pause its task. After you remove a schedule
-//! from the code, cancel its task. `Node::schedules` and the admin page show the next and last run
+//! applies once it is deployed. To suspend a schedule, pause its task. The task of a schedule that you
+//! remove from the code ends by itself. `Node::schedules` and the admin page show the next and last run
 //! of each schedule, and `Node::run_schedule` starts an extra run.
 
 mod console;
+mod removed;
 mod served;
 mod surprises;
 mod times;
@@ -38,9 +39,7 @@ use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use handover::{
-    Cx, Enqueue, Error, InvalidName, Job, Name, Node, Result, Retry, RunError, Step, Task,
-};
+use handover::{Cx, Enqueue, InvalidName, Job, Name, Node, Result, Retry, RunError, Step, Task};
 pub use jiff;
 use jiff::{Timestamp, ZonedDateTime};
 
@@ -142,6 +141,8 @@ impl Schedules {
         for name in self.0.keys() {
             node.rerun::<Self>(task_name(name), name.clone()).await?;
         }
+        let names = self.0.keys().cloned().collect();
+        tokio::spawn(removed::restart_ended(node.downgrade(), names));
         Ok(())
     }
 }
@@ -166,12 +167,7 @@ impl Task for Schedules {
             (Some(schedule), Some(due)) => schedule.start_run(cx, name, served, due).await?,
             (Some(schedule), None) => schedule.decide(cx, name, served, now)?,
             (None, _) if served.mark_removed(now.as_second()) => None,
-            // After some failures another node tries, which may be of the build that has it.
-            (None, _) => {
-                return Err(Error::retry(format!(
-                    "this build has no schedule {name:?}: cancel the task if it was removed"
-                )));
-            }
+            (None, _) => return removed::step(cx, name, served, now).await,
         };
         if let Some(wait) = wait {
             return Ok(Step::Wait(wait));

@@ -4,6 +4,8 @@
 //! Missed times leave a gap between two periods. A clock that jumps forward leaves the same gap, so
 //! when that clock returns, the schedule continues from the period before the gap.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use crate::times::{Expression, Missed, Times};
@@ -31,6 +33,9 @@ pub struct Served {
     /// When the task arrived at a build without this schedule.
     #[serde(skip_serializing_if = "Option::is_none")]
     removed: Option<i64>,
+    /// The sessions since then that lack the schedule, each by the random half of its nonce.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) visited: Vec<u64>,
 }
 
 /// The result of [`Served::advance`].
@@ -50,6 +55,7 @@ impl Served {
     /// Makes the next decision. No run may be due.
     pub(crate) fn advance(&mut self, times: &Times, now: i64) -> Next {
         debug_assert!(self.due.is_none());
+        self.visited.clear();
         let Some(until) = self.until else {
             (self.expression, self.removed) = (Some(times.expression().clone()), None);
             self.serve(now, now);
@@ -122,6 +128,11 @@ impl Served {
         let is_new = self.removed.is_none();
         self.removed.get_or_insert(now);
         is_new
+    }
+
+    /// How long the task has been on builds that lack the schedule, whichever way the clock was set.
+    pub(crate) fn removed_for(&self, now: i64) -> Duration {
+        Duration::from_secs(self.removed.map_or(0, |since| since.abs_diff(now)))
     }
 
     /// The end of the served period, if the clock has not reached it.

@@ -9,7 +9,7 @@ use handover::store::MemoryStore;
 use handover::{Cx, Node, Result, Step, Task, Timing};
 use handover_schedule::jiff::Timestamp;
 use handover_schedule::{Missed, Schedules, Times};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 /// Notes the second that each run is for.
 #[derive(Clone, Default)]
@@ -37,7 +37,17 @@ impl Tick {
     ) -> Node {
         let schedules = Schedules::default()
             .add::<Self>("tick", times.clone(), |time| time.timestamp().as_second());
-        let (schedules, mut timing) = (schedules.unwrap(), Timing::default());
+        self.node_with(id, schedules.unwrap(), store, seed).await
+    }
+
+    async fn node_with(
+        &self,
+        id: &str,
+        schedules: Schedules,
+        store: Option<&MemoryStore>,
+        seed: Option<&Node>,
+    ) -> Node {
+        let mut timing = Timing::default();
         (timing.gossip_interval, timing.boot_wait) = (Duration::from_millis(100), Duration::ZERO);
         timing.solo_after = Duration::from_millis(50);
         let node = Node::builder(observer::cluster_name()).node_id(id);
@@ -141,4 +151,37 @@ async fn a_paused_schedule_is_listed_and_runs_on_request() {
         assert_eq!(tick.0.lock().unwrap().len(), 1);
         node.close().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_schedule_ends_without_a_failure_once_no_node_has_it() {
+    let removes = async |store: Option<MemoryStore>| {
+        let (tick, times) =
+            (Tick::default(), Times::new("* * * * * *", "UTC", Missed::Skip).unwrap());
+        let old = tick.node("old", &times, store.as_ref(), None).await;
+        let new = tick.node_with("new", Schedules::default(), store.as_ref(), Some(&old)).await;
+        let task = old.get::<Schedules>("schedule/tick");
+        let move_to_new = async || {
+            let moves = async {
+                while task.move_to("new").await.is_err() {
+                    sleep(Duration::from_millis(100)).await;
+                }
+            };
+            timeout(Duration::from_secs(60), moves).await.unwrap();
+        };
+        // It returns to a node that has it.
+        move_to_new().await;
+        tick.next().await;
+
+        old.cordon().await.unwrap();
+        move_to_new().await;
+        timeout(Duration::from_secs(60), task.output()).await.unwrap().unwrap();
+        assert_eq!(new.overview().await.unwrap().needs_you, 0);
+
+        // A node that has it, and was not available, starts it again.
+        old.uncordon().await.unwrap();
+        tick.next().await;
+        tokio::join!(old.close(), new.close());
+    };
+    tokio::join!(removes(None), removes(Some(MemoryStore::default())));
 }

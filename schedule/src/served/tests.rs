@@ -178,6 +178,7 @@ fn state_of_5d8bce0_is_read_and_written_alike() {
         periods: vec![(time - DAY, time)],
         expression: Some(utc("0 9 * * *", Missed::Skip).expression().clone()),
         removed: Some(time + HOUR),
+        visited: Vec::new(),
     };
     assert_eq!(handover::decode::<Served>(recorded).unwrap(), served);
     assert_eq!(handover::encode(&served).unwrap(), recorded);

@@ -1,0 +1,72 @@
+//! A schedule whose task runs on a build that lacks the schedule.
+//!
+//! That happens in the deploy that removes the schedule, but also in the deploy that adds it. So the
+//! task visits each node that runs schedules, and ends only if none of them has this one.
+
+use std::time::Duration;
+
+use handover::{Cx, NodeState, Result, Step, Task, TaskState, WeakNode};
+use jiff::Timestamp;
+use tokio::time::{sleep, timeout};
+
+use crate::{LOOK, SOON, Schedules, Served, task_name};
+
+/// The least time before the task ends, in which a node that restarts can still take it.
+const GRACE: Duration = Duration::from_secs(10);
+/// How long a step waits for a move, which completes only after the step.
+const ASKING: Duration = Duration::from_millis(100);
+
+/// Moves the task to a node that it has not visited, or ends it.
+pub(crate) async fn step(
+    cx: &Cx,
+    name: &str,
+    served: &mut Served,
+    now: Timestamp,
+) -> Result<Step<()>> {
+    let node = cx.node()?;
+    let mut peers = node.peers();
+    peers.retain(|peer| {
+        let runs_schedules = peer.kinds.iter().any(|kind| kind.as_str() == Schedules::KIND);
+        peer.gone.is_none()
+            && matches!(peer.state, NodeState::Joining | NodeState::Up)
+            && (runs_schedules || peer.revision.is_none())
+    });
+    // A node that restarts may have another build, so visits count by session.
+    served.visited.retain(|it| peers.iter().any(|peer| peer.session.nonce.as_u64_pair().1 == *it));
+    served.visited.push(node.session().nonce.as_u64_pair().1);
+    peers.retain(|peer| !served.visited.contains(&peer.session.nonce.as_u64_pair().1));
+
+    if peers.is_empty() && served.removed_for(now.as_second()) >= GRACE {
+        tracing::info!(target: "handover::schedule", name, "no node has this schedule any more, so its task ends");
+        return Ok(Step::Done(()));
+    }
+    cx.note("this build lacks the schedule; the task ends unless another node has it");
+    // A node may refuse, so each look asks another one.
+    if let Some(turn) = (now.as_second().unsigned_abs() as usize).checked_rem(peers.len()) {
+        let task = node.get::<Schedules>(cx.name());
+        let _ = timeout(ASKING, task.move_to(peers[turn].session.node.as_str())).await;
+    }
+    Ok(Step::Wait(SOON))
+}
+
+/// Restarts the tasks of this node's schedules that have ended as removed, because their node did
+/// not know of this one. A cancelled task stays cancelled. Returns when the node has ended.
+pub(crate) async fn restart_ended(node: WeakNode, names: Vec<String>) {
+    loop {
+        sleep(LOOK).await;
+        let Some(node) = node.upgrade() else { return };
+        if node.ping().await.is_err() {
+            return;
+        }
+        for name in names.iter().filter(|_| node.is_ready()) {
+            let task = task_name(name);
+            let is_active = |state: TaskState| !state.is_ended() && state != TaskState::Waiting;
+            if !node.whereis(&task).is_some_and(|entry| is_active(entry.state))
+                && node.task(&task).info().await.is_ok_and(|it| it.state == TaskState::Finished)
+                && let Err(error) = node.rerun::<Schedules>(task, name.clone()).await
+            {
+                tracing::warn!(target: "handover::schedule", name, %error, "the schedule's task has ended, and could not be restarted yet");
+            }
+        }
+    }
+}
