@@ -253,6 +253,9 @@ pub struct Unread {
     /// For people.
     #[serde(rename = "o", deserialize_with = "limits::text::<_, { Claim::MAX_NOTE }>")]
     pub why: String,
+    /// The run has no state to wait with, so it fails once no other build is left to try it.
+    #[serde(rename = "a", default, skip_serializing_if = "is_default")]
+    pub only_args: bool,
 }
 
 /// The label of a build.

@@ -54,6 +54,11 @@ impl Loss {
     }
 }
 
+/// A text of [`Loss::told`] for a run that fails, and so cannot be resumed.
+pub(super) fn without_resume(told: &str) -> &str {
+    told.rsplit_once("; `resume` continues").map_or(told, |(rest, _)| rest)
+}
+
 /// The first few of many fields.
 pub(super) fn listed(fields: &[String]) -> String {
     few(&fields.iter().map(|field| format!("`{field}`")).collect::<Vec<_>>())

@@ -78,6 +78,8 @@ pub(crate) struct Past {
     pub(crate) retried: bool,
     /// Its claim says that it mostly waits, so it was admitted without a free slot.
     pub(crate) waits: bool,
+    /// No other build is left to try the task, if this build cannot read it.
+    pub(crate) is_last_build: bool,
 }
 
 pub(crate) struct TaskLoop {
@@ -233,9 +235,7 @@ impl TaskLoop {
                     let lost = self.unkept + self.pace.last;
                     return Box::pin(self.stop(Some(lost))).await;
                 }
-                Attempt::Unreadable(why) => {
-                    return Box::pin(self.stuck(Stuck::Unreadable(why))).await;
-                }
+                Attempt::Unreadable(why) => return Box::pin(self.unreadable(why)).await,
                 Attempt::Stepped(Step::Done(output)) => {
                     return Box::pin(self.ended(Outcome::Done(output))).await;
                 }

@@ -373,7 +373,11 @@ impl Bench {
                 self.start_copy(&name, Past::default());
             }
             Event::Stuck {
-                why: Stuck::Unreadable(why) | Stuck::Unkeepable(why) | Stuck::Quarantined(why),
+                why:
+                    Stuck::Unreadable(why)
+                    | Stuck::UnreadableArgs(why)
+                    | Stuck::Unkeepable(why)
+                    | Stuck::Quarantined(why),
                 ..
             } => {
                 self.end(&name, TaskState::Parked, Err(format!("{name} is parked: {why}")));

@@ -392,6 +392,8 @@ pub enum Outcome {
 pub enum Stuck {
     /// This build does not read its state, for a reason meant for people.
     Unreadable(String),
+    /// This build does not read the args of a run that has no state yet, and another build may.
+    UnreadableArgs(String),
     /// Its next state, or its output, cannot be kept: over a limit, or not to be encoded.
     Unkeepable(String),
     /// The store has the task as a poison task.

@@ -132,10 +132,11 @@ async fn a_task_starts_with_its_transaction_and_never_after_a_rollback() {
     assert!(count.steps("never").is_empty());
 
     server.execute(r#"select handover.start('typo', 'count', '{"steps": "three"}'), handover.start('lost', 'cuont')"#).await;
-    until_reason(&a, "typo", "unreadable").await;
+    until_reason(&a, "typo", "failed").await;
     assert_eq!(until_reason(&a, "lost", "no_kind").await, "waits, and no node runs the kind cuont");
-    // The parked run learns nothing of this, and is in the way.
-    server.execute(r#"select handover.cancel('typo'); select handover.start('typo', 'count', '{"steps": 3}', again => true)"#).await;
+    server
+        .execute(r#"select handover.start('typo', 'count', '{"steps": 3}', again => true)"#)
+        .await;
     until("the mended task runs", async || count.numbers("typo") == [1, 2, 3]).await;
     a.run::<Count>("endless", Order::endless()).await.unwrap();
     count.goes_on("endless", 1).await;

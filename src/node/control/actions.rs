@@ -67,10 +67,12 @@ impl Control {
                 self.telemetry.tally.begun(self.clock.boot(), &spec.name, spec.run, &from);
                 let retried = self.machine.own(&spec.name).is_some_and(Own::is_retried);
                 let waits = self.machine.own(&spec.name).is_some_and(|own| own.claim().waits);
+                let is_last_build = self.machine.is_last_build(&spec);
                 let attempts =
                     self.machine.own(&spec.name).and_then(|own| own.claim().failed.as_ref());
                 let backoff = attempts.and_then(|it| it.backoff.clone()).map(Box::new);
-                let past = Past { as_is, failed, backoff, closely, proof, retried, waits };
+                let past =
+                    Past { as_is, failed, backoff, closely, proof, retried, waits, is_last_build };
                 self.runner.expect(&spec.name, past);
                 self.runner.expect_arrival(self.arrival(&spec, &from));
                 self.runner.start(spec, lease, from, lineage, seq);

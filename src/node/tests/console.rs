@@ -1,5 +1,6 @@
 //! Operating a queue, with a store and with the nodes' own queue.
 
+mod bad_args;
 mod bulk;
 mod pauses;
 mod rates;

@@ -14,6 +14,7 @@ use crate::error::one_line;
 use crate::rules::claim::Claim;
 use crate::rules::io::{Event, Outcome, Stuck};
 use crate::rules::limits;
+use crate::task::dropped::without_resume;
 use crate::task::last;
 use crate::task::orders::{Halt, changed, gated};
 
@@ -57,6 +58,20 @@ impl TaskLoop {
         }
     }
 
+    /// This build cannot read the task. A task with a state waits for a build that can. Without one,
+    /// only the args can be wrong, and the run must not keep its limit's slot for ever.
+    pub(super) async fn unreadable(self: Box<Self>, why: String) -> Event {
+        if self.instance.is_some() || self.line.kept().is_some() {
+            return self.stuck(Stuck::Unreadable(why)).await;
+        }
+        if !self.manners.past.is_last_build {
+            return self.stuck(Stuck::UnreadableArgs(why)).await;
+        }
+        let error = one_line(without_resume(&why));
+        tracing::error!(target: "handover::task", error, "the run has failed before its first step");
+        self.ended(Outcome::Failed(error)).await
+    }
+
     /// This build cannot go on with the task. What it leaves behind is its last kept state.
     pub(super) async fn stuck(mut self: Box<Self>, why: Stuck) -> Event {
         self.joined().await;
@@ -64,6 +79,9 @@ impl TaskLoop {
         self.obey();
         let why = match why {
             Stuck::Unreadable(why) => Stuck::Unreadable(limits::clipped(why, Claim::MAX_NOTE)),
+            Stuck::UnreadableArgs(why) => {
+                Stuck::UnreadableArgs(limits::clipped(why, Claim::MAX_NOTE))
+            }
             Stuck::Quarantined(why) => Stuck::Quarantined(limits::clipped(why, Claim::MAX_NOTE)),
             Stuck::Unkeepable(why) => Stuck::Unkeepable(limits::clipped(why, Claim::MAX_NOTE)),
         };

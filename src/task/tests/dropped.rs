@@ -373,7 +373,7 @@ fn a_variant_that_a_catch_all_swallows_is_a_loss_and_its_alias_reads_it() {
     let moved_on = state(Phase::Sum, vec![Phase::Load]);
     assert_eq!(lost::<_, In<Later>>(&moved_on), some("`phase`", ""));
     assert_eq!(lost::<_, In<LaterAliased>>(&moved_on), None);
-    assert_eq!(lost::<_, In<Later>>(&state(Phase::Load, vec![Phase::Sum])), some("`done[1]`", ""));
+    assert_eq!(lost::<_, In<Later>>(&state(Phase::Load, vec![Phase::Sum])), some("`done[0]`", ""));
     assert_eq!(lost::<_, In<Later>>(&state(Phase::Load, vec![Phase::Load])), None);
     assert_eq!(lost::<_, Later>(&Phase::Sum), some("the enum", ""));
 }

@@ -158,6 +158,8 @@ impl Task {
             Outcome::Done(output) => (Phase::Finished, Some(output), String::new()),
             Outcome::Failed(error) => (Phase::Failed, last, error),
         };
+        // Each build is to try the args again after a retry.
+        self.edit(|local| drop(local.draft.unread.take_if(|unread| unread.only_args)));
         self.end(env, phase, output, note);
     }
 
@@ -181,7 +183,8 @@ impl Task {
         }
         let (until_resumed, why) = match why {
             // Another build may: it goes on there, by itself.
-            Stuck::Unreadable(why) => (false, self.note_unread(env, why)),
+            Stuck::Unreadable(why) => (false, self.note_unread(env, why, false)),
+            Stuck::UnreadableArgs(why) => (false, self.note_unread(env, why, true)),
             Stuck::Unkeepable(why) => (true, why),
             Stuck::Quarantined(why) => {
                 self.withdraw_offer(env);

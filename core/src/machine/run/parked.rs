@@ -167,6 +167,7 @@ impl Task {
         }
         let version = self.state_version(local);
         let spec = local.spec.clone();
+        self.look_unread_args(env);
         if self.may_take(env, &spec, version) {
             if self.waits_for_retry(env) {
                 return;

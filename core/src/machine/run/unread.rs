@@ -2,9 +2,9 @@
 
 use crate::claim::{Claim, Spec, Unread, Want};
 use crate::limits;
-use crate::machine::Env;
 use crate::machine::local::Local;
 use crate::machine::task::Task;
+use crate::machine::{Env, Machine};
 use crate::placement::Candidate;
 
 impl Task {
@@ -40,21 +40,45 @@ impl Task {
 
     /// Remembers that this build could not read a run. Returns why it is parked: the first reason stands, whoever
     /// fails after that.
-    pub(crate) fn note_unread(&mut self, env: &mut Env, why: String) -> String {
+    pub(crate) fn note_unread(&mut self, env: &mut Env, why: String, only_args: bool) -> String {
         let revision = env.config.record.revision.clone();
         let known = self.desired.clone();
         let Some(local) = &mut self.local else { return why };
         let why = limits::clipped(format!("revision {revision}: {why}"), Claim::MAX_NOTE);
-        let new = || Box::new(Unread { revisions: Vec::new(), why });
+        let new = || Box::new(Unread { revisions: Vec::new(), why, only_args });
         let unread = local.draft.unread.get_or_insert_with(new);
         unread.add(&revision);
+        unread.only_args = only_args;
         let why = unread.why.clone();
         let run = local.draft.run;
         let heeded = known.filter(|known| known.run == run).map_or(0, |known| known.version);
-        if env.known.remembered < env.config.max_names {
+        if !only_args && env.known.remembered < env.config.max_names {
             self.unread_here = Some((run, heeded));
         }
         why
+    }
+
+    /// Whether a peer that takes tasks, or is about to, has another build that may read a run.
+    fn has_untried_build(&self, env: &Env, spec: &Spec) -> bool {
+        let mut peers = env.members.iter().filter(|(_, peer)| peer.is_up() || peer.joins());
+        peers.any(|(session, peer)| {
+            peer.record.as_ref().is_none_or(|record| {
+                let node = Candidate { session, record, load: peer.load };
+                record.revision != env.config.record.revision && self.can_run_on(&node, spec, None)
+            })
+        })
+    }
+
+    /// A run that is parked for its args counts against its limit. If the build that it waits for
+    /// has gone, the run starts once more, and so fails.
+    pub(crate) fn look_unread_args(&mut self, env: &mut Env) {
+        let waits = |local: &&Local| local.draft.unread.as_ref().is_some_and(|it| it.only_args);
+        let Some(local) = self.local.as_deref().filter(waits) else { return };
+        if self.has_untried_build(env, &local.spec) {
+            return env.alarm_in(&self.name, env.config.timing.silence_floor);
+        }
+        self.edit(|local| local.draft.unread = None);
+        self.publish(env);
     }
 
     /// Whether somebody has resumed a run that builds could not read. It begins now, and what they could not read is
@@ -76,5 +100,12 @@ impl Task {
             Some(unread) => unread.why.clone(),
             None => self.why_no_node(env, &local.spec, self.state_version(local)),
         }
+    }
+}
+
+impl Machine {
+    /// Whether no other build is left to try a run that this build cannot read.
+    pub fn is_last_build(&self, spec: &Spec) -> bool {
+        self.tasks.get(&spec.name).is_some_and(|task| !task.has_untried_build(&self.env, spec))
     }
 }
