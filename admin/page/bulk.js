@@ -17,6 +17,10 @@ const MAX_ERRORS = 10;
 const ACTIONS = [
   { verb: 'retry', doing: 'Retrying', done: 'Retried', effect: 'Only tasks that have failed are retried.' },
   {
+    verb: 'dismiss', doing: 'Dismissing', done: 'Dismissed',
+    effect: 'Tasks that have failed no longer need you. They keep their state, and can still be retried.',
+  },
+  {
     verb: 'pause', doing: 'Pausing', done: 'Paused',
     effect: 'This pauses tasks that have started. It does not hold queued tasks, which will start in their place.',
   },

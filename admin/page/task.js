@@ -62,10 +62,14 @@ function buttons(task) {
   const { name } = task;
   const ended = ENDED.includes(task.state) && 'The run has ended.';
   const halted = HALTED.includes(task.state) || task.why.reason === 'pausing';
+  const settled = task.state === 'failed'
+    ? task.why.reason === 'dismissed' && 'The failure is already dismissed.'
+    : 'Only a run that has failed can be dismissed.';
   return [
     { label: 'Pause', run: () => order('pause', name), unless: ended || (task.state === 'paused' && 'The task is already paused.') },
     { label: 'Resume', run: () => order('resume', name), unless: ended || (!halted && 'The task is not paused, parked or quarantined.') },
     { label: 'Retry', run: () => order('retry', name), unless: task.state !== 'failed' && 'Only a run that has failed can be retried.' },
+    { label: 'Dismiss', run: () => order('dismiss', name), unless: settled },
     { label: 'Move…', run: (tell) => move(task, tell), unless: ended },
     { label: 'Cancel…', run: () => cancel(task), unless: ended, danger: true },
   ];

@@ -30,6 +30,7 @@ fn an_operator_sees_finds_and_steers_tasks() {
     console.warns_of_a_kind_with_long_steps();
     console.pauses_a_kind();
     console.retries_recent_failures();
+    console.dismisses_a_failure();
     console.shows_the_results_of_yesterday();
     console.filters_by_a_typed_time();
     console.shows_the_trace_and_exact_data();

@@ -30,6 +30,8 @@ pub enum Feature {
     Reports,
     /// Learns of a pause, resume or cancel from the task's row in the store (Rule 23).
     StoreCommands,
+    /// Keeps dismissals, and does not report a dismissed failure as a problem.
+    Dismissals,
 }
 
 impl NodeRecord {
@@ -38,6 +40,7 @@ impl NodeRecord {
         match feature {
             Feature::Inspection => self.inspects,
             Feature::StoreCommands => self.reads_commands,
+            Feature::Dismissals => self.dismisses,
             // 0.2.0 announces all of these with one flag.
             Feature::Retirement
             | Feature::Witnesses

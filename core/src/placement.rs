@@ -252,6 +252,7 @@ mod tests {
             inspects: false,
             retires: false,
             reads_commands: false,
+            dismisses: false,
         }
     }
 

@@ -19,8 +19,8 @@ use crate::store::Unreadable;
 pub(crate) const SQL: &str = "
     select kind, case when stage in ('later', 'blocked', 'ready', 'started') then 'waiting' else stage end as state,
         sum(runs)::bigint as runs, sum(sleeping)::bigint as sleeping, sum(blocked)::bigint as blocked,
-        min(due_since_ms) as due_since_ms, bool_or(has_expired) as has_expired
-    from handover.counts() group by 1, 2 order by 1, 2";
+        min(due_since_ms) as due_since_ms, coalesce(sum(dismissed), 0)::bigint as dismissed, bool_or(has_expired) as has_expired
+    from handover.counts_3() group by 1, 2 order by 1, 2";
 
 /// The finished runs come last, because they take the longest.
 const CACHED_STAGES: &str = "select stage from handover.counted order by stage = 'finished'";
@@ -34,6 +34,7 @@ pub(crate) fn count(row: &Row) -> Result<Count, Unreadable> {
     let mut count = Count::new(kind, state(row.try_get("state")?)?, number("runs")?);
     (count.sleeping, count.blocked) = (number("sleeping")?, number("blocked")?);
     count.due_since_ms = unsigned(row, "due_since_ms")?;
+    count.dismissed = number("dismissed")?;
     Ok(count)
 }
 

@@ -22,7 +22,7 @@ pub(crate) const SUMMARY: &str = "
     name, run, kind, stage, handover.state_of(stage, paused, quarantine, keeper) as state,
     cancelling is not null as is_cancelling, limit_key, limit_max, nodes, ended_ms, command_version,
     coalesce(keeper, owner) as session,
-    handover.has_children(name, run) as has_children,
+    handover.has_children(name, run) as has_children, dismissed and stage = 'failed' as is_dismissed,
     coalesce(case when wake_at is not null then awaits end, '{}') as awaits,
     coalesce(case when stage <> 'failed' then quarantine end, error, '') as note,
     case when wake_at > clock_timestamp() then (extract(epoch from wake_at) * 1000)::bigint end as wake_ms,
@@ -69,6 +69,7 @@ pub(crate) fn summary(row: &Row) -> Result<Summary, Unreadable> {
     summary.version = unsigned(row, "command_version")?.unwrap_or(0);
     summary.has_children = row.try_get("has_children")?;
     summary.session = row.try_get("session")?;
+    summary.dismissed = row.try_get("is_dismissed")?;
     Ok(summary)
 }
 

@@ -64,7 +64,7 @@ impl<'a> Search<'a> {
         let (groups, stages) = (self.group_condition("g.kind", "g.is_attached"), self.stages());
         if self.row_conditions().is_empty() {
             return format!(
-                "select coalesce(sum(runs), 0)::bigint from handover.counts({stages}) g where {groups}"
+                "select coalesce(sum(runs), 0)::bigint from handover.counts_3({stages}) g where {groups}"
             );
         }
         let share = format!(
@@ -164,7 +164,7 @@ impl<'a> Search<'a> {
         let conditions = [vec![group], self.row_conditions()].concat().join(" and ");
         format!(
             "select {columns} from ({listed}) listed union all select {columns} from (
-                select {SORTED}, limit_key, error, not_before, wake_at from handover.tasks
+                select {SORTED}, limit_key, error, dismissed, not_before, wake_at from handover.tasks
                 where stage = 'started' and wake_at is null and keeper is not null offset 0
             ) active where not paused and quarantine is null and left(kind, 9) <> 'handover' || '.' and {conditions}"
         )
@@ -260,7 +260,14 @@ impl<'a> Search<'a> {
 
     fn groups(&self) -> String {
         let (stages, condition) = (self.stages(), self.group_condition("g.kind", "g.is_attached"));
-        format!("select * from handover.task_groups({stages}) g where {condition}")
+        // A table may have any number of kinds, so they are searched only if the filter names none.
+        let groups = match self.kinds.is_empty() {
+            true => format!("handover.task_groups({stages})"),
+            false => format!(
+                "(select distinct * from unnest({stages}) stage, unnest($2) kind, unnest(array[false, true]) is_attached)"
+            ),
+        };
+        format!("select * from {groups} g where {condition}")
     }
 
     /// The listed stages that can have matches, as an array in SQL.
@@ -294,7 +301,7 @@ impl<'a> Search<'a> {
 
     /// The conditions in which the runs of one group may differ.
     fn row_conditions(&self) -> Vec<String> {
-        let Filter { with_note, sleeping, folded, .. } = *self.filter;
+        let Filter { with_note, without_dismissed, sleeping, folded, .. } = *self.filter;
         let note = "(paused or error is not null) and coalesce(quarantine, error, '') <> ''";
         let below_prefix = "not handover.is_attached(substr(name, length($1) + 1))";
         let conditions = [
@@ -303,6 +310,7 @@ impl<'a> Search<'a> {
             self.window_condition(),
             self.after_condition(),
             with_note.then(|| note.to_owned()),
+            without_dismissed.then(|| "not (dismissed and stage = 'failed')".to_owned()),
             sleeping.map(|it| {
                 format!("handover.is_sleeping(stage, paused, not_before, wake_at) = {it}")
             }),

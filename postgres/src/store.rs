@@ -458,6 +458,23 @@ impl Ledger for Postgres {
         self.change_matches(filter, action, Search::command_sql).await
     }
 
+    async fn dismiss(&self, failures: &[Summary]) -> Result<Option<Applied>, StoreError> {
+        let names: Vec<_> = failures.iter().map(|it| it.name.as_str()).collect();
+        let runs: Vec<_> = failures.iter().map(|it| it.run).collect();
+        let ends: Vec<_> = failures.iter().map(|it| it.ended_ms.map(writes::signed)).collect();
+        let params: [Param<'_>; 4] = [
+            (&names, Type::TEXT_ARRAY),
+            (&runs, Type::UUID_ARRAY),
+            (&ends, Type::INT8_ARRAY),
+            (&self.dialer.newest.get(), Type::INT8),
+        ];
+        let sql = "select *, null::text as last from handover.dismiss_runs($1, $2, $3, $4)";
+        let rows = self.query(&self.commands, sql, &params).await?;
+        self.slow_listings.clear();
+        self.recounter.renew_after_command();
+        listing::applied(&rows).map(Some).map_err(unreadable)
+    }
+
     async fn controls(&self) -> Result<(u64, Controls), StoreError> {
         controls::controls(&self.query(&self.reads, controls::READ, &[]).await?).map_err(unreadable)
     }

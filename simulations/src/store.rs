@@ -355,6 +355,11 @@ impl Ledger for Connection {
         self.call(async move { records.command_all(&filter, &action).await }).await
     }
 
+    async fn dismiss(&self, failures: &[Summary]) -> Result<Option<Applied>, StoreError> {
+        let (records, failures) = (self.database.records.clone(), failures.to_vec());
+        self.call(async move { records.dismiss(&failures).await }).await
+    }
+
     async fn controls(&self) -> Result<(u64, Controls), StoreError> {
         self.database.count(&format!("the controls of {}", self.host));
         let records = self.database.records.clone();

@@ -25,6 +25,8 @@ pub enum BulkCommand {
     /// Resumes paused tasks. Resuming a parked or quarantined task can lose state or crash a
     /// process, so the filter must name such a state.
     Resume,
+    /// [Dismisses](crate::Handle::dismiss) failed tasks that are not dismissed yet.
+    Dismiss,
 }
 
 impl BulkCommand {
@@ -35,6 +37,7 @@ impl BulkCommand {
             Self::Cancel => "cancel",
             Self::Pause => "pause",
             Self::Resume => "resume",
+            Self::Dismiss => "dismiss",
         }
     }
 
@@ -43,7 +46,7 @@ impl BulkCommand {
         let is_stopped =
             matches!(state, TaskState::Paused | TaskState::Parked | TaskState::Quarantined);
         match self {
-            Self::Retry => state == TaskState::Failed,
+            Self::Retry | Self::Dismiss => state == TaskState::Failed,
             Self::Cancel => !state.is_ended(),
             Self::Pause => !state.is_ended() && !is_stopped,
             Self::Resume => state == TaskState::Paused || (is_stopped && is_named),

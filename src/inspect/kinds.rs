@@ -18,9 +18,11 @@ use crate::store::Stats;
 pub struct KindCounts {
     /// The tasks that are due, and wait in the store or the queue.
     pub waiting: usize,
-    /// The waiting tasks that more nodes would start now: no pause, limit or rate holds them back.
+    /// The waiting tasks that more nodes would start now: a node runs their kind, and no pause,
+    /// limit or rate holds them back.
     pub startable: usize,
-    /// The longest time for which one of the waiting tasks has been due.
+    /// The longest time for which one of the waiting tasks has been due. `None` if no node runs
+    /// the kind.
     pub oldest_wait_ms: Option<u64>,
     /// The tasks that are awake on a node, or on their way to another node.
     pub running: usize,

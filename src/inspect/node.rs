@@ -39,7 +39,8 @@ pub struct Overview {
     pub nodes: Vec<NodeInfo>,
     /// The history's totals for the last hour.
     pub last_hour: Totals,
-    /// The tasks of each kind, except the library's own kinds.
+    /// The tasks of each kind, except the library's own kinds. Of the kinds that no node runs, all
+    /// beyond the first 100 are added up under the name `(other)`.
     #[serde(default)]
     pub kinds: BTreeMap<Kind, KindCounts>,
     /// Whether the store or the queue did not answer, so that its tasks are missing from all counts.

@@ -243,7 +243,7 @@ pub struct TaskQuery {
     pub state: Option<TaskState>,
     /// Only tasks that this node holds.
     pub node: Option<NodeId>,
-    /// Only tasks that need an operator, or whose last attempt failed.
+    /// Only tasks that need an operator, or whose last attempt failed, except dismissed ones.
     pub failing: bool,
     /// Only tasks that are awake, sleeping or held.
     pub rest: Option<Rest>,

@@ -65,7 +65,10 @@ pub(crate) fn failed(name: &Name, note: &str, expired: bool, child: Option<&Entr
             "run_timed_out",
             "retry the task; it resumes from its last state, without the time limit",
         ),
-        false => ("failed", "fix the cause, then retry the task; it resumes from its last state"),
+        false => (
+            "failed",
+            "fix the cause, then retry the task from its last state, or give up with `handover dismiss`",
+        ),
     };
     let why = Why::calm(reason, format!("has failed: {note}"));
     match expired {
@@ -75,6 +78,13 @@ pub(crate) fn failed(name: &Name, note: &str, expired: bool, child: Option<&Entr
             after_child(why, (name, TaskState::Failed), child, "then retry this task")
         }
     }
+}
+
+/// The sentence for a failure that needs no operator any more.
+pub(crate) fn dismissed(name: &Name, note: &str) -> Why {
+    Why::calm("dismissed", format!("has failed, and was dismissed: {note}"))
+        .advise("nothing needs to be done; a retry would resume the task from its last state")
+        .with_command("retry", name.as_str())
 }
 
 /// Corrects the advice for a task that fails because a child has ended: each attempt finds the same end.

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::rules::archive::Tombstone;
+use crate::rules::archive::{Failure, Tombstone};
 use crate::rules::claim::{Claim, Phase};
 use crate::rules::ids::{Kind, Name, NodeId, RunId, SessionId};
 use crate::rules::later;
@@ -60,6 +60,11 @@ impl Entry {
             TaskState::Failed => self.expired,
             state => matches!(state, TaskState::Finished | TaskState::Cancelled),
         }
+    }
+
+    /// The identity of the run's failure, if the run has failed.
+    pub(crate) const fn failure(&self) -> Failure<'_> {
+        Failure { name: &self.name, run: self.run, epoch: self.epoch }
     }
 
     /// Whether a node has the task: it has not ended, and does not sleep in the store.

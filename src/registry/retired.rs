@@ -5,7 +5,7 @@ use std::sync::{Mutex, OnceLock, PoisonError};
 
 use super::{Entry, Registry, TaskEvent, TaskState};
 use crate::clock::{SharedClock, ms};
-use crate::rules::archive::{Archive, BUCKETS, SharedArchives, Tombstone};
+use crate::rules::archive::{Archive, BUCKETS, Failure, SharedArchives, Tombstone};
 use crate::rules::ids::{Kind, Name};
 
 /// The number of retired runs that `list` shows.
@@ -61,6 +61,20 @@ impl Registry {
         entry.retired.as_ref()?;
         let archive = &self.retired.archives.get()?.read().replicated;
         Some(self.retired.wall_ms_of(archive).saturating_sub(ms(archive.get(&entry.name)?.age)))
+    }
+
+    /// Whether the run has failed, can be retried, and is dismissed. A ledger keeps its own marks.
+    pub(crate) fn is_dismissed(&self, entry: &Entry) -> bool {
+        entry.state == TaskState::Failed && !entry.expired && self.has_dismissal(entry.failure())
+    }
+
+    /// The same for a run that [`Registry::scan_archived`] has read.
+    pub(crate) fn is_archived_dismissed(&self, it: &Tombstone) -> bool {
+        self.has_dismissal(Failure { name: &it.name, run: it.run, epoch: it.epoch })
+    }
+
+    fn has_dismissal(&self, failure: Failure<'_>) -> bool {
+        self.retired.archives.get().is_some_and(|archives| archives.is_dismissed(failure))
     }
 
     /// Reports the names that are forgotten with their tombstones.

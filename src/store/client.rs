@@ -21,7 +21,7 @@ use super::pace::Pace;
 use super::versions::{FIRST_TIMED, StoreClock, next_version};
 use super::{
     Action, Answer, Applied, Assigned, Change, Checkpoint, Command, End, Filter, Ledger, Poll,
-    Sample, Store, StoreError, Write, Written,
+    Sample, Store, StoreError, Summary, Write, Written,
 };
 use crate::clock::SharedClock;
 use crate::rules::claim::Want;
@@ -377,6 +377,10 @@ impl Client {
         action: &Action,
     ) -> Result<Applied, StoreError> {
         patiently(PATIENCE, self.ledger()?.command_all(filter, action)).await
+    }
+
+    pub(crate) async fn dismiss(&self, runs: &[Summary]) -> Result<Option<Applied>, StoreError> {
+        patiently(PATIENCE, self.ledger()?.dismiss(runs)).await
     }
 
     pub(crate) async fn add_samples(&self, samples: &[Sample]) -> Result<(), StoreError> {

@@ -173,6 +173,19 @@ pub trait Ledger: Send + Sync {
         self.apply_all(filter, action).await
     }
 
+    /// Marks failures as [dismissed](Summary::dismissed), durably. Skips a run unless it is still
+    /// failed, with the id and the [end](Summary::ended_ms) of its summary, and is not dismissed yet.
+    /// The next end of the run clears the mark. [`Applied::last`] is ignored.
+    ///
+    /// The default returns `None`, which means that the ledger cannot record dismissals.
+    ///
+    /// # Errors
+    /// After an error, any of the runs may have been marked.
+    async fn dismiss(&self, failures: &[Summary]) -> Result<Option<Applied>, StoreError> {
+        let _ = failures;
+        Ok(None)
+    }
+
     /// Returns the cluster's pauses and rates, with their [version](Assigned::controls_version).
     ///
     /// # Errors
@@ -276,7 +289,7 @@ pub enum Watched {
     Unsupported,
 }
 
-/// The answer to [`Ledger::apply_all`].
+/// The answer to [`Ledger::apply_all`] and [`Ledger::dismiss`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Applied {
@@ -467,6 +480,8 @@ pub struct Summary {
     pub version: u64,
     /// The run's keeper, or else the session of its last claim. A ledger may leave it out.
     pub session: Option<String>,
+    /// Whether the run has failed, and that failure was [dismissed](Ledger::dismiss).
+    pub dismissed: bool,
 }
 
 impl Summary {
@@ -485,6 +500,7 @@ impl Summary {
             has_children: false,
             version: 0,
             session: None,
+            dismissed: false,
         }
     }
 }
@@ -602,6 +618,8 @@ pub struct Filter {
     pub with_active: bool,
     /// Whether to omit the waiting runs that have not started.
     pub without_queued: bool,
+    /// Whether to omit the [dismissed](Summary::dismissed) runs.
+    pub without_dismissed: bool,
     /// Whether to omit runs whose name has the mark of an attached child after the prefix. That
     /// mark is `~`, eight lowercase hexadecimal digits and `/`.
     pub folded: bool,
@@ -648,11 +666,13 @@ pub struct Count {
     /// The earliest time from which one of the due runs has been [due](Admitted::waited), or at
     /// which its sleep ended, in Unix milliseconds. Runs whose nodes are gone do not count.
     pub due_since_ms: Option<u64>,
+    /// The number of failed runs that are [dismissed](Summary::dismissed).
+    pub dismissed: usize,
 }
 
 impl Count {
     /// Creates a count.
     pub const fn new(kind: Kind, state: State, runs: usize) -> Self {
-        Self { kind, state, runs, sleeping: 0, blocked: 0, due_since_ms: None }
+        Self { kind, state, runs, sleeping: 0, blocked: 0, due_since_ms: None, dismissed: 0 }
     }
 }

@@ -49,3 +49,16 @@ fn released_metrics_keep_their_names_types_and_labels() {
         assert!(documented.iter().any(has_all), "{line} has lost a label");
     }
 }
+
+/// An alert on `increase` misses the first event of a counter that did not exist before.
+#[test]
+fn counters_for_alerts_start_at_zero() {
+    let counters = described_by_a_node().to_string();
+    let rows = PAGE.lines().filter(|row| row.contains("| **Alert.**"));
+    let names = rows.filter_map(|row| row.split(['`', '{']).nth(1));
+    let names: Vec<_> = names.filter(|name| name.ends_with("_total")).collect();
+    assert!(!names.is_empty());
+    for name in names {
+        assert!(counters.lines().any(|it| it.contains(name) && it.ends_with(" 0")), "{name}");
+    }
+}

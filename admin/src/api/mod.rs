@@ -135,8 +135,9 @@ async fn order_task(
         ("resume", None) => task.resume().await?,
         ("cancel", None) => task.cancel().await?,
         ("retry", None) => task.retry().await?,
+        ("dismiss", None) => task.dismiss().await?,
         ("move", Some(to)) => task.move_to(to.as_str()).await?,
-        ("pause" | "resume" | "cancel" | "retry" | "move", _) => {
+        ("pause" | "resume" | "cancel" | "retry" | "dismiss" | "move", _) => {
             return Err(ApiError::bad_request(
                 "`to` is required for a move, and not allowed for other commands",
             ));

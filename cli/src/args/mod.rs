@@ -228,6 +228,14 @@ Examples:
   handover retry import/8812
   handover retry --kind import --since 'yesterday 22:00' --yes")]
     Retry(Selection),
+    /// Give up on failed tasks, so that they no longer need you
+    #[command(after_help = "\
+A dismissed task keeps its error and its last state, and can still be retried.
+
+Examples:
+  handover dismiss import/8812
+  handover dismiss --kind import --until today --yes")]
+    Dismiss(Selection),
     /// Pause all present and future tasks of a kind, in the whole cluster
     #[command(after_help = "\
 Queued tasks stay queued, and running tasks stop after their current step.

@@ -1,4 +1,4 @@
-//! Retry, cancel, pause and resume by filter: a dry run, a question, and then batches.
+//! Retry, dismiss, cancel, pause and resume by filter: a dry run, a question, and then batches.
 
 use std::time::Duration;
 

@@ -50,6 +50,7 @@ pub(crate) fn run(command: Command, common: &Common, out: &mut Out) -> Outcome {
         Command::Resume { tasks, .. } => bulk::run(&remote()?, out, BulkCommand::Resume, &tasks),
         Command::Cancel(tasks) => bulk::run(&remote()?, out, BulkCommand::Cancel, &tasks),
         Command::Retry(tasks) => bulk::run(&remote()?, out, BulkCommand::Retry, &tasks),
+        Command::Dismiss(tasks) => bulk::run(&remote()?, out, BulkCommand::Dismiss, &tasks),
         Command::PauseKind { kind, reason } => {
             controls::pause(&remote()?, out, Group::Kind, kind.as_str(), reason)
         }

@@ -70,6 +70,9 @@ fn told(order: &str, task: &TaskInfo) -> String {
     let TaskInfo { name, node, state, .. } = task;
     match (order, state) {
         ("pause", TaskState::Paused) => format!("{name} is paused on {node}"),
+        ("dismiss", _) if task.why.reason == "dismissed" => {
+            format!("{name} is dismissed, and can still be retried")
+        }
         ("cancel", TaskState::Cancelled) => format!("{name} is cancelled"),
         ("cancel", _) if task.why.reason == "stopped" => {
             format!("{name} is cancelled, and has stopped")

@@ -41,6 +41,21 @@ impl Console {
         self.wait_for_state("email/30", "failed");
     }
 
+    pub(crate) fn dismisses_a_failure(&self) {
+        let page = &self.page;
+        self.go("tasks?kind=email");
+        page.click(".bulk button", "Dismiss…");
+        page.sees("dialog", &["Dismiss 1 task?", "email/30"]);
+        page.click("dialog button", "Go back");
+        page.until("document.querySelector('dialog:empty')");
+        self.go("task?name=email/30");
+        page.sees("#why", &["Needs you"]);
+        page.click("button", "Dismiss");
+        page.sees("#why", &["was dismissed"]);
+        page.look("dismissed");
+        self.wait_for_total("kind=email&failing=true", 0);
+    }
+
     pub(crate) fn pauses_and_resumes_by_filter(&self) {
         let page = &self.page;
         self.go("tasks?kind=onboarding");

@@ -38,6 +38,11 @@ async fn orders_are_obeyed_and_go_on_after_a_name_that_fails() {
 
     cluster.pin("three", Does::Fail, "b").await;
     cluster.becomes("three", TaskState::Failed).await;
+    cluster.call(&["status", "--check"]).exits(3).await;
+    cluster.call(&["dismiss", "--all", "--dry-run"]).exits(0).await.says("1 task to dismiss");
+    cluster.call(&["dismiss", "one"]).exits(1).await.warns("only a failed task");
+    cluster.call(&["dismiss", "three"]).exits(0).await.says("three is dismissed");
+    cluster.call(&["status", "--check"]).exits(0).await;
     cluster.work.open_gate();
     cluster.call(&["retry", "three"]).exits(0).await;
     cluster.becomes("three", TaskState::Running).await;

@@ -4,6 +4,7 @@
 //! there is no index to pay for, expiry visits a few buckets at a time, and two nodes find their
 //! differences by comparing a digest of each bucket.
 
+mod dismissal;
 mod packed;
 mod shared;
 #[cfg(test)]
@@ -15,6 +16,8 @@ use std::fmt;
 use std::ops::Range;
 use std::time::Duration;
 
+pub use dismissal::Failure;
+pub(crate) use dismissal::is_dismissal;
 use packed::Packed;
 pub use shared::{Archives, SharedArchives};
 pub use tombstone::{Body, Tombstone};

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use super::{Archive, Tombstone};
+use super::{Archive, Failure, Tombstone};
 use crate::ids::Name;
 
 /// A name has a tombstone in at most one of the two.
@@ -33,6 +33,11 @@ impl SharedArchives {
     pub fn get(&self, name: &Name) -> Option<Tombstone> {
         let archives = self.read();
         archives.cached.get(name).or_else(|| archives.replicated.get(name))
+    }
+
+    /// Whether an operator has dismissed a failure.
+    pub fn is_dismissed(&self, failure: Failure<'_>) -> bool {
+        failure.dismissal_name().is_some_and(|name| self.read().replicated.get(&name).is_some())
     }
 
     /// Locks the archives. The machine may have to wait meanwhile, so be quick.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::archive::Tombstone;
 use crate::branch::{Header, Progress};
 use crate::claim::{Claim, Desired, Spec, Want};
 use crate::ids::{Kind, Name, NodeId, RunId, SessionId};
@@ -353,6 +354,8 @@ pub enum Event {
         /// The progress.
         progress: Progress,
     },
+    /// An operator has dismissed a failure: see [`Failure`](crate::archive::Failure).
+    Dismissed(Tombstone),
     /// The answer to [`Action::Archive`](super::Action::Archive), also if the write has failed.
     Archived {
         /// As in the action.

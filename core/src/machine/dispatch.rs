@@ -144,6 +144,7 @@ impl Machine {
             Event::LastProgress { name, run, progress } => {
                 self.on(&name, |task, _| task.last_progress = Some(Box::new((run, progress))));
             }
+            Event::Dismissed(dismissal) => self.on_tombstones(vec![dismissal]),
             Event::Archived { number } => {
                 self.env.retired.written.1 = number;
                 self.env.pull_archive();

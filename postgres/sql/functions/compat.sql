@@ -28,7 +28,7 @@ declare
     key text;
 begin
     update handover.tasks
-    set stage = a_stage, output = a_output, error = a_error, keeper = null, held = false,
+    set stage = a_stage, output = a_output, error = a_error, dismissed = false, keeper = null, held = false,
         state = case when a_stage = 'failed' then state end, delete_after = clock_timestamp() + a_retention
     where name = a_name
     returning limit_key into key;
@@ -167,3 +167,11 @@ begin
     from handover.poll_2(me, beats, evict, again, room, kinds, rooms, null, null, 1) p
     where p.what in ('generation', 'beat', 'next', 'run');
 end $$;
+
+-- The counts for nodes that know only version 2.
+create or replace function handover.counts(stages text[] default '{later,blocked,ready,started,paused,quarantined,failed,cancelled,finished}')
+returns table (
+    stage text, has_expired boolean, kind text, is_attached boolean, runs bigint, sleeping bigint, blocked bigint, due_since_ms bigint
+) language sql as $$
+    select c.stage, c.has_expired, c.kind, c.is_attached, c.runs, c.sleeping, c.blocked, c.due_since_ms from handover.counts_3(stages) c
+$$;

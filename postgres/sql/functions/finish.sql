@@ -9,7 +9,7 @@ declare
 begin
     with ended as (
         update handover.tasks t
-        set stage = e.stage, output = e.output, error = e.error, keeper = null, held = false,
+        set stage = e.stage, output = e.output, error = e.error, dismissed = false, keeper = null, held = false,
             state = case when e.stage = 'failed' then t.state end, delete_after = clock_timestamp() + e.retention,
             wake_at = null, quarantine = null, cancelling = null, command = null, ended_ms = handover.unix_ms(clock_timestamp())
         from unnest(names, stages, outputs, errors, retentions) e (name, stage, output, error, retention)

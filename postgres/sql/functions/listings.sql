@@ -51,9 +51,10 @@ begin
                 count(*) filter (where is_queued and not sleeps and limit_key is not null and (
                     (a_stage = 'blocked' and limit_max < handover.no_limit())
                     or limit_key in (select name from handover.controls where topic in ('paused_key', 'rate')))) as blocked,
-                min(due_ms) filter (where not sleeps) as due_since_ms
+                min(due_ms) filter (where not sleeps) as due_since_ms,
+                count(*) filter (where a_stage = 'failed' and dismissed) as dismissed
             from (
-                select name, kind, limit_key, limit_max,
+                select name, kind, limit_key, limit_max, dismissed,
                     a_stage in ('later', 'started') and handover.is_sleeping(stage, paused, not_before, wake_at) as sleeps,
                     case when is_queued then handover.due_ms(queued_ms, run, not_before)
                         when a_stage = 'started' then handover.unix_ms(wake_at) end as due_ms
@@ -104,9 +105,10 @@ end $$;
 
 -- Counts the runs of each group. A small table and a stage with few runs are counted exactly. Other
 -- stages have shared counts, which the caller renews with handover.recount if they have expired.
-create or replace function handover.counts(stages text[] default '{later,blocked,ready,started,paused,quarantined,failed,cancelled,finished}')
+create or replace function handover.counts_3(stages text[] default '{later,blocked,ready,started,paused,quarantined,failed,cancelled,finished}')
 returns table (
-    stage text, has_expired boolean, kind text, is_attached boolean, runs bigint, sleeping bigint, blocked bigint, due_since_ms bigint
+    stage text, has_expired boolean, kind text, is_attached boolean, runs bigint, sleeping bigint, blocked bigint, due_since_ms bigint,
+    dismissed bigint
 ) language plpgsql set plan_cache_mode = force_generic_plan set enable_seqscan = off set enable_bitmapscan = off set jit = off as $$
 declare
     is_small boolean := pg_relation_size('handover.tasks') < 4 << 20;
@@ -124,7 +126,7 @@ begin
         end if;
         return query
         select the_stage, coalesce(last.expires_at <= now(), false), c.* from jsonb_to_recordset(last.counts)
-            c (kind text, is_attached boolean, runs bigint, sleeping bigint, blocked bigint, due_since_ms bigint);
+            c (kind text, is_attached boolean, runs bigint, sleeping bigint, blocked bigint, due_since_ms bigint, dismissed bigint);
     end loop;
 end $$;
 

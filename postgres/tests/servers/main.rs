@@ -13,6 +13,7 @@ mod functions;
 mod ledger;
 mod migration;
 mod onboarding;
+mod operator;
 mod proxy;
 mod rights;
 mod searches;

@@ -64,6 +64,7 @@ async fn three_nodes_learn_of_each_other_through_one_seed() {
         inspects: false,
         retires: false,
         reads_commands: false,
+        dismisses: false,
     };
     b.gossip.set_record(&record).unwrap();
     b.gossip.set_load(Load { running: 3, full: true });
@@ -384,6 +385,7 @@ async fn a_node_that_says_too_much_of_itself_is_told_so() {
         inspects: false,
         retires: false,
         reads_commands: false,
+        dismisses: false,
     };
     a.gossip.set_record(&record(200)).unwrap();
     let told = a.gossip.set_record(&record(600)).unwrap_err().to_string();

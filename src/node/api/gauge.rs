@@ -27,7 +27,7 @@ pub(in crate::node) async fn gauge(node: WeakNode) {
         };
         let Ok(Ok(counts)) = timeout(PATIENCE, node.backend().count()).await else { continue };
         let before = std::mem::take(&mut shown);
-        for count in counts.into_iter().chain(node.count_archived()) {
+        for count in node.with_bounded_kinds(&counts).into_iter().chain(node.count_archived()) {
             if count.state == State::Waiting {
                 let stats = Stats {
                     backlog: count.runs.saturating_sub(count.sleeping) as u64,

@@ -212,6 +212,19 @@ impl<T> Handle<T> {
         self.node.backend().retry(self.task()?).await
     }
 
+    /// Gives up on a failed run: it no longer counts as a problem that needs an operator.
+    ///
+    /// The run stays failed, and keeps its error and its last state until its retention expires. You
+    /// can still [retry](Handle::retry) it, and a failure after that needs an operator again. The
+    /// run's children are not dismissed with it. Dismissing a run twice changes nothing.
+    ///
+    /// # Errors
+    /// The same as for [`Handle::pause`]. Returns [`HandleError::Refused`] if the run has not ended,
+    /// if its store cannot record dismissals, or, without a store, while a node runs an older release.
+    pub async fn dismiss(&self) -> Result<(), HandleError> {
+        self.node.backend().dismiss(self.task()?).await
+    }
+
     /// Moves the task to `node`, regardless of the placement strategy, and returns once it runs
     /// there.
     ///

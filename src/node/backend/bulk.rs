@@ -50,6 +50,7 @@ impl dyn Backend {
             (BulkCommand::Cancel, Some(summary)) => self.cancel_inactive(summary).await,
             (BulkCommand::Cancel, None) => self.command(&task, Want::Cancel).await,
             (BulkCommand::Retry, _) => self.retry(&task).await,
+            (BulkCommand::Dismiss, _) => self.dismiss(&task).await,
             (BulkCommand::Pause, _) => self.command(&task, Want::Pause).await,
             (BulkCommand::Resume, _) => self.command(&task, Want::Run).await,
         };

@@ -163,6 +163,11 @@ pub(crate) trait Backend: AsBackend + Send + Sync + 'static {
         cluster::commands::retry(self.as_dyn(), task).await
     }
 
+    /// Marks a run's failure as one that needs no operator.
+    async fn dismiss(&self, task: &TaskRef) -> Result<(), HandleError> {
+        cluster::dismiss::dismiss(self.as_dyn(), task).await
+    }
+
     /// Fails if the task cannot be moved because of where it waits.
     async fn check_move(&self, _task: &TaskRef) -> Result<(), HandleError> {
         Ok(())

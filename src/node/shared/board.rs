@@ -11,6 +11,7 @@ use super::command::Goodbye;
 use super::controls::CurrentControls;
 use super::drain::DrainReport;
 use super::event::{Events, NodeEvent};
+use super::kinds::ReportedKinds;
 use super::lanes::Lanes;
 use super::samples::Samples;
 use super::status::PeerStatus;
@@ -70,6 +71,7 @@ pub(crate) struct Board {
     pub(crate) lanes: Lanes,
     pub(crate) throttled: ThrottledTasks,
     pub(crate) samples: Samples,
+    pub(crate) kinds: ReportedKinds,
     /// An `Arc<dyn ScheduleSource>`. That trait names `Node`, which is built on this module.
     pub(crate) schedules: Mutex<Option<Box<dyn Any + Send>>>,
     view: watch::Sender<View>,
@@ -111,6 +113,7 @@ impl Board {
             lanes: Lanes::default(),
             throttled: ThrottledTasks::default(),
             samples: Samples::default(),
+            kinds: ReportedKinds::default(),
             schedules: Mutex::default(),
             view: watch::Sender::new(View {
                 state: NodeState::Joining,

@@ -250,6 +250,19 @@ pub(crate) fn describe() {
     );
 }
 
+/// Creates the series of rare events that need an alert. `increase` misses the first event of a
+/// series that does not start at zero.
+pub(crate) fn create_alert_series() {
+    for place in ["here", "replica"] {
+        counter!("handover_unstored_total", "where" => place).increment(0);
+    }
+    for part in ["engine", "runner", "pump"] {
+        counter!("handover_gossip_restarts_total", "part" => part).increment(0);
+    }
+    counter!("handover_unstoppable_total").increment(0);
+    let _ = histogram!("handover_stood_still_seconds");
+}
+
 pub(crate) fn moved_here(cause: Cause, from_rev: String, to_rev: String, arrival: Arrival) {
     let reason = cause.label();
     counter!("handover_moves_total", "reason" => reason, "from_rev" => from_rev, "to_rev" => to_rev)

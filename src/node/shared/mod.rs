@@ -11,6 +11,7 @@ pub(super) mod event;
 pub(super) mod executor;
 pub(super) mod explain;
 pub(super) mod inquiry;
+pub(super) mod kinds;
 pub(super) mod lanes;
 pub(super) mod local;
 pub(super) mod mail;

@@ -72,6 +72,7 @@ pub(crate) fn start(config: Config) -> BoxFuture<'static, Result<Node, StartErro
 async fn start_unboxed(mut config: Config) -> Result<Node, StartError> {
     let tasks = Handle::try_current().map_err(|_| StartError::NoRuntime)?;
     metrics::describe();
+    metrics::create_alert_series();
     let promises = config.promises();
     let settings = &mut config.settings;
     let has_ledger = settings.store.as_ref().is_some_and(|store| store.ledger().is_some());
@@ -262,6 +263,7 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
         inspects: true,
         retires: true,
         reads_commands: true,
+        dismisses: true,
     };
     sockets.gossip.set_record(&record)?;
     // Not before it can be heard of: what nobody knows proves nothing to anybody.

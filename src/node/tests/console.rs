@@ -2,6 +2,7 @@
 
 mod bad_args;
 mod bulk;
+mod dismiss;
 mod pauses;
 mod rates;
 mod views;

@@ -93,7 +93,11 @@ fn claims_of_the_first_release_are_read_and_written_alike() {
 #[test]
 fn fields_that_came_later_are_read_and_written_alike() {
     let cut = Claim { cut: Some(Cut { step: 4, times: 3 }), ..claim("t", 3, Phase::Released) };
-    let unread = Unread { revisions: vec![Revision("r2".into())], why: "no such field".into(), only_args: false };
+    let unread = Unread {
+        revisions: vec![Revision("r2".into())],
+        why: "no such field".into(),
+        only_args: false,
+    };
     let parked = Phase::Parked { until_resumed: false };
     let unread = Claim { unread: Some(Box::new(unread)), ..claim("t", 3, parked) };
     let failed = Failed { times: 8, nodes: vec![NodeId::new("a").unwrap()], backoff: None };
@@ -194,6 +198,7 @@ fn records_of_the_first_release_are_read_and_written_alike() {
         inspects: false,
         retires: false,
         reads_commands: false,
+        dismisses: false,
     };
     let full = NodeRecord {
         rollout: Some(6),

@@ -179,3 +179,60 @@ async fn retired_runs_survive_a_restart_on_a_data_directory() {
     assert!(a.whereis("t/1").unwrap().expired, "the time without a process counts");
     a.close().await;
 }
+
+#[cfg(feature = "redb")]
+#[tokio::test(start_paused = true)]
+async fn a_dismissal_is_on_disk_when_the_call_returns() {
+    // The failure leaves gossip, or stays in it.
+    for max_names in [19, 1000] {
+        let (shared, directory) = (Shared::default(), tempfile::tempdir().unwrap());
+        let node = || node("a", None, &shared).max_names(max_names).data_dir(directory.path());
+        let a = ready(node()).await;
+        for name in ["dismissed", "open"] {
+            a.run::<Short>(name, 1).await.unwrap().output().await.unwrap_err();
+        }
+        sleep(Duration::from_secs(2)).await;
+        a.task("dismissed").dismiss().await.unwrap();
+        a.close().await;
+        let a = ready(node()).await;
+        sleep(Duration::from_secs(2)).await;
+        let overview = a.overview().await.unwrap();
+        assert_eq!(
+            (overview.summary.as_str(), overview.needs_you),
+            ("2 tasks: 2 failed; 1 NEEDS YOU", 1)
+        );
+        a.close().await;
+    }
+}
+
+/// Starts a child that fails, and then lives on.
+struct Careless;
+
+impl Task for Careless {
+    const KIND: &'static str = "careless";
+    type Args = ();
+    type State = ();
+    type Output = ();
+
+    async fn step(&self, cx: &mut Cx, (): &(), (): &mut ()) -> Result<Step<()>> {
+        cx.child::<Short>("1", 1).await?;
+        Ok(Step::Wait(Duration::from_secs(3600)))
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_childs_dismissal_lasts_as_long_as_its_failure() {
+    let a = ready(node("a", None, &Shared::default()).task(Careless)).await;
+    let parent = a.run::<Careless>("parent", ()).await.unwrap();
+    let beyond_retention = (timing().retention + timing().tombstone_retention) * 2;
+    sleep(Duration::from_secs(2)).await;
+    let child = a.overview().await.unwrap().troubles.remove(0).task.unwrap();
+    a.task(child.as_str()).dismiss().await.unwrap();
+    sleep(beyond_retention).await;
+    assert_eq!(a.task(child.as_str()).why().await.unwrap().reason, "dismissed");
+    parent.cancel().await.unwrap();
+    sleep(beyond_retention).await;
+    let is_empty = a.local().read(|it| it.machine().archives().read().replicated.is_empty());
+    assert!(is_empty.await.unwrap());
+    a.close().await;
+}

@@ -13,6 +13,7 @@ use crate::inspect::{
     NodeReport, Overview, Rest, StopCheck, TaskInfo, TaskQuery, ThrottleInfo, Trouble, Verdict,
 };
 use crate::registry::TaskState;
+use crate::rules::archive::Tombstone;
 use crate::rules::controls::Settings;
 use crate::rules::ids::{Kind, Name, NodeId, SessionId};
 use crate::rules::later::{self, grows};
@@ -57,6 +58,9 @@ pub(crate) enum Question {
     Ends,
     /// Send your numbers for the charts.
     Samples { first: u32, minutes: u32 },
+    // The following question goes only to nodes with `Feature::Dismissals`.
+    /// Keep this record of a dismissal.
+    Dismiss(Box<Tombstone>),
     /// A question of a later build. Never sent.
     #[serde(skip_serializing)]
     Later,

@@ -1,6 +1,8 @@
-//! The laws of pauses, rates, bulk commands, times and samples.
+//! The laws of pauses, rates, bulk commands, dismissals, times and samples.
 
 use std::time::Duration;
+
+use uuid::Uuid;
 
 use super::laws::{Checked, checkpoint, expect};
 use super::ledger_laws::{CANCEL, Case, HOUR, failure};
@@ -9,6 +11,7 @@ use crate::rules::controls::{ControlChange, Controls, Target};
 use crate::rules::rates::{Permits, Rate};
 use crate::store::{
     Action, Applied, Enqueue, Filter, Ledger, Order, Poll, Sample, Sleep, Stats, Status, Store,
+    Summary,
 };
 
 const HOURLY: Rate = Rate::new(1, HOUR);
@@ -19,6 +22,7 @@ pub(super) async fn check(store: &dyn Store, ledger: &dyn Ledger) -> Checked {
     pause_and_rate_of_a_key_delay_only_its_runs(&case("keyed")?).await?;
     turns_are_an_interval_apart(&case("turns")?).await?;
     bulk_cancellation_is_a_whole_cancellation(&case("bulk")?).await?;
+    dismissal_lasts_until_the_next_end(&case("dismiss")?).await?;
     time_of_a_run_is_its_end(&case("time")?).await?;
     samples_are_summed_and_expire(&case("samples")?).await?;
     expect("removed controls are gone", ledger.controls().await?.1, Controls::default())
@@ -111,6 +115,48 @@ async fn bulk_cancellation_is_a_whole_cancellation(case: &Case<'_>) -> Checked {
     expect("a kept run is skipped", case.status("t1").await?, Some(Status::Active))?;
     expect("a descendant is cancelled", case.status(child).await?, Some(Status::Cancelled))?;
     case.expect_taken("the key is freed, and the follow-up dropped", 9, &["behind"]).await
+}
+
+async fn dismissal_lasts_until_the_next_end(case: &Case<'_>) -> Checked {
+    let (kind, ledger) = (&case.bench.work.kind, case.ledger);
+    if ledger.dismiss(&[]).await?.is_none() {
+        return Ok(());
+    }
+    for name in ["1", "2"] {
+        case.bench.write("a", name, failure(case.claim(name).await?)).await?;
+    }
+    case.enqueue("3", &Enqueue::default()).await?;
+    let all = Filter { kinds: vec![kind.clone()], limit: 9, ..Filter::default() };
+    let runs = ledger.list(&all).await?.runs;
+    let changed = async |runs: &[Summary]| -> Checked<_> {
+        Ok(ledger.dismiss(runs).await?.map(|it| it.changed))
+    };
+    let others = [
+        |it: Summary| Summary { ended_ms: Some(1), ..it },
+        |it: Summary| Summary { run: Uuid::max(), ..it },
+    ];
+    for other in others {
+        let others: Vec<_> = runs.iter().cloned().map(other).collect();
+        expect("only the described failure is dismissed", changed(&others).await?, Some(0))?;
+    }
+    expect("a failure is dismissed", changed(runs.get(..1).unwrap_or_default()).await?, Some(1))?;
+    let listed = ledger.list(&all).await?.runs.into_iter().map(|it| (it.status, it.dismissed));
+    let marks = vec![(Status::Failed, true), (Status::Failed, false), (Status::Ready, false)];
+    expect("a dismissed run stays failed", listed.collect(), marks)?;
+    let rest = ledger.list(&Filter { without_dismissed: true, ..all.clone() }).await?;
+    expect("a filter omits dismissed runs", (rest.runs.len(), rest.total), (2, 2))?;
+    expect("only a failure is dismissed, and once", changed(&runs).await?, Some(1))?;
+    let dismissed = async || -> Checked<usize> {
+        let counts = ledger.counts().await?.into_iter().filter(|it| it.kind == *kind);
+        Ok(counts.map(|it| it.dismissed).sum())
+    };
+    expect("dismissed runs are counted", dismissed().await?, 2)?;
+    case.apply("1", Action::Retry).await?;
+    let retried =
+        ledger.describe(&case.bench.name("1")?).await?.map(|it| (it.status, it.dismissed));
+    expect("a dismissed run can be retried", retried, Some((Status::Ready, false)))?;
+    case.bench.write("a", "1", failure(case.claim("1").await?)).await?;
+    expect("a new failure is not dismissed", dismissed().await?, 1)
 }
 
 async fn time_of_a_run_is_its_end(case: &Case<'_>) -> Checked {

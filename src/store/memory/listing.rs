@@ -24,6 +24,7 @@ impl Tables {
             has_children,
             version: row.version,
             session: row.keeper.clone().or_else(|| Some(row.owner.as_ref()?.0.clone())),
+            dismissed: row.is_dismissed(),
             ..Summary::new(name.clone(), row.run, kind, status, note)
         }
     }
@@ -35,7 +36,8 @@ impl Tables {
             None => filter.with_active && !row.work.kind.is_internal(),
         };
         let is_omitted = (filter.with_note && note(row).is_empty())
-            || (filter.without_queued && state == Some(State::Waiting) && !row.started);
+            || (filter.without_queued && state == Some(State::Waiting) && !row.started)
+            || (filter.without_dismissed && row.is_dismissed());
         !is_omitted
             && is_in_scope(filter, name, row)
             && has_state
@@ -76,6 +78,7 @@ impl Tables {
             let count =
                 counts.entry((kind, state)).or_insert_with(|| Count::new(kind.clone(), state, 0));
             count.runs += 1;
+            count.dismissed += usize::from(row.is_dismissed());
             if self.is_sleeping(row) {
                 count.sleeping += 1;
             } else if state == State::Waiting {

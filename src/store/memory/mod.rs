@@ -277,6 +277,12 @@ impl Ledger for MemoryStore {
         Ok(applied)
     }
 
+    async fn dismiss(&self, failures: &[Summary]) -> Result<Option<Applied>, StoreError> {
+        let rows = &mut self.begin().rows;
+        let dismiss = |it: &&Summary| rows.get_mut(&it.name).is_some_and(|row| row.dismiss(it));
+        Ok(Some(Applied { changed: failures.iter().filter(dismiss).count(), ..Applied::default() }))
+    }
+
     async fn controls(&self) -> Result<(u64, Controls), StoreError> {
         let tables = self.lock();
         Ok((tables.controls_version, tables.controls.clone()))

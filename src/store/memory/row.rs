@@ -10,7 +10,7 @@ use crate::rules::ids::Name;
 use crate::rules::inbox::Inbox;
 use crate::rules::lease::Epoch;
 use crate::store::{
-    Action, Answer, Checkpoint, Claim, End, Enqueue, GENERATION_SHIFT, Held, Waits, Work,
+    Action, Answer, Checkpoint, Claim, End, Enqueue, GENERATION_SHIFT, Held, Summary, Waits, Work,
 };
 
 #[derive(Clone, Debug, Default)]
@@ -32,6 +32,8 @@ pub(super) struct Row {
     pub(super) started: bool,
     /// With the time at which the record may be deleted.
     pub(super) end: Option<(End, u64)>,
+    /// The last end is a failure that was dismissed.
+    pub(super) dismissed: bool,
     pub(super) keeper: Option<String>,
     /// The last claim.
     pub(super) owner: Option<(String, Held)>,
@@ -119,6 +121,7 @@ impl Row {
             last_end_ms: 0,
             started: false,
             end: None,
+            dismissed: false,
             keeper: None,
             owner: None,
             lease_is_void: false,
@@ -177,6 +180,17 @@ impl Row {
         self.end.as_ref().map(|_| self.last_end_ms)
     }
 
+    pub(super) const fn is_dismissed(&self) -> bool {
+        self.dismissed && self.end.is_some()
+    }
+
+    /// Dismisses the failure that a summary describes. Returns whether that has changed the row.
+    pub(super) fn dismiss(&mut self, failure: &Summary) -> bool {
+        matches!(self.end, Some((End::Failed(_), _)))
+            && (self.run, self.ended_ms()) == (failure.run, failure.ended_ms)
+            && !std::mem::replace(&mut self.dismissed, true)
+    }
+
     /// Returns the time by which listings filter and sort.
     pub(super) fn time_ms(&self) -> u64 {
         self.ended_ms().unwrap_or((self.run.as_u128() >> 80) as u64)
@@ -184,7 +198,7 @@ impl Row {
 
     pub(super) fn finish(&mut self, end: End, now_ms: u64, retention: Duration) {
         let until_ms = now_ms.saturating_add(ms(retention));
-        (self.last_end_ms, self.command) = (now_ms, None);
+        (self.last_end_ms, self.command, self.dismissed) = (now_ms, None, false);
         self.checkpoint.take_if(|_| !matches!(end, End::Failed(_)));
         (self.end, self.keeper, self.held) = (Some((end, until_ms)), None, false);
         (self.sleep, self.last_error, self.quarantine, self.cancelling) = (None, None, None, None);

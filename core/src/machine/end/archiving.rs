@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use super::exchange::Exchange;
 use super::reminders::Reminders;
-use crate::archive::{Archive, Archives, Change, SharedArchives, Tombstone};
+use crate::archive::{Archive, Archives, Change, Failure, SharedArchives, Tombstone, is_dismissal};
 use crate::claim::Phase;
 use crate::compat::Feature;
 use crate::family::{self, Parent};
@@ -105,8 +105,8 @@ impl Env {
             (archives.replicated.take_changes(), archives.cached.take_changes())
         };
         let removed = changes.iter().chain(&cached).filter_map(|change| match change {
-            Change::Removed(name) => Some(name.clone()),
-            Change::Put(_) => None,
+            Change::Removed(name) if !is_dismissal(name) => Some(name.clone()),
+            _ => None,
         });
         let names: Vec<Name> = removed.collect();
         if !names.is_empty() {
@@ -151,6 +151,19 @@ impl Machine {
     /// The archives, for lookups.
     pub const fn archives(&self) -> &SharedArchives {
         &self.env.retired.archives
+    }
+
+    /// The number of writes that the archive has asked of the disk, and of those that have ended.
+    pub const fn archive_writes(&self) -> (u64, u64) {
+        self.env.retired.written
+    }
+
+    /// A tombstone that dismisses a failure for as long as the failure is kept.
+    pub fn dismissal(&self, failure: Failure<'_>) -> Option<Tombstone> {
+        let of_kind = self.kind_of(failure.name, failure.run).map(|it| self.env.retention_of(it));
+        let retention = of_kind.max(self.env.tombstone(failure.name).map(|it| it.retention));
+        let retention = retention.unwrap_or(self.env.config.timing.retention);
+        failure.dismissal(self.env.config.me.clone(), retention)
     }
 
     /// The kind of a retired run.

@@ -189,6 +189,15 @@ impl AnyTask {
         self.note("retry", None).await
     }
 
+    /// Gives up on a failed run. See [`Handle::dismiss`].
+    ///
+    /// # Errors
+    /// The same as for [`Handle::dismiss`].
+    pub async fn dismiss(&self) -> Result<(), HandleError> {
+        self.handle().dismiss().await?;
+        self.note("dismiss", None).await
+    }
+
     /// Hands the task over to the given node. See [`Handle::move_to`].
     ///
     /// # Errors

@@ -21,9 +21,9 @@ const SAMPLE: usize = 10;
 const BATCH_TIME: Duration = Duration::from_millis(500);
 
 impl Node {
-    /// Retries, cancels, pauses or resumes all tasks that match the query's filters. The query's
-    /// order, offset and limit are ignored. Tasks that are created, or that fail, after the call has
-    /// begun are left out.
+    /// Retries, dismisses, cancels, pauses or resumes all tasks that match the query's filters. The
+    /// query's order, offset and limit are ignored. Tasks that are created, or that fail, after the
+    /// call has begun are left out.
     ///
     /// For a dry run, use [`Node::bulk_preview`]. To show progress, use [`Node::bulk_batch`].
     ///

@@ -1,24 +1,45 @@
 //! Counts the tasks of each kind, now and over time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::inspect::{KindCounts, Rest, Trends, Window};
 use crate::node::backend::Sampled;
+use crate::node::shared::kinds::OTHER;
 use crate::node::shared::records::task_state;
 use crate::node::shared::samples::minute_of;
 use crate::node::wire::question::OwnCount;
-use crate::node::{Node, RunError};
+use crate::node::{Node, NodeClosed, RunError};
 use crate::registry::TaskState;
 use crate::rules::ids::Kind;
 use crate::store::{Count, Sample, State, Stats};
 
 impl Node {
+    /// The counts of the store or the queue, with a bounded number of kinds.
+    pub(in crate::node) fn with_bounded_kinds(&self, counts: &[Count]) -> Vec<Count> {
+        let (node, peers) = (self.local(), self.peers());
+        let of_peers: BTreeSet<&Kind> = peers.iter().flat_map(|peer| &peer.kinds).collect();
+        let is_registered = |kind: &Kind| of_peers.contains(kind) || node.kinds.get(kind).is_some();
+        node.board.kinds.bound(counts, is_registered)
+    }
+
     /// Adds up the nodes' counts and those of the tasks that no node has.
-    pub(super) fn count_kinds(
+    pub(super) async fn count_kinds(
         &self,
         own: Vec<OwnCount>,
         inactive: &[Count],
-    ) -> BTreeMap<Kind, KindCounts> {
+    ) -> Result<BTreeMap<Kind, KindCounts>, NodeClosed> {
+        let waiting = inactive.iter().filter(|count| count.state == State::Waiting);
+        let mut runnable: BTreeSet<Kind> = waiting.map(|count| count.kind.clone()).collect();
+        let unlinked =
+            if runnable.is_empty() { Vec::new() } else { self.backend().unlinked().await };
+        // More nodes would not start a kind that no node runs.
+        let asking = self.local().read(move |control| {
+            runnable.retain(|it| {
+                it.as_str() != OTHER && control.admission(it, &unlinked).reason != "no_kind"
+            });
+            runnable
+        });
+        let runnable = asking.await?;
         let (controls, now_ms) = (self.local().board.controls.get(), self.local().clock.wall_ms());
         let mut kinds = BTreeMap::<Kind, KindCounts>::new();
         for OwnCount { kind, state, rest, tasks } in own {
@@ -32,6 +53,8 @@ impl Node {
             of.count(task_state(count.state), Rest::Awake, awake);
             if count.state == State::Waiting {
                 of.count(TaskState::Waiting, Rest::Sleeping, count.sleeping);
+            }
+            if count.state == State::Waiting && runnable.contains(&count.kind) {
                 of.oldest_wait_ms = count.due_since_ms.map(|since| now_ms.saturating_sub(since));
                 if !controls.paused_kinds.contains_key(&count.kind) {
                     of.startable = awake.saturating_sub(count.blocked);
@@ -39,7 +62,7 @@ impl Node {
             }
         }
         kinds.retain(|kind, _| !kind.is_internal());
-        kinds
+        Ok(kinds)
     }
 
     /// Returns each kind's throughput, failures, waiting time and backlog over the last hour or day.

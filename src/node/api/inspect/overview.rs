@@ -37,7 +37,8 @@ impl Node {
         let unlinked = unlinked.unwrap_or_default();
 
         let backlog_unknown = counts.is_none();
-        let mut counts = counts.unwrap_or_default();
+        let in_backlog = counts.unwrap_or_default();
+        let mut counts = self.with_bounded_kinds(&in_backlog);
         counts.extend(self.count_archived());
         let (mut tasks, mut held) = (BTreeMap::<TaskState, usize>::new(), BTreeMap::new());
         let present = nodes.iter().filter(|(_, info)| info.gone.is_none());
@@ -113,8 +114,7 @@ impl Node {
         let reported = troubles.len();
         troubles.extend(of_cluster.chain(unspoken));
         needs_you = needs_you.saturating_add(troubles.len() - reported);
-        let inactive = timeout(PATIENCE, self.inactive_troubles(&counts)).await;
-        for (key, trouble) in inactive.unwrap_or(Ok(Vec::new()))? {
+        for (key, trouble) in self.inactive_troubles(&in_backlog).await? {
             needs_you = needs_you.saturating_add(trouble.alike).saturating_add(1);
             troubles.push((key, trouble));
         }
@@ -161,7 +161,7 @@ impl Node {
             troubles: troubles.map(|(_, trouble)| trouble).collect(),
             nodes: infos,
             last_hour,
-            kinds: self.count_kinds(own, &counts),
+            kinds: self.count_kinds(own, &counts).await?,
             backlog_unknown,
             controls: self.controls(),
             throttles: busiest(throttles),

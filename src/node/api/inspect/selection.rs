@@ -80,6 +80,10 @@ impl Selection {
             && self.command.is_none_or(|it| it.applies_to(state, named.is_some()))
     }
 
+    fn omits_dismissed(&self) -> bool {
+        self.query.failing || self.command == Some(BulkCommand::Dismiss)
+    }
+
     pub(super) fn compare(&self, a: &Row, b: &Row) -> Ordering {
         let first = match self.query.sort {
             Sort::Name => Ordering::Equal,
@@ -129,6 +133,7 @@ impl Selection {
             until_ms: query.until_unix_ms,
             sleeping: query.rest.map(|rest| rest == Rest::Sleeping),
             without_queued: self.command == Some(BulkCommand::Pause) && !self.all_rows,
+            without_dismissed: self.omits_dismissed(),
             folded: query.folded,
             after: self.after.clone(),
             order: match query.sort {
@@ -182,6 +187,7 @@ impl Node {
                 && query
                     .rest
                     .is_none_or(|rest| rest == resting.get(name).copied().unwrap_or_default())
+                && !(selection.omits_dismissed() && self.registry().is_dismissed(entry))
                 && !skips(entry)
             {
                 let (source, time_ms) = (
@@ -246,6 +252,7 @@ impl Node {
                 && scope.has_name(&it.name)
                 && scope.has_key(key)
                 && scope.has_time(time_ms)
+                && !(selection.omits_dismissed() && self.registry().is_archived_dismissed(it))
             {
                 *total += 1;
                 let (name, kind) = (it.name.clone(), Some(it.kind.clone()));

@@ -1,6 +1,7 @@
 //! What the nodes do among themselves, without a ledger. These are the defaults of [`Backend`].
 
 pub(super) mod commands;
+pub(super) mod dismiss;
 pub(super) mod inspect;
 pub(super) mod pauses;
 

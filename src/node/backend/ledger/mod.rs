@@ -2,6 +2,7 @@
 //! Kinds in another mode than `external` have no row, and use the cluster's code.
 
 mod commands;
+mod dismiss;
 mod ends;
 mod older;
 mod retry;
@@ -120,6 +121,10 @@ impl Backend for LedgerBackend {
         }
     }
 
+    async fn dismiss(&self, task: &TaskRef) -> Result<(), HandleError> {
+        self.dismiss_one(task).await
+    }
+
     async fn check_move(&self, task: &TaskRef) -> Result<(), HandleError> {
         let inactive = self.as_dyn().inactive(&task.name).await?;
         let Some(summary) = inactive.filter(|it| !it.status.is_ended()) else { return Ok(()) };
@@ -219,6 +224,7 @@ impl Backend for LedgerBackend {
         progress: &mut BulkProgress,
     ) -> Result<Option<Name>, RunError> {
         let action = match command {
+            BulkCommand::Dismiss => return self.dismiss_all(filter, pass, progress).await,
             BulkCommand::Retry => Action::Retry,
             BulkCommand::Pause => Action::Pause,
             BulkCommand::Resume => Action::Resume,

@@ -138,6 +138,7 @@ impl QueueBackend {
                 sleeping,
                 blocked,
                 due_since_ms,
+                dismissed: 0,
             })
             .collect())
     }

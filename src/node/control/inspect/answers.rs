@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 use crate::inspect::scope::children_prefix;
 use crate::inspect::summary::grouped;
 use crate::inspect::verdict::Prospect;
-use crate::inspect::why::{Facts, all_paused, child_in, may_be_troubled};
+use crate::inspect::why::{Facts, all_paused, child_in, dismissed, may_be_troubled};
 use crate::inspect::words::{list, ms};
 use crate::inspect::{
     Activity, LongStep, NodeReport, Obstacle, Overview, Rest, StopCheck, TaskInfo, Trouble,
@@ -76,6 +76,10 @@ impl Control {
             Question::Samples { first, minutes } => Reply::Samples(
                 self.board.samples.read(first, minutes).into_iter().take(MAX_COUNTS).collect(),
             ),
+            Question::Dismiss(dismissal) => {
+                self.feed(Event::Dismissed(*dismissal));
+                Reply::Done
+            }
             Question::Later => return None,
         })
     }
@@ -153,6 +157,7 @@ impl Control {
         let mut info = TaskInfo {
             why: match account.and_then(|it| it.throttled_by()).filter(is_paused) {
                 Some(key) => all_paused(&Target::Key(key.clone())),
+                None if self.board.registry.is_dismissed(&entry) => dismissed(name, &entry.note),
                 None => facts.why(unanswered),
             },
             rest: account.map(Rest::of).unwrap_or_default(),
@@ -208,7 +213,8 @@ impl Control {
         names.sort_unstable_by(|a, b| a.as_str().cmp(b.as_str()));
         names.dedup();
         let is_troubled = |task: &TaskInfo| {
-            task.activity.as_ref().is_some_and(|own| task.why.needs_you || own.attempts > 0)
+            let is_failing = |own: &Activity| own.attempts > 0 && !task.state.is_ended();
+            task.activity.as_ref().is_some_and(|own| task.why.needs_you || is_failing(own))
         };
         names.iter().filter_map(|name| self.describe(name, None)).filter(is_troubled).collect()
     }

@@ -53,6 +53,7 @@ impl Control {
             ended_ms,
             has_children,
             session,
+            dismissed,
             ..
         } = summary;
         let entry = self.board.registry.get(&name).filter(|entry| entry.run.uuid == run);
@@ -119,6 +120,12 @@ impl Control {
             .with_command("resume", name.as_str()),
             Status::Finished => Why::calm("finished", "has finished"),
             Status::Cancelled => Why::calm("cancelled", "was cancelled"),
+            Status::Failed
+                if dismissed
+                    || entry.as_ref().is_some_and(|it| self.board.registry.is_dismissed(it)) =>
+            {
+                why::dismissed(&name, &note)
+            }
             Status::Failed => {
                 let child = child_in(&note).and_then(|child| self.board.registry.get(&child));
                 failed(&name, &note, false, child.as_ref())

@@ -77,6 +77,7 @@ fn a_receiver_that_cannot_run_it_after_all_refuses_before_the_task_stops() {
     let record = |kinds: Vec<_>| NodeRecord {
         retires: false,
         reads_commands: false,
+        dismisses: false,
         address: "127.0.0.1:1".parse().unwrap(),
         revision: "r1".to_owned(),
         since_ms: 1,

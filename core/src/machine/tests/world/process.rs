@@ -151,6 +151,7 @@ impl World {
             inspects: false,
             retires: setup.retires,
             reads_commands: setup.retires,
+            dismisses: false,
         };
         let stored = disk.runs.values().map(|run| StoredRun {
             spec: run.spec.clone(),

@@ -1,0 +1,67 @@
+//! The record that an operator has dismissed a failure, in a cluster without a ledger.
+//!
+//! A dismissal is a tombstone without a body, under a name that is derived from the failure. So it
+//! reaches every node and disk as any tombstone does, whether the failure is still in gossip or has
+//! left it, and 0.2.0 passes it on. A failure after a retry has a higher epoch, and so another name.
+//!
+//! Other releases read this too: never change how the name is derived.
+
+use std::time::Duration;
+
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::Tombstone;
+use crate::claim::Phase;
+use crate::family;
+use crate::ids::{Kind, Name, RunId, SessionId};
+use crate::lease::Epoch;
+
+const KIND: &str = "handover.dismissed";
+
+/// One failure of a run.
+#[derive(Clone, Copy, Debug)]
+pub struct Failure<'a> {
+    /// The task.
+    pub name: &'a Name,
+    /// The run.
+    pub run: RunId,
+    /// The epoch under which the run has failed.
+    pub epoch: Epoch,
+}
+
+impl Failure<'_> {
+    /// The name of the tombstone that dismisses the failure. A child's failure is kept while its
+    /// parent lives, so its dismissal is named as a child of the same parent, where that fits.
+    pub(super) fn dismissal_name(self) -> Option<Name> {
+        let (run, epoch) = (self.run.uuid, self.epoch.0.to_be_bytes());
+        let hash = xxh3_128(&[self.name.as_str().as_bytes(), run.as_bytes(), &epoch].concat());
+        let own = format!("{KIND}/{hash:032x}");
+        let sibling = family::parent_of(self.name)
+            .and_then(|(it, _)| Name::new(format!("{}+{:08x}/{own}", it.name, it.run)).ok());
+        sibling.or_else(|| Name::new(own).ok())
+    }
+
+    /// The tombstone that dismisses the failure for a time.
+    pub(crate) fn dismissal(self, by: SessionId, retention: Duration) -> Option<Tombstone> {
+        let name = self.dismissal_name()?;
+        Some(Tombstone {
+            pinned: family::parent_of(&name).is_some(),
+            name,
+            run: RunId { number: 1, ..self.run },
+            kind: Kind::new(KIND).ok()?,
+            phase: Phase::Cancelled,
+            epoch: self.epoch,
+            session: by,
+            age: Duration::ZERO,
+            retention,
+            checkpointed: false,
+            in_ledger: false,
+            body: None,
+        })
+    }
+}
+
+/// Whether this is the name of a dismissal, and not of a task.
+pub(crate) fn is_dismissal(name: &Name) -> bool {
+    name.as_str().rsplit_once('/').is_some_and(|(start, _)| start.ends_with(KIND))
+}

@@ -1,0 +1,72 @@
+//! Dismissing failures with a ledger: `Ledger::dismiss` marks their rows.
+
+use std::slice;
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use super::LedgerBackend;
+use crate::inspect::BulkProgress;
+use crate::inspect::bulk::Pass;
+use crate::inspect::words::count;
+use crate::node::backend::cluster::dismiss::{self, UNSUPPORTED, check_failed, unsupported};
+use crate::node::backend::task::TaskRef;
+use crate::node::shared::error::{HandleError, RunError};
+use crate::node::shared::records::task_state;
+use crate::registry::TaskState;
+use crate::rules::ids::Name;
+use crate::store::{Applied, Filter};
+
+/// The number of failures that one request dismisses.
+const BATCH: usize = 1000;
+/// The wait before another attempt, if a transaction has locked the row or the store has failed.
+const BACKOFF: Duration = Duration::from_millis(200);
+
+impl LedgerBackend {
+    pub(super) async fn dismiss_one(&self, task: &TaskRef) -> Result<(), HandleError> {
+        let attempts = async {
+            let mut may_have_written = false;
+            loop {
+                let summary = match self.summary(task).await {
+                    Ok(Some(summary)) => summary,
+                    Ok(None) => return dismiss::dismiss(self, task).await,
+                    Err(_) if may_have_written => return Err(HandleError::TimedOut),
+                    Err(error) => return Err(error),
+                };
+                check_failed(summary.status.state().map_or(TaskState::Running, task_state))?;
+                match self.0.client.dismiss(slice::from_ref(&summary)).await {
+                    Ok(None) => return Err(unsupported()),
+                    Ok(Some(applied)) if applied.changed > 0 || summary.dismissed => return Ok(()),
+                    answer => may_have_written |= answer.is_err(),
+                }
+                sleep(BACKOFF).await;
+            }
+        };
+        timeout(task.node.call_timeout, attempts).await.unwrap_or(Err(HandleError::TimedOut))
+    }
+
+    /// Dismisses one batch. Returns its last name if there may be more.
+    pub(super) async fn dismiss_all(
+        &self,
+        filter: Filter,
+        pass: Pass,
+        progress: &mut BulkProgress,
+    ) -> Result<Option<Name>, RunError> {
+        let filter = Filter { limit: BATCH, ignores_total: true, ..filter };
+        let mut failures = self.0.client.list(&filter).await?.runs;
+        let last = failures.get(BATCH - 1).map(|it| it.name.clone());
+        failures.retain(|it| !it.kind.is_internal());
+        if failures.is_empty() {
+            return Ok(last);
+        }
+        let applied = self.0.client.dismiss(&failures).await?;
+        let Applied { changed, locked, .. } =
+            applied.ok_or_else(|| RunError::Refused(UNSUPPORTED.to_owned()))?;
+        progress.changed += changed;
+        if locked > 0 && pass == Pass::BacklogAgain {
+            let tasks = count(locked, "task", "tasks");
+            progress.fail(locked, [format!("a transaction has locked {tasks}")]);
+        }
+        Ok(last)
+    }
+}
