@@ -21,6 +21,8 @@ use crate::planted::Planted;
 
 /// Between two questions about the same task, in seconds.
 const ASK_EVERY: u64 = 3;
+/// The operator dismisses every second failed task after so many seconds, before its retry.
+const DISMISS_AFTER: u64 = 6;
 /// The operator retries a failed task after this time, and this many times at most.
 const RETRY: (Nanos, u32) = (10 * SECOND, 3);
 /// The delay of a [late](Job::is_retried_late) retry, beyond the nodes' retention.
@@ -46,6 +48,7 @@ enum Call {
     Operate,
     Signal,
     Why,
+    Dismiss,
 }
 
 /// A task has one request at a time in each lane, so its commands keep their order.
@@ -63,7 +66,7 @@ impl Call {
                 Lane::Commands
             }
             Self::Message(_) => Lane::Messages,
-            Self::Why => Lane::Questions,
+            Self::Why | Self::Dismiss => Lane::Questions,
         }
     }
 }
@@ -98,7 +101,10 @@ impl Client {
                 self.messages += 1;
                 Call::Message(self.messages)
             });
-            let due = [next_command(model, task), message, asks.then_some(Call::Why)];
+            let dismisses = number % 2 == 0
+                && matches!(task.end, Some((End::Failed, at)) if (model.now() - at) / SECOND == DISMISS_AFTER);
+            let question = asks.then_some(Call::Why).or(dismisses.then_some(Call::Dismiss));
+            let due = [next_command(model, task), message, question];
             calls.extend(due.into_iter().flatten().map(|call| (name, task.job.clone(), call)));
         }
         calls.extend(model.indexes.due(model.now()).map(|it| (it, Job::default(), Call::FollowUp)));
@@ -122,7 +128,7 @@ impl Client {
                 Call::Command(command) => model.command_sent(name, *command),
                 Call::Submit => model.submitted(name),
                 Call::Message(_) => model.called(name),
-                Call::FollowUp | Call::Operate | Call::Signal | Call::Why => {}
+                Call::FollowUp | Call::Operate | Call::Signal | Call::Why | Call::Dismiss => {}
             }
         }
         requests
@@ -213,6 +219,14 @@ impl Request {
             Call::Operate => controls::operate(workload, node).await,
             Call::FollowUp => follow_ups::ask(workload, node, name).await,
             Call::Signal => flows::send(workload, node, name).await,
+            Call::Dismiss => {
+                let asked = workload.model().now();
+                if node.task(name).dismiss().await.is_ok()
+                    && let Ok(info) = node.task(name).info().await
+                {
+                    workload.model().check_dismissed(name, asked, &info);
+                }
+            }
             Call::Why => {
                 let asked = workload.model().now();
                 let info = node.task(name).info().await;

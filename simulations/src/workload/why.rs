@@ -41,6 +41,17 @@ impl Model {
         });
     }
 
+    /// Judges the answer after a dismissal that began at `asked`, unless a retry has come since.
+    pub(super) fn check_dismissed(&mut self, name: &str, asked: Nanos, info: &TaskInfo) {
+        let is_unchanged =
+            |task: &Facts| task.commanded.is_none() && task.end.is_some_and(|(_, at)| at < asked);
+        if self.tasks.get(name).is_some_and(is_unchanged) && self.is_calm_for(PATIENCE) {
+            self.findings.check(Invariant::W5, name, !info.why.needs_you, || {
+                format!("was dismissed, and still needs the operator: it {}", info.why.text)
+            });
+        }
+    }
+
     /// The reasons that were true at some time from `since` on; none if the model cannot tell.
     fn true_reasons(&self, task: &Facts, watch: &Watch, since: Nanos) -> Option<Vec<&'static str>> {
         let now = self.now();
