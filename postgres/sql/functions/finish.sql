@@ -43,7 +43,11 @@ end $$;
 create or replace function handover.finish_cancelled(names text[], retention interval, informed text) returns void language plpgsql as $$
 begin
     insert into handover.notices (keeper, name, run)
-    select keeper, name, run from handover.tasks where name = any (names) and coalesce(keeper <> informed, keeper is not null);
+    select keeper, name, run from handover.tasks where name = any (names) and coalesce(keeper <> informed, keeper is not null)
+    union all
+    -- A paused run has no keeper while all nodes are full, and any of them may have it in memory.
+    select s.session, name, run from handover.tasks, handover.sessions s
+    where name = any (names) and paused and keeper is null and wake_at is null and stage = 'started' and informed is null;
     if found then
         perform handover.notify();
     end if;

@@ -160,11 +160,10 @@ impl Tables {
         informed: Option<&str>,
     ) -> Answer {
         if let Some(row) = self.rows.get_mut(name) {
-            row.keeper.take_if(|keeper| Some(keeper.as_str()) == informed);
             // A follow-up of a run that is being cancelled was requested after the cancellation.
             row.follow_up.take_if(|_| row.cancelling.is_none());
         }
-        self.end_as_cancelled(name, retention);
+        self.end_as_cancelled(name, retention, informed);
         self.cancel_descendants(name, retention);
         Answer::Ended(End::Cancelled, None)
     }
@@ -184,19 +183,21 @@ impl Tables {
                 descendants.push(child.clone());
             }
         }
-        descendants.iter().for_each(|child| self.end_as_cancelled(child, retention));
+        descendants.iter().for_each(|child| self.end_as_cancelled(child, retention, None));
     }
 
-    fn end_as_cancelled(&mut self, name: &Name, retention: Duration) {
+    fn end_as_cancelled(&mut self, name: &Name, retention: Duration, informed: Option<&str>) {
         let Some(row) = self.rows.get_mut(name) else { return };
-        let (name, run, at_ms) = (name.clone(), row.run, self.now_ms);
-        self.notices.extend(row.keeper.take().map(|keeper| Notice {
-            keeper,
-            name,
-            run,
-            at_ms,
-            is_command: false,
-        }));
+        let (run, at_ms) = (row.run, self.now_ms);
+        // A paused run has no keeper while all nodes are full, and any of them may have it in memory.
+        let sessions = match row.keeper.take() {
+            None if row.paused && row.sleep.is_none() && informed.is_none() => {
+                self.beats.keys().cloned().collect()
+            }
+            keeper => Vec::from_iter(keeper.filter(|keeper| Some(keeper.as_str()) != informed)),
+        };
+        let notice = |keeper| Notice { keeper, name: name.clone(), run, at_ms, is_command: false };
+        self.notices.extend(sessions.into_iter().map(notice));
         row.finish(End::Cancelled, at_ms, retention);
     }
 }

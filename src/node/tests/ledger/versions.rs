@@ -115,6 +115,21 @@ async fn a_queued_task_is_paused_and_resumed() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_cancel_by_filter_ends_a_paused_task_on_a_node_that_has_long_been_full() {
+    let shop = Shop { max_running: 1, ..Shop::new() };
+    let a = shop.node("a", None).await;
+    let paused = a.run::<Planned>("t", busy()).await.unwrap();
+    paused.pause().await.unwrap();
+    let long = Plan { work_s: 3600, ..busy() };
+    a.enqueue::<Planned>("long", long, Enqueue::default()).await.unwrap();
+    sleep(SECOND * 70).await;
+    let query = TaskQuery { prefix: "t".into(), ..TaskQuery::default() };
+    assert_eq!(a.bulk(BulkCommand::Cancel, &query).await.unwrap().changed, 1);
+    sleep(SECOND * 2).await;
+    assert_eq!(paused.state(), Some(TaskState::Cancelled));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_command_during_an_outage_reaches_a_running_task_and_later_its_row() {
     let shop = Shop::new();
     let [(_a, of_a), (b, of_b)] = shop.connected_pair(true).await;
