@@ -101,6 +101,1955 @@ alter table handover.tasks add dismissed boolean not null default false;
 ---------------------------------------------------------------------------------------------------
 -- New and changed functions, copied from the folder `functions`
 
+-- Makes failed runs wait again. The caller has locked them.
+create or replace function handover.retry_runs(names text[]) returns void language plpgsql as $$
+begin
+    with queued as (
+        update handover.tasks
+        set stage = handover.waiting_stage(null, limit_key), not_before = null, error = null, delete_after = null,
+            command_version = handover.next_version(command_version, 'resume'),
+            retried = true, lease = null, paused = false, deaths = 0, queued_ms = default, ended_ms = null
+        where name = any (names) returning limit_key
+    )
+    insert into handover.freed (limit_key) select distinct limit_key from queued where limit_key is not null;
+    perform handover.notify();
+end $$;
+
+-- Ends the pause of runs that the caller has locked.
+create or replace function handover.resume_runs(names text[]) returns void language plpgsql as $$
+begin
+    with queued as (
+        update handover.tasks set stage = handover.waiting_stage(not_before, limit_key), wake_at = null, paused = false
+        where name = any (names) and wake_at = handover.never() returning limit_key
+    )
+    insert into handover.freed (limit_key) select distinct limit_key from queued where limit_key is not null;
+    update handover.tasks set paused = false, quarantine = null, deaths = 0, command = nullif(command, 'pause'),
+        wake_at = case when paused and wake_at > now() then now() else wake_at end
+    where name = any (names);
+end $$;
+
+-- Serves 'pause', which is a write of version 1, and one command other than 'sleep'.
+create or replace function handover.command(generation bigint, r handover.request) returns handover.reply language plpgsql as $$
+declare
+    t record;
+    is_held boolean;
+begin
+    select run, kind, stage, held, epoch, paused, listens, wake_at, output, error, delete_after, cancelling into t
+    from handover.tasks where name = r.name for no key update skip locked;
+    if t.run is distinct from r.run then
+        if r.op = 'cancel' and exists (select from handover.follow_ups where name = r.name and run = r.run) then
+            perform handover.drop_follow_ups(array[r.name]);
+            return (r.at, case when exists (select from handover.follow_ups where name = r.name) then 'busy' else 'cancelled' end,
+                null, null, null, null, null, null)::handover.reply;
+        end if;
+        return (r.at, handover.refusal(r), null, null, null, null, null, null)::handover.reply;
+    end if;
+    is_held := t.held and t.epoch >> 40 = generation;
+    if r.op = 'pause' then
+        update handover.tasks set paused = true, stays_paused = true, command = nullif(command, 'pause')
+        where name = r.name and t.stage not in ('later', 'blocked', 'ready') and not is_held;
+        return (r.at, 'paused', null, null, null, null, null, null)::handover.reply;
+    elsif r.op = 'retry' and t.stage = 'failed' then
+        perform handover.retry_runs(array[r.name]);
+    elsif t.delete_after is not null then
+        return (r.at, t.stage, null, t.error, null, null, null, t.output)::handover.reply;
+    elsif r.more ? 'version' then
+        return (r.at, handover.versioned_command(generation, r), null, t.kind, t.run, null, null, null)::handover.reply;
+    elsif r.op = 'wake' and t.wake_at > clock_timestamp() and t.listens and not t.paused then
+        update handover.tasks set wake_at = now() where name = r.name;
+        perform handover.notify();
+    elsif r.op = 'mark_paused' and t.stage = 'started' and r.more ? 'quarantine' then
+        update handover.tasks
+        set paused = true, stays_paused = paused and (quarantine is null or stays_paused), quarantine = r.more->>'quarantine',
+            crashed_revisions = handover.with_revision(crashed_revisions, revision), command = nullif(command, 'resume')
+        where name = r.name;
+    elsif r.op = 'mark_paused' and t.stage = 'started' then
+        update handover.tasks set paused = true, stays_paused = true, command = nullif(command, 'resume') where name = r.name;
+    elsif r.op = 'resume' then
+        perform handover.resume_runs(array[r.name]);
+        perform handover.notify() where t.paused and t.wake_at is not null;
+    elsif r.op = 'cancel' then
+        -- The stronger lock conflicts with transactions that are fenced or create a child.
+        perform from handover.tasks where name = r.name for update skip locked;
+        if not found then
+            return (r.at, 'busy', null, null, null, null, null, null)::handover.reply;
+        elsif not is_held then
+            perform handover.cancel_run(r.name, r.run, handover.retention(r.more), null);
+            return (r.at, 'cancelled', null, null, null, null, null, null)::handover.reply;
+        elsif t.cancelling is null then
+            perform handover.drop_follow_ups(array[r.name]);
+        end if;
+        update handover.tasks set cancelling = handover.retention(r.more) where name = r.name;
+        perform handover.cascade(r.name, r.run, handover.retention(r.more), 50);
+    end if;
+    return (r.at, 'run', null, t.kind, t.run, null, null, null)::handover.reply;
+end $$;
+
+-- Makes the record of a run unless the name has one. Without a keeper the run waits.
+create or replace function handover.make_1(
+    a_name text, a_run uuid, a_kind text, a_args bytea, a_json jsonb, a_nodes bytea, a_keeper text,
+    a_priority integer, a_not_before timestamptz, a_key text, a_max integer, a_again boolean,
+    out the_run uuid, out the_kind text
+) language plpgsql set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
+begin
+    select * into the_run, the_kind from handover.create_run(
+        (a_name, a_run, a_kind, a_args, a_json, a_nodes, a_priority, a_not_before, a_key, a_max), a_keeper, coalesce(a_again, false), false);
+end $$;
+
+-- Ends a record that the caller has locked.
+create or replace function handover.end_1(a_name text, a_stage text, a_output bytea, a_error text, a_retention interval)
+returns void language plpgsql as $$
+declare
+    key text;
+begin
+    update handover.tasks
+    set stage = a_stage, output = a_output, error = a_error, dismissed = false, keeper = null, held = false,
+        state = case when a_stage = 'failed' then state end, delete_after = clock_timestamp() + a_retention
+    where name = a_name
+    returning limit_key into key;
+    if key is not null then
+        insert into handover.freed (limit_key) values (key);
+        perform pg_notify('handover', '');
+    end if;
+end $$;
+
+-- One write of a node. It waits for no lock but that of a record that another transaction is making.
+create or replace function handover.write_one_1(
+    me text, generation bigint, op text, a_name text, a_run uuid, a_lease bigint, a_epoch bigint, a_seq bigint,
+    a_state bytea, a_data bytea, a_nodes bytea, more jsonb,
+    out answer text, out the_epoch bigint, out the_text text, out the_run uuid, out the_seq bigint, out the_state bytea,
+    out the_output bytea
+) language plpgsql as $$
+declare
+    t handover.tasks;
+    -- The store cannot have forgotten a later claim than the last one that it knows.
+    is_sure boolean;
+    is_repeated boolean;
+begin
+    -- Only the stronger lock waits for fenced transactions, and keeps them out.
+    if op in ('keep', 'release') then
+        select * into t from handover.tasks where name = a_name for no key update skip locked;
+    elsif op not in ('enqueue', 'start') then
+        select * into t from handover.tasks where name = a_name for update skip locked;
+    end if;
+    if op in ('enqueue', 'start') or (op = 'claim' and t.run is distinct from a_run) then
+        begin
+            -- A user's open transaction may be making this name, and hundreds of others in this batch.
+            perform set_config('lock_timeout', '1ms', true);
+            select * into the_run, the_text from handover.make_1(
+                a_name, a_run, more->>'kind', a_data, null, a_nodes, case when op <> 'enqueue' then me end,
+                (more->>'priority')::integer, to_timestamp((more->>'not_before_ms')::float8 / 1000),
+                more->>'limit_key', (more->>'limit_max')::integer, (more->>'again')::boolean);
+            perform set_config('lock_timeout', '2s', true);
+        exception when lock_not_available then
+            answer := 'busy';
+            return;
+        end;
+        if op <> 'claim' then
+            answer := 'run';
+            return;
+        end if;
+        select * into t from handover.tasks where name = a_name for update skip locked;
+    end if;
+    if t.run is distinct from a_run then
+        answer := case when exists (select from handover.tasks where name = a_name and run = a_run) then 'busy' else 'other' end;
+        return;
+    end if;
+    is_sure := coalesce(t.epoch >> 40 = generation, false);
+    is_repeated := is_sure and t.owner = me and t.lease = a_lease;
+
+    if op = 'pause' then
+        update handover.tasks set paused = true, stays_paused = true
+        where name = a_name and stage not in ('later', 'blocked', 'ready') and not (held and is_sure);
+        answer := 'paused';
+        return;
+    end if;
+    if t.delete_after is not null and not (op = 'claim' and t.stage = 'failed' and (more->>'revives')::boolean) then
+        select t.stage, t.error, t.output into answer, the_text, the_output;
+        if op = 'claim' then
+            select t.seq, t.state into the_seq, the_state;
+        end if;
+        return;
+    end if;
+    if (case
+        when op = 'claim' and t.owner = me then is_sure and t.lease > a_lease
+        when op = 'claim' then t.held and t.owner is distinct from more->>'over'
+        when a_lease is null then is_sure and t.held and op <> 'cancelled'
+        else (t.owner, t.lease) is distinct from (me, a_lease) and (is_sure or t.epoch > a_epoch)
+    end) then
+        select 'held', t.owner into answer, the_text;
+        return;
+    end if;
+    if op = 'claim' and (more->>'fresh')::boolean and not is_repeated then
+        t.deaths := t.deaths + (t.owner is not null and not t.paused)::integer;
+        if t.paused or t.deaths >= (more->>'max_deaths')::integer then
+            update handover.tasks set paused = true, deaths = 0 where name = a_name;
+            answer := 'paused';
+            return;
+        end if;
+    end if;
+
+    if a_lease is not null then
+        the_epoch := case when is_repeated then t.epoch else (generation << 40) + nextval('handover.epochs') end;
+        if a_seq < t.seq then
+            a_state := null;
+        end if;
+        -- A mere question writes nothing, nor does an end that the next statement writes.
+        if not (is_repeated and t.held and a_state is null and op not in ('claim', 'release')) then
+            update handover.tasks
+            set stage = 'started', keeper = me, owner = me, lease = a_lease, epoch = the_epoch, held = op <> 'release',
+                paused = paused and op <> 'claim', error = null, delete_after = null,
+                deaths = case when op = 'release' or (a_state is not null and a_seq > seq) then 0 else t.deaths end,
+                seq = case when a_state is null then seq else a_seq end, state = coalesce(a_state, state)
+            where name = a_name;
+        end if;
+    end if;
+    if op in ('finished', 'failed', 'cancelled') then
+        perform handover.end_1(a_name, op, a_data, more->>'error', (more->>'retention_s')::float8 * interval '1 second');
+        select op, more->>'error', a_data into answer, the_text, the_output;
+    elsif op <> 'claim' or ((more->>'offer_seq')::bigint >= t.seq and (t.owner is null or more->>'offer_writer' is null
+        or (more->>'offer_writer' = t.owner and (more->>'offer_lease')::bigint >= t.lease)
+        or (not is_sure and (more->>'offer_lease')::bigint > t.lease))) then
+        answer := 'holds';
+    else
+        select 'holds_from', t.seq, t.state into answer, the_seq, the_state;
+    end if;
+end $$;
+
+-- Dismisses the failures that ended at these times. A run that has failed again since is skipped.
+create or replace function handover.dismiss_runs(
+    names text[], runs uuid[], ends bigint[], seen bigint, out changed integer, out locked integer
+) language plpgsql set lock_timeout = '2s' set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
+begin
+    perform handover.begin_command(seen);
+    select array_agg(f.name) filter (
+            where t.run = f.run and t.stage = 'failed' and t.ended_ms is not distinct from f.ended_ms and not t.dismissed),
+        count(*) filter (where t.run is null and f.run = (select run from handover.tasks where name = f.name collate "C"))
+    into names, locked
+    from unnest(names, runs, ends) f (name, run, ended_ms) left join lateral (
+        select run, stage, ended_ms, dismissed from handover.tasks where name = f.name collate "C" for no key update skip locked
+    ) t on true;
+    update handover.tasks set dismissed = true where name = any (names);
+    get diagnostics changed = row_count;
+end $$;
+
+-- Inserts a run, in place of the ended run `replaced` if there is one. Without a keeper the run
+-- waits. Returns false if another transaction was faster.
+create or replace function handover.insert_run(
+    run_ handover.follow_ups, a_keeper text, replaced uuid, is_follow_up boolean
+) returns boolean language plpgsql set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
+declare
+    family text[] := handover.parent_of(run_.name);
+    the_stage text := case when a_keeper is null then handover.waiting_stage(run_.not_before, run_.limit_key) else 'started' end;
+    parent record;
+    old_at tid;
+    old_stage text;
+    old_owner text;
+    ancestors bigint := 0;
+begin
+    if family is not null then
+        ancestors := cardinality(regexp_split_to_array(substr(run_.name, 2), '[~+][0-9a-f]{8}/')) - 1;
+        -- The lock orders this child before or after a cancellation of its parent.
+        select run, stage, priority, cancelling, previous_run, previous_stage into parent
+        from handover.tasks where name = family[1] for key share;
+        if handover.tag(parent.run) = family[3] then
+            run_.priority := parent.priority;
+        end if;
+        if family[2] = '~' and (case when handover.tag(parent.run) = family[3]
+            then parent.stage = 'cancelled' or parent.cancelling is not null
+            else handover.tag(parent.previous_run) = family[3] and parent.previous_stage = 'cancelled' end) then
+            the_stage := 'cancelled';
+        end if;
+    end if;
+    if replaced is not null then
+        old_at := (handover.find_task(run_.name)).at;
+        delete from handover.tasks where ctid = old_at and run = replaced and delete_after is not null
+        returning stage, owner into old_stage, old_owner;
+        if found and handover.is_serializable() then
+            -- A poll deletes the signals of a run that is gone.
+            insert into handover.signalled (name, run) values (run_.name, replaced);
+        elsif found then
+            delete from handover.signals where name = run_.name and run = replaced;
+        end if;
+    end if;
+    insert into handover.tasks (
+        name, run, kind, args, args_json, is_large, nodes, keeper, stage, priority, not_before, limit_key, limit_max,
+        previous_run, previous_stage, previous_owner, delete_after, ended_ms, number
+    ) overriding system value values (
+        run_.name, run_.run, run_.kind, run_.args, run_.args_json, handover.exceeds(run_.args, run_.args_json, 4096),
+        coalesce(run_.nodes, ''), case when the_stage = 'started' then a_keeper end, the_stage, coalesce(run_.priority, 0),
+        run_.not_before, run_.limit_key, run_.limit_max, replaced, old_stage, case when is_follow_up then old_owner end,
+        case when the_stage = 'cancelled' then clock_timestamp() + interval '1 hour' end,
+        case when the_stage = 'cancelled' then handover.unix_ms(clock_timestamp()) end,
+        nextval('handover.tasks_number_seq') - (ancestors << 48)
+    ) on conflict (name) do nothing;
+    if not found then
+        return false;
+    end if;
+    if the_stage = 'blocked' then
+        insert into handover.freed (limit_key) values (run_.limit_key);
+    end if;
+    return true;
+end $$;
+
+-- Creates a run or a follow-up, or joins the name's run.
+create or replace function handover.create_run(
+    run_ handover.follow_ups, a_keeper text, again boolean, follows boolean, out the_run uuid, out the_kind text
+) language plpgsql set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
+declare
+    t handover.found_task;
+    promised uuid;
+    replaces boolean;
+begin
+    again := again or follows;
+    -- Repeats only if another transaction changes the row meanwhile.
+    loop
+        t := handover.find_task(run_.name);
+        the_run := t.run;
+        the_kind := t.kind;
+        replaces := t.has_ended and case when a_keeper is null then again and t.run <> run_.run else t.run < run_.run end;
+        -- Deleting a row would wait for its fenced transaction, so the new run becomes a follow-up.
+        if t.run is null or (replaces and not (t.has_open_fence and a_keeper is null)) then
+            promised := null;
+            if t.run is not null and a_keeper is null then
+                -- Callers already wait for the id of a follow-up that no poll has promoted yet.
+                promised := handover.remove_follow_up(run_.name);
+                run_.run := coalesce(handover.run_after(t.run, promised), run_.run);
+            end if;
+            the_run := run_.run;
+            the_kind := run_.kind;
+            exit when handover.insert_run(run_, a_keeper, t.run, promised is not null);
+        elsif not replaces
+            and (t.has_ended or t.run = run_.run or t.kind <> run_.kind or not (follows or (again and t.is_cancelling))) then
+            exit;
+        elsif not t.has_ended and t.stage <> 'started' and t.owner is null then
+            -- The joined run must not start before the caller's changes are committed.
+            if handover.is_serializable() then
+                -- Postgres would record three rows that are only locked as a read of their whole page.
+                update handover.tasks set has_open_fence = false where ctid = t.at;
+            else
+                perform from handover.tasks
+                where name = run_.name and run = t.run and delete_after is null and stage <> 'started' and owner is null for share;
+            end if;
+            continue when not found;
+            -- The chore's trigger wakes the nodes, whose polls have skipped the locked row.
+            insert into handover.chores (what, name) values ('follow_up', run_.name);
+            exit;
+        else
+            run_.run := handover.run_after(t.run, run_.run);
+            insert into handover.follow_ups as f select (run_).* on conflict (name) do update
+            set run = handover.run_after(t.run, f.run), kind = excluded.kind, args = excluded.args, args_json = excluded.args_json,
+                nodes = excluded.nodes, priority = excluded.priority, not_before = excluded.not_before,
+                limit_key = excluded.limit_key, limit_max = excluded.limit_max
+            returning run, kind into the_run, the_kind;
+            -- The run may end before this transaction commits.
+            insert into handover.chores (what, name) values ('follow_up', run_.name);
+            exit;
+        end if;
+    end loop;
+end $$;
+
+-- Inserts a run that has a new name, small arguments, and neither a parent, a start time nor a key.
+-- Returns false for any other run, and in a serializable transaction. PL/pgSQL prepares each
+-- expression again in each transaction, so the branches of the general path cost the user's
+-- transaction time even if none is taken.
+create or replace function handover.insert_plain_run(a_name text, a_run uuid, a_kind text, a_args bytea, a_json jsonb, a_priority integer, a_trace text)
+returns boolean language plpgsql as $$
+begin
+    insert into handover.tasks (name, run, kind, args, args_json, nodes, stage, priority)
+    select a_name, a_run, a_kind, a_args, a_json, coalesce(handover.traced_nodes(a_trace), ''), 'ready', coalesce(a_priority, 0)
+    where coalesce(octet_length(a_args), octet_length(a_json::text) * 3) <= 4096 and not handover.is_child(a_name)
+        and case when current_setting('transaction_isolation') <> 'serializable'
+            then not exists (select from handover.tasks where name = a_name) end
+    on conflict (name) do nothing;
+    return found;
+end $$;
+
+-- Creates the runs of a `Call` from Rust. Returns the first name that has a run of another kind,
+-- and on a second line that kind, or null.
+create or replace function handover.enqueue_many_2(request jsonb) returns text
+language plpgsql set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
+declare
+    how jsonb;
+    task jsonb := request->'tasks'->0;
+    made record;
+    conflict text;
+begin
+    if request->'tasks'->1 is null and request @> '{"not_before_ms": null, "limit_key": null, "follow_up": false}'
+        and handover.insert_plain_run(task->>0, (task->>1)::uuid, request->>'kind', decode(task->>2, 'base64'), null,
+            (request->>'priority')::integer, handover.trace(request->>'trace')) then
+        return null;
+    end if;
+    how := request - 'tasks';
+    for task in select jsonb_array_elements(request->'tasks') loop
+        made := handover.enqueue_2(task->>0, (task->>1)::uuid, how->>'kind', decode(task->>2, 'base64'), null,
+            (how->>'priority')::integer, to_timestamp((how->>'not_before_ms')::float8 / 1000), how->>'limit_key',
+            (how->>'limit_max')::integer, (how->>'again')::boolean, (how->>'follow_up')::boolean, how->>'trace');
+        if made.the_kind <> how->>'kind' then
+            conflict := coalesce(conflict, (task->>0) || chr(10) || made.the_kind);
+        end if;
+    end loop;
+    return conflict;
+end $$;
+
+-- Checks the arguments of handover.start and handover.follow_up, and creates the run.
+create or replace function handover.start_checked(
+    name text, kind text, args jsonb, priority integer, not_before timestamptz, limit_key text, limit_max integer,
+    again boolean, follows boolean
+) returns uuid language plpgsql set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
+declare
+    -- Version 7: the time in milliseconds, then random bits.
+    id uuid := overlay(overlay(replace(gen_random_uuid()::text, '-', '')
+        placing lpad(to_hex((extract(epoch from clock_timestamp()) * 1000)::bigint), 12, '0') from 1) placing '7' from 13);
+    made record;
+begin
+    perform handover.check_name('name', name, 255), handover.check_name('kind', kind, 64);
+    if limit_key is not null or limit_max is not null then
+        limit_key := coalesce(limit_key, 'kind:' || kind);
+        perform handover.check_name('limit_key', limit_key, 255);
+        limit_max := coalesce(limit_max, handover.no_limit());
+        if limit_max < 1 then
+            raise exception 'handover: limit_max must be 1 or more' using errcode = 'invalid_parameter_value';
+        end if;
+    end if;
+    if not isfinite(not_before) then
+        raise exception 'handover: not_before must be a finite time' using errcode = 'invalid_parameter_value';
+    end if;
+    if not_before is null and limit_key is null and not follows
+        and handover.insert_plain_run(name, id, kind, null, coalesce(args, 'null'), priority, handover.trace(null)) then
+        return id;
+    end if;
+    made := handover.enqueue_2(name, id, kind, null, coalesce(args, 'null'), priority, not_before, limit_key, limit_max, again, follows, null);
+    if made.the_kind <> kind then
+        raise exception 'handover: the name % has a run of kind %: choose another name', name, made.the_kind
+            using errcode = 'unique_violation';
+    end if;
+    return made.the_run;
+end $$;
+
+-- Revokes the token of a run whose row the caller has locked. Waits only for transactions that are
+-- committing.
+create or replace function handover.revoke_token(a_name text, a_run uuid) returns void language plpgsql as $$
+begin
+    perform pg_advisory_xact_lock(1751215720, hashtext('handover.' || a_name || a_run));
+    insert into handover.fences (name, run, revoked_by) values (a_name, a_run, txid_current()) on conflict do nothing;
+end $$;
+
+-- The trigger that runs when a fenced transaction commits.
+create or replace function handover.check_fence() returns trigger
+language plpgsql security definer set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off as $$
+begin
+    delete from handover.fences where ctid = new.ctid and revoked_by is null;
+    -- A cancellation that has not committed holds this lock.
+    if pg_try_advisory_xact_lock_shared(1751215720, hashtext('handover.' || new.name || new.run)) then
+        begin
+            -- Unlike a query, the unique index also finds a revocation that is newer than the snapshot.
+            insert into handover.fences (name, run, revoked_by) values (new.name, new.run, 0);
+            raise sqlstate 'HO999';
+        exception when sqlstate 'HO999' then
+            return null;
+        when unique_violation then
+            -- A step may cancel its own task.
+            if exists (select from handover.fences where name = new.name and run = new.run and revoked_by = txid_current()) then
+                return null;
+            end if;
+        end;
+    end if;
+    raise exception 'handover: another transaction has cancelled % during this fenced transaction', new.name using errcode = 'HO001';
+end $$;
+
+-- Deletes the revocation of a run's token, if there is one. Returns false while a transaction that
+-- was open at the cancellation may still commit.
+create or replace function handover.forget_revocation(a_name text, a_run uuid) returns boolean language plpgsql as $$
+begin
+    if exists (select from handover.tasks where name = a_name and run = a_run and has_open_fence) then
+        perform from handover.tasks where name = a_name for update skip locked;
+        if not found then
+            return false;
+        end if;
+        update handover.tasks set has_open_fence = false where name = a_name and run = a_run;
+    end if;
+    delete from handover.fences where name = a_name and run = a_run and revoked_by is not null;
+    return true;
+end $$;
+
+-- Ends rows that the caller has locked.
+create or replace function handover.finish(names text[], stages text[], outputs bytea[], errors text[], retentions interval[])
+returns void language plpgsql as $$
+declare
+    has_freed boolean;
+    awaited text[];
+begin
+    with ended as (
+        update handover.tasks t
+        set stage = e.stage, output = e.output, error = e.error, dismissed = false, keeper = null, held = false,
+            state = case when e.stage = 'failed' then t.state end, delete_after = clock_timestamp() + e.retention,
+            wake_at = null, quarantine = null, cancelling = null, command = null, ended_ms = handover.unix_ms(clock_timestamp())
+        from unnest(names, stages, outputs, errors, retentions) e (name, stage, output, error, retention)
+        where t.name = any (names) and t.name = e.name collate "C"
+        returning t.name, t.limit_key, t.waiters
+    ), freed as (
+        insert into handover.freed (limit_key) select distinct limit_key from ended where limit_key is not null returning 1
+    ), followed as (
+        insert into handover.chores (what, name) select 'follow_up', name from handover.follow_ups where name = any (names)
+    )
+    select exists (select from freed), (select array_agg(name) from ended where waiters is not null) into has_freed, awaited;
+    if awaited is not null then
+        perform handover.tell_waiters(awaited);
+    end if;
+    if has_freed then
+        perform handover.notify();
+    end if;
+end $$;
+
+-- A follow-up that an open transaction has locked is being requested again, after the cancellation.
+create or replace function handover.drop_follow_ups(names text[]) returns void language plpgsql as $$
+begin
+    delete from handover.follow_ups where name = any (array(
+        select name from handover.follow_ups where name = any (names) for update skip locked));
+    if found then
+        perform handover.tell_waiters(names);
+    end if;
+end $$;
+
+-- Ends locked rows as cancelled, and leaves a notice for each keeper except `informed`.
+create or replace function handover.finish_cancelled(names text[], retention interval, informed text) returns void language plpgsql as $$
+begin
+    insert into handover.notices (keeper, name, run)
+    select keeper, name, run from handover.tasks where name = any (names) and coalesce(keeper <> informed, keeper is not null)
+    union all
+    -- A paused run has no keeper while all nodes are full, and any of them may have it in memory.
+    select s.session, name, run from handover.tasks, handover.sessions s
+    where name = any (names) and paused and keeper is null and wake_at is null and stage = 'started' and informed is null;
+    if found then
+        perform handover.notify();
+    end if;
+    perform handover.finish(names, array_fill('cancelled'::text, array[cardinality(names)]), null, null,
+        array_fill(retention, array[cardinality(names)]));
+end $$;
+
+-- Cancels some descendants of a locked run now, and leaves the others to the polls.
+create or replace function handover.cascade(a_name text, a_run uuid, a_retention interval, most integer) returns void language plpgsql as $$
+declare
+    level text := current_setting('transaction_isolation');
+    is_done boolean := false;
+begin
+    -- The snapshot of a stricter isolation level may lack children, so a poll always looks again. A
+    -- serializable search would conflict with calls for other tasks.
+    if level = 'repeatable read' then
+        begin
+            perform handover.cancel_descendants(a_name, a_run, a_retention, most);
+        exception when serialization_failure then
+            -- A child has changed since the snapshot.
+        end;
+    elsif level <> 'serializable' then
+        is_done := (handover.cancel_descendants(a_name, a_run, a_retention, most)).is_done;
+    end if;
+    if not is_done then
+        insert into handover.chores (what, name, run, retention) values ('cancel', a_name, a_run, a_retention);
+    end if;
+end $$;
+
+-- Inserts the row of handover.meta if a tool has emptied the table, or has copied the schema without rows.
+create or replace function handover.restore_meta(a_generation bigint) returns void language plpgsql as $$
+begin
+    if not exists (select from handover.meta) then
+        insert into handover.meta (generation) values (a_generation) on conflict do nothing;
+    end if;
+end $$;
+
+-- Moves each identity column's sequence past its rows. Logical replication, and other tools that copy
+-- only rows, leave the sequences behind: new runs and signals would overtake old ones, and ids would
+-- collide. Skips the sequences that the caller may not change.
+create or replace function handover.catch_up_sequences() returns void language plpgsql as $$
+declare
+    it record;
+    newest bigint;
+begin
+    for it in
+        select c.oid::regclass as table_, attname, pg_get_serial_sequence(c.oid::regclass::text, attname) as sequence
+        from pg_class c join pg_attribute on attrelid = c.oid
+        where relnamespace = (select relnamespace from pg_class where oid = 'handover.tasks'::regclass) and relkind = 'r'
+            and attidentity <> '' and not attisdropped
+    loop
+        continue when not (has_sequence_privilege(it.sequence, 'update') and has_sequence_privilege(it.sequence, 'usage, select'));
+        -- A child's number is 2^48 lower for each ancestor.
+        execute format('select max(%I & ((1::bigint << 48) - 1)) from %s', it.attname, it.table_) into newest;
+        if newest > coalesce(pg_sequence_last_value(it.sequence), 0) then
+            perform setval(it.sequence, newest);
+        end if;
+    end loop;
+end $$;
+
+-- The generation in which to give epochs. `seen` is the highest epoch that the calling node has
+-- seen. A new generation begins if the database may have lost writes. An old primary is refused.
+create or replace function handover.checked_generation(seen bigint) returns bigint language plpgsql set lock_timeout = '2s' set jit = off as $$
+declare
+    m handover.meta;
+    timeline bigint;
+    given bigint;
+    newest bigint;
+    known bigint;
+begin
+    select * into m from handover.meta;
+    if not found then
+        perform handover.restore_meta(seen >> 40);
+        select * into m from handover.meta;
+    end if;
+    for is_locked in 0 .. 1 loop
+        timeline := handover.timeline(m.ignores_timeline);
+        given := coalesce(timeline, 1) + m.generation_offset;
+        if m.generation = given and m.server = handover.server()
+            and seen <= (given << 40) + coalesce(pg_sequence_last_value('handover.epochs'), 0) then
+            return given;
+        end if;
+        select * into m from handover.meta for update;
+    end loop;
+    select coalesce(max(epoch), 0) into newest from handover.tasks;
+    known := greatest(given, m.generation, newest >> 40);
+    if known < seen >> 40 then
+        raise exception 'handover: this server is at generation %, but the node has seen generation %: stop this old primary, or if you have restored it from a backup, run: select handover.restored()',
+            known, seen >> 40 using errcode = 'HO002';
+    end if;
+    if given < known or (timeline is null and m.server <> handover.server())
+        -- The source of a move may come back, and must then be recognisable as outdated.
+        or m.system_identifier <> handover.system_identifier()
+        -- Logical replication copies no sequence, and the rows with the newest epochs may have expired.
+        or (given = m.generation and m.server <> handover.server() and pg_sequence_last_value('handover.epochs') is null)
+        or greatest(newest, seen) > (given << 40) + coalesce(pg_sequence_last_value('handover.epochs'), 0) then
+        given := known + 1;
+    end if;
+    if given <> m.generation then
+        perform handover.catch_up_sequences();
+    end if;
+    update handover.meta set generation = given, generation_offset = given - coalesce(timeline, 1), server = handover.server(),
+        system_identifier = handover.system_identifier();
+    -- The node refuses every lower generation from now on, so a crash must not take this one back.
+    if current_setting('synchronous_commit') = 'off' then
+        perform set_config('synchronous_commit', 'local', true);
+    end if;
+    return given;
+end $$;
+
+-- Reserves turns for the calls with each key, unless the key's first turn is over a second away.
+create or replace function handover.reserve_many(keys text[], intervals_us bigint[], wanted bigint[])
+returns table (at bigint, delay_us bigint, turns bigint)
+language plpgsql set lock_timeout = '2s' set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
+declare
+    has_new_keys boolean;
+    now_us bigint;
+begin
+    perform set_config('synchronous_commit', 'off', true);
+    -- This locks the existing rows too. All nodes lock them in the same order.
+    insert into handover.call_turns select key, 0, now() from unnest(keys) key order by key collate "C"
+    on conflict (key) do update set last_us = 0 where false;
+    has_new_keys := found;
+    now_us := handover.now_us();
+    return query
+    with asked as (
+        select a.*, greatest(0, (select last_us from handover.call_turns where key = a.key) + interval_us - now_us) as delay
+        from unnest(keys, intervals_us, wanted) with ordinality a (key, interval_us, count, number)
+    ), reserved as (
+        insert into handover.call_turns
+        select key, turn_us, to_timestamp(((turn_us + interval_us) / 60000000 + 2) * 60)
+        -- Three hundred years at most, so that nothing overflows.
+        from asked, lateral (select now_us + delay + least((count - 1)::numeric * interval_us, 1e16)::bigint) last (turn_us)
+        where delay <= 1000000
+        on conflict (key) do update set last_us = excluded.last_us, delete_after = excluded.delete_after
+    )
+    select number, case when delay > 1000000 then delay - 500000 else delay end, case when delay > 1000000 then 0 else count end
+    from asked order by number;
+    -- New keys delete old ones. A poll would keep their locks for too long.
+    if has_new_keys then
+        delete from handover.call_turns where key = any (array(
+            select key from handover.call_turns where delete_after < now() order by delete_after
+            limit 20 + 2 * cardinality(keys) for update skip locked));
+    end if;
+end $$;
+
+-- The same for one key, for nodes that know only version 2 of the schema.
+create or replace function handover.reserve(a_key text, interval_us bigint, wanted bigint, out delay_us bigint, out turns bigint)
+language plpgsql as $$
+begin
+    select r.delay_us, r.turns into delay_us, turns from handover.reserve_many(array[a_key], array[interval_us], array[wanted]) r;
+end $$;
+
+-- Keeps the waiting runs of each kind and key from starting for a while. The end of that time is a
+-- row of start_turns, whose key is the limit key, a line feed and the kind.
+create or replace function handover.hold_back(kinds text[], keys text[], seconds float8[]) returns void
+language plpgsql set lock_timeout = '2s' set jit = off as $$
+declare
+    now_us bigint := handover.now_us();
+begin
+    perform set_config('synchronous_commit', 'off', true), handover.lock_limits();
+    insert into handover.start_turns as s
+    select h.key || chr(10) || h.kind, max(until_us), max(until_us)
+    from unnest(kinds, keys, seconds) h (kind, key, delay_s), lateral (select now_us + (delay_s * 1000000)::bigint) u (until_us) group by 1
+    on conflict (key) do update set last_us = excluded.last_us, unblock_us = excluded.unblock_us where s.last_us < excluded.last_us;
+    delete from handover.start_turns where unblock_us is null and last_us < now_us - 60000000 and strpos(key, chr(10)) > 0;
+end $$;
+
+-- The Unix microsecond until which a kind and key are held back, or were recently. Otherwise 0.
+create or replace function handover.held_back_until(a_kind text, a_key text) returns bigint language plpgsql as $$
+begin
+    return coalesce((select last_us from handover.start_turns where key = a_key || chr(10) || a_kind), 0);
+end $$;
+
+create or replace function handover.started_with(key text) returns bigint language plpgsql as $$
+begin
+    return (select count(*) from handover.tasks where stage = 'started' and limit_key = key and wake_at is distinct from handover.never());
+end $$;
+
+-- Makes blocked runs ready, for the keys in handover.freed and those whose turn has come. Only the
+-- runs that could start now become ready, and only the first 500 of a line, so that a pause of the
+-- key has few runs to block again. Returns whether more keys wait.
+create or replace function handover.unblock() returns boolean language plpgsql as $$
+<<this>>
+declare
+    key text collate "C";
+    keys text[];
+    first_id bigint;
+    now_us bigint := handover.now_us();
+    has_turns boolean;
+    allowed record;
+    marks integer;
+    left_over text[];
+    started bigint;
+    the_kind text collate "C";
+    the_max integer;
+    held_us bigint;
+    most integer;
+    wanted text[];
+    budget integer := 3000;
+    unblocked integer;
+begin
+    select (select min(id) from handover.freed), (select min(unblock_us) from handover.start_turns) <= now_us into first_id, has_turns;
+    if first_id is null and has_turns is not true then
+        return false;
+    end if;
+    perform handover.lock_limits();
+    with taken as (
+        delete from handover.freed
+        where id between first_id and (select max(id) from (select id from handover.freed where id >= first_id order by id limit 200000) batch)
+        returning id, limit_key
+    )
+    select array_agg(limit_key order by first), sum(count) into keys, marks
+    from (select limit_key, min(id) as first, count(*) from taken group by 1) by_key;
+    delete from handover.start_turns s
+    where s.key = any (keys) and not exists (select from handover.controls where topic = 'rate' and name = s.key);
+    if has_turns then
+        with due as (update handover.start_turns s set unblock_us = null where unblock_us <= now_us returning s.key)
+        select array_agg(split_part(due.key, chr(10), 1)) || keys into keys from due;
+    end if;
+    foreach key in array coalesce(keys, '{}') loop
+        if budget <= 0 then
+            left_over := left_over || key::text;
+            continue;
+        end if;
+        budget := budget - 1;
+        allowed := handover.allowed_starts(key);
+        if allowed.starts = 0 then
+            -- The rate may have changed since the last start.
+            update handover.start_turns s set unblock_us = allowed.turn_us
+            where s.key = this.key and unblock_us is distinct from allowed.turn_us;
+            continue;
+        end if;
+        started := null;
+        the_kind := '';
+        the_max := 0;
+        -- Each kind and limit has its own line: no node may have room for one kind, and a lower
+        -- limit may still be full.
+        loop
+            select kind, limit_max into the_kind, the_max from handover.tasks
+            where stage in ('blocked', 'ready') and limit_key = key and (kind, limit_max) > (the_kind, the_max)
+            order by kind, limit_max limit 1;
+            exit when not found;
+            held_us := handover.held_back_until(the_kind, key);
+            continue when held_us > now_us;
+            -- The line may soon be held back again. handover.take refills only lines with a high limit.
+            most := case when held_us > now_us - 10000000 and the_max > 500 then 100 else 500 end;
+            if the_max < handover.no_limit() then
+                started := coalesce(started, handover.started_with(key));
+                continue when started >= the_max;
+            end if;
+            wanted := array(
+                select name from (
+                    select name, stage from handover.tasks
+                    where stage in ('blocked', 'ready') and limit_key = key and kind = the_kind and limit_max = the_max
+                    order by priority desc, number limit least(the_max - started, allowed.starts, most)
+                ) head where stage = 'blocked');
+            continue when wanted = '{}';
+            update handover.tasks set stage = 'ready' where name = any (array(
+                select name from (
+                    select name, stage from handover.tasks where name = any (wanted) limit 500 for no key update skip locked
+                ) locked where stage = 'blocked'));
+            get diagnostics unblocked = row_count;
+            budget := budget - unblocked;
+            -- A transaction that has locked a row may still roll back.
+            if unblocked < cardinality(wanted) then
+                left_over := left_over || key::text;
+            end if;
+        end loop;
+    end loop;
+    insert into handover.freed (limit_key) select unnest(left_over);
+    return budget <= 0 or coalesce(marks, 0) = 200000;
+end $$;
+
+-- Blocks the ready runs, among the first of a kind, whose key allows no start. Returns their number.
+create or replace function handover.block(a_kind text) returns integer language plpgsql as $$
+declare
+    blocked integer;
+begin
+    update handover.tasks set stage = 'blocked' where name = any (array(
+        with head as materialized (
+            select name, limit_key, limit_max from handover.tasks where stage = 'ready' and kind = a_kind
+            order by priority desc, number limit 1000
+        ), counts as materialized (
+            select limit_key, case when (handover.allowed_starts(limit_key)).starts = 0
+                    or handover.held_back_until(a_kind, limit_key) > handover.now_us() then handover.no_limit()
+                when lowest < handover.no_limit() then handover.started_with(limit_key) end as started
+            from (select limit_key, min(limit_max) as lowest from head where limit_key is not null group by 1) keys
+        )
+        select locked.name from head join counts using (limit_key), lateral (
+            select name, stage from handover.tasks where name = head.name and head.limit_max <= counts.started
+            limit 1 for no key update skip locked
+        ) locked where locked.stage = 'ready'));
+    get diagnostics blocked = row_count;
+    return blocked;
+end $$;
+
+-- Counts the runs of one listed stage. Returns null if there are more than `most`.
+create or replace function handover.count_stage(a_stage text, most bigint) returns jsonb language plpgsql stable as $$
+declare
+    is_queued boolean := a_stage in ('later', 'blocked', 'ready');
+begin
+    return (
+        select case when sum(runs) > most then null else coalesce(jsonb_agg(c), '[]') end from (
+            select kind, handover.is_attached(name) as is_attached, count(*) as runs, count(*) filter (where sleeps) as sleeping,
+                count(*) filter (where is_queued and not sleeps and limit_key is not null and (
+                    (a_stage = 'blocked' and limit_max < handover.no_limit())
+                    or limit_key in (select name from handover.controls where topic in ('paused_key', 'rate')))) as blocked,
+                min(due_ms) filter (where not sleeps) as due_since_ms,
+                count(*) filter (where a_stage = 'failed' and dismissed) as dismissed
+            from (
+                select name, kind, limit_key, limit_max, dismissed,
+                    a_stage in ('later', 'started') and handover.is_sleeping(stage, paused, not_before, wake_at) as sleeps,
+                    case when is_queued then handover.due_ms(queued_ms, run, not_before)
+                        when a_stage = 'started' then handover.unix_ms(wake_at) end as due_ms
+                from handover.tasks where handover.listed_stage(stage, paused, quarantine, keeper) = a_stage limit most + 1
+            ) t group by 1, 2
+        ) c);
+end $$;
+
+-- Counts the runs of each group. A small table and a stage with few runs are counted exactly. Other
+-- stages have shared counts, which the caller renews with handover.recount if they have expired.
+create or replace function handover.counts_3(stages text[] default '{later,blocked,ready,started,paused,quarantined,failed,cancelled,finished}')
+returns table (
+    stage text, has_expired boolean, kind text, is_attached boolean, runs bigint, sleeping bigint, blocked bigint, due_since_ms bigint,
+    dismissed bigint
+) language plpgsql set plan_cache_mode = force_generic_plan set enable_seqscan = off set enable_bitmapscan = off set jit = off as $$
+declare
+    is_small boolean := pg_relation_size('handover.tasks') < 4 << 20;
+    the_stage text;
+    last handover.counted;
+begin
+    foreach the_stage in array stages loop
+        select * into last from handover.counted c where c.stage = the_stage and not is_small;
+        if not found then
+            last.counts := handover.count_stage(the_stage, case when not is_small then handover.few_runs(the_stage) end);
+        end if;
+        if last.counts is null then
+            perform handover.recount(the_stage, false);
+            last.counts := coalesce((select c.counts from handover.counted c where c.stage = the_stage), handover.count_stage(the_stage, null));
+        end if;
+        return query
+        select the_stage, coalesce(last.expires_at <= now(), false), c.* from jsonb_to_recordset(last.counts)
+            c (kind text, is_attached boolean, runs bigint, sleeping bigint, blocked bigint, due_since_ms bigint, dismissed bigint);
+    end loop;
+end $$;
+
+-- Records the kinds that a session accepts, for the nodes that have no link to it.
+create or replace function handover.note_kinds(me text, accepted text[], rooms integer[]) returns void language plpgsql as $$
+declare
+    free text[] := array(select kind from unnest(accepted, rooms) k (kind, room) where room > 0);
+begin
+    update handover.sessions set kinds = accepted, free_kinds = free
+    where session = me and (kinds, free_kinds) is distinct from (accepted, free);
+end $$;
+
+-- Makes `me` the keeper of waiting runs. For a kind with an entry in `floors`, the search begins at
+-- that number, and covers only the priority in `priorities`: see poll_2.
+create or replace function handover.take(
+    me text, room integer, kinds text[], rooms integer[], takes_large boolean, priorities integer[], floors bigint[],
+    out names text[], out has_more boolean
+) language plpgsql as $$
+declare
+    next record;
+    chosen text[];
+    chosen_keys text[];
+    -- The number of started runs for each key, with the chosen runs.
+    counts jsonb := '{}';
+    started bigint;
+    has_controls boolean;
+    may_be_held_back boolean;
+    has_turn boolean;
+    may_start boolean;
+    has_used_turns boolean := false;
+    -- The keys that may have more free slots than ready runs.
+    refills text[];
+    full_kind text;
+    full_kinds integer := cardinality(array_positions(rooms, 0));
+    budget integer := 5000;
+begin
+    names := '{}';
+    loop
+        chosen := '{}';
+        chosen_keys := '{}';
+        full_kind := null;
+        for next in
+            select c.*, k.at from unnest(kinds, rooms, priorities, floors) with ordinality k (kind, free, priority, floor, at),
+                lateral (
+                    select * from (
+                        select name, priority, number, limit_key, limit_max from handover.tasks t
+                        where k.floor is null and t.stage = 'ready' and t.kind = k.kind and (takes_large or not is_large)
+                        order by priority desc, number limit least(k.free, room) for no key update skip locked
+                    ) from_head
+                    union all
+                    select * from (
+                        select name, priority, number, limit_key, limit_max from handover.tasks t
+                        where k.floor is not null and t.stage = 'ready' and t.kind = k.kind and t.priority = k.priority and t.number >= k.floor
+                        order by number limit least(k.free, room) for no key update skip locked
+                    ) from_floor
+                ) c
+            order by c.priority desc, c.number limit room
+        loop
+            if next.limit_key is not null then
+                if has_controls is null then
+                    perform handover.lock_limits();
+                    has_controls := exists (select from handover.controls where topic in ('paused_key', 'rate'));
+                    may_be_held_back := (select max(unblock_us) from handover.start_turns) is not null;
+                end if;
+                started := (counts->>next.limit_key)::bigint;
+                if started is null and next.limit_max < handover.no_limit() then
+                    started := handover.started_with(next.limit_key) + cardinality(array_positions(chosen_keys, next.limit_key));
+                end if;
+                may_start := coalesce(started < next.limit_max, true);
+                if may_start and may_be_held_back then
+                    may_start := handover.held_back_until(kinds[next.at], next.limit_key) <= handover.now_us();
+                end if;
+                has_turn := case when may_start and has_controls then handover.take_turn(next.limit_key) end;
+                may_start := coalesce(has_turn, may_start);
+                if started is not null then
+                    counts := counts || jsonb_build_object(next.limit_key, started + may_start::integer);
+                end if;
+                if not may_start then
+                    update handover.tasks set stage = 'blocked' where name = next.name;
+                    -- The next run of this kind may come before the rest of this list.
+                    full_kind := kinds[next.at];
+                    exit;
+                elsif has_turn then
+                    has_used_turns := true;
+                elsif next.limit_max > 500 then
+                    refills := refills || next.limit_key::text;
+                end if;
+                chosen_keys := chosen_keys || next.limit_key::text;
+            end if;
+            chosen := chosen || next.name::text;
+            rooms[next.at] := rooms[next.at] - 1;
+        end loop;
+        if chosen <> '{}' then
+            update handover.tasks set stage = 'started', keeper = me where name = any (chosen);
+            names := names || chosen;
+            room := room - cardinality(chosen);
+        end if;
+        exit when full_kind is null;
+        budget := budget - 250 - handover.block(full_kind);
+        exit when budget <= 0;
+    end loop;
+    if refills is not null then
+        insert into handover.freed (limit_key) select distinct unnest(refills);
+    end if;
+    -- Concurrent polls may have found no ready run, and this node may be too full to continue.
+    if cardinality(refills) >= 100 or (has_used_turns and (room = 0 or cardinality(array_positions(rooms, 0)) > full_kinds)) then
+        perform handover.notify();
+    end if;
+    has_more := budget <= 0;
+end $$;
+
+-- Returns whether more chores can be done at once.
+create or replace function handover.do_chores() returns boolean language plpgsql as $$
+declare
+    chore handover.chores;
+    cascaded record;
+    is_done boolean;
+    budget integer := 5000;
+begin
+    for chore in
+        select * from handover.chores where id <= (select max(id) from handover.chores) order by id limit 250 for update skip locked
+    loop
+        if chore.what = 'cancel' then
+            -- First, because a transaction that was open at the cancellation may add a child.
+            is_done := handover.forget_revocation(chore.name, chore.run);
+            cascaded := handover.cancel_descendants(chore.name, chore.run, chore.retention, budget);
+            is_done := is_done and cascaded.is_done;
+            budget := budget - cascaded.ended;
+        else
+            is_done := handover.promote(chore.name);
+        end if;
+        if is_done then
+            delete from handover.chores where id = chore.id;
+            budget := budget - 20;
+        else
+            -- To the end of the line, so that locked rows delay no other chore.
+            update handover.chores set id = default where id = chore.id;
+        end if;
+        exit when budget <= 0;
+    end loop;
+    return budget <= 0;
+end $$;
+
+-- Serves a poll of a node that knows this version of the schema. The rows, by `what`:
+--   'generation'  number_
+--   'controls'    number_ is the version of the controls
+--   'beat'        text_ is the session, number_ its counter
+--   'cancelled'   text_ is the name, with run_
+--   'pause', 'resume' or 'cancel'   a command for the run text_ with run_; number_ is its version
+--   'clock'       number_ is the Unix time in microseconds
+--   'ended'       text_ is a name that this node watches
+--   'signalled'   text_ is the name
+--   'next'        number_ is the milliseconds until the next poll
+--   'skipped'     number_ is the dead index entries that the search for ready runs has read
+--   'run'         text_ is the name, number_ its place in the queue, with all other columns
+-- While an old snapshot prevents vacuum, every started run leaves a dead entry at the head of the
+-- queue. A node that has read many of them passes `priorities` and `floors` for a while, to continue
+-- where it stopped.
+create or replace function handover.poll_2(
+    me text, beats boolean, evict text[], again boolean, room integer, kinds text[], rooms integer[],
+    priorities integer[], floors bigint[], version integer default 2, seen bigint default 0
+) returns table (
+    what text, text_ text, number_ bigint, run_ uuid, kind_ text, args_ bytea, json_ text, nodes_ bytea, priority_ integer, retried_ boolean,
+    key_ text, waited_ms_ bigint
+) language plpgsql set lock_timeout = '2s' set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
+declare
+    generation bigint;
+    names text[] := '{}';
+    had_room boolean := room > 0;
+    resumed record;
+    resumed_count integer;
+    paused_kinds text[];
+    taken record;
+    promoted integer;
+    has_chores boolean;
+    has_notices boolean;
+    is_command boolean;
+    commanded text[];
+    has_signals boolean;
+    has_ends boolean;
+    delivered record;
+    first_later timestamptz;
+    has_more boolean := false;
+    next_ms bigint := handover.until_skipped_work();
+    entries bigint;
+begin
+    -- Nothing here has to outlast a crash, and the next claim flushes it anyway.
+    perform set_config('synchronous_commit', 'off', true);
+    generation := handover.checked_generation(seen);
+    what := 'generation';
+    number_ := generation;
+    return next;
+    -- One statement finds the usual case, in which there is none of this to do.
+    select (select min(id) from handover.chores) is not null, exists (select from handover.notices where keeper = me),
+        (select min(id) from handover.signalled) is not null, (select controls_version from handover.meta),
+        array(select name from handover.controls where topic = 'paused_kind'),
+        exists (select from handover.notices where keeper = handover.waiter(me))
+    into has_chores, has_notices, has_signals, number_, paused_kinds, has_ends;
+    what := 'controls';
+    return next;
+    if has_chores then
+        has_more := handover.do_chores();
+    end if;
+    if beats then
+        what := 'beat';
+        for text_, number_ in select * from handover.beat(me, version) loop
+            return next;
+        end loop;
+        perform handover.note_kinds(me, kinds, rooms), handover.delete_expired();
+    end if;
+    if evict <> '{}' then
+        delete from handover.sessions
+        where session in (select session from handover.sessions where session = any (evict) for update skip locked);
+        update handover.tasks set keeper = null, held = false where name = any (array(
+            select name from handover.tasks where stage = 'started' and wake_at is null and keeper = any (evict)
+            for no key update skip locked));
+        -- Nodes without a link to the session have no other way to learn that its runs are free.
+        perform handover.notify() where found;
+    end if;
+    if again then
+        update handover.tasks set keeper = null, held = false where name = any (array(
+            select name from handover.tasks
+            where stage = 'started' and wake_at is null and keeper = me and not (held and epoch >> 40 = generation)
+            for no key update skip locked));
+    end if;
+    -- A chore may have left a notice.
+    if has_notices or has_chores then
+        what := 'cancelled';
+        for text_, run_, is_command in
+            delete from handover.notices n where keeper = me and ctid = any (array(
+                select ctid from handover.notices where keeper = me for update skip locked))
+            returning name, run, n.is_command
+        loop
+            if is_command then
+                commanded := commanded || text_;
+            else
+                return next;
+            end if;
+        end loop;
+        -- An older node reads no commands, but stops a run that has ended.
+        if version < 3 and commanded is not null then
+            perform handover.obey_cancellations(null, array(
+                select name from handover.tasks where name = any (commanded) and command = 'cancel' for update skip locked));
+        end if;
+    end if;
+    if has_ends or has_chores then
+        what := 'ended';
+        for text_ in select handover.fetch_ends(me) loop
+            return next;
+        end loop;
+    end if;
+    if has_signals then
+        what := 'signalled';
+        delivered := handover.deliver_signals(me, kinds);
+        next_ms := least(next_ms, delivered.next_ms);
+        foreach text_ in array coalesce(delivered.names, '{}') loop
+            return next;
+        end loop;
+    end if;
+
+    what := 'woken';
+    if version > 1 and 0 = any (rooms) then
+        -- Sleepers wait for a slot on a full node, because its tasks may never end. 64 is MAX_WOKEN.
+        for text_ in
+            select c.name from unnest(kinds, rooms) k (kind, free), lateral (
+                select name from handover.tasks t where wake_at <= now() and t.kind = k.kind
+                order by wake_at limit 64 for no key update skip locked
+            ) c where k.free = 0 and k.kind <> all (paused_kinds)
+        loop
+            names := names || text_;
+            return next;
+        end loop;
+    end if;
+    if room > 0 then
+        -- Runs whose nodes are gone come first, and then the sleepers that are due.
+        for resumed in
+            select c.name, c.wake_at, k.at from unnest(kinds, rooms) with ordinality k (kind, free, at), lateral (
+                select * from (
+                    select name, wake_at from handover.tasks t
+                    where stage = 'started' and wake_at is null and keeper is null and t.kind = k.kind and (version > 1 or not is_large)
+                    limit least(k.free, room) for no key update skip locked
+                ) orphans
+                union all
+                select * from (
+                    select name, wake_at from handover.tasks t where wake_at <= now() and t.kind = k.kind and (version > 1 or not is_large)
+                        and k.kind <> all (paused_kinds)
+                    order by wake_at limit least(k.free, room) for no key update skip locked
+                ) sleepers
+                limit least(k.free, room)
+            ) c order by c.wake_at nulls first limit room
+        loop
+            names := names || resumed.name::text;
+            rooms[resumed.at] := rooms[resumed.at] - 1;
+            room := room - 1;
+            if resumed.wake_at is not null then
+                text_ := resumed.name;
+                return next;
+            end if;
+        end loop;
+    end if;
+    resumed_count := cardinality(names);
+    if names <> '{}' then
+        update handover.tasks set keeper = me, wake_at = null where name = any (names);
+    end if;
+    if had_room or version > 1 then
+        select least(next_ms, ceil(date_part('epoch', min(first.wake_at) - clock_timestamp()) * 1000)),
+            (select min(not_before) from handover.tasks where stage = 'later')
+        into next_ms, first_later
+        from unnest(kinds) k, lateral (
+            select wake_at from handover.tasks where kind = k and wake_at > now() order by wake_at limit 1) first
+        where k <> all (paused_kinds);
+    end if;
+    if had_room then
+        if first_later <= now() then
+            with due as (
+                update handover.tasks set stage = handover.waiting_stage(null, limit_key) where name = any (array(
+                    select name from handover.tasks where stage = 'later' and not_before <= now() order by not_before limit 2000
+                    for no key update skip locked))
+                returning limit_key
+            ), freed as (
+                insert into handover.freed (limit_key) select distinct limit_key from due where limit_key is not null
+            )
+            select count(*) into promoted from due;
+            first_later := (select min(not_before) from handover.tasks where stage = 'later');
+        end if;
+        -- A run that is overdue and was not promoted is locked by a transaction, which may stay open for long.
+        next_ms := least(next_ms, case when promoted < 2000 and first_later <= now() then 1000
+            else ceil(date_part('epoch', first_later - clock_timestamp()) * 1000) end);
+    end if;
+    if room > 0 or beats then
+        has_more := handover.unblock() or has_more;
+    end if;
+    if room > 0 then
+        for at in 1 .. cardinality(kinds) loop
+            if kinds[at] = any (paused_kinds) then
+                rooms[at] := 0;
+            end if;
+        end loop;
+        entries := pg_stat_get_xact_tuples_returned('handover.tasks_ready'::regclass)
+            - pg_stat_get_xact_tuples_fetched('handover.tasks_ready'::regclass);
+        taken := handover.take(me, room, kinds, rooms, version > 1, priorities, floors);
+        names := names || taken.names;
+        has_more := has_more or taken.has_more;
+        next_ms := least(next_ms, ((select min(unblock_us) from handover.start_turns) - handover.now_us()) / 1000 + 1);
+        what := 'skipped';
+        number_ := pg_stat_get_xact_tuples_returned('handover.tasks_ready'::regclass)
+            - pg_stat_get_xact_tuples_fetched('handover.tasks_ready'::regclass) - entries;
+        return next;
+    end if;
+    if has_more or next_ms is not null then
+        what := 'next';
+        number_ := case when has_more then 0 else greatest(0, next_ms) end;
+        return next;
+    end if;
+    if version > 2 then
+        if commanded is not null or resumed_count > 0 or again then
+            for what, text_, number_, run_ in select * from handover.commands_for(me, commanded, names[:resumed_count], again) loop
+                return next;
+            end loop;
+        end if;
+        what := 'clock';
+        number_ := handover.now_us();
+        return next;
+    end if;
+    return query
+    select 'run', t.name collate "default", case when t.owner is null then t.number end, t.run, t.kind collate "default",
+        case when not t.is_large then t.args end, case when not t.is_large then t.args_json::text end, t.nodes, t.priority, t.retried,
+        t.limit_key collate "default",
+        case when n.at > resumed_count then greatest(0, handover.unix_ms(clock_timestamp()) - handover.due_ms(t.queued_ms, t.run, t.not_before)) end
+    from unnest(names) with ordinality n (name, at),
+        lateral (select * from handover.tasks t where t.name = n.name collate "C" limit 1) t
+    order by n.at;
+end $$;
+
+-- For users: cancels a task, its follow-up and its attached descendants. Returns false if the task
+-- is unknown or has ended. Never waits for a fenced transaction: see fences.sql. Waits for a
+-- transaction that has cancelled the task, or has joined it with handover.follow_up. At
+-- `repeatable read` and `serializable`, fails with 40001 if the row has changed since the snapshot.
+create or replace function handover.cancel(name text) returns boolean
+language plpgsql set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
+declare
+    retention constant interval := '7 days';
+    task handover.found_task;
+    is_fenced boolean;
+begin
+    -- Repeats only if another transaction changes the row meanwhile.
+    loop
+        task := handover.find_task(name);
+        exit when task.has_ended is not false;
+        select t.ctid into task.at from handover.tasks t
+        where t.ctid = task.at and t.run = task.run and t.delete_after is null for no key update;
+        exit when found;
+    end loop;
+    if not handover.is_serializable() then
+        perform handover.drop_follow_ups(array[name]);
+    elsif task.run is not null then
+        perform handover.remove_follow_up(name);
+    end if;
+    if task.has_ended is not false then
+        return false;
+    end if;
+    -- The stronger lock conflicts with transactions that are fenced or create a child, and keeps them out.
+    perform from handover.tasks t where t.ctid = task.at for update skip locked;
+    is_fenced := not found;
+    if handover.is_serializable() then
+        perform handover.finish_cancelled_at(task.at, retention, is_fenced);
+    else
+        perform handover.finish_cancelled(array[name], retention, null);
+        update handover.tasks t set has_open_fence = true where t.name = cancel.name and is_fenced;
+    end if;
+    perform handover.cascade(name, task.run, retention, null);
+    if is_fenced then
+        perform handover.revoke_token(name, task.run);
+        insert into handover.chores (what, name, run, retention) values ('cancel', cancel.name, task.run, retention);
+    end if;
+    -- Never skipped, because the caller's transaction may commit much later.
+    perform pg_notify('handover', '');
+    return true;
+end $$;
+
+-- For users: fails the caller's transaction unless the token is the task's newest, and keeps claims
+-- out until the transaction ends. The commit fails if handover.cancel has cancelled the task since.
+-- Waits for a transaction that was cancelling the task before, so call it before you lock any row.
+create or replace function handover.fence(name text, epoch bigint, session text) returns void
+language plpgsql set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
+declare
+    at tid;
+    task record;
+begin
+    -- A process that freezes inside this transaction must not keep the task from all other nodes.
+    if current_setting('idle_in_transaction_session_timeout')::interval not between '1 ms' and '60 s' then
+        perform set_config('idle_in_transaction_session_timeout', '60s', true);
+    end if;
+    if handover.is_serializable() then
+        at := (handover.find_task(name)).at;
+        select t.run, t.epoch, t.owner, t.stage into task from handover.tasks t where t.ctid = at for key share;
+    else
+        select t.run, t.epoch, t.owner, t.stage into task from handover.tasks t where t.name = fence.name for key share;
+    end if;
+    if (task.epoch = epoch and task.owner = session and task.stage = 'started' and epoch >> 40 = handover.generation()) is not true then
+        raise exception 'handover: this copy of % has lost the task, or the database has failed over', name
+            using errcode = 'HO001';
+    end if;
+    insert into handover.fences (name, run) values (fence.name, task.run);
+end $$;
+
+-- Reads a name's row at any isolation level, and keeps no lock. All fields are null without a row.
+create or replace function handover.find_task(a_name text) returns handover.found_task
+language plpgsql set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
+declare
+    task handover.found_task;
+begin
+    if handover.is_serializable() and a_name is not null then
+        begin
+            perform set_config('lock_timeout', '20ms', true), set_config('handover_probe.task', '', true);
+            -- The condition is never true. It only passes the row out.
+            insert into handover.tasks as t (name, run, kind, stage) values (a_name, gen_random_uuid(), '', 'started')
+            on conflict (name) do update set has_open_fence = true
+            where set_config('handover_probe.task', row(t.ctid, t.run, t.kind, t.stage, t.owner,
+                t.delete_after is not null, t.cancelling is not null, t.has_open_fence)::text, true) is null;
+            task := nullif(current_setting('handover_probe.task'), '')::handover.found_task;
+            raise sqlstate 'HO999';
+        exception when sqlstate 'HO999' then
+            return task;
+        when lock_not_available or deadlock_detected or serialization_failure or insufficient_privilege or read_only_sql_transaction then
+            -- Another transaction uses this very task, or the caller may only read.
+        end;
+    end if;
+    select ctid, run, kind, stage, owner, delete_after is not null, cancelling is not null, has_open_fence
+    into task from handover.tasks where name = a_name;
+    return task;
+end $$;
+
+-- Deletes a name's follow-up at any isolation level, and returns its id.
+create or replace function handover.remove_follow_up(a_name text) returns uuid
+language plpgsql set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
+declare
+    nobody constant uuid := '00000000-0000-0000-0000-000000000000';
+    at tid;
+    removed uuid;
+begin
+    if handover.is_serializable() and has_table_privilege('handover.follow_ups', 'insert') then
+        insert into handover.follow_ups as f (name, run, kind) values (a_name, nobody, '')
+        on conflict (name) do update set run = f.run returning ctid into at;
+        delete from handover.follow_ups where ctid = at returning nullif(run, nobody) into removed;
+    else
+        delete from handover.follow_ups where name = a_name returning run into removed;
+    end if;
+    return removed;
+end $$;
+
+-- Does the work of handover.finish_cancelled for one locked row.
+create or replace function handover.finish_cancelled_at(at tid, retention interval, is_fenced boolean) returns void language plpgsql as $$
+declare
+    t record;
+begin
+    select name, run, keeper, limit_key, waiters into t from handover.tasks where ctid = at;
+    update handover.tasks
+    set stage = 'cancelled', output = null, error = null, keeper = null, held = false, state = null,
+        delete_after = clock_timestamp() + retention, wake_at = null, quarantine = null, cancelling = null, command = null,
+        ended_ms = handover.unix_ms(clock_timestamp()), has_open_fence = is_fenced
+    where ctid = at;
+    insert into handover.notices (keeper, name, run) select t.keeper, t.name, t.run where t.keeper is not null;
+    insert into handover.notices (keeper, name, run) select handover.waiter(unnest(t.waiters)), t.name, t.run;
+    insert into handover.freed (limit_key) select t.limit_key where t.limit_key is not null;
+end $$;
+
+-- Changes a name's tally: an upper bound for the bytes that serializable transactions have added to
+-- its inbox. They count the inbox only when the tally exceeds `most`. Returns the new tally, or null
+-- if another transaction uses it. The tally is a consumed signal of no run, and expires with the name.
+create or replace function handover.add_to_tally(a_name text, bytes integer, most integer) returns integer
+language plpgsql set lock_timeout = '1ms' as $$
+declare
+    tally integer;
+begin
+    insert into handover.signals as s (name, run, id, signal, size, is_consumed)
+    values (a_name, '00000000-0000-0000-0000-000000000000', 0, '', bytes, true)
+    on conflict (name, run, id) do update set size = least(s.size + bytes, most + 1) returning size into tally;
+    return tally;
+exception when lock_not_available or serialization_failure or insufficient_privilege then
+    return null;
+end $$;
+
+-- Whether a run's inbox lacks room for a signal of this size.
+create or replace function handover.is_inbox_full(a_name text, a_run uuid, a_size integer) returns boolean language plpgsql as $$
+declare
+    most constant integer := 4 << 20;
+    -- In a tally, 1000 signals of any size exceed `most`.
+    least_size constant integer := 4195;
+    tally integer;
+    unread record;
+begin
+    if handover.is_serializable() then
+        tally := handover.add_to_tally(a_name, greatest(a_size, least_size), most);
+        if tally <= most then
+            return false;
+        end if;
+    end if;
+    select count(*), coalesce(sum(size), 0) + a_size as bytes, coalesce(sum(greatest(size, least_size)), 0) + greatest(a_size, least_size) as tally
+    into unread from handover.signals where name = a_name and run = a_run and not is_consumed;
+    if tally > unread.tally then
+        perform handover.add_to_tally(a_name, (unread.tally - tally)::integer, most);
+    end if;
+    return unread.count >= 1000 or unread.bytes > most;
+end $$;
+
+-- Returns 'stored', 'repeated', 'ended' or 'full'.
+create or replace function handover.store_signal(a_name text, a_run uuid, a_stage text, a_id bigint, a_signal text, a_value bytea, a_json jsonb, a_trace text)
+returns text language plpgsql set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
+declare
+    the_size integer := coalesce(octet_length(a_value), octet_length(a_json::text));
+    refusal text := case when a_stage in ('finished', 'cancelled') then 'ended' when handover.is_inbox_full(a_name, a_run, the_size) then 'full' end;
+begin
+    -- A serializable transaction learns of a repeat from the insert.
+    if refusal is not null or not handover.is_serializable() then
+        if exists (select from handover.signals where name = a_name and run = a_run and id = a_id) then
+            return 'repeated';
+        elsif refusal is not null then
+            return refusal;
+        end if;
+    end if;
+    insert into handover.signals (name, run, id, signal, value, value_json, size, trace)
+    values (a_name, a_run, a_id, a_signal, a_value, a_json, the_size, a_trace) on conflict do nothing;
+    if not found then
+        return 'repeated';
+    end if;
+    insert into handover.signalled (name, run) values (a_name, a_run);
+    return 'stored';
+end $$;
+
+-- Stores a signal for a user's transaction. Returns null for an unknown task.
+create or replace function handover.signal_2(a_name text, a_id bigint, a_signal text, a_value bytea, a_json jsonb, a_trace text)
+returns text language plpgsql set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
+begin
+    perform handover.require_version_2('signals');
+    return (select handover.store_signal(a_name, run, stage, a_id, a_signal, a_value, a_json, handover.trace(a_trace))
+        from handover.find_task(a_name) where run is not null);
+end $$;
+
+-- The same as `next_version` in the library: only a pause has an odd version.
+create or replace function handover.next_version(version bigint, command text) returns bigint language plpgsql as $$
+begin
+    return (greatest(version, handover.now_us()) | 1) + 1 + (command = 'pause')::integer;
+end $$;
+
+-- Gives a command to runs that the caller has locked, and that have not ended. Without a version, each
+-- run gets its next one. Returns the number of runs that a transaction keeps from being cancelled.
+create or replace function handover.record_commands(
+    a_command text, names text[], a_version bigint, retention interval, generation bigint
+) returns integer language plpgsql as $$
+declare
+    unheld text[];
+    locked integer := 0;
+begin
+    if a_command = 'pause' then
+        with dequeued as (
+            update handover.tasks set stage = 'started', paused = true, wake_at = handover.never(), listens = false, awaits = null
+            where name = any (names) and stage <> 'started' returning limit_key
+        )
+        insert into handover.freed (limit_key) select distinct limit_key from dequeued where limit_key is not null;
+    elsif a_command = 'resume' then
+        perform handover.resume_runs(names);
+    else
+        select array_agg(name) filter (where not (held and epoch >> 40 = generation)),
+            array_agg(name) filter (where held and epoch >> 40 = generation)
+        into unheld, names from handover.tasks where name = any (names);
+        if unheld is not null then
+            -- The stronger lock conflicts with transactions that are fenced or create a child.
+            locked := cardinality(unheld);
+            unheld := array(select name from handover.tasks where name = any (unheld) for update skip locked);
+            locked := locked - cardinality(unheld);
+            perform handover.cancel_runs(unheld, retention);
+        end if;
+        -- A held run ends after its step. Its end cancels the children that are being created now.
+        perform handover.drop_follow_ups(array(
+            select name from handover.tasks where name = any (names) and cancelling is null and delete_after is null));
+    end if;
+    with commanded as (
+        update handover.tasks
+        set command = a_command, command_version = coalesce(a_version, handover.next_version(command_version, a_command)),
+            paused = paused or a_command = 'pause', stays_paused = stays_paused or a_command = 'pause',
+            cancelling = case when a_command = 'cancel' then retention end
+        where name = any (names) and delete_after is null returning keeper, name, run
+    )
+    insert into handover.notices (keeper, name, run, is_command) select keeper, name, run, true from commanded where keeper is not null;
+    if a_command = 'cancel' then
+        perform handover.cascade(name, run, retention, case when cardinality(names) = 1 then 50 else 0 end)
+        from handover.tasks where name = any (names) and delete_after is null and handover.has_children(name, run);
+    end if;
+    perform handover.notify();
+    return locked;
+end $$;
+
+-- Serves one versioned command for a run that the caller has locked, and that has not ended.
+-- Returns 'run', 'cancelled' or 'busy'.
+create or replace function handover.versioned_command(generation bigint, r handover.request) returns text language plpgsql as $$
+declare
+    the_command text := case r.op when 'mark_paused' then 'pause' else r.op end;
+    version bigint := r.more->>'version';
+    t record;
+begin
+    select keeper, paused, quarantine, cancelling, command, command_version into t from handover.tasks where name = r.name;
+    if the_command = 'cancel' then
+        if handover.record_commands(the_command, array[r.name], greatest(version, t.command_version), handover.retention(r.more), generation) > 0 then
+            return 'busy';
+        end if;
+        return (select case when delete_after is null then 'run' else stage end from handover.tasks where name = r.name);
+    elsif t.cancelling is not null then
+        return 'cancelled';
+    elsif version > coalesce(t.command_version, 0) then
+        perform handover.record_commands(the_command, array[r.name], version, null, generation);
+    elsif the_command = 'pause' and t.paused and t.command is null and t.quarantine is null then
+        -- A node of 0.2.0 has paused the run, without a version.
+        perform handover.record_commands(the_command, array[r.name], t.command_version, null, generation);
+    elsif (the_command = 'pause') <> t.paused and t.keeper is not null then
+        -- The cluster may be obeying this outdated command.
+        insert into handover.notices (keeper, name, run, is_command) values (t.keeper, r.name, r.run, true);
+        perform handover.notify();
+    end if;
+    return 'run';
+end $$;
+
+-- Applies 'cancel', 'retry', 'pause' or 'resume' to the runs that a search has found, in whichever
+-- stage each is by now. Counts only the runs that the command changes.
+create or replace function handover.command_all(
+    op text, retention interval, names text[], runs uuid[], states text[], seen bigint, out changed integer, out locked integer
+) language plpgsql set lock_timeout = '2s' set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off
+set enable_sort = on set enable_bitmapscan = on as $$
+declare
+    unversioned text[];
+    refused integer := 0;
+begin
+    perform handover.begin_command(seen);
+    select array_agg(name) filter (where changes and not is_unversioned), array_agg(name) filter (where changes and is_unversioned),
+        count(*) filter (where is_locked)
+    into names, unversioned, locked
+    from (
+        select s.name, t.run is null and s.run = (select run from handover.tasks where name = s.name) as is_locked,
+            -- Without a command, the run may be parked, and a node would take a resume for leave to lose its state.
+            op = 'resume' and command is distinct from 'pause' and quarantine is null as is_unversioned,
+            t.run = s.run and left(kind, 9) <> 'handover' || '.' and case op
+                when 'retry' then stage = 'failed'
+                else delete_after is null and cancelling is null and case op
+                    when 'cancel' then true
+                    when 'pause' then not paused
+                    when 'resume' then paused and handover.state_of(stage, paused, quarantine, keeper) = s.state
+                        and (command = 'pause' or quarantine is not null or keeper is null)
+                end
+            end as changes
+        from unnest(names, runs, states) s (name, run, state) left join lateral (
+            select run, kind, stage, paused, quarantine, keeper, delete_after, cancelling, command
+            from handover.tasks where name = s.name for no key update skip locked
+        ) t on true
+    ) judged;
+    if unversioned is not null then
+        perform handover.resume_runs(unversioned);
+    end if;
+    if names is not null and op = 'retry' then
+        perform handover.retry_runs(names);
+    elsif names is not null then
+        refused := handover.record_commands(op, names, null, retention, handover.checked_generation(seen));
+    end if;
+    changed := coalesce(cardinality(names), 0) + coalesce(cardinality(unversioned), 0) - refused;
+    locked := locked + refused;
+end $$;
+
+-- The commands that a poll reports: of the runs with a notice, of the started runs that it has
+-- assigned, and with `again` of all runs that `me` keeps, because an answer may have been lost.
+create or replace function handover.commands_for(me text, noticed text[], assigned text[], again boolean)
+returns table (command_ text, name_ text, version_ bigint, run_ uuid) language plpgsql as $$
+begin
+    if again then
+        assigned := assigned || array(
+            select name::text from handover.tasks where stage = 'started' and wake_at is null and keeper = me and command is not null);
+    end if;
+    return query
+    select coalesce(t.command, 'resume'), t.name collate "default", t.command_version, t.run
+    from (select name, bool_or(has_notice) as has_notice from (
+        select unnest(noticed), true union all select unnest(assigned), false) n (name, has_notice) group by name) n,
+        lateral (select * from handover.tasks where name = n.name collate "C" limit 1) t
+    where t.delete_after is null and t.command_version is not null and (t.command is not null or (n.has_notice and not t.paused));
+end $$;
+
+-- Makes `me` a waiter of each run or follow-up. The outcome is 'open', 'ended' or 'busy'.
+create or replace function handover.watch(me text, names text[], runs uuid[]) returns table (at bigint, outcome text)
+language plpgsql set lock_timeout = '2s' set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
+declare
+    was_due boolean;
+begin
+    perform set_config('synchronous_commit', 'off', true);
+    -- The lock orders the new waiter before or after the run's end.
+    with watched as (
+        update handover.tasks set waiters = array_append(case when cardinality(waiters) < 8 then waiters
+            else array(select w from unnest(waiters) w where w = (select session from handover.sessions where session = w)) end, me)
+        where name = any (array(
+            select name from handover.tasks where name = any (names) and delete_after is null and (me = any (waiters)) is not true
+            for no key update skip locked))
+        returning stage = 'ready' or wake_at <= now() as is_due
+    )
+    select bool_or(is_due) into was_due from watched;
+    -- A poll may have skipped the locked rows.
+    perform handover.notify() where was_due;
+    return query
+    select q.number, case
+        when case when t.run = q.run then t.delete_after is not null
+            else q.run is distinct from (select run from handover.follow_ups where name = q.name) end then 'ended'
+        when t.delete_after is null and me = any (t.waiters) then 'open'
+        else 'busy' end
+    from unnest(names, runs) with ordinality q (name, run, number)
+        left join lateral (select run, delete_after, waiters from handover.tasks where name = q.name limit 1) t on true
+    order by q.number;
+end $$;
+
+-- Leaves a notice for each waiter of these names.
+create or replace function handover.tell_waiters(names text[]) returns void language plpgsql as $$
+begin
+    insert into handover.notices (keeper, name, run)
+    select handover.waiter(unnest(waiters)), name, run from handover.tasks where name = any (names);
+    if found then
+        perform handover.notify();
+    end if;
+end $$;
+
+-- Fetches the notices that a session has got as a waiter.
+create or replace function handover.fetch_ends(me text) returns setof text language plpgsql as $$
+begin
+    return query
+    delete from handover.notices where keeper = handover.waiter(me) and ctid = any (array(
+        select ctid from handover.notices where keeper = handover.waiter(me) for update skip locked))
+    returning name collate "default";
+end $$;
+
+-- Adds a revision to a row's `crashed_revisions`, which keeps the last eight.
+create or replace function handover.with_revision(revisions text[], revision text) returns text[] language plpgsql immutable as $$
+begin
+    revisions := array_remove(revisions, coalesce(revision, '')) || coalesce(revision, '');
+    return revisions[greatest(1, cardinality(revisions) - 7):];
+end $$;
+
+-- Serves 'claim'. The lock conflicts with fenced transactions, and keeps them out.
+create or replace function handover.claim(me text, generation bigint, requests handover.request[])
+returns setof handover.reply language plpgsql as $$
+declare
+    t record;
+    reply handover.reply;
+    -- The store cannot have forgotten a later claim than the last one that it knows.
+    same_generation boolean;
+    is_repeated boolean;
+    offer_is_current boolean;
+    -- The cluster did not know the run, so only the store can count its crashes.
+    is_fresh boolean;
+    is_paused boolean;
+    the_deaths integer;
+    the_quarantine text;
+    the_revisions text[];
+    names text[];
+    leases bigint[];
+    epochs bigint[];
+    all_deaths integer[];
+    revisions text[];
+    accepted_offers boolean[];
+    cancelled text[];
+begin
+    for t in
+        select r as request, r.at, r.name, r.run = row_.run as is_locked, r.lease as new_lease, r.more, row_.*,
+            (r.more->>'offer_seq')::bigint as offer_seq, r.more->>'offer_writer' as offer_writer,
+            (r.more->>'offer_lease')::bigint as offer_lease
+        from unnest(requests) r left join lateral (
+            select run, stage, owner, lease, epoch, held, paused, deaths, seq, state, output, error, delete_after, cancelling,
+                offer_epoch, command, quarantine, revision, crashed_revisions, stays_paused, is_waiting
+            from handover.tasks where name = r.name for update skip locked
+        ) row_ on true
+    loop
+        reply := (t.at, null, null, null, null, null, null, null);
+        same_generation := coalesce(t.epoch >> 40 = generation, false);
+        is_repeated := coalesce(same_generation and t.owner = me and t.lease = t.new_lease, false);
+        is_fresh := (t.more->>'fresh')::boolean and not is_repeated;
+        if t.is_locked is not true then
+            reply.answer := handover.refusal(t.request);
+        elsif t.delete_after is not null and (t.stage = 'failed' and (t.more->>'revives')::boolean) is not true then
+            reply := (t.at, t.stage, null, t.error, null, t.seq, t.state, t.output);
+        elsif (case when t.owner = me then same_generation and t.lease > t.new_lease
+            else t.held and t.owner is distinct from t.more->>'over' end) then
+            reply.answer := 'held';
+            reply.text_ := t.owner;
+        elsif t.cancelling is not null then
+            cancelled := cancelled || t.name::text;
+            reply.answer := 'cancelled';
+        else
+            is_paused := t.paused;
+            the_quarantine := t.quarantine;
+            the_revisions := coalesce(t.crashed_revisions, case when t.quarantine is not null then array[''] end);
+            the_deaths := case when not is_fresh or t.paused or t.lease is null then t.deaths when t.is_waiting then 0 else t.deaths + 1 end;
+            if is_fresh and the_deaths >= (t.more->>'max_deaths')::integer then
+                t.stays_paused := t.paused and (t.quarantine is null or t.stays_paused);
+                is_paused := true;
+                the_quarantine := format('its nodes died %s times in a row before its next checkpoint', t.more->>'max_deaths');
+                the_revisions := handover.with_revision(the_revisions, t.revision);
+            end if;
+            -- Another revision may have the fix. A cluster that knows the run has its own rules for a quarantine.
+            if the_quarantine is not null and not (is_fresh and coalesce(t.more->>'revision', '') = any (the_revisions)) then
+                is_paused := is_paused and t.stays_paused;
+                the_quarantine := null;
+                the_deaths := case when is_fresh then 0 else the_deaths end;
+            end if;
+            if t.command = 'pause' and not is_repeated then
+                -- The claimant keeps the paused task, so the resume must reach it.
+                update handover.tasks
+                set keeper = case when wake_at is null and not held then me else keeper end, quarantine = the_quarantine, deaths = the_deaths
+                where name = t.name;
+                reply.answer := 'paused';
+            elsif is_fresh and is_paused then
+                update handover.tasks
+                set paused = true, deaths = 0, quarantine = the_quarantine, crashed_revisions = the_revisions, stays_paused = t.stays_paused
+                where name = t.name;
+                reply.answer := 'paused';
+            end if;
+            if reply.answer = 'paused' then
+                return next reply;
+                continue;
+            end if;
+            reply.epoch := case when is_repeated then t.epoch else handover.next_epoch(generation, t.epoch) end;
+            if reply.epoch is null then
+                reply.answer := 'busy';
+                return next reply;
+                continue;
+            end if;
+            names := names || t.name::text;
+            leases := leases || t.new_lease;
+            epochs := epochs || reply.epoch;
+            all_deaths := all_deaths || the_deaths;
+            revisions := revisions || (t.more->>'revision');
+            if the_revisions is distinct from t.crashed_revisions then
+                update handover.tasks set crashed_revisions = the_revisions where name = t.name;
+            end if;
+            offer_is_current := t.offer_seq >= t.seq and case
+                -- The answer was lost, and the row has since named the claimant as its owner.
+                when t.offer_epoch = reply.epoch then true
+                -- There is no earlier owner to compare with.
+                when t.owner is null or t.offer_writer is null then true
+                -- The checkpoint of a sleep is the newest, unless a failover has lost a later one.
+                when t.lease is null then not same_generation and t.offer_seq > t.seq
+                when t.offer_writer = t.owner then t.offer_lease >= t.lease
+                -- A failover has lost the later claim.
+                else not same_generation and t.offer_lease > t.lease
+            end;
+            accepted_offers := accepted_offers || offer_is_current;
+            reply := case when offer_is_current then (t.at, 'holds', reply.epoch, null, null, null, null, null)::handover.reply
+                else (t.at, 'holds_from', reply.epoch, null, null, t.seq, t.state, null)::handover.reply end;
+            -- Not after one crash, because the count also rises when all nodes restart cleanly.
+            reply.text_ := case when the_deaths > 1 then 'suspect' end;
+        end if;
+        return next reply;
+    end loop;
+    if names is not null then
+        update handover.tasks row_
+        set stage = 'started', keeper = me, owner = me, lease = c.lease, epoch = c.epoch, deaths = c.deaths,
+            revision = c.revision, is_waiting = false,
+            -- This may be a delayed copy of the claim that preceded the sleep. The run then counts
+            -- as held only from its next write, so that a poll with `again` recovers it.
+            held = row_.wake_at is null or row_.owner <> me,
+            offer_epoch = case when c.has_offer then c.epoch else row_.offer_epoch end,
+            paused = row_.command is not distinct from 'pause', command = nullif(row_.command, 'resume'),
+            quarantine = null, retried = false, wake_at = null, error = null, delete_after = null, ended_ms = null
+        from unnest(names, leases, epochs, all_deaths, revisions, accepted_offers) c (name, lease, epoch, deaths, revision, has_offer)
+        where row_.name = any (names) and row_.name = c.name collate "C";
+    end if;
+    if cancelled is not null then
+        perform handover.obey_cancellations(me, cancelled);
+    end if;
+end $$;
+
+-- Serves the requests of a run's holder: 'keep', 'release', 'sleep', and the three ends.
+create or replace function handover.checkpoint(me text, generation bigint, requests handover.request[], states bytea[], data bytea[])
+returns setof handover.reply language plpgsql as $$
+declare
+    t record;
+    r handover.request;
+    reply handover.reply;
+    same_generation boolean;
+    is_owner boolean;
+    is_end boolean;
+    -- The accepted requests, each with its new epoch, and without the number of an outdated checkpoint.
+    kept handover.request[];
+    ended handover.request[];
+    cancelled handover.request[];
+    obeyed text[];
+    sleeps_briefly boolean := false;
+begin
+    -- Only an end conflicts with fenced transactions, and keeps them out.
+    for t in
+        select q as request, row_.* from unnest(requests) q left join lateral (
+            select run, stage, owner, lease, epoch, held, seq, output, error, delete_after, cancelling, command
+            from handover.tasks where name = q.name for no key update skip locked
+        ) row_ on true where q.op in ('keep', 'release', 'sleep')
+        union all
+        select q, row_.* from unnest(requests) q left join lateral (
+            select run, stage, owner, lease, epoch, held, seq, output, error, delete_after, cancelling, command
+            from handover.tasks where name = q.name for update skip locked
+        ) row_ on true where q.op not in ('keep', 'release', 'sleep')
+    loop
+        r := t.request;
+        reply := (r.at, null, null, null, null, null, null, null);
+        same_generation := coalesce(t.epoch >> 40 = generation, false);
+        is_owner := coalesce(same_generation and t.owner = me and t.lease = r.lease, false);
+        is_end := r.op in ('finished', 'failed', 'cancelled');
+        if t.run is distinct from r.run then
+            reply.answer := handover.refusal(r);
+            -- The answer to this end was lost, and a follow-up has replaced the row since.
+            if is_end and exists (select from handover.tasks
+                where name = r.name and (previous_run, previous_stage, previous_owner) = (r.run, r.op, me)) then
+                reply := (r.at, r.op, null, r.more->>'error', null, null, null, data[r.at]);
+            end if;
+        elsif t.delete_after is not null then
+            reply := (r.at, t.stage, null, t.error, null, null, null, t.output);
+        elsif r.op = 'sleep' and same_generation and t.owner = me and t.lease is null then
+            reply := (r.at, 'holds', t.epoch, null, null, null, null, null);
+        elsif (case
+            when r.lease is null then same_generation and t.held and r.op <> 'cancelled'
+            -- A claim after a sleep may have the same lease as the claim before.
+            when is_owner then r.op = 'sleep' and r.epoch >> 40 = generation and r.epoch < t.epoch
+            else (t.owner, t.lease) is distinct from (me, r.lease) and (same_generation or t.epoch > r.epoch)
+        end) then
+            reply.answer := 'held';
+            reply.text_ := t.owner;
+        else
+            if r.lease is not null then
+                r.epoch := case when is_owner then t.epoch else handover.next_epoch(generation, t.epoch) end;
+                if r.epoch is null then
+                    reply.answer := 'busy';
+                    return next reply;
+                    continue;
+                end if;
+                r.seq := case when r.seq >= t.seq and r.op <> 'finished' then r.seq end;
+                if r.op = 'sleep' and r.more->'signals' <> '[]' and handover.has_signal(r.name, r.run, handover.texts(r.more->'signals')) then
+                    r.more := r.more || '{"delay_s": 0}';
+                end if;
+                -- A mere question writes nothing, nor does an end that handover.finish writes.
+                if not (is_owner and t.held and r.seq is null and (is_end or (r.op = 'keep' and r.more is null))) then
+                    kept := kept || r;
+                end if;
+            end if;
+            if r.op = 'cancelled' then
+                cancelled := cancelled || r;
+                reply.answer := 'cancelled';
+            elsif is_end then
+                ended := ended || r;
+                reply := (r.at, r.op, null, r.more->>'error', null, null, null, data[r.at]);
+            elsif r.op <> 'keep' and t.cancelling is not null then
+                obeyed := obeyed || r.name::text;
+                reply.answer := 'cancelled';
+            else
+                -- A command in the answer makes the node poll at once.
+                reply := (r.at, 'holds', r.epoch, case when r.op = 'keep' then nullif(t.command, 'resume') end, null, null, null, null);
+                sleeps_briefly := sleeps_briefly or (r.op = 'sleep' and (r.more->>'delay_s')::float8 < 2);
+            end if;
+        end if;
+        return next reply;
+    end loop;
+    if kept is not null then
+        update handover.tasks row_
+        set stage = 'started', owner = me, epoch = k.epoch, held = k.op not in ('release', 'sleep'), retried = false,
+            keeper = case when k.op <> 'sleep' then me end,
+            lease = case when k.op <> 'sleep' then k.lease end,
+            wake_at = case when k.op = 'sleep' then clock_timestamp() + (k.more->>'delay_s')::float8 * interval '1 second' end,
+            listens = k.op = 'sleep' and (k.more->>'listens')::boolean,
+            awaits = case when k.op = 'sleep' and k.more->'signals' <> '[]' then handover.texts(k.more->'signals') end,
+            error = case when k.op = 'sleep' then k.more->>'error' end,
+            deaths = case when k.op in ('release', 'sleep') or k.seq > row_.seq then 0 else row_.deaths end,
+            crashed_revisions = case when k.seq > row_.seq and row_.quarantine is null then null else row_.crashed_revisions end,
+            is_waiting = coalesce((k.more->>'waiting')::boolean, row_.is_waiting),
+            seq = coalesce(k.seq, row_.seq), state = case when k.seq is null then row_.state else states[k.at] end
+        from unnest(kept) k
+        where row_.name = any (array(select name from unnest(kept))) and row_.name = k.name;
+    end if;
+    if ended is not null then
+        perform handover.finish(array_agg(name), array_agg(op), array_agg(data[at]), array_agg(more->>'error'),
+            array_agg(handover.retention(more)))
+        from unnest(ended);
+        -- A finished run keeps its last progress in the place of its state.
+        if exists (select from unnest(ended) e where e.op = 'finished' and states[e.at] is not null) then
+            update handover.tasks row_ set state = states[e.at] from unnest(ended) e
+            where row_.name = any (array(select name from unnest(ended))) and row_.name = e.name
+                and e.op = 'finished' and states[e.at] is not null;
+        end if;
+    end if;
+    if obeyed is not null then
+        perform handover.obey_cancellations(me, obeyed);
+    end if;
+    foreach r in array coalesce(cancelled, '{}') loop
+        if (select delete_after is null from handover.tasks where name = r.name) then
+            perform handover.cancel_run(r.name, r.run, handover.retention(r.more), case when r.lease is not null then me end);
+        end if;
+    end loop;
+    -- The nodes learn of a later wake time from their next heartbeat.
+    if sleeps_briefly then
+        perform handover.notify();
+    end if;
+end $$;
+
+-- The counts for nodes that know only version 2.
+create or replace function handover.counts(stages text[] default '{later,blocked,ready,started,paused,quarantined,failed,cancelled,finished}')
+returns table (
+    stage text, has_expired boolean, kind text, is_attached boolean, runs bigint, sleeping bigint, blocked bigint, due_since_ms bigint
+) language sql as $$
+    select c.stage, c.has_expired, c.kind, c.is_attached, c.runs, c.sleeping, c.blocked, c.due_since_ms from handover.counts_3(stages) c
+$$;
+
+-- To be called once after a restore from a dump, before nodes connect. The same dump may be restored again, and only the
+-- clock tells the two apart.
+create or replace function handover.restored() returns void language sql as $$
+    select setval('handover.epochs',
+        greatest(nextval('handover.epochs'), (extract(epoch from clock_timestamp() - '2026-01-01Z') * 250)::bigint));
+    select handover.restore_meta(0), handover.catch_up_sequences();
+    update handover.meta set generation_offset = generation_offset + 1000
+$$;
+
+-- For users: for a server whose timeline stays the same in a failover. Each start of the server
+-- then begins a new generation.
+create or replace function handover.ignore_timeline() returns void language sql as $$
+    select handover.restore_meta(0);
+    update handover.meta set ignores_timeline = true
+$$;
+
+-- For users: admits nodes with this cluster name from now on, and no others.
+create or replace function handover.rename_cluster(name text) returns void language sql as $$
+    select handover.restore_meta(0);
+    update handover.meta set cluster = name
+$$;
+
+create or replace function handover.is_serializable() returns boolean language sql stable as $$
+    select current_setting('transaction_isolation') = 'serializable'
+$$;
+
+-- The `wake_at` of a run that was paused in the queue. Such a run has the stage 'started', so that
+-- listings show it as paused, but does not count against its limit.
+create or replace function handover.never() returns timestamptz language sql immutable as $$
+    select timestamptz '9999-01-01Z'
+$$;
+
+-- The value of notices.keeper under which a session gets the ends that it watches.
+create or replace function handover.waiter(session text) returns text language sql immutable as $$
+    select 'waiter ' || session
+$$;
+
 ---------------------------------------------------------------------------------------------------
 -- Triggers
 

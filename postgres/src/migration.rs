@@ -10,10 +10,12 @@ use crate::{Error, Schema};
 
 /// The time that one migration may take. It may build indexes for millions of rows.
 const MIGRATION_PATIENCE: Duration = Duration::from_secs(600);
-/// Overrides the defaults of the server and of the role.
+/// Overrides the defaults of the server and of the role. With the lock, a node whose migration fails
+/// because another node was first is sure to see that node's tables.
 const SETTINGS: &str = "set transaction isolation level read committed;
     set local standard_conforming_strings = on;
-    select set_config(name, '0', true) from pg_settings where name in ('statement_timeout', 'lock_timeout', 'transaction_timeout');";
+    select set_config(name, '0', true) from pg_settings where name in ('statement_timeout', 'lock_timeout', 'transaction_timeout');
+    select pg_advisory_xact_lock(1751215716, 1);";
 /// If a tool has emptied `meta`, the columns' defaults tell the versions. Before version 3 they had none.
 const VERSIONS: &str = "with defaults (name, value) as (
         select attname, pg_get_expr(adbin, adrelid) from pg_attrdef
