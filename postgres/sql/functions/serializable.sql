@@ -59,13 +59,16 @@ create or replace function handover.finish_cancelled_at(at tid, retention interv
 declare
     t record;
 begin
-    select name, run, keeper, limit_key, waiters into t from handover.tasks where ctid = at;
+    select name, run, keeper, limit_key, waiters, paused and wake_at is null as is_kept into t from handover.tasks where ctid = at;
     update handover.tasks
     set stage = 'cancelled', output = null, error = null, keeper = null, held = false, state = null,
         delete_after = clock_timestamp() + retention, wake_at = null, quarantine = null, cancelling = null, command = null,
         ended_ms = handover.unix_ms(clock_timestamp()), has_open_fence = is_fenced
     where ctid = at;
     insert into handover.notices (keeper, name, run) select t.keeper, t.name, t.run where t.keeper is not null;
+    if t.keeper is null and t.is_kept then
+        insert into handover.notices (keeper, name, run) select session, t.name, t.run from handover.sessions;
+    end if;
     insert into handover.notices (keeper, name, run) select handover.waiter(unnest(t.waiters)), t.name, t.run;
     insert into handover.freed (limit_key) select t.limit_key where t.limit_key is not null;
 end $$;
