@@ -264,4 +264,7 @@ pub enum CallError {
     /// Nothing runs that could move.
     #[error("the task is not running: it is waiting, paused or moving")]
     NotRunning,
+    /// The owner or a second node has not acknowledged a command. It may still take effect (Rule 23).
+    #[error("the command was not confirmed in time, and may still take effect: repeat it")]
+    Unconfirmed,
 }

@@ -41,7 +41,7 @@ pub(crate) struct Agenda {
     /// Tasks that another node was asked to start, by the number that its answer will carry.
     pub starts: BTreeMap<u64, Name>,
     pub next_start: u64,
-    /// Tasks with orders that no peer may have yet.
+    /// Tasks with a command whose callers wait for its confirmation.
     pub orders: BTreeSet<Name>,
 }
 

@@ -127,7 +127,10 @@ impl Machine {
             Event::Stored { header, from, error } => {
                 self.on(&header.name.clone(), |task, env| task.on_stored(env, header, from, error));
             }
-            Event::StoredRun { name } => self.on(&name, |task, env| task.noted(env)),
+            Event::StoredRun { name } => self.on(&name, |task, env| {
+                task.on_command_stored(env);
+                task.noted(env);
+            }),
             Event::StoredEnd { name, run, from, error } => {
                 self.on(&name, |task, env| task.on_stored_end(env, run, from, error));
             }
@@ -282,7 +285,7 @@ impl Machine {
                 self.on(&desired.name.clone(), |task, env| task.on_desire(env, from, desired));
             }
             Message::Desired { desired } => {
-                self.on(&desired.name.clone(), |task, env| task.on_desired(env, desired));
+                self.on(&desired.name.clone(), |task, env| task.on_desired(env, from, desired));
             }
             Message::Vote { ballots, stopped } => self.on_ballots(from, ballots, stopped),
             Message::Votes { votes } => votes.into_iter().for_each(|vote| {

@@ -207,7 +207,7 @@ impl Machine {
         self.tick_votes();
         self.tick_quarantine();
         self.starts_tick();
-        self.tick_orders();
+        self.tick_commands();
         let permit = self.env.now.at + self.env.config.timing.permit();
         if !self.env.said.state.is_fenced()
             && self.env.members.may_step(self.env.now.at)

@@ -153,16 +153,14 @@ impl<T> Handle<T> {
 
     /// Stops the task after its current step, and keeps its state until [`Handle::resume`].
     ///
-    /// The call returns once another node has the command, so that this node can safely exit. If no
-    /// suitable node is reachable, it returns after a few gossip intervals (2 s by default).
-    ///
-    /// An unreachable owner obeys when it becomes reachable again. In that case, the task's kind is
-    /// checked only if another node knows it. A cancellation that this node has not yet received
-    /// overrides a pause or resume, even one that returned `Ok`.
+    /// `Ok` means that the command survives a move, and the crash of any one node. The task's
+    /// owner has it, and so does a second node if there is one. If the owner is unreachable, the
+    /// call waits for the node that takes the task over.
     ///
     /// # Errors
     /// The name is unknown or belongs to another kind; the run has ended, was replaced or was
-    /// cancelled; or the node is closed.
+    /// cancelled; or the node is closed. After [`HandleError::TimedOut`], the command may still
+    /// take effect.
     pub async fn pause(&self) -> Result<(), HandleError> {
         self.node.backend().command(self.task()?, Want::Pause).await
     }
@@ -202,8 +200,8 @@ impl<T> Handle<T> {
     /// are replaced. You can therefore fix the code, deploy it, and then retry. A run that failed
     /// on a node of the first release has no last state.
     ///
-    /// With a store, the state is kept for as long as the run's record, by default seven days. The
-    /// run goes through the queue again, and waits for its limit and for a node with capacity.
+    /// With a store, the state is kept for as long as the run's record, by default seven days.
+    /// An enqueued run waits for the limit and the rate of its key again.
     ///
     /// # Errors
     /// The same as for [`Handle::pause`]. A run that finished successfully cannot be retried, nor

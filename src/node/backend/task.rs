@@ -199,7 +199,7 @@ impl TaskRef {
 /// The result of a command, from the control thread's answer. `None` is a timeout.
 pub(crate) fn command_result(answer: Option<Result<RunId, CallError>>) -> Result<(), HandleError> {
     match answer {
-        None => Err(HandleError::TimedOut),
+        None | Some(Err(CallError::Unconfirmed)) => Err(HandleError::TimedOut),
         Some(Ok(_)) => Ok(()),
         Some(Err(CallError::Unknown)) => Err(HandleError::Unknown),
         Some(Err(CallError::Ended)) => Err(HandleError::Ended),

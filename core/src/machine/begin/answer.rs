@@ -47,6 +47,7 @@ impl Task {
         // here, but not to those I answer: so it stays among the askers.
         let (asker, run) = (claim.session.clone(), claim.run);
         self.merge(env, claim);
+        self.tell_next_owner(env, &asker, run);
         self.record_for_diskless_owner(env, &asker, run);
         if let Some(winner) = step_back {
             self.withdraw(env, winner);

@@ -8,7 +8,7 @@ use crate::claim::{Claim, Phase, Spec};
 use crate::ids::{Kind, RunId, SessionId};
 use crate::io::{CallError, Cause};
 use crate::machine::local::{Caller, Purpose};
-use crate::machine::run::desire::Order;
+use crate::machine::run::confirm::Unconfirmed;
 use crate::machine::task::Task;
 use crate::machine::{Env, Machine};
 use crate::message::{Message, Refusal};
@@ -23,13 +23,12 @@ pub(crate) struct Calls {
     placing: BTreeMap<u64, Placing>,
     /// Callers that wait until another node's claim is settled.
     following: Option<Following>,
-    /// Orders that no peer is known to have yet.
-    pub orders: Vec<Order>,
+    pub command: Option<Unconfirmed>,
 }
 
 impl Calls {
     pub(crate) fn is_empty(&self) -> bool {
-        self.placing.is_empty() && self.following.is_none() && self.orders.is_empty()
+        self.placing.is_empty() && self.following.is_none() && self.command.is_none()
     }
 }
 

@@ -31,6 +31,8 @@ impl Task {
             None => CallError::Unknown,
             Some(owner) if run.is_replaced_by(owner.run) => CallError::Superseded,
             Some(owner) => match owner.phase {
+                // It was cancelled in the step that failed.
+                Phase::Failed if self.is_cancelled(owner.run) => CallError::Cancelled,
                 Phase::Failed => return self.go_on(env, caller, owner.run, last),
                 Phase::Finished => CallError::Ended,
                 Phase::Cancelled => CallError::Cancelled,
@@ -60,8 +62,8 @@ impl Task {
             false => Purpose::Custody,
         };
         // A failed run accepts neither pause nor resume, so this pause is from before the failure.
-        if let Some(pause) = self.desired_of(run).filter(|desired| desired.want == Want::Pause) {
-            self.overrule(env, pause.clone(), Want::Run);
+        if self.desired_of(run).is_some_and(|desired| desired.want == Want::Pause) {
+            self.write_command(env, run, Want::Run);
         }
         let failed = self.claims.ended().map(|failed| failed.epoch);
         self.claim(env, spec.clone(), Cause::Unparked, purpose);

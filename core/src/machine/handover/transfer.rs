@@ -327,11 +327,12 @@ impl Task {
             epoch: hand.epoch,
             sealed: local.latest.clone(),
         };
-        let to = hand.to.clone();
+        let (to, run) = (hand.to.clone(), local.draft.run);
         // Attempts may have failed since the offer.
         let has_backoff =
             |claim: &&Claim| claim.failed.as_ref().is_some_and(|it| it.backoff.is_some());
         env.send_claims(&to, self.claims.get(&env.config.me).filter(has_backoff));
+        self.tell_next_owner(env, &to, run);
         env.send(&to, message);
         env.alarm_in(&self.name, RESEND);
     }

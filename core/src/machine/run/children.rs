@@ -2,10 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::claim::{Desired, Phase, Want};
+use crate::claim::{Phase, Want};
 use crate::family::{self, Bond, Parent};
 use crate::ids::Name;
-use crate::io::Action;
 use crate::machine::Env;
 use crate::machine::task::Task;
 use crate::time::Time;
@@ -136,11 +135,7 @@ impl Task {
         let Some((parent, Bond::Attached)) = family::parent_of(&self.name) else { return };
         let follows = env.families.0.get(&parent).is_some_and(|of| of.fate == Fate::Cancelled);
         if follows && self.wanted() != Want::Cancel {
-            let version = self.desired_of(run).map_or(0, |known| known.version).saturating_add(1);
-            let (name, writer) = (self.name.clone(), env.config.me.clone());
-            let desired = Desired { name, run, version, writer, want: Want::Cancel };
-            env.push(Action::PublishDesired(desired.clone()));
-            self.learn_desired(env, desired);
+            self.write_command(env, run, Want::Cancel);
         }
     }
 }

@@ -1,85 +1,80 @@
 //! Pause, resume, cancel: a register per run that whoever owns the run obeys (Rule 23).
 
-use std::collections::BTreeSet;
-
 use crate::claim::{Desired, Phase, Want};
 use crate::ids::{RunId, SessionId};
 use crate::io::{Action, CallError};
+use crate::machine::Env;
 use crate::machine::doing::{Doing, Why};
 use crate::machine::local::{Caller, Local, Resumed};
 use crate::machine::task::Task;
-use crate::machine::{Env, Machine};
 use crate::message::Message;
-use crate::placement;
-use crate::time::Time;
 
-/// An order that was given here and that no peer is known to have yet.
-#[derive(Clone, Debug)]
-pub(crate) struct Order {
-    call: u64,
-    desired: Desired,
-    /// When its caller is answered all the same.
-    until: Time,
-    /// Somebody who does not have the task knew of another order, which this node had not heard of.
-    overruled: bool,
+/// The run that a command is for, as far as this node knows.
+pub(super) enum Addressee {
+    /// The run has not ended. Its owner is `None` until gossip has brought the claim.
+    Live(RunId, Option<SessionId>),
+    Ended(RunId, Phase),
+    Superseded,
+    Unknown,
 }
 
 impl Task {
+    /// A command that is given on this node. `confirm.rs` answers its caller.
     pub(crate) fn on_want(&mut self, env: &mut Env, call: u64, run: Option<RunId>, want: Want) {
-        let caller = Caller::Here(call);
+        let result = match self.addressee(env, run) {
+            Addressee::Live(run, _) if want != Want::Cancel && self.is_cancelled(run) => {
+                Err(CallError::Cancelled)
+            }
+            Addressee::Live(run, _) => {
+                let desired = self.write_command(env, run, want);
+                return self.spread_command(env, call, desired);
+            }
+            Addressee::Ended(run, Phase::Cancelled) if want == Want::Cancel => Ok(run),
+            Addressee::Ended(_, Phase::Cancelled) => Err(CallError::Cancelled),
+            Addressee::Ended(..) => Err(CallError::Ended),
+            Addressee::Superseded => Err(CallError::Superseded),
+            Addressee::Unknown => Err(CallError::Unknown),
+        };
+        env.reply_to(Caller::Here(call), result);
+    }
+
+    /// `run` is the run that the caller means, if it means a particular one.
+    pub(super) fn addressee(&self, env: &Env, run: Option<RunId>) -> Addressee {
         let retired = self.last_tombstone(env).map(|it| it.claim());
         let holder = retired.as_ref().filter(|it| it.phase.is_terminal()).or(self.claims.holder());
-        let (run, session) = match (holder, self.found_run()) {
-            (Some(owner), _) if run.is_some_and(|run| run.is_replaced_by(owner.run)) => {
-                return env.reply_to(caller, Err(CallError::Superseded));
-            }
+        match (holder, run) {
+            (Some(holder), Some(run)) if run.is_replaced_by(holder.run) => Addressee::Superseded,
             // Gossip of the caller's own run has not come round yet.
-            (Some(owner), _) if run.is_some_and(|run| run > owner.run) => {
-                (run.unwrap_or(owner.run), owner.session.clone())
+            (Some(holder), Some(run))
+                if run > holder.run && (run.uuid != holder.run.uuid || !holder.phase.is_held()) =>
+            {
+                Addressee::Live(run, None)
             }
-            (Some(owner), _) if owner.phase.is_terminal() => {
-                let result = match (&owner.phase, want) {
-                    (Phase::Cancelled, Want::Cancel) => Ok(owner.run),
-                    (Phase::Cancelled, _) => Err(CallError::Cancelled),
-                    _ => Err(CallError::Ended),
-                };
-                return env.reply_to(caller, result);
-            }
-            (Some(owner), _) => (owner.run, owner.session.clone()),
-            // Whoever comes to have it obeys.
-            (None, Some(run)) => (run, env.config.me.clone()),
-            (None, None) => return env.reply_to(caller, Err(CallError::Unknown)),
-        };
-        let known = self.desired_of(run);
-        if want != Want::Cancel && known.is_some_and(|desired| desired.want == Want::Cancel) {
-            return env.reply_to(caller, Err(CallError::Cancelled));
+            (Some(holder), _) => match &holder.phase {
+                phase if phase.is_terminal() => Addressee::Ended(holder.run, phase.clone()),
+                Phase::Transferred { to, .. } => Addressee::Live(holder.run, Some(to.clone())),
+                _ => Addressee::Live(holder.run, Some(holder.session.clone())),
+            },
+            // The run is on this node's disk. The node that resumes it asks this one first.
+            (None, _) => self.found_run().map_or(Addressee::Unknown, |run| {
+                Addressee::Live(run, Some(env.config.me.clone()))
+            }),
         }
-        let version = known.map_or(0, |desired| desired.version).saturating_add(1);
-        let writer = env.config.me.clone();
-        let desired = Desired { name: self.name.clone(), run, version, writer, want };
+    }
+
+    /// Whether this node knows of a command to cancel the run.
+    pub(crate) fn is_cancelled(&self, run: RunId) -> bool {
+        self.desired_of(run).is_some_and(|desired| desired.want == Want::Cancel)
+    }
+
+    /// Writes a command above the newest that this node knows.
+    pub(crate) fn write_command(&mut self, env: &mut Env, run: RunId, want: Want) -> Desired {
+        let version = self.desired_of(run).map_or(0, |known| known.version).saturating_add(1);
+        let (name, writer) = (self.name.clone(), env.config.me.clone());
+        let desired = Desired { name, run, version, writer, want };
         env.push(Action::PublishDesired(desired.clone()));
-        let home =
-            placement::rendezvous(&self.name, env.members.live()).first().map(|s| (*s).clone());
-        let mut told = BTreeSet::from_iter([session.clone()].into_iter().chain(home));
-        told.remove(&env.config.me);
-        told.retain(|to| !env.members.is_gone(to));
-        env.send_all(&told, &Message::Desire { desired: desired.clone() });
-        // Those before it are not to be given again on top of it.
-        for order in
-            self.take_orders(|order| order.desired.run == run && order.desired.want != want)
-        {
-            env.reply_to(Caller::Here(order.call), Ok(run));
-        }
-        // Its owner obeys at once, and nobody else could tell it better.
-        if told.is_empty() || session == env.config.me {
-            env.reply_to(caller, Ok(run));
-        } else {
-            let until = env.now.at + env.patience(env.config.timing.convergence());
-            let order = Order { call, desired: desired.clone(), until, overruled: false };
-            self.calls.get_or_insert_default().orders.push(order);
-            env.agenda.orders.insert(self.name.clone());
-        }
-        self.learn_desired(env, desired);
+        self.learn_desired(env, desired.clone());
+        desired
     }
 
     /// A peer's order; it is told what this node knows to be wanted.
@@ -101,61 +96,20 @@ impl Task {
             && known.want != want
             && known.want != Want::Cancel
         {
-            self.overrule(env, known.clone(), want);
+            self.write_command(env, run, want);
         }
+        // The sender may still take this node for the owner.
+        env.send_claims(from, self.claims.get(&env.config.me).filter(|it| !it.phase.is_held()));
         if let Some(desired) = self.desired.as_deref().cloned() {
             env.send(from, Message::Desired { desired });
         }
     }
 
-    /// Replaces a known command by a later one from this node.
-    pub(crate) fn overrule(&mut self, env: &mut Env, known: Desired, want: Want) {
-        let (version, writer) = (known.version.saturating_add(1), env.config.me.clone());
-        let later = Desired { version, writer, want, ..known };
-        env.push(Action::PublishDesired(later.clone()));
-        self.learn_desired(env, later);
-    }
-
-    /// What a peer knows to be wanted: whoever gave that order here may go now.
-    pub(crate) fn on_desired(&mut self, env: &mut Env, known: Desired) {
-        let cancelled = known.want == Want::Cancel;
-        let stands = cancelled || known.writer == env.config.me;
-        let arrived = |order: &mut Order| {
-            let same = order.desired.run == known.run;
-            let arrived = same && (cancelled || known.version >= order.desired.version);
-            let overruled = !stands && known.want != order.desired.want;
-            if arrived {
-                order.overruled = overruled;
-            }
-            arrived && !overruled
-        };
-        for order in self.take_orders(arrived) {
-            let refused = cancelled && order.desired.want != Want::Cancel;
-            let result = if refused { Err(CallError::Cancelled) } else { Ok(known.run) };
-            env.reply_to(Caller::Here(order.call), result);
-        }
-        self.learn_desired(env, known);
-    }
-
-    fn take_orders(&mut self, which: impl FnMut(&mut Order) -> bool) -> Vec<Order> {
-        let calls = self.calls.as_mut();
-        calls.map(|calls| calls.orders.extract_if(.., which).collect()).unwrap_or_default()
-    }
-
-    /// Answers orders that no peer has acknowledged in time: they are obeyed when somebody can be reached.
-    fn look_orders(&mut self, env: &mut Env) {
-        let now = env.now.at;
-        for Order { call, desired, overruled, .. } in self.take_orders(|order| now >= order.until) {
-            let Desired { run, want, .. } = desired;
-            if overruled && self.desired_of(run).is_some_and(|known| known.want != want) {
-                // Now that the other one is known, it is given as one that comes after it.
-                self.on_want(env, call, Some(run), want);
-            } else {
-                env.reply_to(Caller::Here(call), Ok(run));
-            }
-        }
-        if self.calls.as_ref().is_none_or(|calls| calls.orders.is_empty()) {
-            env.agenda.orders.remove(&self.name);
+    /// Tells a node that is about to own a run of its pause or cancellation. Gossip would come only
+    /// after further steps.
+    pub(crate) fn tell_next_owner(&self, env: &mut Env, to: &SessionId, run: RunId) {
+        if let Some(desired) = self.desired_of(run).filter(|it| it.want != Want::Run).cloned() {
+            env.send(to, Message::Desired { desired });
         }
     }
 
@@ -288,14 +242,6 @@ impl Task {
         if let Some(local) = &mut self.local {
             let known = known.filter(|desired| desired.run == local.draft.run);
             local.draft.heeded = known.map_or(0, |desired| desired.version);
-        }
-    }
-}
-
-impl Machine {
-    pub(crate) fn tick_orders(&mut self) {
-        for name in self.env.agenda.orders.clone() {
-            self.on(&name, Task::look_orders);
         }
     }
 }

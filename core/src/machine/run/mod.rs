@@ -9,6 +9,7 @@ mod backoff;
 pub(crate) mod backpressure;
 pub(crate) mod children;
 mod commanded;
+pub(crate) mod confirm;
 pub(crate) mod deliver;
 pub(crate) mod desire;
 pub(crate) mod elsewhere;

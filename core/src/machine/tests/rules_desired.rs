@@ -646,3 +646,72 @@ fn an_order_that_only_the_home_has_heard_of_counts_though_another_came_before() 
     }
     assert!(tried > 2, "{tried}");
 }
+
+/// Gives a command, and returns its answer.
+fn answer(world: &mut World, at: &SessionId, want: Want) -> Result<RunId, CallError> {
+    let call = world.want(at, "a", want);
+    world.run_until(S * 40, "answered", |world| world.nodes[at].replies.contains_key(&call));
+    world.nodes[at].replies[&call].clone()
+}
+
+#[test]
+fn a_command_that_its_owner_confirmed_survives_that_owners_crash_without_a_further_step() {
+    for (seed, want) in (0..6).zip([Want::Pause, Want::Cancel].into_iter().cycle()) {
+        let (mut world, owner, others) = World::owned(seed, 4, &Setup::default());
+        world.step = S * 10_000;
+        world.run_for(S);
+        answer(&mut world, &owner, want).unwrap();
+        world.crash(&owner);
+        let died = world.now;
+        world.run_for(S * 20);
+        assert!(world.since("a", died).is_empty(), "seed {seed}");
+        let phase = if want == Want::Pause { Phase::Paused } else { Phase::Cancelled };
+        assert_eq!(world.owner(&others[0], "a").unwrap().phase, phase, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_command_that_the_owner_does_not_acknowledge_times_out() {
+    let (mut world, _, others) = World::owned(1, 3, &Setup::default());
+    world.blocked = Some(|_, _, message| matches!(message, Message::Desire { .. }));
+    assert_eq!(answer(&mut world, &others[0], Want::Pause), Err(CallError::Unconfirmed));
+}
+
+#[test]
+fn a_command_for_an_unreachable_owner_is_confirmed_by_the_next_owner() {
+    let (mut world, owner, others) = World::owned(1, 3, &Setup::default());
+    world.isolate(&owner);
+    answer(&mut world, &others[0], Want::Pause).unwrap();
+    assert_ne!(world.owner(&others[0], "a").unwrap().session, owner);
+    world.run_for(S);
+    assert_eq!(world.running("a"), [owner]);
+}
+
+#[test]
+fn no_step_begins_after_a_command_that_was_confirmed_during_a_handover() {
+    for delay in 0..40 {
+        let (mut world, owner, others) = World::owned(2, 4, &Setup::default());
+        world.drain(&owner, S * 5);
+        world.run_for(MS / 2 * delay);
+        let caller = &others[delay as usize % others.len()];
+        answer(&mut world, caller, Want::Pause).unwrap();
+        let confirmed = world.now + MS / 1000;
+        world.run_for(MS * 50);
+        assert!(world.since("a", confirmed).is_empty() && world.running("a").is_empty(), "{delay}");
+    }
+}
+
+#[test]
+fn a_node_without_peers_confirms_a_command_once_its_disk_has_it() {
+    let (mut world, nodes) = World::cluster_of(3, 1, &Setup { durable: true, ..Setup::default() });
+    world.goal = 100_000;
+    world.start(&nodes[0], "a");
+    world.run_for(S);
+    let mut machine = world.nodes[&nodes[0]].machine.clone();
+    let want = Event::Want { call: 99, name: name("a"), run: None, want: Want::Pause };
+    for (event, is_answered) in [(want, false), (Event::StoredRun { name: name("a") }, true)] {
+        machine.handle(world.clock(), event);
+        let mut actions = std::iter::from_fn(|| machine.poll());
+        assert_eq!(actions.any(|it| matches!(it, Action::Reply { call: 99, .. })), is_answered);
+    }
+}

@@ -1,0 +1,239 @@
+//! A command is answered once the run's owner and a second node have it (Rule 23).
+
+use std::collections::BTreeSet;
+
+use super::desire::Addressee;
+use crate::claim::{Desired, Phase, Want};
+use crate::ids::SessionId;
+use crate::io::CallError;
+use crate::machine::local::Caller;
+use crate::machine::task::Task;
+use crate::machine::{Env, Machine};
+use crate::message::Message;
+use crate::placement;
+use crate::time::Time;
+
+/// The number of the library's own calls, which need no answer.
+const OWN_CALL: u64 = 0;
+
+/// The last command that was given on this node, while callers wait for its confirmation.
+#[derive(Clone, Debug)]
+pub(crate) struct Unconfirmed {
+    desired: Desired,
+    /// Each call with its deadline. The callers of an earlier command wait for the one that replaced it.
+    callers: Vec<(u64, Time)>,
+    /// The nodes that were sent the command in this round.
+    told: BTreeSet<SessionId>,
+    /// The nodes that have acknowledged it.
+    holders: BTreeSet<SessionId>,
+    /// An owner has acknowledged it.
+    is_obeyed: bool,
+    /// This node's disk has it.
+    is_stored: bool,
+    /// The number of rounds that have ended without a confirmation.
+    rounds: u32,
+    next_round: Time,
+}
+
+impl Unconfirmed {
+    fn new(env: &Env, desired: Desired) -> Self {
+        Self {
+            desired,
+            callers: Vec::new(),
+            told: BTreeSet::new(),
+            holders: BTreeSet::new(),
+            is_obeyed: false,
+            is_stored: false,
+            rounds: 0,
+            next_round: env.now.at + env.config.timing.gossip_interval,
+        }
+    }
+
+    /// Sends the command to the owner and to one more node, or to all nodes after the first round.
+    fn send(&mut self, env: &mut Env, owner: Option<&SessionId>) {
+        let has_second = self.holders.iter().any(|it| Some(it) != owner && env.is_live_peer(it));
+        let seconds = match (has_second, self.rounds) {
+            (true, _) => 0,
+            (false, 0) => 1,
+            (false, _) => usize::MAX,
+        };
+        let peers = placement::rendezvous(&self.desired.name, env.members.live());
+        let peers = peers.into_iter().filter(|it| Some(*it) != owner).take(seconds);
+        let owner = owner.filter(|it| **it != env.config.me && !env.members.is_gone(it));
+        let to = owner.into_iter().chain(peers).filter(|it| !self.holders.contains(it));
+        let to: Vec<_> = to.filter(|it| self.told.insert((*it).clone())).cloned().collect();
+        env.send_all(&to, &Message::Desire { desired: self.desired.clone() });
+    }
+
+    /// Whether the command survives the crash of any one node.
+    fn is_safe(&self, env: &Env, owner: &SessionId, needs_disk: bool) -> bool {
+        if !self.holders.contains(owner) || env.members.is_gone(owner) {
+            return false;
+        }
+        let mut peers = env.members.live().filter(|it| *it != owner).peekable();
+        let is_remote = *owner != env.config.me;
+        if peers.peek().is_none() {
+            return is_remote || self.is_stored || !needs_disk;
+        }
+        // This node is the last choice for the second copy, because a caller often exits next.
+        peers.any(|it| self.holders.contains(it)) || (is_remote && self.rounds > 0)
+    }
+
+    fn answer(self, env: &mut Env, result: &Result<(), CallError>) {
+        for (call, _) in self.callers {
+            env.reply_to(Caller::Here(call), result.clone().map(|()| self.desired.run));
+        }
+    }
+}
+
+impl Env {
+    fn is_live_peer(&self, session: &SessionId) -> bool {
+        self.members.get(session).is_some_and(|peer| peer.is_live())
+    }
+}
+
+impl Task {
+    /// Sends a command that this node has just written, and lets its caller wait for the confirmation.
+    pub(super) fn spread_command(&mut self, env: &mut Env, call: u64, desired: Desired) {
+        let mut command = Unconfirmed::new(env, desired);
+        if call == OWN_CALL {
+            let owner = self.owner_for(env, &command.desired);
+            return command.send(env, owner.as_ref());
+        }
+        match self.take_unconfirmed() {
+            Some(last) if last.desired.run.uuid == command.desired.run.uuid => {
+                command.callers = last.callers;
+            }
+            Some(last) => last.answer(env, &Err(CallError::Superseded)),
+            None => {}
+        }
+        // Long enough for the takeover from an owner that has just fallen silent.
+        command.callers.push((call, env.now.at + env.config.timing.silence_floor * 5 / 2));
+        self.advance(env, command);
+    }
+
+    /// A peer has sent the newest command that it knows.
+    pub(crate) fn on_desired(&mut self, env: &mut Env, from: &SessionId, known: Desired) {
+        self.learn_desired(env, known.clone());
+        let Some(mut command) = self.take_unconfirmed() else { return };
+        let own = &command.desired;
+        let is_same = known.want == own.want;
+        // A different command counts only if the owner has put it after this one.
+        if known.run.uuid == own.run.uuid
+            && (known.version >= own.version || known.want == Want::Cancel)
+            && (is_same || command.is_obeyed)
+        {
+            if is_same && self.owner_for(env, own).as_ref() == Some(from) {
+                // The owner has raised the version above a command that the other nodes may know.
+                if known != *own {
+                    command.told.clear();
+                }
+                (command.desired, command.is_obeyed) = (known, true);
+            }
+            command.holders.insert(from.clone());
+        }
+        self.advance(env, command);
+    }
+
+    /// The disk has the run's record, and with it the command.
+    pub(crate) fn on_command_stored(&mut self, env: &mut Env) {
+        if let Some(command) = self.take_unconfirmed() {
+            self.advance(env, Unconfirmed { is_stored: true, ..command });
+        }
+    }
+
+    fn owner_for(&self, env: &Env, desired: &Desired) -> Option<SessionId> {
+        match self.addressee(env, Some(desired.run)) {
+            Addressee::Live(_, owner) => owner,
+            _ => None,
+        }
+    }
+
+    fn take_unconfirmed(&mut self) -> Option<Unconfirmed> {
+        self.calls.as_mut()?.command.take()
+    }
+
+    /// Answers the callers whose result is known or whose time is over, and keeps the others.
+    fn advance(&mut self, env: &mut Env, mut command: Unconfirmed) {
+        env.agenda.orders.remove(&self.name);
+        if let Some(result) = self.pursue(env, &mut command) {
+            return command.answer(env, &result);
+        }
+        let now = env.now.at;
+        for (call, _) in command.callers.extract_if(.., |(_, until)| now >= *until) {
+            env.reply_to(Caller::Here(call), Err(CallError::Unconfirmed));
+        }
+        if !command.callers.is_empty() {
+            self.calls.get_or_insert_default().command = Some(command);
+            env.agenda.orders.insert(self.name.clone());
+        }
+    }
+
+    /// Returns the command's result, or else sends the command to the nodes that still need it.
+    fn pursue(
+        &mut self,
+        env: &mut Env,
+        command: &mut Unconfirmed,
+    ) -> Option<Result<(), CallError>> {
+        let want = command.desired.want;
+        let refusal = match self.addressee(env, Some(command.desired.run)) {
+            Addressee::Live(run, _) if want != Want::Cancel && self.is_cancelled(run) => {
+                CallError::Cancelled
+            }
+            Addressee::Live(run, owner) => {
+                let is_here = owner.as_ref() == Some(&env.config.me);
+                let is_round_over = env.now.at >= command.next_round;
+                let is_overruled = self.desired_of(run).is_none_or(|known| known.want != want);
+                if is_overruled && !command.is_obeyed && (is_here || is_round_over) {
+                    // At first the other command is one that this node had not heard of. Later it
+                    // may as well be a newer one, which must stand.
+                    if command.rounds > 0 && !is_here {
+                        return Some(Err(CallError::Unconfirmed));
+                    }
+                    (command.desired, command.is_stored) =
+                        (self.write_command(env, run, want), false);
+                    command.holders.clear();
+                    command.told.clear();
+                }
+                if is_here {
+                    command.holders.insert(env.config.me.clone());
+                    command.is_obeyed = true;
+                }
+                if is_round_over {
+                    command.rounds += 1;
+                    let interval = env.config.timing.gossip_interval;
+                    command.next_round = env.now.at + interval * command.rounds.min(4);
+                    command.told.clear();
+                }
+                let needs_disk = env.config.durable && self.mine().is_some();
+                if owner.as_ref().is_some_and(|owner| command.is_safe(env, owner, needs_disk)) {
+                    return Some(Ok(()));
+                }
+                command.send(env, owner.as_ref());
+                return None;
+            }
+            // The cancellation keeps a failed run from being retried.
+            Addressee::Ended(_, Phase::Cancelled | Phase::Failed) if want == Want::Cancel => {
+                return Some(Ok(()));
+            }
+            Addressee::Ended(_, Phase::Cancelled) => CallError::Cancelled,
+            Addressee::Ended(..) => CallError::Ended,
+            Addressee::Superseded => CallError::Superseded,
+            Addressee::Unknown => CallError::Unknown,
+        };
+        // The run is over, so a command that its owner had in time needs no second copy.
+        Some(if command.is_obeyed { Ok(()) } else { Err(refusal) })
+    }
+}
+
+impl Machine {
+    pub(crate) fn tick_commands(&mut self) {
+        for name in std::mem::take(&mut self.env.agenda.orders) {
+            self.on(&name, |task, env| {
+                if let Some(command) = task.take_unconfirmed() {
+                    task.advance(env, command);
+                }
+            });
+        }
+    }
+}
