@@ -514,12 +514,15 @@ pub struct RunContext {
     /// The span that requested the run.
     #[serde(rename = "t", default, skip_serializing_if = "Option::is_none")]
     pub trace: Option<TraceContext>,
+    /// The concurrency limit of the key, for a retry through the nodes' queue. 0.2.0 drops it.
+    #[serde(rename = "m", default, skip_serializing_if = "Option::is_none")]
+    pub max: Option<u32>,
 }
 
 impl RunContext {
     /// None for a run that has neither, so that such a run costs no more memory.
     pub fn boxed(key: Option<Name>, trace: Option<TraceContext>) -> Option<Box<Self>> {
-        (key.is_some() || trace.is_some()).then(|| Box::new(Self { key, trace }))
+        (key.is_some() || trace.is_some()).then(|| Box::new(Self { key, trace, max: None }))
     }
 }
 
@@ -538,6 +541,21 @@ impl Spec {
     #[must_use]
     pub fn with_key(self, key: Option<Name>) -> Self {
         Self { context: RunContext::boxed(key, self.trace().cloned()), ..self }
+    }
+
+    /// The spec of a run that leaves the nodes' queue with this key and concurrency limit.
+    #[must_use]
+    pub fn with_limit(self, limit: Option<(Name, u32)>) -> Self {
+        let (key, max) = limit.unzip();
+        let mut spec = self.with_key(key);
+        spec.context.iter_mut().for_each(|context| context.max = max);
+        spec
+    }
+
+    /// The key and its concurrency limit, as far as the spec has them.
+    pub fn limit(&self) -> Option<(Name, u32)> {
+        let context = self.context.as_ref()?;
+        Some((context.key.clone()?, context.max.unwrap_or(u32::MAX)))
     }
 
     /// Whether the task counts against `max_running`. The library's own kinds, which start other tasks, must run on full nodes.

@@ -125,6 +125,12 @@ impl Queue {
         self.follow_ups.contains_key(name)
     }
 
+    /// The follow-up that is to be cancelled together with a run.
+    pub fn follow_up_of(&self, name: &Name, run: Uuid) -> Option<Uuid> {
+        self.follow_ups.get(name).filter(|of| **of == run)?;
+        self.get(name).map(|waiter| waiter.spec.run.uuid)
+    }
+
     /// The last run of a name that was cancelled while it waited.
     pub fn cancelled(&self, name: &Name) -> Option<(Uuid, &Kind)> {
         self.cancelled.iter().rfind(|(of, ..)| of == name).map(|(_, run, kind)| (*run, kind))
@@ -137,7 +143,22 @@ impl Queue {
 
     /// Whether a limit keeps a task waiting.
     pub fn is_blocked(&self, waiter: &Waiter) -> bool {
-        waiter.limit.as_ref().is_some_and(|(key, max)| self.turns.taken(key) >= *max as usize)
+        waiter.limit.as_ref().is_some_and(|(key, max)| self.is_full(key, *max))
+    }
+
+    /// Whether at least `max` runs count against a key.
+    pub fn is_full(&self, key: &Name, max: u32) -> bool {
+        self.turns.taken(key) >= max as usize
+    }
+
+    /// Whether a run counts against its key.
+    pub fn is_counted(&self, name: &Name, run: Uuid) -> bool {
+        self.started.get(name).is_some_and(|it| it.run == run && it.key.is_some())
+    }
+
+    /// Counts a retried run against its key again, until the run ends.
+    pub fn readmit(&mut self, name: Name, run: Uuid, key: Name) {
+        self.track(name, Started { run, key: Some(key), priority: 0 });
     }
 
     /// Whether the queue has capacity for a task.

@@ -67,6 +67,7 @@ pub enum Rest {
     /// needs no slot.
     Sleeping,
     /// The task has started, and waits because its kind or key is [paused](crate::Node::pause_all).
+    /// Without a store, a retried task that waits for its key's limit or rate is held too.
     Held,
 }
 
@@ -77,7 +78,7 @@ impl later::Public for Rest {
 impl Rest {
     pub(crate) fn of(account: &Account) -> Self {
         match account.held {
-            Some(Held::Paused(_)) => Self::Held,
+            Some(Held::Paused(_) | Held::Limit) => Self::Held,
             _ if account.next.is_some() || account.is_idle() => Self::Sleeping,
             _ => Self::Awake,
         }

@@ -120,7 +120,7 @@ pub(crate) fn child_in(error: &str) -> Option<Name> {
 
 /// A quick test that spares most tasks their sentence: false if one that runs is surely well.
 pub(crate) fn may_be_troubled(account: &Account, now: Time, drain_budget: Duration) -> bool {
-    let is_held_up = !matches!(account.held, None | Some(Held::Paused(_)));
+    let is_held_up = !matches!(account.held, None | Some(Held::Paused(_) | Held::Limit));
     account.attempts > 0 || is_held_up || hangs(account, now, drain_budget)
 }
 
@@ -343,6 +343,7 @@ impl Facts<'_> {
             ),
             (Some(Held::Owner(_)), _) => Why::calm("stands_by", text)
                 .advise("check the network between the two nodes; meanwhile the task runs on the other node"),
+            (Some(Held::Limit), _) => Why::calm("waits_for_limit", text),
             (Some(Held::Slot(_)), _) => Why::calm("waits_for_slot", text)
                 .advise("the task continues when a running step ends or waits"),
             (None, Some(child)) if child.for_room => Why::calm("waits_for_room", text)
@@ -567,6 +568,7 @@ pub(crate) fn waits_for(account: &Account) -> Option<String> {
         (Some(Held::Overload), _) => "its node to catch up with more urgent work".to_owned(),
         (Some(Held::Permit), _) => "peers to acknowledge its node's heartbeats again".to_owned(),
         (Some(Held::Paused(target)), _) => format!("{target} to be resumed"),
+        (Some(Held::Limit), _) => "its turn under the limit and the rate of its key".to_owned(),
         (Some(Held::Store), _) => "its store to answer".to_owned(),
         (Some(Held::Owner(owner)), _) => {
             format!("{owner}, its owner in the store, to release it")

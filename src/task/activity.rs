@@ -116,6 +116,8 @@ pub(crate) enum Held {
     Slot(Limit),
     /// The task's kind or key is paused.
     Paused(Target),
+    /// The run was retried, and waits for the limit or the rate of its key.
+    Limit,
 }
 
 /// A wait for a child.

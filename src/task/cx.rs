@@ -70,6 +70,7 @@ pub(crate) struct Shared {
     pub(crate) gate: Option<Gate>,
     pub(crate) inbox: Inbox,
     pub(crate) inboxes: Arc<dyn Inboxes>,
+    pub(crate) queue: Option<Arc<dyn super::RetryQueue>>,
     /// Empty until the task uses signals.
     pub(crate) reader: OnceLock<Reader>,
     /// The operator has resumed the task, although this build does not fit its state.

@@ -60,9 +60,9 @@ pub use self::resumable::assert_resumable;
 pub use self::retry::Retry;
 pub use self::run::{Run, RunCx, Running};
 pub(crate) use self::runner::{Blocking, Runner, RunnerConfig};
-pub(crate) use self::task_loop::Past;
 #[cfg(any(test, feature = "testing"))]
 pub(crate) use self::task_loop::idle::Woken;
+pub(crate) use self::task_loop::{Past, RetryQueue};
 
 /// A kind of task, written as one step that the library calls in a loop until the task is done.
 ///

@@ -77,6 +77,8 @@ pub(crate) struct RunnerConfig {
     pub(crate) office: Arc<Office>,
     /// Where the signals of tasks wait that no ledger keeps.
     pub(crate) inboxes: Arc<dyn Inboxes>,
+    /// Where retried runs that no store keeps wait for their turn.
+    pub(crate) queue: Option<Arc<dyn super::RetryQueue>>,
     /// Draws a number from 0 to 1, by which a backoff is shortened.
     pub(crate) jitter: fn() -> f64,
     /// Lets `handover::testing` interrupt steps.
@@ -257,6 +259,7 @@ impl Runner {
                 Some(arrival) => arrival.client.clone(),
                 None => Arc::clone(&self.config.inboxes),
             },
+            queue: self.config.queue.clone().filter(|_| arrival.is_none()),
             reader: OnceLock::new(),
             accepts_loss: past.as_is,
             account: SharedAccount::new(account),

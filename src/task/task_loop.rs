@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use metrics::Histogram;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
@@ -27,6 +28,7 @@ use tracing::Span;
 
 use self::holding::Unclaimed;
 use self::leaving::Pace;
+pub(crate) use self::run_start::RetryQueue;
 use self::run_start::keep_initial;
 use self::sleep::Sleep;
 use self::users::{discard, guarded};
@@ -104,6 +106,8 @@ pub(crate) struct TaskLoop {
     unkept: Duration,
     /// None unless the task has a crash against it.
     waits: Option<Box<Waits>>,
+    /// Completes when the queue lets a retried run continue.
+    turn: Option<BoxFuture<'static, ()>>,
     warned: bool,
     /// The loop has returned to the runtime during its last step, or has only just been spawned.
     has_yielded: bool,
@@ -195,6 +199,7 @@ impl TaskLoop {
             pace: Pace::default(),
             unkept: Duration::ZERO,
             waits,
+            turn: None,
             warned: false,
             has_yielded: true,
             scrutiny,

@@ -279,6 +279,7 @@ impl Bench {
             closure_grace: STOP_GRACE,
             office,
             inboxes: Arc::new(self.inboxes.for_copy(name, task.epoch)),
+            queue: None,
             jitter: || 0.0,
             wrap: Some(Arc::new(move |instance| Box::new(Probed(instance, Arc::clone(&probe))))),
             host,

@@ -154,6 +154,7 @@ pub(crate) trait Backend: AsBackend + Send + Sync + 'static {
     }
 
     /// Cancels an inactive run, for the defaults of [`Self::command`] and [`Self::command_all`].
+    /// Fails with [`HandleError::Unknown`] if the run has started meanwhile.
     async fn cancel_inactive(&self, _summary: Summary) -> Result<(), HandleError> {
         Err(HandleError::Unknown)
     }
@@ -234,7 +235,12 @@ pub(crate) trait Backend: AsBackend + Send + Sync + 'static {
     ) -> Result<Option<Name>, RunError> {
         let runs = self.list(&filter).await?.runs.into_iter();
         let rows = runs.map(|summary| (summary.name.clone(), Some(summary))).collect();
-        Ok(self.as_dyn().command_each(command, rows, pass, progress).await)
+        let last = self.as_dyn().command_each(command, rows, pass, progress).await;
+        // The next pass must find the tasks that have just left the queue.
+        if last.is_none() && pass == Pass::Backlog && command != BulkCommand::Retry {
+            self.node().await_recent_starts().await;
+        }
+        Ok(last)
     }
 
     /// Pauses or resumes a kind or a key, or sets a rate (Rule 34).

@@ -30,6 +30,13 @@ impl LocalNode {
         let _ = Box::pin(timeout(PATIENCE, known)).await;
     }
 
+    /// Waits until gossip has brought all tasks that have started before this call.
+    pub(crate) async fn await_recent_starts(&self) {
+        if self.may_have_witnesses() {
+            tokio::time::sleep(self.convergence).await;
+        }
+    }
+
     /// The kind of a run that a call has joined. The machine may have joined it without its spec.
     pub(crate) async fn kind_of_joined(&self, name: &Name, run: RunId) -> Option<Kind> {
         if !self.may_have_witnesses() {

@@ -315,6 +315,7 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
             closure_grace: config.timing.stop_grace,
             office: board.tasks.clone(),
             inboxes: board.clone(),
+            queue: Some(board.clone()),
             jitter: rand::random,
             wrap: None,
             host,

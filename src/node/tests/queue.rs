@@ -202,3 +202,79 @@ async fn cancel_drops_an_earlier_follow_up_but_not_a_later_start() {
     assert_eq!(timeout(SOON, next.output()).await.unwrap().unwrap().at, 1);
     a.close().await;
 }
+
+/// Nodes with a queue, on which `Count` ends.
+async fn queue_nodes<const N: usize>() -> [Node; N] {
+    let mut nodes = Vec::new();
+    for number in 0..N {
+        let node = builder(&format!("n{number}"), seeds_of(nodes.first()), Arc::new(true.into()));
+        nodes.push(ready(node.queue()).await);
+    }
+    until("all are linked", || {
+        nodes.iter().all(|node| node.peers().iter().filter(|peer| peer.linked).count() == N - 1)
+    })
+    .await;
+    nodes.try_into().unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn cancel_drops_the_follow_up_of_a_run_that_its_last_step_finishes() {
+    let [a, b, c] = queue_nodes().await;
+    for (name, node) in [("t/1", &a), ("t/2", &b), ("t/3", &c)] {
+        let first = node.run::<Count>(name, CountTo { end: 1, pause_ms: 500 }).await.unwrap();
+        let next = a.enqueue::<Count>(name, ONCE, Enqueue::default().follow_up()).await.unwrap();
+        first.cancel().await.unwrap();
+        assert_eq!(timeout(SOON, first.output()).await.unwrap().unwrap().at, 1);
+        assert_eq!(
+            timeout(SOON, next.output()).await.unwrap().unwrap_err(),
+            OutputError::Cancelled
+        );
+    }
+    tokio::join!(a.close(), b.close(), c.close());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follow_up_is_cancelled_by_its_own_handle() {
+    let [a, b] = queue_nodes().await;
+    let first = a.run::<Count>("t", CountTo { end: 10, pause_ms: 500 }).await.unwrap();
+    let next = b.enqueue::<Count>("t", ONCE, Enqueue::default().follow_up()).await.unwrap();
+    next.cancel().await.unwrap();
+    assert_eq!(timeout(SOON, first.output()).await.unwrap().unwrap().at, 10);
+    assert_eq!(timeout(SOON, next.output()).await.unwrap().unwrap_err(), OutputError::Cancelled);
+    tokio::join!(a.close(), b.close());
+}
+
+#[tokio::test(start_paused = true)]
+async fn cancel_succeeds_while_the_queue_admits_the_task() {
+    let [a, b, c] = queue_nodes().await;
+    let cancel = async |number: usize| {
+        let node = [&a, &b, &c][number % 3];
+        let task = node.enqueue::<Count>(number.to_string(), ENDLESS, Enqueue::default());
+        let task = task.await.unwrap();
+        for _ in 0..number {
+            tokio::task::yield_now().await;
+        }
+        task.cancel().await.unwrap();
+        assert_eq!(
+            timeout(SOON, task.output()).await.unwrap().unwrap_err(),
+            OutputError::Cancelled
+        );
+    };
+    futures_util::future::join_all((0..60).map(cancel)).await;
+    tokio::join!(a.close(), b.close(), c.close());
+}
+
+#[tokio::test(start_paused = true)]
+async fn cancel_by_filter_finds_tasks_that_have_just_started_in_a_large_cluster() {
+    use crate::inspect::{BulkCommand, TaskQuery};
+
+    let nodes: [Node; 9] = queue_nodes().await;
+    nodes[0].enqueue::<Count>("first", ONCE, Enqueue::default()).await.unwrap();
+    // Starts ask only their witnesses once the cluster has been stable for a while.
+    sleep(Duration::from_secs(3)).await;
+    let start = |number| nodes[0].run::<Count>(format!("t/{number}"), ENDLESS);
+    let tasks = futures_util::future::try_join_all((0..20).map(start)).await.unwrap();
+    let query = TaskQuery { prefix: "t/".into(), ..TaskQuery::default() };
+    assert_eq!(nodes[8].bulk(BulkCommand::Cancel, &query).await.unwrap().changed, tasks.len());
+    futures_util::future::join_all(nodes.map(async |node| node.close().await)).await;
+}

@@ -28,7 +28,8 @@ impl TaskLoop {
             self.confirm_signals();
             let sleeps = resume_at.is_some_and(|at| at > self.wires.now());
             let pause = if sleeps { None } else { self.cx.shared().paused_by() };
-            let is_idle = sleeps || pause.is_some();
+            let awaits_turn = !sleeps && self.turn.is_some();
+            let is_idle = sleeps || pause.is_some() || awaits_turn;
             if is_idle {
                 self.cx.shared().seat.release();
             }
@@ -67,6 +68,7 @@ impl TaskLoop {
             }
             let rests = is_queued
                 || pause.is_some()
+                || awaits_turn
                 || resume_at.is_some_and(|at| self.wires.until(at) >= LONG_WAIT);
             let is_news = |waits: &&mut Waits| rests && waits.is_needed() && !waits.is_resting();
             if let Some(waits) = self.waits.as_deref_mut().filter(is_news) {
@@ -105,6 +107,7 @@ impl TaskLoop {
                     pause
                         .clone()
                         .map(Held::Paused)
+                        .or(awaits_turn.then_some(Held::Limit))
                         .or(held_by)
                         .or(is_delayed.then_some(Held::Overload)),
                 );
@@ -116,6 +119,7 @@ impl TaskLoop {
                 () = changed(&mut self.wires.orders) => {}
                 () = changed(&mut self.wires.permit), if held => {}
                 Some(()) = OptionFuture::from(delay.as_mut()) => delay = None,
+                Some(()) = OptionFuture::from(self.turn.as_mut()) => self.turn = None,
                 () = self.wires.slots.reserve(&self.spec.name, len, urgency), if leaving => {}
                 () = sleep(wait.unwrap_or_default()), if wait.is_some() => {}
                 () = self.cx.shared().pause_changed(pause.as_ref()), if pause.is_some() => {}

@@ -1,11 +1,22 @@
-//! When a run has started, for `Task::run_timeout`. The headers of its checkpoints carry that time.
+//! When a run has started, for `Task::run_timeout`, and whether it was retried. The headers of its
+//! checkpoints carry both.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use async_trait::async_trait;
+
 use super::TaskLoop;
 use crate::planted::{Bug, planted};
+use crate::rules::claim::Spec;
 use crate::task::erased::Instance;
 use crate::task::line::Line;
+
+/// The nodes' queue, as a retried run needs it.
+#[async_trait]
+pub(crate) trait RetryQueue: Send + Sync {
+    /// Completes when the limit and the rate of the run's key let it continue. Cancel-safe.
+    async fn turn(&self, of: &Spec);
+}
 
 impl TaskLoop {
     /// Sets the run's time limit. With a store, call it after the claim, which brings the checkpoint.
@@ -16,7 +27,14 @@ impl TaskLoop {
             start.unix_ms = self.spec.run.started_unix_ms().unwrap_or(wall_ms);
         }
         self.manners.timeouts.start(self.wires.now(), start.elapsed(wall_ms));
-        if self.manners.timeouts.limits_run() {
+        if start.retried
+            && self.spec.key().is_some()
+            && let Some(queue) = self.cx.shared().queue.clone()
+        {
+            let spec = self.spec.clone();
+            self.turn = Some(Box::pin(async move { queue.turn(&spec).await }));
+        }
+        if self.manners.timeouts.limits_run() || self.turn.is_some() {
             // Gossip forgets a retry when all nodes stop, and the next step may take days.
             self.line.record_retry();
         }

@@ -196,6 +196,7 @@ impl World {
             office: Offices::default().open(&Scope::Tasks, Arc::default()),
             host: Arc::default(),
             inboxes: Arc::new(crate::testing::MemoryInboxes::default()),
+            queue: None,
             jitter: rand::random,
             wrap: None,
         };

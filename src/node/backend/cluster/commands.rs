@@ -3,13 +3,13 @@
 //! The control thread's machine keeps the command (`core/src/machine/run/desire.rs`), and the owner
 //! shows a pause as the phase of its claim. A task that is still queued can only be cancelled.
 
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
 use crate::node::backend::Backend;
 use crate::node::backend::task::{ATTEMPTS, RETRY, TaskRef, command_result};
 use crate::node::shared::command::Command;
-use crate::node::shared::error::HandleError;
+use crate::node::shared::error::{HandleError, NodeClosed};
 use crate::registry::TaskState;
 use crate::rules::claim::Want;
 use crate::rules::ids::Name;
@@ -23,13 +23,30 @@ pub(crate) async fn command(
     if (task.run.is_none() || task.stored.is_some())
         && let Some(summary) = backend.inactive(&task.name).await?
     {
-        return command_inactive(backend, task, summary, want).await;
+        let run = summary.run;
+        match command_inactive(backend, task, summary, want).await {
+            Err(HandleError::Unknown) => await_start(task, run).await?,
+            result => return result,
+        }
     }
     command_in_gossip(task, want).await
 }
 
+/// Waits until gossip shows a run that has just left the queue.
+async fn await_start(task: &TaskRef, run: Uuid) -> Result<(), HandleError> {
+    let registry = task.node.registry();
+    let mut changes = registry.changes_of(&task.name);
+    let shown = async {
+        while registry.get(&task.name).is_none_or(|it| it.run.uuid < run) {
+            changes.next().await.map_err(|_| NodeClosed)?;
+        }
+        Ok(())
+    };
+    timeout(task.node.hearsay(), shown).await.unwrap_or(Err(HandleError::TimedOut))
+}
+
 /// Gives a command to a run that a node has. The control thread's machine records the command, and
-/// sends it to the owner and to a second node (Rule 23).
+/// answers once the owner and a second node have it (Rule 23).
 pub(crate) async fn command_in_gossip(task: &TaskRef, want: Want) -> Result<(), HandleError> {
     let name = task.name.clone();
     task.check_kind().await?;
@@ -45,8 +62,9 @@ pub(crate) async fn command_in_gossip(task: &TaskRef, want: Want) -> Result<(), 
     command_result(answer)
 }
 
-/// Gives a command to a run that only the queue has, or a store without a ledger.
-async fn command_inactive(
+/// Gives a command to a run that only the queue has, or a store without a ledger. Fails with
+/// [`HandleError::Unknown`] if the run has started meanwhile.
+pub(crate) async fn command_inactive(
     backend: &dyn Backend,
     task: &TaskRef,
     summary: Summary,
@@ -60,6 +78,7 @@ async fn command_inactive(
         (Want::Cancel, _) => backend.cancel_inactive(summary).await,
         (_, Status::Cancelled) => Err(HandleError::Cancelled),
         (_, status) if status.is_ended() => Err(HandleError::Ended),
+        (_, Status::Active) => Err(HandleError::Unknown),
         _ => Err(HandleError::queued()),
     }
 }

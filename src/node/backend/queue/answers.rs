@@ -3,16 +3,18 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
+use uuid::Uuid;
 
 use super::cancellations::Cancelled;
 use super::keeper::Kept;
 use super::messages::{Ask, Child, Found};
-use super::{cancelled_run, listing};
+use super::{cancel_if_live, cancelled_run, listing};
 use crate::node::shared::error::NodeClosed;
 use crate::node::shared::local::LocalNode;
 use crate::node::shared::throttled::MAX_HOLD_BACK;
 use crate::post::Request;
 use crate::registry::Entry;
+use crate::rules::ids::Name;
 use crate::rules::queue::Waiter;
 
 /// The time that a new child gets to start before a checkpoint is made for it, for each task in the
@@ -30,7 +32,7 @@ pub(super) struct Unsaved {
 }
 
 impl Unsaved {
-    fn push(&mut self, request: Request<Ask>, delay: Duration) {
+    pub(super) fn push(&mut self, request: Request<Ask>, delay: Duration) {
         self.requests.push(request);
         self.due = Some(self.due_or(Instant::now() + delay));
     }
@@ -77,6 +79,12 @@ impl Kept {
             return Ok(());
         }
         self.observe(node, &ask.name);
+        if ask.retry.is_some() && ask.run.is_some_and(|run| !self.queue.is_counted(&ask.name, run))
+        {
+            self.retries.add(request);
+            self.pace.hurry(Duration::ZERO);
+            return Ok(());
+        }
         let save_within = match (&ask.add, &ask.child, ask.run) {
             (Some((waiter, again)), ..) => {
                 self.add(node, ask, waiter.clone(), *again).await?;
@@ -87,7 +95,10 @@ impl Kept {
                 self.queue.cancel(&ask.name, run);
                 Some(Duration::ZERO)
             }
-            _ => None,
+            _ => match ask.follow.and_then(|follow| follow.cancelled) {
+                Some(run) => self.note_cancellation(node, &ask.name, run).await?,
+                None => None,
+            },
         };
         match save_within {
             Some(delay) => {
@@ -128,6 +139,23 @@ impl Kept {
             self.queue.add(waiter);
         }
         Ok(())
+    }
+
+    /// Drops the follow-up of a run that was cancelled. Returns the time within which a checkpoint
+    /// must be made, or `None` if the reply needs none.
+    async fn note_cancellation(
+        &mut self,
+        node: &LocalNode,
+        name: &Name,
+        run: Uuid,
+    ) -> Result<Option<Duration>, NodeClosed> {
+        // This node must know of it too, or the next `enqueue` could join the cancelled run.
+        if cancelled_run(node, name).await? != Some(run) {
+            cancel_if_live(node, name, run).await?;
+        }
+        let follow_up = self.queue.follow_up_of(name, run);
+        follow_up.into_iter().for_each(|follow_up| self.queue.cancel(name, follow_up));
+        Ok(follow_up.map(|_| Duration::ZERO))
     }
 
     /// Adds a child unless its parent can start it. Returns the time within which a checkpoint must

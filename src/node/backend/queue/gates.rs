@@ -21,7 +21,7 @@ pub(super) struct Gates {
 
 impl Gates {
     /// The time until a task with this key may start.
-    fn delay(&self, key: &Name, controls: &Controls, now: Time) -> Duration {
+    pub(super) fn delay(&self, key: &Name, controls: &Controls, now: Time) -> Duration {
         match controls.rates.get(key) {
             _ if controls.paused_keys.contains_key(key) => Duration::MAX,
             Some(rate) => self.pacer.delay(key, *rate, now),

@@ -6,19 +6,18 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::answers::Unsaved;
-use super::cancelled_run;
 use super::gates::Gates;
+use super::retries::Retries;
+use super::{cancel_if_live, cancelled_run};
 use crate::error::Result;
 use crate::node::backend::Inner;
 use crate::node::shared::QUEUE;
-use crate::node::shared::command::Command;
 use crate::node::shared::error::{NodeClosed, RunError};
 use crate::node::shared::local::LocalNode;
 use crate::registry::{Change, Entry, TaskEvent, TaskState};
-use crate::rules::claim::Want;
 use crate::rules::family::{self, Bond};
 use crate::rules::ids::Name;
 use crate::rules::queue::{Queue, Seen};
@@ -33,8 +32,9 @@ const PASS: Duration = Duration::from_millis(200);
 const RETRY: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(200)];
 /// The interval at which the whole queue is compared with the registry.
 const AUDIT: Duration = Duration::from_secs(1);
-/// The time to wait for the owner of a run that is cancelled again.
-const CANCEL_PATIENCE: Duration = Duration::from_millis(20);
+/// The time for which a start that is under way delays the queue's move. Otherwise the next node
+/// would take a task that has started for one that waits.
+const LAST_START: Duration = Duration::from_millis(200);
 /// The duration of a step in which nothing happens.
 const IDLE: Duration = Duration::from_secs(20);
 
@@ -52,6 +52,8 @@ pub(in crate::node) struct Kept {
     pub(super) pace: Pace,
     #[serde(skip)]
     pub(super) gates: Gates,
+    #[serde(skip)]
+    pub(super) retries: Retries,
     #[serde(skip)]
     changes: Option<Receiver<Change>>,
 }
@@ -118,7 +120,7 @@ impl Task for Keeper {
                 }
             }
             if Instant::now() >= kept.pace.next_pass {
-                has_changed |= kept.audit(node).await;
+                has_changed |= kept.audit(node).await?;
                 has_changed |= kept.start_due(cx, node).await?;
                 kept.answer_started_children(node).await;
             }
@@ -166,32 +168,24 @@ impl Kept {
             self.queue.cancel_children(name, |run| run != family::tag(now.run));
         }
         let has_changed = self.observe(node, name);
-        if self.queue.next(&BTreeSet::new()).is_some() {
+        if self.queue.next(&BTreeSet::new()).is_some() || !self.retries.is_empty() {
             self.pace.hurry(RETRY[0]);
         }
         has_changed
     }
 
     /// Compares the whole queue with the registry, if that is due. Returns whether it has changed.
-    async fn audit(&mut self, node: &LocalNode) -> bool {
+    async fn audit(&mut self, node: &LocalNode) -> Result<bool, NodeClosed> {
         if Instant::now() < self.pace.next_audit {
-            return false;
+            return Ok(false);
         }
         self.pace.next_audit = Instant::now() + AUDIT;
-        self.repeat_cancellations(node).await;
-        self.queue.catch_up(|name| seen(node, name))
-    }
-
-    /// Cancels the runs that the other side of a partition started while this side cancelled them.
-    async fn repeat_cancellations(&mut self, node: &LocalNode) {
-        let live = self.queue.cancelled_runs().filter_map(|(name, run, _)| {
-            node.registry().get(name).filter(|it| it.run.uuid == run && !it.state.is_ended())
-        });
-        for Entry { name, run, .. } in live.take(AT_ONCE).collect::<Vec<_>>() {
-            let cancel = |reply| Command::Want { name, run: Some(run), want: Want::Cancel, reply };
-            // The queue does not wait for a slow owner: the next audit finds the run again.
-            let _ = timeout(CANCEL_PATIENCE, node.call(cancel)).await;
+        // The other side of a partition may have started the runs that this side cancelled.
+        for (name, run, _) in self.queue.cancelled_runs() {
+            cancel_if_live(node, name, run).await?;
         }
+        self.retries.forget_ended(node);
+        Ok(self.queue.catch_up(|name| seen(node, name)))
     }
 
     /// Starts tasks in the order of their turns, and plans the next pass. Returns whether any task
@@ -201,11 +195,12 @@ impl Kept {
         let next_ms = self.queue.advance(now_ms);
         let (controls, now) = (|| node.board.controls.get(), || node.clock.boot());
         self.gates.reopen(&mut self.queue, &controls(), now());
+        let until_retry = self.readmit_retries(node);
         let (mut refused, mut repeated) = (BTreeSet::new(), BTreeSet::new());
         let end = Instant::now() + PASS;
         for _ in 0..AT_ONCE {
             // Not before the first start, or a kind that is slow to be refused would block the rest.
-            if Instant::now() >= end && self.queue.waiting() < before {
+            if (Instant::now() >= end && self.queue.waiting() < before) || cx.is_leaving() {
                 break;
             }
             let Some(waiter) = self.queue.next(&refused) else { break };
@@ -214,7 +209,7 @@ impl Kept {
                 Duration::from_millis(now_ms.saturating_sub(waiter.due_ms())),
             );
             let (spec, again) =
-                (waiter.spec.clone().with_key(key.clone()), !waiter.joins_any_run());
+                (waiter.spec.clone().with_limit(waiter.limit.clone()), !waiter.joins_any_run());
             let (name, kind) = (spec.name.clone(), spec.kind.clone());
             if controls().paused_kinds.contains_key(&kind) {
                 refused.insert(kind);
@@ -226,7 +221,9 @@ impl Kept {
             {
                 continue;
             }
-            if has_cancelled_ancestor(node, &name).await? {
+            if has_cancelled_ancestor(node, &name).await?
+                || follows_cancelled_run(&self.queue, node, &name).await?
+            {
                 self.queue.cancel(&name, spec.run.uuid);
                 continue;
             }
@@ -235,8 +232,11 @@ impl Kept {
             }
             let placed = tokio::select! {
                 biased;
-                () = cx.leaving() => break,
                 placed = node.place(spec, again) => placed,
+                () = async {
+                    cx.leaving().await;
+                    sleep(LAST_START).await;
+                } => break,
             };
             match placed {
                 Ok(run) => {
@@ -258,7 +258,8 @@ impl Kept {
             _ => retry,
         };
         let until_due = next_ms.map_or(pause, |at| Duration::from_millis(at - now_ms));
-        self.pace.next_pass = Instant::now() + pause.min(until_due).min(until_open);
+        self.pace.next_pass =
+            Instant::now() + pause.min(until_due).min(until_open).min(until_retry);
         self.pace.retry = (retry * 2).min(RETRY[1]);
         Ok(has_changed)
     }
@@ -271,6 +272,20 @@ fn seen(node: &LocalNode, name: &Name) -> Option<Seen> {
         state if state.is_ended() => Seen::Ended(run.uuid),
         _ => Seen::Live(run.uuid),
     })
+}
+
+/// Whether a task is the follow-up of a run that was cancelled, and that its last step has finished.
+async fn follows_cancelled_run(
+    queue: &Queue,
+    node: &LocalNode,
+    name: &Name,
+) -> Result<bool, NodeClosed> {
+    if !queue.is_follow_up(name) {
+        return Ok(false);
+    }
+    let of = name.clone();
+    let cancelled = node.read(move |control| control.machine().cancelled_run(&of)).await?;
+    Ok(cancelled.is_some_and(|run| queue.follow_up_of(name, run.uuid).is_some()))
 }
 
 /// Whether a task is an attached descendant of a run that was cancelled. That run may still be in

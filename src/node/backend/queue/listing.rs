@@ -16,7 +16,6 @@ use crate::node::shared::QUEUE;
 use crate::node::shared::error::RunError;
 use crate::node::shared::local::LocalNode;
 use crate::node::shared::mail::MailError;
-use crate::registry::TaskState;
 use crate::rules::ids::{Kind, Name, RunId};
 use crate::rules::later::grows;
 use crate::rules::queue::{Queue, Waiter};
@@ -145,11 +144,7 @@ impl QueueBackend {
 
     /// Returns an empty page if the queue's task does not run, or runs on a node that lacks listings.
     async fn query_queue(&self, query: Query, until: Instant) -> Result<Page, RunError> {
-        let is_stopped = |state: TaskState| {
-            state.is_ended()
-                || matches!(state, TaskState::Paused | TaskState::Parked | TaskState::Quarantined)
-        };
-        if self.queue.state().is_none_or(is_stopped) {
+        if self.is_stopped() {
             return Ok(Page::default());
         }
         let ask = Ask { query: Some(query), ..Ask::read(Name::new(QUEUE)?, None) };

@@ -20,7 +20,8 @@ pub(super) struct Ask {
     /// A task to enqueue, and whether it follows a run that has ended.
     pub(super) add: Option<(Waiter, bool)>,
     pub(super) cancel: bool,
-    /// The live runs that the task in `add` follows instead of joining them.
+    /// The live runs that the task in `add` follows instead of joining them. Without `add`, it
+    /// reports a cancellation, which drops the run's follow-up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) follow: Option<Follow>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -35,6 +36,10 @@ pub(super) struct Ask {
     /// another type.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) cancelled_after: Option<Uuid>,
+    /// The key and the limit of a retried run. The reply comes when the run may continue. An older
+    /// task replies at once.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) retry: Option<(Name, u32)>,
 }
 
 impl Ask {
@@ -49,6 +54,7 @@ impl Ask {
             query: None,
             hold_back: None,
             cancelled_after: None,
+            retry: None,
         }
     }
 

@@ -9,12 +9,14 @@ mod listing;
 mod messages;
 #[cfg(test)]
 mod released;
+mod retries;
 
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
@@ -24,18 +26,19 @@ use self::messages::{Ask, Follow, Found};
 use super::messages::Errand;
 use super::starts::NewRun;
 use super::task::TaskRef;
-use super::{AsBackend, Backend};
+use super::{AsBackend, Backend, cluster};
 use crate::node::shared::QUEUE;
+use crate::node::shared::command::Command;
 use crate::node::shared::error::{HandleError, NodeClosed, OutputError, RunError};
 use crate::node::shared::local::LocalNode;
 use crate::node::shared::mail::{MailError, PATIENCE};
 use crate::post::{Body, Message};
-use crate::registry::TaskState;
-use crate::rules::claim::Spec;
+use crate::registry::{Entry, TaskState};
+use crate::rules::claim::{Spec, Want};
 use crate::rules::ids::{Kind, Name, RunId};
 use crate::rules::nodes::Nodes;
 use crate::rules::queue::Waiter;
-use crate::store::{Count, Enqueue, Filter, Listing, Record, Stage, Summary};
+use crate::store::{Count, Enqueue, Filter, Listing, Record, Summary};
 use crate::task::Cx;
 use crate::task::yielding::yielding;
 
@@ -98,16 +101,32 @@ impl Backend for QueueBackend {
         }
     }
 
+    async fn command(&self, task: &TaskRef, want: Want) -> Result<(), HandleError> {
+        if let Some(follow_up) = self.waiting_follow_up(task).await? {
+            match cluster::commands::command_inactive(self, task, follow_up, want).await {
+                Err(HandleError::Unknown) => {}
+                result => return result,
+            }
+        }
+        let before = task.active();
+        cluster::commands::command(self, task, want).await?;
+        match before.or_else(|| task.active()).filter(|_| want == Want::Cancel) {
+            Some(entry) if !self.is_stopped() && entry.name != self.queue.name => {
+                // The run's last step may still finish it, so its end does not show the cancellation.
+                let follow = Some(Follow { any_run: false, cancelled: Some(entry.run.uuid) });
+                let ask = Ask { follow, ..Ask::read(entry.name, None) };
+                self.ask_queue(ask).await.map(drop).map_err(unanswered)
+            }
+            _ => Ok(()),
+        }
+    }
+
     async fn cancel_inactive(&self, summary: Summary) -> Result<(), HandleError> {
         let Summary { name, run, .. } = summary;
-        let found = self.ask_queue(Ask { cancel: true, ..Ask::read(name, Some(run)) }).await;
-        match found.map(|found| found.map(|it| it.into_record().stage)) {
-            Ok(Some(Stage::Ended(_))) => Ok(()),
-            Ok(_) => {
-                Err(HandleError::Refused("the task has just started: cancel it again".to_owned()))
-            }
-            Err(RunError::Closed(closed)) => Err(closed.into()),
-            Err(_) => Err(HandleError::TimedOut),
+        let ask = Ask { cancel: true, ..Ask::read(name, Some(run)) };
+        match self.ask_queue(ask).await.map_err(unanswered)? {
+            Some(Found { cancelled: true, .. }) => Ok(()),
+            _ => Err(HandleError::Unknown),
         }
     }
 
@@ -134,6 +153,23 @@ impl QueueBackend {
             queue: TaskRef::named(node, Name::new(QUEUE).ok()?),
             cancellations: Cancellations::default(),
         })
+    }
+
+    /// Whether the queue's task answers nothing until an operator or an `enqueue` starts it.
+    fn is_stopped(&self) -> bool {
+        is_stopped(self.queue.state())
+    }
+
+    /// The run of a handle from `enqueue`, if that run waits behind the name's present run.
+    async fn waiting_follow_up(&self, task: &TaskRef) -> Result<Option<Summary>, HandleError> {
+        let present = self.node().registry().get(&task.name).filter(|it| it.is_active());
+        let Some(run) = task.stored.filter(|run| present.is_some_and(|it| it.run.uuid != *run))
+        else {
+            return Ok(None);
+        };
+        let found = self.ask_queue(Ask::read(task.name.clone(), Some(run))).await;
+        let found = found.map_err(unanswered)?.filter(|it| it.run == run && !it.started);
+        Ok(found.map(|it| it.into_summary(task.name.clone())))
     }
 
     /// Sends a message to the queue's task once.
@@ -177,6 +213,21 @@ impl QueueBackend {
     }
 }
 
+fn is_stopped(state: Option<TaskState>) -> bool {
+    state.is_none_or(|state| {
+        state.is_ended()
+            || matches!(state, TaskState::Paused | TaskState::Parked | TaskState::Quarantined)
+    })
+}
+
+/// The error of a command that the queue has not answered.
+fn unanswered(error: RunError) -> HandleError {
+    match error {
+        RunError::Closed(closed) => closed.into(),
+        _ => HandleError::TimedOut,
+    }
+}
+
 /// The live run of a name, if this node knows that it is being cancelled.
 async fn cancelled_run(node: &LocalNode, name: &Name) -> Result<Option<Uuid>, NodeClosed> {
     let Some(live) = node.registry().get(name).filter(|it| !it.state.is_ended()) else {
@@ -184,4 +235,12 @@ async fn cancelled_run(node: &LocalNode, name: &Name) -> Result<Option<Uuid>, No
     };
     let cancelled = node.read(move |control| control.machine().cancelled_run(&live.name)).await?;
     Ok(cancelled.map(|run| run.uuid).filter(|run| *run == live.run.uuid))
+}
+
+/// Cancels a run that gossip shows as live, and does not wait for the confirmation.
+async fn cancel_if_live(node: &LocalNode, name: &Name, run: Uuid) -> Result<(), NodeClosed> {
+    let live = node.registry().get(name).filter(|it| it.run.uuid == run && !it.state.is_ended());
+    let Some(Entry { name, run, .. }) = live else { return Ok(()) };
+    let (reply, _) = oneshot::channel();
+    node.send(Command::Want { name, run: Some(run), want: Want::Cancel, reply }).await
 }

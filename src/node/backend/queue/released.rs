@@ -14,7 +14,7 @@ use crate::checkpoint::testing::{name, spec};
 use crate::released::{round_trip, trace};
 use crate::rules::claim::RunContext;
 use crate::rules::queue::{Queue, Seen};
-use crate::store::{End, Limit, Waits};
+use crate::store::{End, Limit, Stage, Waits};
 use crate::task::Task;
 
 const LATER_MS: u64 = 1_800_000_000_000;

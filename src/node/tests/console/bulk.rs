@@ -104,3 +104,38 @@ async fn waiters_learn_within_a_second_that_their_queued_tasks_were_cancelled() 
     })
     .await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn retried_tasks_keep_their_limit_through_a_deploy() {
+    with_both(async |it| {
+        let failing = Order { fails: true, work_ms: 3000, ..Order::default() };
+        it.enqueue("t", 6, failing, Enqueue::default().limit("tenant", 1).unwrap()).await;
+        sleep(SECOND * 20).await;
+        it.until_counts(|counts| counts.failed == 6).await;
+        it.import.is_fixed.store(true, Ordering::Relaxed);
+        let begun = Instant::now();
+        command(it, Retry, &imports(), 6).await;
+        it.deploy().await;
+        it.until_counts(|counts| counts.finished == 6).await;
+        let calls = it.calls_since("t/", begun);
+        assert!(calls.windows(2).all(|pair| pair[1] - pair[0] >= SECOND * 3), "{calls:?}");
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn retried_tasks_start_at_the_rate_of_their_key() {
+    with_both(async |it| {
+        it.enqueue("t", 8, Order { fails: true, ..Order::default() }, keyed("tenant")).await;
+        it.until_counts(|counts| counts.failed == 8).await;
+        it.import.is_fixed.store(true, Ordering::Relaxed);
+        it.node().set_rate("tenant", Some(Rate::per_second(1))).await.unwrap();
+        sleep(SECOND * 2).await;
+        let begun = Instant::now();
+        command(it, Retry, &imports(), 8).await;
+        it.until_counts(|counts| counts.finished == 8).await;
+        let calls = it.calls_since("t/", begun);
+        assert!(calls[7] - calls[0] >= SECOND * 6, "{calls:?}");
+    })
+    .await;
+}
