@@ -167,7 +167,7 @@ fn every_invariant_notices_the_fault_that_breaks_it() {
 }
 
 /// A fault in the workload's harness, an invariant that it breaks, and words of the violation.
-const WORKLOAD_CASES: [(Planted, Invariant, &str); 16] = [
+const WORKLOAD_CASES: [(Planted, Invariant, &str); 18] = [
     (Planted::WrongResult, Invariant::W1, "has the output"),
     (Planted::NoSchedule, Invariant::W1, "has not ended"),
     (Planted::NoSchedule, Invariant::W2, "has waited for its start"),
@@ -183,6 +183,8 @@ const WORKLOAD_CASES: [(Planted, Invariant, &str); 16] = [
     (Planted::NoTimeouts, Invariant::W7, "its step's timeout"),
     (Planted::NoTimeouts, Invariant::W7, "its run timed out"),
     (Planted::CommandsDropped, Invariant::W8, "begins a step after"),
+    (Planted::CommandsDropped, Invariant::W8, "was accepted at"),
+    (Planted::CommandsDropped, Invariant::W8, "ends without the signal"),
     (Planted::CommandsDropped, Invariant::W5, "is Paused"),
 ];
 

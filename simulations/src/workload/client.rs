@@ -9,6 +9,7 @@ use handover::{Enqueue, Node, RunError};
 use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom;
 
+use super::aimed::Shot;
 use super::facts::{Activity, Command, Commanded, End, Facts, Phase};
 use super::model::Model;
 use super::plan::{Intervention, Job, Queueing};
@@ -33,7 +34,17 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// One call of the library's API.
 #[derive(Clone, Debug)]
-pub(crate) struct Request {
+pub(crate) struct Request(Errand);
+
+#[derive(Clone, Debug)]
+enum Errand {
+    Job(JobRequest),
+    /// A call for the probe with this name.
+    Aimed(String, Shot),
+}
+
+#[derive(Clone, Debug)]
+struct JobRequest {
     name: String,
     job: Job,
     call: Call,
@@ -120,10 +131,10 @@ impl Client {
                 && let Some(life) = model.ready.iter().choose(rng)
             {
                 self.in_flight.insert(key, life.clone());
-                requests.push((life.clone(), Request { name: name.clone(), job, call }));
+                requests.push((life.clone(), JobRequest { name: name.clone(), job, call }));
             }
         }
-        for (_, Request { name, call, .. }) in &requests {
+        for (_, JobRequest { name, call, .. }) in &requests {
             match call {
                 Call::Command(command) => model.command_sent(name, *command),
                 Call::Submit => model.submitted(name),
@@ -131,7 +142,7 @@ impl Client {
                 Call::FollowUp | Call::Operate | Call::Signal | Call::Why | Call::Dismiss => {}
             }
         }
-        requests
+        requests.into_iter().map(|(life, request)| (life, Request(Errand::Job(request)))).collect()
     }
 }
 
@@ -183,8 +194,21 @@ impl Facts {
 }
 
 impl Request {
+    pub(super) const fn aimed(name: String, shot: Shot) -> Self {
+        Self(Errand::Aimed(name, shot))
+    }
+
     /// Makes the call, and tells the model the answer.
     pub(crate) async fn make(self, workload: Arc<Workload>, node: Node) {
+        match self.0 {
+            Errand::Job(request) => request.make(workload, node).await,
+            Errand::Aimed(name, shot) => shot.fire(&workload, &node, &name).await,
+        }
+    }
+}
+
+impl JobRequest {
+    async fn make(self, workload: Arc<Workload>, node: Node) {
         match self.job.has_deadline {
             true => self.call::<true>(&workload, &node).await,
             false => self.call::<false>(&workload, &node).await,

@@ -136,8 +136,10 @@ pub(super) struct Facts {
     pub(super) sleeps_until: Nanos,
     /// The task naps, and the client calls it from this time on.
     pub(super) call_due: Option<Nanos>,
-    /// The task was retried with a store, and has had no step since. It waits in the queue again.
+    /// The task was retried, and has had no step since. It waits for the queue again.
     pub(super) is_requeued: bool,
+    /// It does so on a node, where it may also have its place of the limit, and wait for a slot.
+    pub(super) is_held: bool,
     /// The last step ended in a partition, so it may be that of the copy that lost.
     pub(super) exit_is_doubtful: bool,
     /// When a step last began, ended or changed its activity, or a command was sent or answered.
@@ -216,7 +218,11 @@ impl Facts {
 
     /// Whether the task may count against its limit.
     pub(super) fn may_be_under_way(&self, now: Nanos) -> bool {
-        self.first_step.is_some() && !matches!(self.phase(now), Phase::Ended(_) | Phase::Unstarted)
+        match self.phase(now) {
+            Phase::Ended(_) => false,
+            Phase::Unstarted => self.is_held,
+            _ => self.first_step.is_some(),
+        }
     }
 
     /// Whether the task, once it can continue, needs a slot of the node that has it.
@@ -224,7 +230,7 @@ impl Facts {
         match phase {
             Phase::Between(_) => true,
             Phase::InStep(activity) => !activity.holds_slot(),
-            Phase::Unstarted => self.reason.as_deref() == Some("waits_for_slot"),
+            Phase::Unstarted => self.is_held || self.reason.as_deref() == Some("waits_for_slot"),
             _ => false,
         }
     }

@@ -3,6 +3,7 @@
 //! `plan` draws jobs, `script` is their task code, and `client` submits and steers them. Both report
 //! to `model`. `README.md` says how a new feature joins.
 
+mod aimed;
 mod client;
 mod controls;
 mod facts;
@@ -27,6 +28,7 @@ use rand::rngs::SmallRng;
 use serde::Deserialize;
 use tokio::time::sleep;
 
+use self::aimed::{Prober, Probes};
 use self::client::Client;
 pub(crate) use self::client::Request;
 use self::controls::{Caller, Provider};
@@ -122,6 +124,7 @@ impl Workload {
         self.model().indexes = Indexes::draw(rng, end);
         self.model().accounts = Accounts::draw(rng, end);
         self.model().provider = Provider::plan(end);
+        self.model().probes = Probes::draw(rng, end);
     }
 
     /// Gives a node the kinds, the slots and the queue of the workload.
@@ -133,6 +136,7 @@ impl Workload {
             .task(Refresh(self.clone()))
             .task(Book(self.clone()))
             .task(Caller(self.clone()))
+            .task(Prober(self.clone()))
             .task(schedules())
             .max_running(self.settings.max_running + extra);
         let node = self.settings.max_names.into_iter().fold(node, NodeBuilder::max_names);
@@ -154,12 +158,34 @@ impl Workload {
         model.ready = ready.into_iter().collect();
     }
 
+    /// Whether [`Self::observe`] is needed in each tick.
+    pub(crate) fn awaits_node(&self) -> bool {
+        let model = self.model();
+        model.ready.len() < model.cluster.nodes && model.probes.awaits_node()
+    }
+
     /// Called once a second. Returns the client's requests, each for one of the `alive` processes.
-    pub(crate) fn tick(&self, alive: &[Life], rng: &mut SmallRng) -> Vec<(Life, Request)> {
+    pub(crate) fn tick(
+        &self,
+        alive: &[Life],
+        next_fault: Option<Nanos>,
+        rng: &mut SmallRng,
+    ) -> Vec<(Life, Request)> {
         let mut model = self.model();
         expect_scheduled_run(&mut model);
         model.check_waits();
+        model.forget_dead_callers(alive);
+        let now = model.now();
+        model.probes.add_due(now, next_fault);
         self.client().requests(&mut model, alive, rng)
+    }
+
+    /// Called in each tick. Returns the requests that are aimed at a transition.
+    pub(crate) fn aim(&self) -> Vec<(Life, Request)> {
+        let model = &mut *self.model();
+        let (now, is_lax) = (model.now(), model.is_lax());
+        let shots = model.probes.shots(now, &model.ready, is_lax);
+        shots.into_iter().map(|(life, name, shot)| (life, Request::aimed(name, shot))).collect()
     }
 
     /// Whether every task has ended, or waits for ever as planned.
@@ -168,6 +194,7 @@ impl Workload {
         model.is_calm_for(PATIENCE)
             && model.indexes.are_current()
             && model.accounts.are_complete()
+            && model.probes.are_settled()
             && model.tasks.values().all(|task| model.is_settled(task))
     }
 

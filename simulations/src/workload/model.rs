@@ -7,6 +7,7 @@ use std::time::Duration;
 use handover::inspect::TaskInfo;
 use handover::{Cx, Error, HandleError, OutputError, TaskState};
 
+use super::aimed::Probes;
 use super::controls::Provider;
 use super::facts::{Activity, Command, Commanded, End, Exit, Facts, parent_of};
 use super::flows::Accounts;
@@ -77,6 +78,7 @@ pub(super) struct Model {
     pub(super) indexes: Indexes,
     pub(super) provider: Provider,
     pub(super) accounts: Accounts,
+    pub(super) probes: Probes,
     pub(super) findings: Findings,
     pub(super) steps: u64,
     /// The last time at which steps may have held all slots of some node.
@@ -98,6 +100,7 @@ impl Model {
             indexes: Indexes::default(),
             provider: Provider::default(),
             accounts: Accounts::default(),
+            probes: Probes::default(),
             findings: Findings::default(),
             steps: 0,
             node_full: None,
@@ -119,6 +122,14 @@ impl Model {
     /// Whether the docs allow a second run of a new task, and a limit to be exceeded.
     pub(super) const fn is_lax(&self) -> bool {
         self.health.store_forgets || (self.health.is_partitioned && !self.cluster.has_store)
+    }
+
+    /// Whether no step may begin now, after a pause or a cancellation that was accepted at `at`.
+    pub(super) const fn must_have_stopped(&self, at: Nanos) -> bool {
+        // Without a store, the owner had the command. With one, it may learn of it in a poll, which
+        // the wire can lose. In a partition, a second copy may know nothing of it.
+        let delay = if self.cluster.has_store { 3 * SECOND } else { SECOND / 10 };
+        at + delay < self.now() && !self.health.is_partitioned
     }
 
     /// The tasks with this limit key.
@@ -157,13 +168,16 @@ impl Model {
         if self.tasks.get(name).is_some_and(|task| task.first_step.is_none()) {
             self.first_step(name);
         }
+        if self.tasks.get(name).is_some_and(|task| task.first_step.is_none() || task.is_requeued) {
+            self.check_limit(name);
+        }
         self.check_step(cx, life);
         self.check_sleep(name, script, position);
         let is_lax = self.is_lax();
         let task = self.tasks.entry(name.to_owned()).or_default();
         task.is_exempt |= is_lax && (task.first_step.is_none() || task.accepted.is_none());
         task.first_step.get_or_insert(now);
-        task.is_requeued = false;
+        (task.is_requeued, task.is_held) = (false, false);
         if task.call_due.take().is_some() {
             (task.due, task.sleeps_until) = (now, 0);
         }
@@ -210,7 +224,7 @@ impl Model {
         }
     }
 
-    /// A task starts no sooner than its time and its limit allow.
+    /// A task starts no sooner than its time allows.
     fn first_step(&mut self, name: &str) {
         let now = self.now();
         let Some(task) = self.tasks.get(name) else { return };
@@ -219,16 +233,24 @@ impl Model {
         self.findings.check(Invariant::W3, name, not_before <= now + SECOND, || {
             format!("starts before its time, {}", seconds(not_before))
         });
-        // Without a store, a retry does not wait for the limit.
-        let is_limited = !self.is_lax() && !task.is_exempt && task.retries == 0;
-        if let Some((key, max)) = task.limit().filter(|_| is_limited) {
-            let others = self.with_key(key).filter(|other| other.is_surely_under_way(now)).count();
+        self.check_bound(name);
+        self.note_overtaking(name);
+    }
+
+    /// A task starts, or continues after a retry, only within its limit.
+    fn check_limit(&mut self, name: &str) {
+        let now = self.now();
+        let Some(task) = self.tasks.get(name).filter(|it| !it.is_exempt && !self.is_lax()) else {
+            return;
+        };
+        if let Some((key, max)) = task.limit() {
+            let is_other = |other: &&Facts| !std::ptr::eq(*other, task);
+            let others = self.with_key(key).filter(is_other);
+            let others = others.filter(|other| other.is_surely_under_way(now)).count();
             self.findings.check(Invariant::W3, name, others < max as usize, || {
                 format!("starts beside {others} tasks of {key}, whose limit is {max}")
             });
         }
-        self.check_bound(name);
-        self.note_overtaking(name);
     }
 
     /// The rules for the beginning of every step.
@@ -237,7 +259,11 @@ impl Model {
         let Some(task) = self.tasks.get(name) else { return };
         let is_calm = self.is_calm_for(0);
         let is_stopped = task.commanded.is_some_and(|Commanded { acknowledged, .. }| {
-            acknowledged.is_some_and(|at| at + GOSSIP < now) && self.is_calm_for(GOSSIP)
+            acknowledged.is_some_and(|at| match parent_of(name) {
+                // A parent's cancellation takes time to reach its children.
+                Some(_) => at + GOSSIP < now && self.is_calm_for(GOSSIP),
+                None => self.must_have_stopped(at),
+            })
         });
         let beside = self.steps_on(life, Activity::holds_slot);
         let has_slot = beside < self.cluster.max_running;
@@ -385,7 +411,10 @@ impl Model {
         let Some(task) = self.tasks.get_mut(name) else { return };
         let is_new = task.commanded.is_none_or(|last| last.command != command);
         task.retries += u32::from(is_new && command == Command::Retry);
-        task.is_requeued |= is_new && command == Command::Retry && self.cluster.has_store;
+        if is_new && command == Command::Retry {
+            task.is_held = !self.cluster.has_store && task.limit().is_some();
+            task.is_requeued = self.cluster.has_store || task.is_held;
+        }
         task.has_intervened |= command != Command::Retry;
         (task.commanded, task.changed) = (Some(Commanded { command, acknowledged: None }), now);
     }

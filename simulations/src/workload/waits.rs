@@ -81,6 +81,7 @@ impl Model {
         self.check_follow_ups(is_calm && is_free && !is_node_full);
         self.check_callers(is_calm && is_free && !is_node_full);
         self.check_signals(is_calm && is_free && !is_node_full);
+        self.check_probes(is_calm && is_free && !is_node_full);
         if self.is_calm_for(PATIENCE) {
             let unstarted = self
                 .tasks
@@ -117,7 +118,8 @@ impl Model {
     fn may_start(&self, task: &Facts) -> bool {
         let now = self.now();
         let has_place = |(key, max): (&str, u32)| {
-            self.with_key(key).filter(|it| it.may_be_under_way(now)).count() < max as usize
+            let others = self.with_key(key).filter(|it| !std::ptr::eq(*it, task));
+            others.filter(|it| it.may_be_under_way(now)).count() < max as usize
         };
         task.not_before() <= now && task.limit().is_none_or(has_place)
     }
@@ -212,7 +214,8 @@ impl Model {
     }
 
     fn is_limited_for_ever(&self, task: &Facts) -> bool {
-        let stays = |it: &&Facts| it.may_be_under_way(self.now()) && self.is_settled(it);
+        let stays =
+            |it: &&Facts| !it.is_held && it.may_be_under_way(self.now()) && self.is_settled(it);
         task.limit()
             .is_some_and(|(key, max)| self.with_key(key).filter(stays).count() >= max as usize)
     }
@@ -221,6 +224,7 @@ impl Model {
     pub(super) fn check_settled(&mut self) {
         self.check_indexes_current();
         self.check_accounts_complete();
+        self.check_probes_settled();
         for (name, task) in &self.tasks {
             let (is_settled, phase) = (self.is_settled(task), task.phase(self.now()));
             self.findings.check(Invariant::W1, name, is_settled, || {

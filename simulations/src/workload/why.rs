@@ -116,7 +116,7 @@ impl Model {
     ) -> Option<Vec<&'static str>> {
         // `run` is refused while the cluster is full, so there is no task to ask about.
         task.accepted.filter(|_| task.job.queueing.is_some())?;
-        let mut reasons = Vec::new();
+        let mut reasons = if task.is_held { vec!["full", "moving"] } else { Vec::new() };
         if task.not_before() > since {
             reasons.push("waits_for_time");
         }
