@@ -254,3 +254,26 @@ async fn retry_without_delay_does_not_flood_the_store() {
     site.makes_attempts("next", 1).await;
     a.close().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn retry_lifts_the_time_limit_after_a_failover_has_lost_the_timeout() {
+    let site = Site::new(true);
+    let store = site.store.clone().unwrap();
+    let a = site.node("a", None).await;
+    a.enqueue::<Site>("export", Does::Steps, Enqueue::default()).await.unwrap();
+    site.makes_attempts("export", 2).await;
+    a.leave().await.unwrap();
+    site.two_hours_pass();
+    let standby = store.standby();
+    let b = site.node("b", None).await;
+    until_reason(&b, "export", "run_timed_out").await;
+    store.fail_over(&standby);
+    sleep(Duration::from_secs(20)).await;
+    b.close().await;
+
+    let c = site.node("c", None).await;
+    until_reason(&c, "export", "run_timed_out").await;
+    c.task("export").retry().await.unwrap();
+    site.makes_attempts("export", 2).await;
+    c.close().await;
+}

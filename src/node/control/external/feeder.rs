@@ -392,10 +392,9 @@ impl Feeder {
             TaskState::Starting | TaskState::Released => is_retried,
             _ => false,
         };
-        // A cached failure may predate a retry on a node to which this node has no link.
-        let may_be_retried = |it: &Entry| {
-            is_retried || (it.in_store && (it.retired.is_some() || self.client.has_ledger()))
-        };
+        // The failure in gossip may predate a retry that this node has missed. If instead a failover
+        // has lost it, the run fails again, because only its task loop writes the state for a retry.
+        let may_be_retried = |it: &Entry| is_retried || (it.in_store && self.client.has_ledger());
         let mut last_turn = polled;
         loop {
             let now = self.clock.boot();
