@@ -14,7 +14,7 @@ use crate::node::backend::bulk::AT_ONCE;
 use crate::node::{Node, RunError};
 use crate::registry::Entry;
 use crate::rules::ids::Name;
-use crate::store::{Filter, Summary};
+use crate::store::{Filter, Listing, Summary};
 
 const SAMPLE: usize = 10;
 /// A batch begins no further work after this time.
@@ -75,7 +75,9 @@ impl Node {
                 || (self.backend().lists(it) && (filter.is_some() || !it.is_active()))
         };
         let selected = self.select(&selection, is_elsewhere, SAMPLE).await?;
-        let (mut rows, mut total) = (selected.rows, selected.total);
+        let unlinked = self.unlinked_tasks(&selection, SAMPLE).await?;
+        let (mut rows, mut total) = (selected.rows, selected.total + unlinked.total);
+        rows.extend(unlinked.runs.into_iter().map(Row::of));
         if let Some(filter) = filter {
             let mut runs = self.backend().list(&filter).await?.runs;
             let internal = runs.extract_if(.., |run| run.kind.is_internal()).count();
@@ -157,6 +159,21 @@ impl Node {
         row
     }
 
+    /// The selected tasks of nodes that gossip does not know, as after a crash of all nodes. Empty if
+    /// the store's own search finds them.
+    async fn unlinked_tasks(
+        &self,
+        selection: &Selection,
+        limit: usize,
+    ) -> Result<Listing, RunError> {
+        if !selection.all_rows || selection.has_active_rows() {
+            return Ok(Listing::default());
+        }
+        let Listing { mut runs, total } = self.unlinked_rows(selection, limit).await?;
+        let internal = runs.extract_if(.., |run| run.kind.is_internal()).count();
+        Ok(Listing { runs, total: total.saturating_sub(internal) })
+    }
+
     async fn command_on_nodes(
         &self,
         command: BulkCommand,
@@ -169,8 +186,12 @@ impl Node {
                 || (self.backend().has_row(it) && (!it.is_active() || selection.has_active_rows()))
                 || (self.backend().lists(it) && has_listed_rows)
         };
+        // These come first, because a task moves from them to gossip when a node resumes it.
+        let unlinked = self.unlinked_tasks(selection, 2 * AT_ONCE).await?.runs;
         let mut rows = self.select(selection, is_elsewhere, AT_ONCE).await?.rows;
+        rows.extend(unlinked.into_iter().map(Row::of));
         rows.sort_unstable_by(|a, b| selection.compare(a, b));
+        rows.dedup_by(|a, b| a.name == b.name);
         rows.truncate(AT_ONCE);
         let rows = rows.into_iter().map(|row| (row.name, None)).collect();
         Ok(self.backend().command_each(command, rows, Pass::Nodes, progress).await)

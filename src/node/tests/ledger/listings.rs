@@ -91,3 +91,29 @@ async fn why_advises_max_running_only_when_the_nodes_are_full() {
     a.uncordon().await.unwrap();
     until_reason(&a, "second", "waits_for_room").await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn listings_and_filters_find_running_tasks_right_after_all_nodes_have_crashed() {
+    use crate::inspect::{BulkCommand, TaskQuery};
+
+    let shop = Shop::new();
+    let a = shop.node("a", None).await;
+    for name in ["any", "running"] {
+        let plan = Plan { steps: u32::MAX, work_s: 1, ..Plan::default() };
+        a.run::<Planned>(name, plan).await.unwrap();
+    }
+    sleep(Duration::from_secs(3)).await;
+    a.close().await;
+    let b = shop.node("b", None).await;
+    assert!(b.whereis("any").is_none(), "the store still reserves the tasks");
+    for (name, state) in [("any", None), ("running", Some(TaskState::Running))] {
+        let query = TaskQuery { prefix: name.into(), state, ..TaskQuery::default() };
+        assert_eq!(b.tasks(&query).await.unwrap().total, 1, "{name}");
+        assert_eq!(b.bulk_preview(BulkCommand::Cancel, &query).await.unwrap().total, 1, "{name}");
+        assert_eq!(b.bulk(BulkCommand::Cancel, &query).await.unwrap().changed, 1, "{name}");
+    }
+    for name in ["any", "running"] {
+        shop.until(name, |status| *status == Status::Cancelled).await;
+    }
+    b.close().await;
+}
