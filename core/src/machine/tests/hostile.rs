@@ -327,6 +327,9 @@ fn use_it(machine: &mut Machine, mut now: Now, nodes: &[SessionId]) -> Told {
                 Action::Send { to, message: Message::Start { call, spec } } => {
                     answers.push((to, Message::StartReply { call, result: Ok(spec.run) }));
                 }
+                Action::Send { to, message: Message::Desire { desired } } => {
+                    answers.push((to, Message::Desired { desired }));
+                }
                 Action::Send { to, message: Message::Ask { asks } } => {
                     let ok = |ask: &Question| Answer {
                         deaths: Default::default(),
