@@ -175,7 +175,7 @@ impl EndWatch<'_> {
                 return sleep(GOSSIP).await;
             }
         }
-        pending().await
+        pending::<()>().await;
     }
 
     fn reaches_owner(&self, task: &TaskRef) -> bool {
