@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::selection::{Row, Selection, Source};
 use crate::inspect::bulk::Pass;
@@ -14,6 +14,7 @@ use crate::node::backend::bulk::AT_ONCE;
 use crate::node::{Node, RunError};
 use crate::registry::Entry;
 use crate::rules::ids::Name;
+use crate::rules::record::NodeState;
 use crate::store::{Filter, Listing, Summary};
 
 const SAMPLE: usize = 10;
@@ -28,7 +29,8 @@ impl Node {
     /// For a dry run, use [`Node::bulk_preview`]. To show progress, use [`Node::bulk_batch`].
     ///
     /// # Errors
-    /// The store or the queue did not answer, or the node is closed. With a store, a retry fails
+    /// The store or the queue did not answer, or the node is closed or has not joined its cluster
+    /// within `call_timeout`. With a store, a retry fails
     /// with [`RunError::OlderNode`] during a deploy from an older release. After an error, or if you
     /// drop the future, some tasks may have changed. It is safe to repeat the call.
     ///
@@ -145,7 +147,17 @@ impl Node {
         let query =
             TaskQuery { until_unix_ms, sort: Sort::Name, descending: false, ..query.clone() };
         let all_rows = self.backend().commands_all_rows().await?;
+        if !all_rows {
+            self.until_joined().await?;
+        }
         Ok(Selection { query, command: Some(command), after: cursor.after.clone(), all_rows })
+    }
+
+    /// A node that is joining knows only some tasks, and would report success without the others.
+    async fn until_joined(&self) -> Result<(), RunError> {
+        let mut views = self.local().board.views();
+        let joined = views.wait_for(|view| view.state != NodeState::Joining || view.closed);
+        timeout(self.local().call_timeout, joined).await.map(drop).map_err(|_| RunError::NotReady)
     }
 
     /// The node that has a run describes it better than the store does.

@@ -87,6 +87,24 @@ async fn resumes_a_task_that_has_not_finished_the_step_before_its_pause() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_command_on_a_node_that_is_still_joining_finds_all_tasks() {
+    with_both(async |it| {
+        it.enqueue("runs", 2, endless(), Enqueue::default()).await;
+        it.enqueue("later", 3, endless(), Enqueue::default().after(SECOND * 3600)).await;
+        sleep(SECOND).await;
+        let new = builder("new", seeds_of(Some(it.node())), Arc::default()).task(it.import.clone());
+        let new = match &it.store {
+            Some(store) => new.store(store.clone()),
+            None => new.queue(),
+        };
+        let new = new.start().await.unwrap();
+        assert_eq!(new.bulk(Cancel, &imports()).await.unwrap().changed, 5);
+        new.close().await;
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn waiters_learn_within_a_second_that_their_queued_tasks_were_cancelled() {
     with_both(async |it| {
         it.enqueue("t", 3, Order::default(), Enqueue::default().after(SECOND * 3600)).await;
