@@ -1800,6 +1800,10 @@ begin
             is_paused := t.paused;
             the_quarantine := t.quarantine;
             the_revisions := coalesce(t.crashed_revisions, case when t.quarantine is not null then array[''] end);
+            -- An older release has named no revision, so its quarantine holds for the first one that meets it.
+            if is_fresh and t.quarantine is not null and the_revisions[cardinality(the_revisions)] = '' then
+                the_revisions := handover.with_revision(the_revisions, t.more->>'revision');
+            end if;
             the_deaths := case when not is_fresh or t.paused or t.lease is null then t.deaths when t.is_waiting then 0 else t.deaths + 1 end;
             if is_fresh and the_deaths >= (t.more->>'max_deaths')::integer then
                 t.stays_paused := t.paused and (t.quarantine is null or t.stays_paused);
@@ -1816,7 +1820,8 @@ begin
             if t.command = 'pause' and not is_repeated then
                 -- The claimant keeps the paused task, so the resume must reach it.
                 update handover.tasks
-                set keeper = case when wake_at is null and not held then me else keeper end, quarantine = the_quarantine, deaths = the_deaths
+                set keeper = case when wake_at is null and not held then me else keeper end, quarantine = the_quarantine, deaths = the_deaths,
+                    crashed_revisions = the_revisions
                 where name = t.name;
                 reply.answer := 'paused';
             elsif is_fresh and is_paused then

@@ -14,6 +14,7 @@ pub(super) async fn check(store: &dyn Store, ledger: &dyn Ledger) -> Checked {
     }
     another_revision_ends_a_quarantine(task("revision")?).await?;
     fix_after_the_last_crash_is_not_quarantined(task("fix")?).await?;
+    quarantine_of_an_older_release_outlasts_the_upgrade(task("unnamed")?).await?;
     another_revision_ends_no_pause(task("pause-first")?, true).await?;
     another_revision_ends_no_pause(task("pause-last")?, false).await?;
     crash_during_a_wait_does_not_count(task("waits")?).await
@@ -35,6 +36,13 @@ async fn another_revision_ends_a_quarantine(mut task: Crashing<'_>) -> Checked {
 async fn fix_after_the_last_crash_is_not_quarantined(mut task: Crashing<'_>) -> Checked {
     task.crash("old", MAX_DEATHS).await?;
     task.expect("crashes count against the revision that crashed", "new", Status::Active).await
+}
+
+async fn quarantine_of_an_older_release_outlasts_the_upgrade(mut task: Crashing<'_>) -> Checked {
+    task.crash("", 1).await?;
+    task.case.apply("t", Action::Quarantine("poison".into())).await?;
+    task.expect("an upgrade ends no quarantine", "upgraded", Status::Quarantined).await?;
+    task.expect("the next revision ends it", "fixed", Status::Active).await
 }
 
 async fn another_revision_ends_no_pause(mut task: Crashing<'_>, is_first: bool) -> Checked {

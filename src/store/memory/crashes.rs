@@ -19,6 +19,14 @@ pub(super) struct Crashes {
     pub(super) is_waiting: bool,
 }
 
+impl Crashes {
+    fn add(&mut self, revision: String) {
+        self.revisions.retain(|known| *known != revision);
+        self.revisions.push(revision);
+        self.revisions.drain(..self.revisions.len().saturating_sub(MAX_REVISIONS));
+    }
+}
+
 impl Row {
     /// Pauses the run by a command.
     pub(super) const fn pause(&mut self) {
@@ -27,16 +35,20 @@ impl Row {
 
     /// Pauses the run as a poison task under the revision of its last claim.
     pub(super) fn quarantine(&mut self, reason: String) {
-        let Crashes { revision, revisions, stays_paused, .. } = &mut self.crashes;
+        let Crashes { revision, stays_paused, .. } = &mut self.crashes;
         *stays_paused = self.paused && (self.quarantine.is_none() || *stays_paused);
-        revisions.retain(|known| known != revision);
-        revisions.push(revision.clone());
-        revisions.drain(..revisions.len().saturating_sub(MAX_REVISIONS));
+        let revision = revision.clone();
+        self.crashes.add(revision);
         (self.paused, self.quarantine) = (true, Some(reason));
     }
 
     /// Counts the crash that a fresh claim reveals, and ends a quarantine that the claim escapes.
     pub(super) fn judge_crashes(&mut self, is_fresh: bool, revision: &str) {
+        // An older release has named no revision, so its quarantine holds for the first one that meets it.
+        let is_unnamed = self.crashes.revisions.last().is_some_and(String::is_empty);
+        if is_fresh && self.quarantine.is_some() && is_unnamed {
+            self.crashes.add(revision.to_owned());
+        }
         if is_fresh && self.owner.is_some() && !self.paused && !self.lease_is_void {
             self.deaths = if self.crashes.is_waiting { 0 } else { self.deaths + 1 };
         }
