@@ -10,9 +10,10 @@ use crate::node::backend::Backend;
 use crate::node::backend::task::{ATTEMPTS, RETRY, TaskRef, command_result};
 use crate::node::shared::command::Command;
 use crate::node::shared::error::{HandleError, NodeClosed};
+use crate::node::wire::Query;
 use crate::registry::TaskState;
 use crate::rules::claim::Want;
-use crate::rules::ids::Name;
+use crate::rules::ids::{Name, RunId};
 use crate::store::{End, Record, Stage, Status, Summary};
 
 pub(crate) async fn command(
@@ -87,6 +88,7 @@ pub(crate) async fn command_inactive(
 pub(crate) async fn retry(backend: &dyn Backend, task: &TaskRef) -> Result<(), HandleError> {
     let name = task.name.clone();
     task.check_kind().await?;
+    let mut changes = task.node.registry().changes_of(&task.name);
     for attempt in 0..ATTEMPTS {
         let entry = task.node.registry().get(&name).ok_or(HandleError::Unknown)?;
         let run = entry.run;
@@ -107,6 +109,19 @@ pub(crate) async fn retry(backend: &dyn Backend, task: &TaskRef) -> Result<(), H
                 sleep(RETRY).await;
                 continue;
             }
+            // The caller may know of a failure that gossip has not brought to this node yet.
+            _ if has_ended_on_its_node(task, run).await? => {
+                let registry = task.node.registry();
+                let shown = async {
+                    while registry
+                        .get(&name)
+                        .is_some_and(|it| (it.state, it.epoch) == (entry.state, entry.epoch))
+                        && changes.next().await.is_ok()
+                    {}
+                };
+                timeout(task.node.hearsay(), shown).await.map_err(|_| HandleError::TimedOut)?;
+                continue;
+            }
             // It goes on: somebody else has retried it.
             _ => return Ok(()),
         }
@@ -119,6 +134,13 @@ pub(crate) async fn retry(backend: &dyn Backend, task: &TaskRef) -> Result<(), H
         return command_result(task.node.call(retry).await?);
     }
     Err(HandleError::Gone)
+}
+
+/// Whether the run's node has an output or a last state, which it has only after the run's end.
+async fn has_ended_on_its_node(task: &TaskRef, run: RunId) -> Result<bool, HandleError> {
+    let query = Query::Output { name: task.name.clone(), run };
+    let answer = task.node.call(|reply| Command::Ask { query, attempt: 0, reply }).await?;
+    Ok(answer.ok_or(HandleError::TimedOut)?.is_some())
 }
 
 /// Whether the store has this run as failed. False without the store's answer.
