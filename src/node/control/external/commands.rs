@@ -5,17 +5,20 @@
 
 use std::time::Duration;
 
+use tokio::sync::oneshot;
 use uuid::Uuid;
 
 use super::retention;
 use crate::node::control::Control;
+use crate::node::shared::command::Command as ToLoop;
+use crate::node::shared::control_loop::{ControlLoop, Read};
 use crate::node::shared::records::ended;
 use crate::rules::claim::{Claim, Phase, Want};
 use crate::rules::ids::Name;
 use crate::rules::io::{Event, Stop};
 use crate::rules::mode::Mode;
 use crate::store::versions::{FIRST_TIMED, want_of};
-use crate::store::{Action, Change, Command, End, Write};
+use crate::store::{Action, Answer, Change, Command, End, Write};
 
 impl Control {
     /// Obeys the commands that a poll has reported.
@@ -59,7 +62,21 @@ impl Control {
             Want::Cancel => return,
         };
         let command = Command { version: Some(version), ..Command::new(name.clone(), run, action) };
-        stored.client.send(command, drop);
+        let (name, commands) = (name.clone(), stored.commands.clone());
+        stored.client.send(command, move |answer| {
+            // A paused copy writes nothing more. Its claim after a resume learns how the run has ended.
+            if want == Want::Pause && matches!(answer, Answer::Ended(..)) {
+                let version = version.saturating_add(1);
+                let resume = move |it: &mut dyn ControlLoop| {
+                    it.spread_command(name, run, Want::Run, version)
+                };
+                tokio::spawn(async move {
+                    let (reply, done) = oneshot::channel();
+                    commands.upgrade()?.send(ToLoop::Read(Read::new(resume, reply))).await.ok()?;
+                    done.await.ok()
+                });
+            }
+        });
     }
 
     /// Tells the store that one of this node's tasks has stopped for good or until a resume, so that

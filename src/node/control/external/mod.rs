@@ -38,6 +38,8 @@ pub(crate) struct Stored {
     freed: Arc<Notify>,
     /// The drain has nothing left to move, and waits until the store has the last states.
     ends_drain: bool,
+    /// Leads the answers of writes back to the control loop.
+    commands: mpsc::WeakSender<Command>,
     feeder: AbortOnDropHandle<()>,
     _writer: AbortOnDropHandle<()>,
     _reader: AbortOnDropHandle<()>,
@@ -53,12 +55,18 @@ impl Stored {
         let freed = Arc::new(Notify::new());
         let writer = write_all(client.clone(), board.clone());
         let reader = client.clone();
-        let feeder =
-            Feeder { client: client.clone(), commands, board, clock, freed: freed.clone() };
+        let feeder = Feeder {
+            client: client.clone(),
+            commands: commands.clone(),
+            board,
+            clock,
+            freed: freed.clone(),
+        };
         Self {
             client,
             freed,
             ends_drain: false,
+            commands,
             feeder: AbortOnDropHandle::new(tokio::spawn(feeder.run())),
             _reader: AbortOnDropHandle::new(tokio::spawn(async move { reader.read_all().await })),
             _writer: AbortOnDropHandle::new(tokio::spawn(writer)),

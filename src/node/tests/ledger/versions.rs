@@ -3,6 +3,7 @@
 use super::connection::Connection;
 use super::*;
 use crate::inspect::{BulkCommand, TaskQuery};
+use crate::store::{End, Write};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -144,6 +145,25 @@ async fn a_command_during_an_outage_reaches_a_running_task_and_later_its_row() {
     set_broken(false);
     assert!(shop.is_stepping("t").await);
     assert_eq!(shop.status("t").await, Some(Status::Active));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_copy_that_was_paused_during_an_outage_learns_that_its_run_has_failed() {
+    let shop = Shop::new();
+    let [(_a, of_a), (b, of_b)] = shop.connected_pair(true).await;
+    let set_broken = |it| [&of_a, &of_b].map(|connection| connection.set_broken(it));
+    set_broken(true);
+    b.task("t").pause().await.unwrap();
+    assert!(!shop.is_stepping("t").await);
+    // As if an earlier owner had written its failure, and died before gossip reported it.
+    shop.store.fail_over(&shop.store.standby());
+    let name = Name::new("t").unwrap();
+    let run = shop.store.describe(&name).await.unwrap().unwrap().run;
+    let change = shared::records::ended(End::Failed("a bug".into()), HOUR);
+    shop.store.write("dead", &[Write { name, run, change }]).await.unwrap();
+    set_broken(false);
+    sleep(SECOND * 5).await;
+    assert_eq!(b.get::<Planned>("t").state(), Some(TaskState::Failed));
 }
 
 #[tokio::test(start_paused = true)]
