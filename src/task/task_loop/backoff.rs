@@ -67,8 +67,7 @@ impl TaskLoop {
         let mut claimed = self.manners.past.backoff.take().map(|it| (self.failures.in_a_row, *it));
         // A store may have had a later state than gossip.
         if claimed.take_if(|(_, backoff)| backoff.seq < seq).is_some() {
-            self.failures.in_a_row = 0;
-            self.cx.shared().account.lock().inherit_failures(0, None);
+            self.forget_attempts();
         }
         let both = stored.into_iter().chain(claimed);
         let (failed, backoff) = both.max_by_key(|(failed, backoff)| (*failed, backoff.began_ms))?;
@@ -86,6 +85,13 @@ impl TaskLoop {
         }
         account.inherit_failures(self.failures.in_a_row, error);
         Some(rest)
+    }
+
+    /// Drops the attempts that gossip has passed on, when another owner has had the task since.
+    /// That owner's attempts come with its checkpoint.
+    pub(super) fn forget_attempts(&mut self) {
+        (self.failures.in_a_row, self.manners.past.backoff) = (0, None);
+        self.cx.shared().account.lock().inherit_failures(0, None);
     }
 
     /// Has every later write of the kept state to the store carry the backoff.

@@ -65,6 +65,7 @@ impl TaskLoop {
                     break is_suspect;
                 }
                 Answer::HeldBy(by) => {
+                    self.forget_attempts();
                     // Gossip would have stopped one of two copies by now: the owner has none.
                     let is_heard = sights.borrow_and_update().present.contains(&by);
                     heard_since = is_heard.then(|| heard_since.unwrap_or(self.wires.now()));
