@@ -17,7 +17,7 @@ use handover::store::{
     StoredSignal, Summary, Watched, Write, Written,
 };
 use handover::{Kind, Name};
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_postgres::tls::{MakeTlsConnect, TlsConnect};
 use tokio_postgres::types::Type;
@@ -48,7 +48,7 @@ pub struct Postgres {
     /// The last write failed or was dropped, so it may have committed without being durable.
     is_write_in_doubt: AtomicBool,
     /// The answer to a write has announced a command. It wakes a node that gets no notifications.
-    commanded: Arc<Notify>,
+    commanded: watch::Sender<()>,
     polls: Line,
     reads: Line,
     listings: Line,
@@ -97,7 +97,7 @@ impl Postgres {
             dialer,
             writes: Line::for_calls(),
             is_write_in_doubt: AtomicBool::new(false),
-            commanded: Arc::default(),
+            commanded: watch::Sender::new(()),
             polls: Line::for_calls(),
             reads: Line::for_queries(),
             listings: Line::for_searches(),
@@ -155,7 +155,7 @@ impl Postgres {
             self.dialer.newest.note(epoch);
         }
         if rows.iter().any(writes::announces_command) {
-            self.commanded.notify_one();
+            self.commanded.send_replace(());
         }
         Ok(rows)
     }
@@ -283,14 +283,9 @@ impl Store for Postgres {
 
     fn wakes(&self) -> watch::Receiver<()> {
         let (wake, wakes) = watch::channel(());
-        let (commanded, for_commands) = (self.commanded.clone(), wake.clone());
+        let (mut commanded, for_commands) = (self.commanded.subscribe(), wake.clone());
         tokio::spawn(async move {
-            loop {
-                tokio::select! {
-                    () = for_commands.closed() => return,
-                    () = commanded.notified() => for_commands.send_replace(()),
-                }
-            }
+            while commanded.changed().await.is_ok() && for_commands.send(()).is_ok() {}
         });
         if let Some(listener) = self.listener.clone() {
             tokio::spawn(async move {

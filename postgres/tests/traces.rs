@@ -115,7 +115,8 @@ fn context_is_found_inside_spans_that_the_layer_filters_out() {
             layer.with_context_activation(activates_contexts).with_filter(LevelFilter::INFO);
         // Another layer wants the debug spans, as a log does.
         let log = tracing_subscriber::fmt::layer().with_test_writer();
-        let _default = tracing_subscriber::registry().with(layer).with(log).set_default();
+        let subscriber = tracing_subscriber::registry().with(layer).with(log);
+        let _default = tracing::subscriber::set_default(subscriber);
         let request = info_span!("request");
         let expected = request.in_scope(handover::trace::current);
         assert!(expected.is_some());

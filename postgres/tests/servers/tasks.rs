@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use handover::{Enqueue, HandleError, Mode, OutputError, RunError, StartError, TaskState};
+use handover::{Enqueue, Mode, OutputError, RunError, StartError, TaskState};
 use handover_postgres::start;
 use tokio::time::sleep;
 
@@ -163,7 +163,9 @@ async fn tasks_wait_for_room_their_time_and_their_limit_and_say_so() {
         "waits for a node with capacity for count"
     );
     assert!(until_reason(&a, "tomorrow", "waits_for_time").await.contains("23 h"));
-    assert!(matches!(low.pause().await, Err(HandleError::Refused(_))));
+    low.pause().await.unwrap();
+    until_reason(&a, "low", "paused").await;
+    low.resume().await.unwrap();
     a.run::<Count>("low", Order::of(7)).await.expect("it joins, and keeps its place");
     dropped.cancel().await.unwrap();
     assert_eq!(soon(dropped.output()).await, Err(OutputError::Cancelled));
