@@ -128,6 +128,10 @@ fn every_query_has_data_and_counts_each_task_once() {
     demo.wait_for("/api/overview", "the emails have started", |it| {
         it["kinds"]["email"]["waiting"] == 0
     });
+    // If the flow's first sleep ended on a cordoned cluster, no task would be sleeping.
+    demo.wait_for("/api/task?name=onboarding/1", "the flow waits for its signal", |it| {
+        it["why"]["reason"] == "waits_for_signal"
+    });
     for node in ["demo-1", "demo-2", "demo-3"] {
         demo.post("/api/node/cordon", &[("node", node)]).unwrap();
     }
