@@ -173,11 +173,13 @@ impl Node {
             .into_iter()
             .any(|end| selection.has_state(end));
         let ends = if has_times && has_ends { self.ends().await? } else { BTreeMap::new() };
-        let pausing =
-            if selection.command.is_some() { self.pausing().await? } else { BTreeMap::new() };
+        let commanded = match selection.command {
+            Some(command) => self.commanded(command).await?,
+            None => BTreeMap::new(),
+        };
         let (mut rows, mut parents) = (Vec::new(), BTreeSet::new());
         self.registry().scan(|entry| {
-            let entry = pausing.get(&entry.name).unwrap_or(entry);
+            let entry = commanded.get(&entry.name).unwrap_or(entry);
             let Entry { name, state, run, .. } = entry;
             parents.extend(scope.folded_under(name));
             if scope.has_name(name)
@@ -266,23 +268,28 @@ impl Node {
         });
     }
 
-    /// The future entries of the tasks that pause after their step. A resume must not miss them.
-    async fn pausing(&self) -> Result<BTreeMap<Name, Entry>, NodeClosed> {
+    /// The future entries of the tasks that have yet to obey their last command. A resume must not
+    /// miss a task that pauses after its step, nor a pause one that is about to continue.
+    async fn commanded(&self, next: BulkCommand) -> Result<BTreeMap<Name, Entry>, NodeClosed> {
         let registry = self.local().board.registry.clone();
         self.local()
             .read(move |control| {
-                let mut pausing = BTreeMap::new();
+                let mut commanded = BTreeMap::new();
                 registry.scan(|it| {
-                    if BulkCommand::Pause.applies_to(it.state, false)
-                        && control.machine().run_wanted(&it.name, Want::Pause) == Some(it.run)
-                    {
-                        pausing.insert(
-                            it.name.clone(),
-                            Entry { state: TaskState::Paused, ..it.clone() },
-                        );
+                    let (want, state) = match it.state {
+                        TaskState::Paused if next == BulkCommand::Pause => {
+                            (Want::Run, TaskState::Running)
+                        }
+                        state if BulkCommand::Pause.applies_to(state, false) => {
+                            (Want::Pause, TaskState::Paused)
+                        }
+                        _ => return,
+                    };
+                    if control.machine().run_wanted(&it.name, want) == Some(it.run) {
+                        commanded.insert(it.name.clone(), Entry { state, ..it.clone() });
                     }
                 });
-                pausing
+                commanded
             })
             .await
     }

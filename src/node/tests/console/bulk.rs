@@ -87,6 +87,26 @@ async fn resumes_a_task_that_has_not_finished_the_step_before_its_pause() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn pauses_tasks_that_were_resumed_a_moment_ago() {
+    with_both(async |it| {
+        it.enqueue("t", 6, endless(), Enqueue::default()).await;
+        sleep(SECOND).await;
+        command(it, Pause, &imports(), 6).await;
+        it.until_counts(|counts| counts.paused == 6).await;
+        for command in [Resume, Pause] {
+            assert_eq!(
+                it.node().bulk(command, &imports()).await.unwrap().changed,
+                6,
+                "{command:?}"
+            );
+        }
+        sleep(SECOND * 2).await;
+        assert_eq!(it.next_calls("t/").await, 0);
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_command_on_a_node_that_is_still_joining_finds_all_tasks() {
     with_both(async |it| {
         it.enqueue("runs", 2, endless(), Enqueue::default()).await;
