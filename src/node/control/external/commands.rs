@@ -68,7 +68,7 @@ impl Control {
             if want == Want::Pause && matches!(answer, Answer::Ended(..)) {
                 let version = version.saturating_add(1);
                 let resume = move |it: &mut dyn ControlLoop| {
-                    it.spread_command(name, run, Want::Run, version)
+                    it.spread_command(name, run, Want::Run, version);
                 };
                 tokio::spawn(async move {
                     let (reply, done) = oneshot::channel();
