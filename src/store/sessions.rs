@@ -1,4 +1,4 @@
-//! What a ledger knows of the nodes. A node needs it for the nodes to which it has no link.
+//! A ledger's records of the nodes. A node needs them for the nodes to which it has no link.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What producers in SQL get wrong, and how an operator cleans up.
+//! Mistakes of producers in SQL, and how an operator cleans up.
 
 use handover::inspect::{BulkCommand, TaskQuery};
 use handover::{Kind, Node};

@@ -8,7 +8,7 @@ use crate::store::Session;
 /// A node polls every second. One that has not polled for this long may have died.
 const SILENT: Duration = Duration::from_secs(3);
 
-/// What the store knows of such a node.
+/// The store's record of such a node.
 #[derive(Clone, Debug)]
 pub(crate) struct Unlinked {
     pub(crate) node: NodeId,

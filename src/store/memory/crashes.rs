@@ -6,7 +6,7 @@ use crate::store::MAX_DEATHS;
 /// The most revisions for which a quarantine holds.
 const MAX_REVISIONS: usize = 8;
 
-/// What a record knows of crashes, beside their number.
+/// A record's facts about crashes, beside their number.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Crashes {
     /// The revision of the last claim's node; empty if the node did not name it.

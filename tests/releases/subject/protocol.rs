@@ -13,7 +13,7 @@ pub const SLEEP: Duration = Duration::from_secs(10);
 /// The value of the signal that makes a task finish. All other values are only recorded.
 pub const FINISH: u64 = 0;
 
-/// What a task does. Unless it ends by itself, it reads signals until [`FINISH`].
+/// A task's behaviour. Unless it ends by itself, it reads signals until [`FINISH`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Plan {
     /// Waits briefly between its steps, and so stays on a node.

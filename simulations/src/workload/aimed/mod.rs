@@ -79,7 +79,7 @@ pub(super) struct Shot {
     move_to: Option<String>,
 }
 
-/// What the library has answered.
+/// The library's answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Answer {
     Accepted,

@@ -13,7 +13,7 @@ use crate::workload::{PATIENCE, SECOND};
 /// An accepted signal has reached its task's node after this time.
 const DELIVERY: Nanos = 3 * SECOND;
 
-/// What the model knows of a probe.
+/// The model's facts about a probe.
 #[derive(Debug, Default)]
 pub(super) struct Facts {
     /// When the last call was sent, and whether its answer may be undone by a fault.
@@ -61,7 +61,7 @@ impl Probe {
         self.orders.is_empty() && (facts.is_done || facts.is_exempt || is_cancelled)
     }
 
-    /// What the library owes the probe now.
+    /// The library's present obligation to the probe.
     fn owed(&self, now: Nanos) -> Option<&'static str> {
         let facts = &self.facts;
         match facts.stopped {

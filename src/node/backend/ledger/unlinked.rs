@@ -1,4 +1,4 @@
-//! What the ledger knows in the place of a node that this node cannot ask.
+//! Answers from the ledger in the place of a node that this node cannot ask.
 
 use std::collections::BTreeMap;
 
