@@ -1,4 +1,7 @@
+use std::time::UNIX_EPOCH;
+
 use super::*;
+use crate::clock::Clock;
 use crate::inspect::BulkCommand::{Dismiss, Retry};
 
 fn failing() -> Order {
@@ -82,7 +85,9 @@ async fn dismissals_by_filter_outlast_a_crash_and_a_deploy() {
 async fn only_a_failed_task_can_be_dismissed() {
     with_both(async |it| {
         it.enqueue("runs", 1, endless(), Enqueue::default()).await;
-        it.enqueue("later", 1, failing(), Enqueue::default().after(SECOND * 10)).await;
+        // `Enqueue::after` reads the real clock, which the paused clock has left behind.
+        let later = UNIX_EPOCH + Duration::from_millis(TokioClock.wall_ms()) + SECOND * 10;
+        it.enqueue("later", 1, failing(), Enqueue::default().at(later)).await;
         it.enqueue("fine", 1, Order::default(), Enqueue::default()).await;
         sleep(SECOND * 3).await;
         let dismiss = async |name| it.node().task(name).dismiss().await.unwrap_err();
