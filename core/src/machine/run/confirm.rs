@@ -100,6 +100,9 @@ impl Task {
             let owner = self.owner_for(env, &command.desired);
             return command.send(env, owner.as_ref());
         }
+        if command.desired.want != Want::Cancel {
+            self.announce_command(env, &command.desired);
+        }
         match self.take_unconfirmed() {
             Some(last) if last.desired.run.uuid == command.desired.run.uuid => {
                 command.callers = last.callers;
@@ -110,6 +113,15 @@ impl Task {
         // Long enough for the takeover from an owner that has just fallen silent.
         command.callers.push((call, env.now.at + env.config.timing.silence_floor * 5 / 2));
         self.advance(env, command);
+    }
+
+    /// Tells all nodes but the owner, without asking for an answer. The caller's next command may be
+    /// one by filter on any of them, and gossip would come too late for its choice of tasks.
+    fn announce_command(&self, env: &mut Env, desired: &Desired) {
+        let owner = self.owner_for(env, desired);
+        let others = env.members.live().filter(|it| Some(*it) != owner.as_ref());
+        let others: Vec<_> = others.cloned().collect();
+        env.send_all(&others, &Message::Desired { desired: desired.clone() });
     }
 
     /// A peer has sent the newest command that it knows.

@@ -107,6 +107,20 @@ async fn pauses_tasks_that_were_resumed_a_moment_ago() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn undoes_a_command_that_another_node_has_given_a_moment_ago() {
+    with_both(async |it| {
+        it.add().await;
+        it.enqueue("t", 8, Order { work_ms: 5000, ..endless() }, Enqueue::default()).await;
+        sleep(SECOND * 3).await;
+        for (node, command) in it.nodes.iter().zip([Pause, Resume].into_iter().cycle()) {
+            assert_eq!(node.bulk(command, &imports()).await.unwrap().changed, 8, "{command:?}");
+        }
+        it.until_counts(|counts| counts.running == 8).await;
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_command_on_a_node_that_is_still_joining_finds_all_tasks() {
     with_both(async |it| {
         it.enqueue("runs", 2, endless(), Enqueue::default()).await;
