@@ -114,8 +114,9 @@ struct Beats {
     /// Peers would take this node for dead if a firewall refused in its name.
     may_seem_dead: bool,
     has_tasks: bool,
-    /// A node without a link has polled since the last review of the paused tasks.
-    has_seen_unlinked: bool,
+    /// Since the last review of the paused tasks, a node without a link has polled, or the store has
+    /// assigned a run that is paused only in gossip.
+    doubts_pauses: bool,
     paused_review: Option<AbortOnDropHandle<Option<()>>>,
     /// The last beat that was answered: when it was sent, and the store's generation.
     last: Option<(Time, u64)>,
@@ -186,7 +187,7 @@ impl Feeder {
                         if !cancelled.is_empty() {
                             self.read(|control| control.drop_cancelled(cancelled)).await?;
                         }
-                        self.obey(commands, &polled.runs).await?;
+                        beats.doubts_pauses |= self.obey(commands, &polled.runs).await?;
                         let mut admitted = admitted.into_iter();
                         for (name, run, work) in polled.runs {
                             let Admitted { key, waited } = admitted.next().unwrap_or_default();
@@ -238,8 +239,13 @@ impl Feeder {
     }
 
     /// Passes on the commands of a poll. An assigned run that is paused only in gossip gets its pause
-    /// written to its row, which answers with a later resume if it has one.
-    async fn obey(&self, commands: Vec<store::Command>, runs: &[(Name, Uuid, Work)]) -> Option<()> {
+    /// written to its row, which answers with a later resume if it has one. Returns whether there
+    /// was such a run.
+    async fn obey(
+        &self,
+        commands: Vec<store::Command>,
+        runs: &[(Name, Uuid, Work)],
+    ) -> Option<bool> {
         let is_paused = |name: &Name| {
             self.board.registry.get(name).is_some_and(|it| it.state == TaskState::Paused)
                 && self.client.versions_commands()
@@ -248,11 +254,12 @@ impl Feeder {
         let paused = runs.iter().filter(|(name, ..)| is_paused(name));
         let paused: Vec<_> = paused.map(|(name, run, _)| (name.clone(), *run)).collect();
         if commands.is_empty() && paused.is_empty() {
-            return Some(());
+            return Some(false);
         }
         self.read(move |control| {
             control.obey_rows(commands);
             paused.iter().for_each(|(name, run)| control.store_pause(name, *run));
+            !paused.is_empty()
         })
         .await
     }
@@ -331,15 +338,14 @@ impl Feeder {
         let is_alone = heard.iter().filter(|(_, it)| **it == Heard::Present).count() == 1;
         // Only the store can give the stopped tasks to those nodes, which need not wait for the others.
         next.again |= is_draining && is_alone && roll.is_cut;
-        let is_review = state.until_review.is_multiple_of(REVIEW_UNLINKED);
-        if is_review
-            && state.paused_review.as_ref().is_none_or(AbortOnDropHandle::is_finished)
-            && std::mem::take(&mut state.has_seen_unlinked)
+        if state.paused_review.as_ref().is_none_or(AbortOnDropHandle::is_finished)
+            && std::mem::take(&mut state.doubts_pauses)
         {
             let review = tokio::spawn(self.clone().review_paused());
             state.paused_review = Some(AbortOnDropHandle::new(review));
         }
-        state.has_seen_unlinked |= roll.is_cut;
+        state.doubts_pauses |= roll.is_cut;
+        let is_review = state.until_review.is_multiple_of(REVIEW_UNLINKED);
         // Nodes that have never met this node take its tasks only after `patience` polls without a beat.
         let is_partitioned =
             roll.is_cut && (is_review || heard.values().any(|it| *it != Heard::Present));

@@ -1,10 +1,19 @@
 //! Ends the pause of a copy that the store has given to a node without a link to this one. The
 //! resume goes only to that node, and a paused copy writes nothing from which it could learn of it.
 
+use std::time::Duration;
+
+use tokio::time::sleep;
+
 use super::feeder::Feeder;
 use crate::registry::TaskState;
 use crate::rules::claim::Want;
 use crate::store::Summary;
+
+/// The shortest time between two reviews, each of which reads the rows of all paused tasks.
+const BETWEEN_REVIEWS: Duration = Duration::from_secs(5);
+/// The wait after a read has failed.
+const BACKOFF: Duration = Duration::from_secs(1);
 
 impl Feeder {
     /// A resumed copy claims its row, and so learns who has the task, or how it has ended.
@@ -16,23 +25,32 @@ impl Feeder {
             }
         });
         for (name, run) in paused {
-            let row = self.client.describe(&name).await.ok()?;
+            let row = loop {
+                match self.client.describe(&name).await {
+                    Ok(row) => break row,
+                    Err(_) => sleep(BACKOFF).await,
+                }
+            };
             let Some(Summary { status, version, .. }) = row.filter(|it| it.run == run) else {
                 continue;
             };
             self.read(move |control| {
-                let Some((Want::Pause, known)) = control.machine.command_of(&name, run) else {
-                    return;
+                let known = match control.machine.command_of(&name, run) {
+                    Some((Want::Pause, known)) => known,
+                    Some(_) => return,
+                    // This node forgot the run's commands when the run fell asleep.
+                    None => 0,
                 };
                 // Only a pause has an odd version.
                 if status.is_ended() {
-                    control.obey_row(name, run, Want::Run, known.saturating_add(1));
+                    control.obey_row(name, run, Want::Run, known.max(version).saturating_add(1));
                 } else if version > known && version.is_multiple_of(2) {
                     control.obey_row(name, run, Want::Run, version);
                 }
             })
             .await?;
         }
+        sleep(BETWEEN_REVIEWS).await;
         Some(())
     }
 }
