@@ -322,6 +322,7 @@ impl Client {
     }
 
     pub(crate) async fn poll(&self, poll: &Poll) -> Result<Assigned, StoreError> {
+        let sent = self.clock.boot();
         let polled = match self.store.ledger() {
             Some(ledger) => patiently(PATIENCE, ledger.assign(&self.session, poll)).await,
             None => patiently(PATIENCE, self.store.poll(&self.session, poll))
@@ -329,7 +330,7 @@ impl Client {
                 .map(|polled| Assigned { polled, ..Assigned::default() }),
         };
         if let Ok(assigned) = &polled {
-            self.store_clock.record(assigned.clock_us, self.clock.boot());
+            self.store_clock.record(assigned.clock_us, sent, self.clock.boot());
         }
         self.note(0, polled.as_ref().err());
         self.ends.report(polled.as_ref().ok());
@@ -369,6 +370,11 @@ impl Client {
     pub(crate) fn next_version(&self, after: u64, want: Want) -> u64 {
         let now = self.store_clock.estimate_us(self.clock.boot());
         next_version(after.max(now).max(FIRST_TIMED), want)
+    }
+
+    /// Waits until [`Self::next_version`] exceeds the versions of all writes that are complete now.
+    pub(crate) async fn outwait_earlier_versions(&self) {
+        sleep(self.store_clock.max_lag()).await;
     }
 
     pub(crate) async fn command_all(

@@ -3,7 +3,8 @@
 //! A version is a time on the store's clock. A command that is given during an outage can thus be
 //! ordered among the writes to the row, although no node can read that row.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use super::Action;
 use crate::rules::claim::Want;
@@ -11,6 +12,8 @@ use crate::rules::time::Time;
 
 /// Lower versions were counted in gossip by an older release, and say nothing about the row's order.
 pub(crate) const FIRST_TIMED: u64 = 1 << 40;
+/// A store may count its time in whole milliseconds.
+const TICK: Duration = Duration::from_millis(2);
 
 /// Returns a version above `after`. Only a pause has an odd version, so that a pause and a resume
 /// from two nodes never tie.
@@ -31,17 +34,33 @@ pub(crate) const fn want_of(action: &Action) -> Option<Want> {
 /// Estimates the store's time from the last poll. The estimate is behind by that answer's delay, so
 /// a later write to the row has a higher version, however wrong this node's wall clock is.
 #[derive(Debug, Default)]
-pub(crate) struct StoreClock(Mutex<Option<(u64, Time)>>);
+pub(crate) struct StoreClock(Mutex<Option<Reading>>);
+
+#[derive(Clone, Copy, Debug)]
+struct Reading {
+    store_us: u64,
+    sent: Time,
+    answered: Time,
+}
 
 impl StoreClock {
-    pub(crate) fn record(&self, store_us: u64, now: Time) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((store_us, now));
+    pub(crate) fn record(&self, store_us: u64, sent: Time, answered: Time) {
+        *self.lock() = Some(Reading { store_us, sent, answered });
     }
 
     /// Returns 0 before the first poll.
     pub(crate) fn estimate_us(&self, now: Time) -> u64 {
-        let last = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        last.map_or(0, |(store_us, at)| store_us.saturating_add(now.since(at).as_micros() as u64))
+        let passed = |it: &Reading| now.since(it.answered).as_micros() as u64;
+        self.lock().map_or(0, |it| it.store_us.saturating_add(passed(&it)))
+    }
+
+    /// How far the estimate can be behind: the poll's round trip, and a tick of the store's clock.
+    pub(crate) fn max_lag(&self) -> Duration {
+        self.lock().map_or(Duration::ZERO, |it| it.answered.since(it.sent) + TICK)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<Reading>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -28,6 +28,7 @@ pub(super) type Call<R, A> = for<'a> fn(&'a Client, &'a [R]) -> BoxFuture<'a, Ve
 pub(super) struct Batcher<R, A> {
     call: Call<R, A>,
     max_batch: usize,
+    repeats: bool,
     /// `None` unless [`Batcher::serve`] runs. Each entry has a caller, or is dropped with the next batch.
     queue: Mutex<Option<Queue<R, A>>>,
     queued: Notify,
@@ -46,7 +47,14 @@ struct Callers<A> {
 impl<R: Clone + PartialEq, A: Clone> Batcher<R, A> {
     pub(super) fn new(max_batch: usize, call: Call<R, A>) -> Self {
         let (queue, queued, progress) = Default::default();
-        Self { call, max_batch, queue, queued, progress }
+        Self { call, max_batch, repeats: true, queue, queued, progress }
+    }
+
+    /// For writes whose order matters. A request that has failed can still reach the store, and
+    /// undo a later one, so its caller must learn of the failure.
+    pub(super) const fn without_repeats(mut self) -> Self {
+        self.repeats = false;
+        self
     }
 
     /// Returns the answer of a call that begins after this one. Waits in the queue for as long as
@@ -83,7 +91,7 @@ impl<R: Clone + PartialEq, A: Clone> Batcher<R, A> {
             }
             let sent = Instant::now();
             let mut answers = self.send(client, &requests).await.into_iter();
-            let (may_repeat, mut repeats) = (sent.elapsed() < QUICK_FAILURE, false);
+            let (may_repeat, mut repeats) = (self.repeats && sent.elapsed() < QUICK_FAILURE, false);
             let batch = std::mem::take(&mut requests).into_iter().zip(std::mem::take(&mut callers));
             for (request, mut waiting) in batch {
                 match answers.next() {

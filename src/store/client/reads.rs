@@ -80,7 +80,8 @@ impl Default for Reads {
             listings: with_ledger!(1, |ledger, filters| vec![ledger.list(&filters[0]).await]),
             counts: with_ledger!(1, |ledger, _| vec![ledger.counts().await]),
             controls: with_ledger!(1, |ledger, _| vec![ledger.controls().await]),
-            control_changes: with_ledger!(1, |ledger, one| vec![ledger.control(&one[0]).await]),
+            control_changes: with_ledger!(1, |ledger, one| vec![ledger.control(&one[0]).await])
+                .without_repeats(),
         }
     }
 }

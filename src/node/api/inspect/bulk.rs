@@ -1,11 +1,16 @@
 //! Sends one command to all tasks that match a filter. A node keeps nothing between two batches.
 
+use std::collections::BTreeSet;
+use std::future::ready;
 use std::time::Duration;
 
+use futures_util::{StreamExt, stream};
 use tokio::time::{Instant, timeout};
+use uuid::Uuid;
 
 use super::selection::{Row, Selection, Source};
 use crate::inspect::bulk::Pass;
+use crate::inspect::scope::Scope;
 use crate::inspect::words::count;
 use crate::inspect::{
     BulkCommand, BulkCursor, BulkPreview, BulkProgress, Happened, Sort, TaskQuery,
@@ -13,6 +18,7 @@ use crate::inspect::{
 use crate::node::backend::bulk::AT_ONCE;
 use crate::node::{Node, RunError};
 use crate::registry::Entry;
+use crate::rules::claim::Want;
 use crate::rules::ids::Name;
 use crate::rules::record::NodeState;
 use crate::store::{Filter, Listing, Summary};
@@ -186,6 +192,34 @@ impl Node {
         Ok(Listing { runs, total: total.saturating_sub(internal) })
     }
 
+    /// The tasks that got the opposite command during an outage, and whose rows still lack it. The
+    /// store's own search would take them for tasks that need no change.
+    async fn ahead_of_rows(&self, selection: &Selection) -> Result<BTreeSet<Name>, RunError> {
+        let opposite = match selection.command.filter(|_| selection.all_rows) {
+            Some(BulkCommand::Pause) => Want::Run,
+            Some(BulkCommand::Resume) => Want::Pause,
+            _ => return Ok(BTreeSet::new()),
+        };
+        let (scope, mut runs) = (Scope::of(&selection.filter()), Vec::new());
+        self.registry().scan(|it| {
+            if self.backend().has_row(it) && it.is_active() && scope.has_name(&it.name) {
+                runs.push((it.name.clone(), it.run.uuid));
+            }
+        });
+        let versions = self.local().read(move |control| {
+            let version_of = |(name, run): (Name, Uuid)| {
+                let (want, version) = control.machine().command_of(&name, run)?;
+                (want == opposite).then_some((name, version))
+            };
+            Vec::from_iter(runs.into_iter().filter_map(version_of))
+        });
+        let check = async |(name, version): (Name, u64)| {
+            self.backend().row(&name).await.is_none_or(|row| row.version < version).then_some(name)
+        };
+        let checks = Vec::from_iter(versions.await?.into_iter().map(check));
+        Ok(stream::iter(checks).buffered(AT_ONCE).filter_map(ready).collect().await)
+    }
+
     async fn command_on_nodes(
         &self,
         command: BulkCommand,
@@ -193,10 +227,12 @@ impl Node {
         progress: &mut BulkProgress,
     ) -> Result<Option<Name>, RunError> {
         let has_listed_rows = selection.all_rows && selection.backlog_filter(0, 0).is_some();
+        let ahead = self.ahead_of_rows(selection).await?;
         let is_elsewhere = |it: &Entry| {
-            it.expired
-                || (self.backend().has_row(it) && (!it.is_active() || selection.has_active_rows()))
-                || (self.backend().lists(it) && has_listed_rows)
+            let is_in_store = (self.backend().has_row(it)
+                && (!it.is_active() || selection.has_active_rows()))
+                || (self.backend().lists(it) && has_listed_rows);
+            it.expired || (is_in_store && !ahead.contains(&it.name))
         };
         // These come first, because a task moves from them to gossip when a node resumes it.
         let unlinked = self.unlinked_tasks(selection, 2 * AT_ONCE).await?.runs;

@@ -114,7 +114,10 @@ impl LedgerBackend {
         let (name, run) = (task.name.clone(), entry.run.uuid);
         let version = match version {
             Some(version) => version,
-            None => self.version_for(task, run, want, 0).await?,
+            None => {
+                self.0.client.outwait_earlier_versions().await;
+                self.version_for(task, run, want, 0).await?
+            }
         };
         let action = action_of_active(task, want).await?;
         let command = Command { version: Some(version), ..Command::new(name.clone(), run, action) };

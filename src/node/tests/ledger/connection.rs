@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use tokio::sync::watch;
+use tokio::time::sleep;
 use uuid::Uuid;
 
 use crate::Name;
@@ -21,11 +23,14 @@ pub(super) struct Connection {
     is_broken: Arc<AtomicBool>,
     /// With false, the node sees a ledger that was written for 0.2.0.
     pub(super) has_versions: bool,
+    /// The time that the answer to a poll is on its way.
+    pub(super) poll_delay: Duration,
 }
 
 impl Connection {
     pub(super) fn to(store: &MemoryStore) -> Self {
-        Self { store: store.clone(), is_broken: Arc::default(), has_versions: true }
+        let (is_broken, poll_delay) = Default::default();
+        Self { store: store.clone(), is_broken, has_versions: true, poll_delay }
     }
 
     pub(super) fn set_broken(&self, is_broken: bool) {
@@ -74,7 +79,11 @@ impl Ledger for Connection {
     }
 
     async fn assign(&self, session: &str, poll: &Poll) -> Result<Assigned, StoreError> {
-        self.reach()?.assign(session, poll).await
+        let assigned = self.reach()?.assign(session, poll).await;
+        if !self.poll_delay.is_zero() {
+            sleep(self.poll_delay).await;
+        }
+        assigned
     }
 
     async fn describe(&self, name: &Name) -> Result<Option<Summary>, StoreError> {

@@ -2,6 +2,7 @@
 
 use super::connection::Connection;
 use super::*;
+use crate::controls::Target;
 use crate::inspect::{BulkCommand, TaskQuery};
 use crate::store::{End, Write};
 
@@ -183,6 +184,60 @@ async fn the_later_command_wins_between_the_row_and_an_outage() {
         assert!(shop.is_stepping("t").await, "{is_row_later}");
         assert_eq!(shop.status("t").await, Some(Status::Active), "{is_row_later}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_command_in_an_outage_wins_over_a_write_to_the_row_just_before_it() {
+    let shop = Shop::new();
+    let mut slow = Connection::to(&shop.store);
+    slow.poll_delay = SECOND / 2;
+    let worker = shop.node_with("worker", None, slow.clone()).await;
+    worker.run::<Planned>("t", busy()).await.unwrap();
+    let web = shop.node("web", None).await;
+    web.cordon().await.unwrap();
+    slow.set_broken(true);
+    sleep(SECOND * 2).await;
+    web.task("t").pause().await.unwrap();
+    worker.task("t").resume().await.unwrap();
+    slow.set_broken(false);
+    assert!(shop.is_stepping("t").await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_command_by_filter_undoes_a_command_that_its_row_still_lacks() {
+    for (command, steps) in [(BulkCommand::Resume, true), (BulkCommand::Pause, false)] {
+        let shop = Shop::new();
+        let [(a, of_a), (b, of_b)] = shop.connected_pair(true).await;
+        let c = shop.node("c", Some(&a)).await;
+        c.cordon().await.unwrap();
+        if !steps {
+            c.task("t").pause().await.unwrap();
+        }
+        let set_broken = |it| [&of_a, &of_b].map(|connection| connection.set_broken(it));
+        sleep(SECOND * 3).await;
+        set_broken(true);
+        let task = b.task("t");
+        if steps { task.pause().await } else { task.resume().await }.unwrap();
+        sleep(SECOND * 2).await;
+        assert_eq!(c.bulk(command, &TaskQuery::default()).await.unwrap().changed, 1, "{command:?}");
+        set_broken(false);
+        assert_eq!(shop.is_stepping("t").await, steps, "{command:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_pause_of_a_kind_is_reported_and_not_sent_again() {
+    let shop = Shop::new();
+    let connection = Connection::to(&shop.store);
+    let node = shop.node_with("a", None, connection.clone()).await;
+    connection.set_broken(true);
+    let mend = async {
+        sleep(Duration::from_millis(1)).await;
+        connection.set_broken(false);
+    };
+    let kind = Target::kind(Planned::KIND).unwrap();
+    let (paused, ()) = tokio::join!(node.pause_all(kind, ""), mend);
+    assert!(matches!(paused, Err(ControlError::Store(_))), "{paused:?}");
 }
 
 #[tokio::test(start_paused = true)]
