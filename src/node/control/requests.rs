@@ -184,6 +184,10 @@ impl Control {
         if entry.retired.is_some() {
             return Some(self.body_of(name, run).and_then(|it| it.progress).unwrap_or_default());
         }
+        // The owner's checkpoints in the store are newer.
+        if self.runner.is_on_standby(name) {
+            return None;
+        }
         if let Some(progress) = self.runner.progress(name) {
             return Some(progress);
         }

@@ -10,6 +10,12 @@ use crate::task::activity::{Account, Held};
 use crate::task::meter::KindMeter;
 
 impl Runner {
+    /// Whether this node's copy of a task waits while the store names another owner.
+    pub(crate) fn is_on_standby(&self, name: &Name) -> bool {
+        let entry = self.tasks.get(name).filter(|entry| !entry.is_over());
+        entry.is_some_and(|it| matches!(it.shared.account.lock().held, Some(Held::Owner(_))))
+    }
+
     /// The progress that a task on this node has reported last.
     pub(crate) fn progress(&self, name: &Name) -> Option<Progress> {
         self.tasks.get(name).filter(|entry| !entry.is_over())?;

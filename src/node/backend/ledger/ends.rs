@@ -28,6 +28,8 @@ const ACTIVE_RUN: Duration = Duration::from_secs(1);
 const GOSSIP: Duration = Duration::from_millis(500);
 /// The store enqueues a follow-up within this time after the previous run has ended.
 const FOLLOW_UP: Duration = Duration::from_secs(5);
+/// A store that has failed for this long has an outage, and not just a broken connection.
+const OUTAGE: Duration = Duration::from_secs(3);
 
 impl LedgerBackend {
     /// Waits until the run has ended, and returns its record. None if gossip has to answer instead:
@@ -35,7 +37,8 @@ impl LedgerBackend {
     pub(super) async fn wait_for_end(&self, task: &TaskRef) -> Result<Option<Record>, OutputError> {
         let (client, name) = (&self.0.client, &task.name);
         let mut changes = task.node.registry().changes_of(name);
-        let unknown_at = Instant::now() + task.node.hearsay_of(task.run);
+        let began = Instant::now();
+        let unknown_at = began + task.node.hearsay_of(task.run);
         let mut watch = EndWatch { client, name, reports: client.ends_of(name), pause: SHORT_RUN };
         let (mut watched, mut dropped_at) = (None, None);
         loop {
@@ -52,7 +55,10 @@ impl LedgerBackend {
             // The nodes drop an output of the store when its run leaves gossip.
             let is_whole = |it: &Entry| it.retired.is_none() || it.state != TaskState::Finished;
             let is_in_memory = has_ended && entry.as_ref().is_some_and(is_whole);
-            if (is_in_memory && client.trouble().is_some())
+            // This node may have missed a retry of a failed run, so it keeps reading for a while.
+            let may_be_retried = task.state() == Some(TaskState::Failed);
+            let trusts_memory = is_in_memory && (!may_be_retried || began.elapsed() >= OUTAGE);
+            if (trusts_memory && client.trouble().is_some())
                 || (has_ended && entry.as_ref().is_some_and(|it| !it.in_store))
             {
                 return Ok(None);
@@ -72,10 +78,7 @@ impl LedgerBackend {
                 Some(Ok(None)) => Ok(None),
                 Some(Err(_)) => Err(()),
                 _ => match client.read(name).await {
-                    // This node may have missed a retry of a failed run, so it reads again.
-                    Err(_) if is_in_memory && task.state() != Some(TaskState::Failed) => {
-                        return Ok(None);
-                    }
+                    Err(_) if trusts_memory => return Ok(None),
                     record => record.map_err(drop),
                 },
             };

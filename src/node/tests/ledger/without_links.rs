@@ -1,5 +1,6 @@
 //! Nodes that share only the store: none of them has a seed.
 
+use super::connection::Connection;
 use super::*;
 use crate::inspect::{TaskQuery, Unanswered};
 use crate::task::signals::Signal;
@@ -192,4 +193,41 @@ async fn paused_copy_learns_that_its_task_was_resumed_on_another_node() {
     b.task("count").resume().await.unwrap();
     assert_eq!(timeout(SOON, task.output()).await.unwrap().unwrap().at, 20);
     until_reason(&a, "count", "finished").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn broken_connection_does_not_bring_back_a_failure_that_was_retried_on_another_node() {
+    let mut shop = Shop::new();
+    let connection = Connection::to(&shop.store);
+    let a = shop.node_with("a", None, connection.clone()).await;
+    let plan = Plan { steps: 1, fails: Some(Failure::Fatal), ..Plan::default() };
+    a.run::<Planned>("fails", plan).await.unwrap().output().await.unwrap_err();
+    a.cordon().await.unwrap();
+    shop.is_fixed = true;
+    let b = shop.worker("b").await;
+    b.task("fails").retry().await.unwrap();
+    b.get::<Planned>("fails").output().await.unwrap();
+    connection.set_broken(true);
+    sleep(Duration::from_secs(2)).await;
+    let output = tokio::spawn(async move { a.get::<Planned>("fails").output().await });
+    sleep(Duration::from_secs(1)).await;
+    connection.set_broken(false);
+    output.await.unwrap().unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn copy_on_standby_reports_the_progress_of_the_owner() {
+    let shop = Shop::new();
+    let connection = Connection::to(&shop.store);
+    let a = shop.node_with("a", None, connection.clone()).await;
+    let task = a.run::<Count>("count", ENDLESS).await.unwrap();
+    counted(&task, 1).await;
+    connection.set_broken(true);
+    let b = shop.worker("b").await;
+    sleep(Duration::from_secs(15)).await;
+    connection.set_broken(false);
+    until_reason(&a, "count", "stands_by").await;
+    let own = task.progress().await.unwrap().done;
+    counted(&b.get::<Count>("count"), own + 50).await;
+    assert!(task.progress().await.unwrap().done > own + 20);
 }
