@@ -22,7 +22,7 @@ use crate::fabric::Nanos;
 use crate::machine;
 
 /// A request that its node has given up arrives after so long.
-const LATE: Duration = Duration::from_secs(3);
+pub(crate) const LATE: Duration = Duration::from_secs(3);
 
 /// The error of a call that the wire has lost.
 pub(crate) const LOST: &str = "the connection was cut";
@@ -299,10 +299,15 @@ impl Ledger for Connection {
     }
 
     async fn assign(&self, session: &str, poll: &Poll) -> Result<Assigned, StoreError> {
-        self.database.count(&format!("the poll of {}", self.host));
         let (records, session, poll) =
             (self.database.records.clone(), session.to_owned(), poll.clone());
-        self.call(async move { records.assign(&session, &poll).await }).await
+        let assigned = self.call(async move { records.assign(&session, &poll).await }).await;
+        // A node with few slots fetches a backlog run by run. Such a poll is a request about its run.
+        match assigned.as_ref().ok().and_then(|it| it.polled.runs.first()) {
+            Some((name, ..)) => self.database.count(name.as_str()),
+            None => self.database.count(&format!("the poll of {}", self.host)),
+        }
+        assigned
     }
 
     async fn describe(&self, name: &Name) -> Result<Option<Summary>, StoreError> {

@@ -12,6 +12,7 @@ use handover::{Cx, Enqueue, Node, Result, Step, Task};
 use super::model::Model;
 use super::{GOSSIP, PATIENCE, SECOND, Workload};
 use crate::fabric::{Nanos, nanos};
+use crate::store::LATE;
 use crate::verdict::{Invariant, seconds};
 
 const CALLERS: usize = 3;
@@ -38,6 +39,8 @@ pub(super) struct Provider {
     owed: Option<Nanos>,
     /// The times of the last two calls.
     calls: [Option<Nanos>; 2],
+    /// When a caller last began a step.
+    last_step: Option<Nanos>,
 }
 
 impl Provider {
@@ -51,9 +54,14 @@ impl Provider {
     pub(super) fn is_due(&self, now: Nanos) -> bool {
         self.planned.front().is_some_and(|(at, _)| *at <= now)
     }
+
+    /// A caller keeps its slot while it waits for its turn under the rate.
+    pub(super) fn may_hold_slots_since(&self, time: Nanos) -> bool {
+        self.last_step.is_some_and(|at| time <= at + SECOND / 2)
+    }
 }
 
-/// Its steps take a fraction of a second, so the model need not count their slots.
+/// Its steps take a fraction of a second, so only the rule for `why` counts their slots.
 pub(super) struct Caller(pub(super) Arc<Workload>);
 
 impl Task for Caller {
@@ -63,6 +71,7 @@ impl Task for Caller {
     type Output = ();
 
     async fn step(&self, cx: &mut Cx, (): &(), (): &mut ()) -> Result<Step<()>> {
+        self.0.model().caller_steps();
         cx.throttle("provider", RATE).await?;
         let mut model = self.0.model();
         model.calls_provider(cx.name());
@@ -85,6 +94,12 @@ pub(super) async fn operate(workload: &Workload, node: &Node) {
     if answer.is_ok() && model.is_calm_for(PATIENCE) {
         model.provider.planned.pop_front();
         model.provider.in_force = Some((model.now(), command));
+    } else if answer.is_err() {
+        // The outcome is unknown, so the command may still arrive, and undo the next one.
+        let settled = model.now() + nanos(LATE) + SECOND;
+        if let Some((at, _)) = model.provider.planned.get_mut(1) {
+            *at = settled.max(*at);
+        }
     }
 }
 
@@ -109,6 +124,10 @@ async fn send(node: &Node, command: Command) -> anyhow::Result<()> {
 }
 
 impl Model {
+    fn caller_steps(&mut self) {
+        self.provider.last_step = Some(self.now());
+    }
+
     fn calls_provider(&mut self, name: &str) {
         let (now, is_calm) = (self.now(), self.is_calm_for(GOSSIP));
         let Provider { in_force, calls: [before_last, last], .. } = self.provider;

@@ -120,7 +120,7 @@ pub(super) struct Facts {
     pub(super) accepted: Option<Nanos>,
     /// Started or submitted in a fault in which the docs allow a second run, or an exceeded limit.
     pub(super) is_exempt: bool,
-    /// A scheduled run that was enqueued during a failover. Unlike the client, a schedule does not submit it again.
+    /// A scheduled run or a child that was enqueued during a failover. Only the client submits again.
     pub(super) may_be_lost: bool,
     pub(super) runs: BTreeSet<String>,
     /// A time at which the task had surely not started.

@@ -20,6 +20,8 @@ pub(super) struct Health {
     pub(super) is_partitioned: bool,
     /// A failover is about to lose what the store accepts, or has just done so.
     pub(super) store_forgets: bool,
+    /// The store does not answer one node, or any.
+    pub(super) is_store_away: bool,
 }
 
 impl Health {
@@ -30,6 +32,10 @@ impl Health {
         self.calm_since = is_calm.then(|| self.calm_since.unwrap_or(now));
         self.is_partitioned = faults.iter().any(|fault| partitions(fault.kind));
         self.store_forgets = faults.iter().any(|fault| fault.kind == FaultKind::Failover);
+        self.is_store_away = faults.iter().any(|fault| {
+            // A request that was sent just before the store's return has yet to time out.
+            fault.kind == FaultKind::StoreAway && fault.until.is_none_or(|at| now < at + 5 * SECOND)
+        });
     }
 
     /// Whether the cluster has been calm from `time` until now.

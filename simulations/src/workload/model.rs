@@ -146,6 +146,7 @@ impl Model {
             job: Job { at: now, script: script.clone(), ..Job::default() },
             accepted: Some(now),
             may_be_cancelled,
+            may_be_lost: self.health.store_forgets,
             ..Facts::default()
         });
     }

@@ -31,7 +31,8 @@ impl Model {
         let phase = task.phase(self.now());
         let is_asleep = matches!(phase, Phase::Between(Exit::Sleep(_)) if self.now() < task.due);
         let may_be_queued = task.may_wait_for_slot(&phase) || phase == Phase::Unstarted;
-        if may_be_queued && !is_asleep && self.node_full >= Some(since) {
+        let was_full = self.node_full >= Some(since) || self.provider.may_hold_slots_since(asked);
+        if may_be_queued && !is_asleep && was_full {
             reasons.push("waits_for_slot");
         }
         let is_true = info.as_ref().is_ok_and(|info| reasons.contains(&info.why.reason.as_str()));

@@ -10,7 +10,7 @@ use crate::verdict::{Invariant, seconds};
 use crate::workload::model::{Model, is_lost_request};
 use crate::workload::{PATIENCE, SECOND};
 
-/// An accepted signal has reached its task's node after this time.
+/// An accepted signal or command has reached its task's node after this time.
 const DELIVERY: Nanos = 3 * SECOND;
 
 /// The model's facts about a probe.
@@ -28,6 +28,8 @@ pub(super) struct Facts {
     is_done: bool,
     /// The pause or cancellation that is in force, and when it was accepted.
     stopped: Option<(Verb, Nanos)>,
+    /// That command was given by filter, so its owner learns of it only from the store.
+    awaits_poll: bool,
     /// A pause or a cancellation was sent, and has neither been refused nor taken back.
     may_be_stopped: bool,
     /// A call has had an unknown outcome, so it may take effect at any time.
@@ -149,7 +151,10 @@ impl Model {
         (probe.answered, probe.repeat_at, facts.owed) = (now, 0, None);
         match verb {
             Verb::Enqueue => facts.accepted = true,
-            Verb::Pause | Verb::Cancel if is_accepted => facts.stopped = Some((verb, now)),
+            Verb::Pause | Verb::Cancel if is_accepted => {
+                facts.stopped = Some((verb, now));
+                facts.awaits_poll = route == Route::Filter && self.cluster.has_store;
+            }
             Verb::Pause if !facts.has_doubt => {
                 facts.may_be_stopped = false;
                 probe.orders.clear();
@@ -177,6 +182,9 @@ impl Model {
     /// Called once a second. `is_free` says that the cluster is calm, and no node is full.
     pub(in crate::workload) fn check_probes(&mut self, is_free: bool) {
         let now = self.now();
+        if self.health.is_store_away {
+            self.postpone_polls();
+        }
         for (name, probe) in &mut self.probes.all {
             let owed = probe.owed(now).filter(|_| is_free);
             probe.facts.owed = owed.map(|_| probe.facts.owed.unwrap_or(now));
@@ -192,6 +200,17 @@ impl Model {
             self.findings.check(Invariant::W2, name, is_in_time, || {
                 format!("has waited for {what} since {}", seconds(since))
             });
+        }
+    }
+
+    /// An outage that begins before an owner's next poll keeps a command from that owner until it ends.
+    fn postpone_polls(&mut self) {
+        let now = self.now();
+        let facts = self.probes.all.values_mut().map(|probe| &mut probe.facts);
+        for (_, at) in facts.filter(|it| it.awaits_poll).filter_map(|it| it.stopped.as_mut()) {
+            if now <= *at + DELIVERY {
+                *at = now;
+            }
         }
     }
 
