@@ -39,6 +39,8 @@ pub(crate) struct Task {
     pub other_specs: BTreeMap<RunId, Spec>,
     /// The order of a user: a pause, say.
     pub desired: Option<Box<Desired>>,
+    /// The last commands that peers have sent here, so that a repetition is recognised.
+    pub answered: Box<[Desired]>,
     /// Checkpoints held here, of my own and as a replica.
     pub held: LiteMap<RunId, Branches>,
     /// Checkpoints on their way to the store: held by nobody before they are there (C5). Until then the
@@ -94,6 +96,7 @@ impl Task {
             spec: None,
             other_specs: BTreeMap::new(),
             desired: None,
+            answered: Box::default(),
             held: LiteMap::new(),
             writing: LiteMap::new(),
             readers: BTreeSet::new(),

@@ -9,6 +9,9 @@ use crate::machine::local::{Caller, Local, Resumed};
 use crate::machine::task::Task;
 use crate::message::Message;
 
+/// The number of commands whose repetition an owner recognises.
+const MAX_ANSWERED: usize = 8;
+
 /// The run that a command is for, as far as this node knows.
 pub(super) enum Addressee {
     /// The run has not ended. Its owner is `None` until gossip has brought the claim.
@@ -84,15 +87,22 @@ impl Task {
             desired.run = local.draft.run;
         }
         let (run, version, want) = (desired.run, desired.version, desired.want);
-        self.learn_desired(env, desired);
+        let is_repeated = self.answered.contains(&desired);
+        self.learn_desired(env, desired.clone());
         // Whoever gave it had not heard of those before it: this one came later. Only its owner, which
         // answers all orders, can tell: to others it may have been long on its way.
         let local = self.local.as_deref();
         let is_owner = local.is_some_and(|local| local.draft.run == run && local.phase().is_held());
+        // The sender repeats a command whose answer is slow, and may get that answer meanwhile.
+        let is_news = is_owner && !is_repeated;
+        if is_news {
+            let earlier = self.answered.iter().take(MAX_ANSWERED - 1).cloned();
+            self.answered = [desired].into_iter().chain(earlier).collect();
+        }
         let stands = |known: &&Desired| {
             known.run == run && known.version >= version && known.writer != *from
         };
-        if let Some(known) = self.desired.as_deref().filter(stands).filter(|_| is_owner)
+        if let Some(known) = self.desired.as_deref().filter(stands).filter(|_| is_news)
             && known.want != want
             && known.want != Want::Cancel
         {

@@ -655,6 +655,18 @@ fn answer(world: &mut World, at: &SessionId, want: Want) -> Result<RunId, CallEr
 }
 
 #[test]
+fn a_repeated_command_does_not_undo_the_next_one() {
+    let (mut world, owner, others) = World::owned(1, 3, &Setup::default());
+    answer(&mut world, &others[0], Want::Pause).unwrap();
+    let desired = world.nodes[&others[0]].machine.at("a").desired.as_deref().unwrap().clone();
+    answer(&mut world, &others[1], Want::Run).unwrap();
+    let message = Message::Desire { desired };
+    world.give(&owner, Event::Message { from: others[0].clone(), message });
+    world.run_for(S * 5);
+    assert_eq!(world.running("a").len(), 1);
+}
+
+#[test]
 fn a_command_that_its_owner_confirmed_survives_that_owners_crash_without_a_further_step() {
     for (seed, want) in (0..6).zip([Want::Pause, Want::Cancel].into_iter().cycle()) {
         let (mut world, owner, others) = World::owned(seed, 4, &Setup::default());
