@@ -101,7 +101,12 @@ impl TaskLoop {
                     );
                     self.want(Want::Pause).await;
                 }
-                Answer::Ended(End::Cancelled, _) => self.want(Want::Cancel).await,
+                // Not `Event::Want`, which a node ignores if it has the run's tombstone beside this copy.
+                Answer::Ended(End::Cancelled, _) => {
+                    let (name, run, want) =
+                        (self.spec.name.clone(), self.spec.run.uuid, Want::Cancel);
+                    self.wires.send(Event::Commanded { name, run, want, version: 1 }).await;
+                }
                 Answer::Ended(End::Finished(output), _) => {
                     return Err(Unclaimed::Ended(Outcome::Done(output)));
                 }

@@ -101,9 +101,11 @@ impl Task {
             let ended = standing.is_some_and(|claim| claim.phase.is_terminal());
             let superseded = self.claims.top().is_some_and(|c| c.phase == Phase::Superseded);
             let forgotten = ended && !self.is_retained(env);
-            // A node that joins as a task falls asleep in the store learns its spec, but no tombstone.
-            let wakes = standing.is_none() && run.uuid == spec.run.uuid && self.is_in_ledger(env);
-            if !(superseded || forgotten || ((ended || wakes) && again)) {
+            // A node that joins or stalls as a run leaves for the store learns its spec, but no
+            // tombstone. The store then hands out that run again, or a later one.
+            let has_left =
+                standing.is_none() && run.uuid <= spec.run.uuid && self.is_in_ledger(env);
+            if !(superseded || forgotten || ((ended || has_left) && again)) {
                 let result = self.joined(run, &spec.kind);
                 return env.reply_to(caller, result);
             }

@@ -23,7 +23,7 @@ use crate::rules::absence::{Absences, Heard};
 use crate::rules::claim::{Spec, Want};
 use crate::rules::compat::Feature;
 use crate::rules::ids::{Kind, Name};
-use crate::rules::io::Gone;
+use crate::rules::io::{Event, Gone};
 use crate::rules::machine::Own;
 use crate::rules::mode::Mode;
 use crate::rules::time::Time;
@@ -395,7 +395,7 @@ impl Feeder {
         let may_be_stale = |state| match state {
             TaskState::Running => self.client.has_ledger(),
             // The attempt before the retry may have failed before gossip reported its start.
-            TaskState::Starting | TaskState::Released => is_retried,
+            TaskState::Starting | TaskState::Released => origin != Origin::Waiting,
             _ => false,
         };
         // The failure in gossip may predate a retry that this node has missed. If instead a failover
@@ -413,12 +413,24 @@ impl Feeder {
                     return Some(Placed::Doubtful);
                 }
                 Some(entry) if entry.run.uuid != spec.run.uuid => {
+                    if is_on_node(entry.state) {
+                        if let Ok(open) = timeout_at(began + NEWS, changes.next()).await {
+                            open.ok()?;
+                            continue;
+                        }
+                        self.forget_claim(entry.clone()).await?;
+                    }
                     self.clear_away(entry, &spec).await;
                 }
                 Some(entry) if may_be_stale(entry.state) => {
                     match timeout_at(began + NEWS, changes.next()).await {
                         Ok(open) => open.ok()?,
-                        Err(_) => return Some(Placed::Doubtful),
+                        Err(_) => {
+                            if origin == Origin::Woken && is_on_node(entry.state) {
+                                self.forget_claim(entry).await?;
+                            }
+                            return Some(Placed::Doubtful);
+                        }
                     }
                     continue;
                 }
@@ -457,6 +469,13 @@ impl Feeder {
     async fn has_slot_for(&self, kind: Kind) -> Option<bool> {
         let (_, kinds) = self.read(|control| control.machine.room_in(Mode::External)).await?;
         Some(kinds.iter().any(|(of, slots)| *of == kind && *slots > 0))
+    }
+
+    /// Drops another node's claim of a run that has slept or ended in the store since. If this node
+    /// got the claim over a link that then broke, gossip may never report its end.
+    async fn forget_claim(&self, Entry { name, session, .. }: Entry) -> Option<()> {
+        let retraction = Event::Claims { of: session, changes: vec![(name, None)] };
+        self.read(|control| control.feed(retraction)).await
     }
 
     /// Cancels an earlier run that stands still in the way. The store has ended it, and it writes nothing to learn of that.
@@ -512,6 +531,10 @@ impl Feeder {
         self.commands.upgrade()?.send(command(reply)).await.ok()?;
         answer.await.ok()
     }
+}
+
+const fn is_on_node(state: TaskState) -> bool {
+    matches!(state, TaskState::Starting | TaskState::Running)
 }
 
 impl Control {

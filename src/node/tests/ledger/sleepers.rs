@@ -1,6 +1,8 @@
 //! Tasks that sleep as records of the store.
 
 use super::*;
+use crate::node::control::Control;
+use crate::rules::io::Event;
 
 #[tokio::test(start_paused = true)]
 async fn a_long_sleeper_is_only_a_record_and_wakes_on_time_after_all_nodes_are_replaced() {
@@ -155,6 +157,52 @@ async fn sleeper_wakes_on_a_node_that_joined_as_it_fell_asleep() {
     a.cordon().await.unwrap();
     until("it wakes", || shop.begun("t") == [0, 1]).await;
     tokio::join!(a.close(), b.close());
+}
+
+#[tokio::test(start_paused = true)]
+async fn name_runs_again_on_a_node_that_joined_as_its_last_run_fell_asleep() {
+    let shop = Shop::new();
+    let a = shop.node("a", None).await;
+    a.run::<Planned>("t", sleeper(3600)).await.unwrap();
+    shop.until_asleep("t").await;
+    let b = shop.node("b", Some(&a)).await;
+    a.cordon().await.unwrap();
+    a.task("t").cancel().await.unwrap();
+    a.enqueue::<Planned>("t", sleeper(3600), Enqueue::default().again()).await.unwrap();
+    until("it runs again", || shop.begun("t") == [0, 0]).await;
+    tokio::join!(a.close(), b.close());
+}
+
+/// A stalled node reads a claim from a link that broke before the claim's tombstone was sent.
+#[tokio::test(start_paused = true)]
+async fn claim_that_gossip_never_retracts_delays_no_sleeper_and_no_later_run() {
+    for (runs_again, steps) in [(false, [0, 1]), (true, [0, 0])] {
+        let shop = Shop::new();
+        let a = shop.node("a", None).await;
+        // This task keeps the session's watermark below the next claim.
+        a.run::<Planned>("long", Plan { steps: 1, work_s: 3600, ..Plan::default() }).await.unwrap();
+        let task = a.run::<Planned>("t", Plan { work_s: 2, ..sleeper(20) }).await.unwrap();
+        let name = Name::new("t").unwrap();
+        let of = name.clone();
+        let claim = a
+            .local()
+            .read(move |it| it.machine().own(&of).map(|own| own.claim().clone()))
+            .await
+            .unwrap();
+        shop.until_asleep("t").await;
+        sleep(Duration::from_secs(3)).await;
+        a.cordon().await.unwrap();
+        let b = shop.node("b", Some(&a)).await;
+        let stale = Event::Claims { of: a.session().clone(), changes: vec![(name, claim)] };
+        b.local().read(|it| Control::behind(it).unwrap().feed(stale)).await.unwrap();
+        until("b believes the claim", || b.whereis("t").is_some()).await;
+        if runs_again {
+            task.cancel().await.unwrap();
+            a.enqueue::<Planned>("t", sleeper(3600), Enqueue::default().again()).await.unwrap();
+        }
+        sleep(Duration::from_secs(22)).await;
+        assert_eq!(shop.begun("t"), steps);
+    }
 }
 
 #[tokio::test(start_paused = true)]
