@@ -150,6 +150,9 @@ begin
         where name = r.name and t.stage not in ('later', 'blocked', 'ready') and not is_held;
         return (r.at, 'paused', null, null, null, null, null, null)::handover.reply;
     elsif r.op = 'retry' and t.stage = 'failed' then
+        if handover.has_cancelled_parent(r.name) then
+            return (r.at, 'cancelled', null, null, null, null, null, null)::handover.reply;
+        end if;
         perform handover.retry_runs(array[r.name]);
     elsif t.delete_after is not null then
         return (r.at, t.stage, null, t.error, null, null, null, t.output)::handover.reply;
@@ -183,6 +186,40 @@ begin
         perform handover.cascade(r.name, r.run, handover.retention(r.more), 50);
     end if;
     return (r.at, 'run', null, t.kind, t.run, null, null, null)::handover.reply;
+end $$;
+
+-- Applies 'cancel', 'retry', 'pause' or 'resume' to the runs that a search has found, unless they
+-- have got a keeper or another state since.
+create or replace function handover.apply_all(
+    op text, retention interval, names text[], runs uuid[], states text[], seen bigint, out changed integer, out locked integer
+) language plpgsql set lock_timeout = '2s' set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off
+set enable_sort = on set enable_bitmapscan = on as $$
+begin
+    perform handover.begin_command(seen);
+    select array_agg(s.name) filter (
+            where t.run = s.run and keeper is null and handover.state_of(stage, paused, quarantine, keeper) = s.state and case op
+                when 'cancel' then delete_after is null
+                when 'retry' then stage = 'failed' and not handover.has_cancelled_parent(s.name)
+                when 'pause' then stage = 'started' and not paused
+                when 'resume' then stage = 'started' and paused
+            end),
+        count(*) filter (where t.run is null and s.run = (select run from handover.tasks where name = s.name))
+    into names, locked
+    from unnest(names, runs, states) s (name, run, state) left join lateral (
+        select run, stage, paused, quarantine, keeper, delete_after from handover.tasks where name = s.name for update skip locked
+    ) t on true;
+    changed := coalesce(cardinality(names), 0);
+    if changed = 0 then
+        return;
+    elsif op = 'cancel' then
+        perform handover.cancel_runs(names, retention);
+    elsif op = 'retry' then
+        perform handover.retry_runs(names);
+    elsif op = 'resume' then
+        perform handover.resume_runs(names);
+    else
+        update handover.tasks set paused = true where name = any (names);
+    end if;
 end $$;
 
 -- Makes the record of a run unless the name has one. Without a keeper the run waits.
@@ -527,6 +564,19 @@ begin
     return made.the_run;
 end $$;
 
+-- Whether an attached child's parent was cancelled. Such a child must not be retried.
+create or replace function handover.has_cancelled_parent(a_name text) returns boolean language plpgsql stable set enable_seqscan = off as $$
+declare
+    family text[] := handover.parent_of(a_name);
+begin
+    if family is null or family[2] <> '~' then
+        return false;
+    end if;
+    return exists (select from handover.tasks where name = family[1] and case when handover.tag(run) = family[3]
+        then stage = 'cancelled' or cancelling is not null
+        else handover.tag(previous_run) = family[3] and previous_stage = 'cancelled' end);
+end $$;
+
 -- Revokes the token of a run whose row the caller has locked. Waits only for transactions that are
 -- committing.
 create or replace function handover.revoke_token(a_name text, a_run uuid) returns void language plpgsql as $$
@@ -626,6 +676,29 @@ begin
     end if;
     perform handover.finish(names, array_fill('cancelled'::text, array[cardinality(names)]), null, null,
         array_fill(retention, array[cardinality(names)]));
+end $$;
+
+-- Gives a cancel to the held descendants that `cancel_descendants` cannot lock. A task whose fenced
+-- transactions follow each other would otherwise never be found unlocked.
+create or replace function handover.stop_descendants(a_name text, a_run uuid, retention interval, most integer) returns void language plpgsql as $$
+declare
+    low text collate "C" := a_name || '~' || handover.tag(a_run) || '/';
+    high text collate "C" := a_name || '~' || handover.tag(a_run) || '0';
+    names text[];
+begin
+    names := array(
+        select name from handover.tasks
+        where name >= low and name < high and delete_after is null and substr(name, length(low)) !~ '[+][0-9a-f]{8}/'
+            and held and cancelling is null
+        order by name limit most for no key update skip locked);
+    perform handover.drop_follow_ups(names);
+    with commanded as (
+        update handover.tasks
+        set cancelling = retention, command = 'cancel', command_version = handover.next_version(command_version, 'cancel'), paused = false
+        where name = any (names) returning keeper, name, run
+    )
+    insert into handover.notices (keeper, name, run, is_command) select keeper, name, run, true from commanded where keeper is not null;
+    perform handover.notify() where found;
 end $$;
 
 -- Cancels some descendants of a locked run now, and leaves the others to the polls.
@@ -1091,6 +1164,9 @@ begin
             -- First, because a transaction that was open at the cancellation may add a child.
             is_done := handover.forget_revocation(chore.name, chore.run);
             cascaded := handover.cancel_descendants(chore.name, chore.run, chore.retention, budget);
+            if not cascaded.is_done and cascaded.ended < budget then
+                perform handover.stop_descendants(chore.name, chore.run, chore.retention, budget);
+            end if;
             is_done := is_done and cascaded.is_done;
             budget := budget - cascaded.ended;
         else
@@ -1208,6 +1284,9 @@ begin
         if version < 3 and commanded is not null then
             perform handover.obey_cancellations(null, array(
                 select name from handover.tasks where name = any (commanded) and command = 'cancel' for update skip locked));
+            -- The next poll tries the locked rows again.
+            insert into handover.notices (keeper, name, run, is_command)
+            select me, name, run, true from handover.tasks where name = any (commanded) and command = 'cancel' and keeper = me;
         end if;
     end if;
     if has_ends or has_chores then
@@ -1571,6 +1650,9 @@ begin
     elsif a_command = 'resume' then
         perform handover.resume_runs(names);
     else
+        -- A repeated write keeps a follow-up that was requested since.
+        perform handover.drop_follow_ups(array(select name from handover.tasks
+            where name = any (names) and cancelling is not null and coalesce(a_version > command_version, true)));
         select array_agg(name) filter (where not (held and epoch >> 40 = generation)),
             array_agg(name) filter (where held and epoch >> 40 = generation)
         into unheld, names from handover.tasks where name = any (names);
@@ -1588,7 +1670,8 @@ begin
     with commanded as (
         update handover.tasks
         set command = a_command, command_version = coalesce(a_version, handover.next_version(command_version, a_command)),
-            paused = paused or a_command = 'pause', stays_paused = stays_paused or a_command = 'pause',
+            paused = a_command = 'pause' or (paused and a_command <> 'cancel'),
+            stays_paused = stays_paused or a_command = 'pause',
             cancelling = case when a_command = 'cancel' then retention end
         where name = any (names) and delete_after is null returning keeper, name, run
     )
@@ -1649,9 +1732,10 @@ begin
             -- Without a command, the run may be parked, and a node would take a resume for leave to lose its state.
             op = 'resume' and command is distinct from 'pause' and quarantine is null as is_unversioned,
             t.run = s.run and left(kind, 9) <> 'handover' || '.' and case op
-                when 'retry' then stage = 'failed'
+                when 'retry' then stage = 'failed' and not handover.has_cancelled_parent(s.name)
+                when 'cancel' then delete_after is null
+                    and (cancelling is null or exists (select from handover.follow_ups where name = s.name))
                 else delete_after is null and cancelling is null and case op
-                    when 'cancel' then true
                     when 'pause' then not paused
                     when 'resume' then paused and handover.state_of(stage, paused, quarantine, keeper) = s.state
                         and (command = 'pause' or quarantine is not null or keeper is null)
@@ -1958,7 +2042,8 @@ begin
             if r.op = 'cancelled' then
                 cancelled := cancelled || r;
                 reply.answer := 'cancelled';
-            elsif is_end then
+            -- A failure must not undo a cancel: a retry would continue the run.
+            elsif r.op = 'finished' or (is_end and t.cancelling is null) then
                 ended := ended || r;
                 reply := (r.at, r.op, null, r.more->>'error', null, null, null, data[r.at]);
             elsif r.op <> 'keep' and t.cancelling is not null then

@@ -157,11 +157,15 @@ impl<'a> Search<'a> {
     /// Adds the active matches if the filter asks for them. They are in no index for listings, but
     /// there are only as many active runs as the nodes have tasks.
     fn with_active(&self, listed: String, columns: &str) -> String {
-        if !self.filter.with_active {
-            return listed;
+        let mut group = vec![self.group_condition("kind", IS_ATTACHED)];
+        match self.filter {
+            Filter { with_active: true, .. } => {}
+            Filter { with_parents: true, .. } => {
+                group.push("handover.has_children(name, run)".into())
+            }
+            _ => return listed,
         }
-        let group = self.group_condition("kind", IS_ATTACHED);
-        let conditions = [vec![group], self.row_conditions()].concat().join(" and ");
+        let conditions = [group, self.row_conditions()].concat().join(" and ");
         format!(
             "select {columns} from ({listed}) listed union all select {columns} from (
                 select {SORTED}, limit_key, error, dismissed, not_before, wake_at from handover.tasks

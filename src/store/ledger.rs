@@ -152,7 +152,8 @@ pub trait Ledger: Send + Sync {
     /// After an error, any of the runs may have been changed.
     async fn apply_all(&self, filter: &Filter, action: &Action) -> Result<Applied, StoreError>;
 
-    /// Returns whether the ledger obeys [`Command::version`] and [`Filter::with_active`], implements
+    /// Returns whether the ledger obeys [`Command::version`], [`Filter::with_active`] and
+    /// [`Filter::with_parents`], implements
     /// [`Ledger::command_all`], and fills in [`Assigned::commands`], [`Assigned::clock_us`] and
     /// [`Summary::version`]. By default it does not, and commands reach a running task only through
     /// gossip. A ledger that wraps another should forward this method and `command_all`.
@@ -616,6 +617,8 @@ pub struct Filter {
     /// Whether to add the runs that are [active](Status::Active) or [cancelling](Status::Cancelling),
     /// whatever the states are, except those of kinds that begin with `handover.`.
     pub with_active: bool,
+    /// Like [`Self::with_active`], but only for runs that have attached children.
+    pub with_parents: bool,
     /// Whether to omit the waiting runs that have not started.
     pub without_queued: bool,
     /// Whether to omit the [dismissed](Summary::dismissed) runs.

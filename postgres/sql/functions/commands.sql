@@ -51,6 +51,9 @@ begin
         where name = r.name and t.stage not in ('later', 'blocked', 'ready') and not is_held;
         return (r.at, 'paused', null, null, null, null, null, null)::handover.reply;
     elsif r.op = 'retry' and t.stage = 'failed' then
+        if handover.has_cancelled_parent(r.name) then
+            return (r.at, 'cancelled', null, null, null, null, null, null)::handover.reply;
+        end if;
         perform handover.retry_runs(array[r.name]);
     elsif t.delete_after is not null then
         return (r.at, t.stage, null, t.error, null, null, null, t.output)::handover.reply;
@@ -131,7 +134,7 @@ begin
     select array_agg(s.name) filter (
             where t.run = s.run and keeper is null and handover.state_of(stage, paused, quarantine, keeper) = s.state and case op
                 when 'cancel' then delete_after is null
-                when 'retry' then stage = 'failed'
+                when 'retry' then stage = 'failed' and not handover.has_cancelled_parent(s.name)
                 when 'pause' then stage = 'started' and not paused
                 when 'resume' then stage = 'started' and paused
             end),

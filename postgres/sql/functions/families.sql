@@ -19,3 +19,16 @@ declare
 begin
     return (select min(name) from handover.tasks where name >= prefix || '/' and name < prefix || '0') is not null;
 end $$;
+
+-- Whether an attached child's parent was cancelled. Such a child must not be retried.
+create or replace function handover.has_cancelled_parent(a_name text) returns boolean language plpgsql stable set enable_seqscan = off as $$
+declare
+    family text[] := handover.parent_of(a_name);
+begin
+    if family is null or family[2] <> '~' then
+        return false;
+    end if;
+    return exists (select from handover.tasks where name = family[1] and case when handover.tag(run) = family[3]
+        then stage = 'cancelled' or cancelling is not null
+        else handover.tag(previous_run) = family[3] and previous_stage = 'cancelled' end);
+end $$;

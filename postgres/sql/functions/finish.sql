@@ -80,6 +80,29 @@ begin
     is_done := not found;
 end $$;
 
+-- Gives a cancel to the held descendants that `cancel_descendants` cannot lock. A task whose fenced
+-- transactions follow each other would otherwise never be found unlocked.
+create or replace function handover.stop_descendants(a_name text, a_run uuid, retention interval, most integer) returns void language plpgsql as $$
+declare
+    low text collate "C" := a_name || '~' || handover.tag(a_run) || '/';
+    high text collate "C" := a_name || '~' || handover.tag(a_run) || '0';
+    names text[];
+begin
+    names := array(
+        select name from handover.tasks
+        where name >= low and name < high and delete_after is null and substr(name, length(low)) !~ '[+][0-9a-f]{8}/'
+            and held and cancelling is null
+        order by name limit most for no key update skip locked);
+    perform handover.drop_follow_ups(names);
+    with commanded as (
+        update handover.tasks
+        set cancelling = retention, command = 'cancel', command_version = handover.next_version(command_version, 'cancel'), paused = false
+        where name = any (names) returning keeper, name, run
+    )
+    insert into handover.notices (keeper, name, run, is_command) select keeper, name, run, true from commanded where keeper is not null;
+    perform handover.notify() where found;
+end $$;
+
 -- Cancels some descendants of a locked run now, and leaves the others to the polls.
 create or replace function handover.cascade(a_name text, a_run uuid, a_retention interval, most integer) returns void language plpgsql as $$
 declare

@@ -140,6 +140,9 @@ begin
             -- First, because a transaction that was open at the cancellation may add a child.
             is_done := handover.forget_revocation(chore.name, chore.run);
             cascaded := handover.cancel_descendants(chore.name, chore.run, chore.retention, budget);
+            if not cascaded.is_done and cascaded.ended < budget then
+                perform handover.stop_descendants(chore.name, chore.run, chore.retention, budget);
+            end if;
             is_done := is_done and cascaded.is_done;
             budget := budget - cascaded.ended;
         else
@@ -285,6 +288,9 @@ begin
         if version < 3 and commanded is not null then
             perform handover.obey_cancellations(null, array(
                 select name from handover.tasks where name = any (commanded) and command = 'cancel' for update skip locked));
+            -- The next poll tries the locked rows again.
+            insert into handover.notices (keeper, name, run, is_command)
+            select me, name, run, true from handover.tasks where name = any (commanded) and command = 'cancel' and keeper = me;
         end if;
     end if;
     if has_ends or has_chores then

@@ -31,6 +31,9 @@ begin
     elsif a_command = 'resume' then
         perform handover.resume_runs(names);
     else
+        -- A repeated write keeps a follow-up that was requested since.
+        perform handover.drop_follow_ups(array(select name from handover.tasks
+            where name = any (names) and cancelling is not null and coalesce(a_version > command_version, true)));
         select array_agg(name) filter (where not (held and epoch >> 40 = generation)),
             array_agg(name) filter (where held and epoch >> 40 = generation)
         into unheld, names from handover.tasks where name = any (names);
@@ -48,7 +51,8 @@ begin
     with commanded as (
         update handover.tasks
         set command = a_command, command_version = coalesce(a_version, handover.next_version(command_version, a_command)),
-            paused = paused or a_command = 'pause', stays_paused = stays_paused or a_command = 'pause',
+            paused = a_command = 'pause' or (paused and a_command <> 'cancel'),
+            stays_paused = stays_paused or a_command = 'pause',
             cancelling = case when a_command = 'cancel' then retention end
         where name = any (names) and delete_after is null returning keeper, name, run
     )
@@ -109,9 +113,10 @@ begin
             -- Without a command, the run may be parked, and a node would take a resume for leave to lose its state.
             op = 'resume' and command is distinct from 'pause' and quarantine is null as is_unversioned,
             t.run = s.run and left(kind, 9) <> 'handover' || '.' and case op
-                when 'retry' then stage = 'failed'
+                when 'retry' then stage = 'failed' and not handover.has_cancelled_parent(s.name)
+                when 'cancel' then delete_after is null
+                    and (cancelling is null or exists (select from handover.follow_ups where name = s.name))
                 else delete_after is null and cancelling is null and case op
-                    when 'cancel' then true
                     when 'pause' then not paused
                     when 'resume' then paused and handover.state_of(stage, paused, quarantine, keeper) = s.state
                         and (command = 'pause' or quarantine is not null or keeper is null)

@@ -252,7 +252,8 @@ begin
             if r.op = 'cancelled' then
                 cancelled := cancelled || r;
                 reply.answer := 'cancelled';
-            elsif is_end then
+            -- A failure must not undo a cancel: a retry would continue the run.
+            elsif r.op = 'finished' or (is_end and t.cancelling is null) then
                 ended := ended || r;
                 reply := (r.at, r.op, null, r.more->>'error', null, null, null, data[r.at]);
             elsif r.op <> 'keep' and t.cancelling is not null then

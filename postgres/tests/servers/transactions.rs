@@ -1,6 +1,8 @@
 //! Users' transactions beside each other, at each isolation level.
 
-use handover::store::Store;
+use std::time::Duration;
+
+use handover::store::{Action, Filter, Ledger, Store};
 use handover_postgres::Postgres;
 use tokio_postgres::Client;
 
@@ -198,6 +200,42 @@ async fn cancel_of_a_parent_is_not_aborted_by_a_change_of_its_child() {
         request.batch_execute(&format!("select handover.cancel('{level}'); commit")).await.unwrap();
     }
     assert_eq!(taken(&store, 9).await, [""; 0]);
+}
+
+#[needs::postgres]
+#[tokio::test]
+async fn child_in_a_fenced_transaction_gets_the_cancel_of_its_parent() {
+    let server = Server::new().await;
+    let store = server.store().await;
+    running(&server, "p").await;
+    let tag =
+        server.client().await.query_one("select handover.tag(run) from handover.tasks", &[]).await;
+    let child = format!("p~{}/c", tag.unwrap().get::<_, &str>(0));
+    let step = begin(&server, LEVELS[0], &running(&server, &child).await).await;
+    server.execute("select handover.cancel('p')").await;
+    let assigned = store.assign("a", &room(0)).await.unwrap();
+    let cancels = assigned.commands.iter().filter(|it| matches!(it.action, Action::Cancel { .. }));
+    assert_eq!(Vec::from_iter(cancels.map(|it| it.name.as_str())), [child]);
+    step.batch_execute("commit").await.unwrap();
+}
+
+#[needs::postgres]
+#[tokio::test]
+async fn older_node_gets_a_cancel_that_came_during_a_fenced_transaction() {
+    let server = Server::new().await;
+    let store = server.store().await;
+    let step = begin(&server, LEVELS[0], &running(&server, "t").await).await;
+    let mut all = Filter::default();
+    (all.with_active, all.limit) = (true, 9);
+    store.command_all(&all, &Action::Cancel { retention: Duration::from_secs(60) }).await.unwrap();
+    let old_poll = "select from handover.poll_2('a', true, '{}', false, 0, '{}', '{}', null, null)";
+    server.execute(old_poll).await;
+    step.batch_execute("commit").await.unwrap();
+    server.execute(old_poll).await;
+    assert_eq!(
+        server.number("select count(*) from handover.tasks where stage = 'cancelled'").await,
+        1
+    );
 }
 
 #[needs::postgres]

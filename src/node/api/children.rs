@@ -1,5 +1,6 @@
 //! Tasks that start other tasks, and wait for them.
 
+use std::future::pending;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -14,6 +15,7 @@ use crate::node::{Handle, Node};
 use crate::registry::TaskState;
 use crate::rules::family::{self, Bond};
 use crate::rules::ids::Name;
+use crate::store::Status;
 use crate::task::{ChildWait, Cx, Job, Wait};
 
 /// Between two tries to start a child in a full cluster: at first, and at most.
@@ -136,15 +138,38 @@ impl Cx {
     /// child, this task's next attempt finds the child's result.
     pub async fn wait<T: Job>(&self, child: &Handle<T>) -> Result<T::Output> {
         let name = child.name().map_err(|error| Error::fatal(error.to_string()))?;
-        let has_ended = child.state().is_some_and(TaskState::is_ended);
+        // A child that has failed may be retried at this moment.
+        let has_ended = child.state().is_some_and(|it| it.is_ended() && it != TaskState::Failed);
         let _aside = (!has_ended)
             .then(|| self.waiting(Wait::Child(ChildWait { name: name.clone(), for_room: false })));
         tokio::select! {
             biased;
             // First, or a loop over many children that have ended would never yield.
             () = self.leaving() => Err(Error::moved()),
-            output = child.output() => output.map_err(|why| ChildError { name, why }.into()),
+            output = self.unless_cancelled(child.output()) => {
+                output.map_err(|why| ChildError { name, why }.into())
+            }
         }
+    }
+
+    /// Returns a child's result, unless the child was cancelled together with this task. The store
+    /// can report the child's end before this task's own cancel, and the task must not handle that
+    /// as an error.
+    pub(super) async fn unless_cancelled<O>(
+        &self,
+        output: impl Future<Output = Result<O, OutputError>>,
+    ) -> Result<O, OutputError> {
+        let output = output.await;
+        if matches!(output, Err(OutputError::Cancelled)) && Box::pin(self.is_cancelled()).await {
+            pending::<()>().await;
+        }
+        output
+    }
+
+    async fn is_cancelled(&self) -> bool {
+        let Ok(node) = self.node() else { return false };
+        let row = node.backend().row(self.task()).await.filter(|it| it.run == self.run().uuid);
+        row.is_some_and(|it| matches!(it.status, Status::Cancelling | Status::Cancelled))
     }
 
     async fn typed_child<T: Job>(

@@ -135,7 +135,7 @@ impl Cx {
                     under_way.insert(index, name.clone());
                     results.push(None);
                     outputs.push(async move {
-                        let output = child.wait_for_output().await;
+                        let output = self.unless_cancelled(child.wait_for_output()).await;
                         (index, output.map_err(|why| ChildError { name, why }))
                     });
                 }

@@ -28,6 +28,8 @@ struct Order {
     is_throttled: bool,
     fails: bool,
     children: u32,
+    /// The number of endless children. The task waits for the last, and reports its error.
+    endless_children: u32,
 }
 
 fn endless() -> Order {
@@ -65,6 +67,16 @@ impl Task for Import {
         for key in 0..order.children {
             let child = Order { children: order.children - 1, ..Order::default() };
             cx.wait(&cx.child::<Self>(key.to_string(), child).await?).await?;
+        }
+        for key in 1..=order.endless_children {
+            let child = cx.child::<Self>(key.to_string(), endless()).await?;
+            if key == order.endless_children {
+                let output = cx.wait(&child).await;
+                if output.as_ref().is_err_and(|error| !error.is_moved()) {
+                    self.call("handled");
+                }
+                output?;
+            }
         }
         sleep(Duration::from_millis(order.work_ms)).await;
         *step += 1;

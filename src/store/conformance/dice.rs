@@ -143,6 +143,7 @@ impl Dice {
             sleeping: self.rarely(|dice| dice.below(2) == 0),
             ignores_total: false,
             with_active: self.has_versions && self.below(2) == 0,
+            with_parents: self.has_versions && self.below(2) == 0,
             without_dismissed: false,
             without_queued: self.below(6) == 0,
             folded: self.below(4) == 0,

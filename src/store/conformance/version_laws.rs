@@ -2,7 +2,7 @@
 
 use super::Violation;
 use super::laws::{Checked, RUN, checkpoint, expect};
-use super::ledger_laws::{CANCEL, Case, HOUR};
+use super::ledger_laws::{CANCEL, Case, HOUR, failure};
 use crate::rules::claim::Want;
 use crate::store::versions::want_of;
 use crate::store::{
@@ -15,6 +15,9 @@ pub(super) async fn check(store: &dyn Store, ledger: &dyn Ledger) -> Checked {
     late_command_changes_nothing(&case("late")?).await?;
     pause_outlasts_a_move(&case("moved")?).await?;
     paused_queued_run_keeps_its_place_and_no_slot(&case("queued")?).await?;
+    cancel_outlasts_a_pause_and_a_failure(&case("final")?).await?;
+    later_cancel_drops_the_follow_up(&case("twice")?).await?;
+    cancel_by_filter_finds_parents_with_their_children(&case("family")?).await?;
     command_by_filter_reaches_every_stage_once(&case("stages")?).await
 }
 
@@ -60,6 +63,41 @@ async fn paused_queued_run_keeps_its_place_and_no_slot(case: &Case<'_>) -> Check
     case.expect_taken("a resumed run obeys its limit", 9, &[]).await?;
     case.command("2", CANCEL, 2).await?;
     case.expect_taken("a resumed run has its old place", 9, &["1"]).await
+}
+
+async fn cancel_outlasts_a_pause_and_a_failure(case: &Case<'_>) -> Checked {
+    let held = case.claim("t").await?;
+    case.command("t", Action::Pause, 1).await?;
+    case.command("t", CANCEL, 2).await?;
+    expect("a cancel replaces a pause", case.status("t").await?, Some(Status::Cancelling))?;
+    let end = case.bench.write("a", "t", failure(held)).await?;
+    expect("a cancel outlasts a failure", end, Answer::Ended(End::Cancelled, None))
+}
+
+async fn later_cancel_drops_the_follow_up(case: &Case<'_>) -> Checked {
+    let held = case.claim("t").await?;
+    case.command("t", CANCEL, 2).await?;
+    case.enqueue_next("t", Enqueue::default().again()).await?;
+    case.command("t", CANCEL, 4).await?;
+    case.bench.write("a", "t", Change::Keep { held, checkpoint: None, release: true }).await?;
+    case.expect_taken("a second cancel drops the follow-up", 9, &[]).await
+}
+
+async fn cancel_by_filter_finds_parents_with_their_children(case: &Case<'_>) -> Checked {
+    let (failed, queued) = ("p~0000000a/failed", "p~0000000a/queued");
+    case.claim("childless").await?;
+    case.claim("p").await?;
+    case.bench.write("a", failed, failure(case.claim(failed).await?)).await?;
+    case.enqueue(queued, &Enqueue::default()).await?;
+    let (kinds, states) = (vec![case.bench.work.kind.clone()], vec![State::Waiting]);
+    let filter = Filter { kinds, states, with_parents: true, limit: 9, ..Filter::default() };
+    expect("parent and child count", case.ledger.command_all(&filter, &CANCEL).await?.changed, 2)?;
+    expect("the parent is cancelled", case.status("p").await?, Some(Status::Cancelling))?;
+    let retry = case.apply(failed, Action::Retry).await?;
+    expect("a cancelled parent's child stays failed", retry, Answer::Ended(End::Cancelled, None))?;
+    let filter = Filter { states: vec![State::Failed], ..filter };
+    let retried = case.ledger.command_all(&filter, &Action::Retry).await?;
+    expect("a retry by filter skips that child", retried.changed, 0)
 }
 
 async fn command_by_filter_reaches_every_stage_once(case: &Case<'_>) -> Checked {

@@ -15,6 +15,7 @@ use crate::store::{Action, Answer, Applied, Command, End, Filter, INBOX_FULL, Sl
 impl Tables {
     pub(super) fn apply(&mut self, me: &str, command: &Command) -> Answer {
         let Command { name, run, action, version } = command;
+        let is_orphan = *action == Action::Retry && self.has_cancelled_parent(name);
         let Some(row) = self.rows.get_mut(name) else { return Answer::OtherRun };
         if row.run != *run {
             let is_cancel = matches!(action, Action::Cancel { .. });
@@ -26,6 +27,9 @@ impl Tables {
         }
         let answer = Answer::Run(row.run, row.work.kind.clone());
         match (action, &row.end) {
+            (Action::Retry, Some((End::Failed(_), _))) if is_orphan => {
+                return Answer::Ended(End::Cancelled, None);
+            }
             (Action::Retry, Some((End::Failed(_), _))) => {
                 (row.end, row.started, row.retried, row.lease_is_void) = (None, false, true, true);
                 (row.paused, row.deaths, row.how.not_before_ms) = (false, 0, None);
@@ -99,6 +103,7 @@ impl Tables {
             .iter()
             .filter_map(|name| self.rows.get_key_value(name))
             .filter(|(_, row)| changes(row))
+            .filter(|(name, _)| !(*action == Action::Retry && self.has_cancelled_parent(name)))
             .map(|(name, row)| Command::new(name.clone(), row.run, action.clone()))
             .collect();
         for command in &commands {

@@ -33,7 +33,8 @@ impl Tables {
         let state = self.state(row);
         let has_state = match state {
             Some(state) => filter.states.is_empty() || filter.states.contains(&state),
-            None => filter.with_active && !row.work.kind.is_internal(),
+            None if row.work.kind.is_internal() => false,
+            None => filter.with_active || (filter.with_parents && self.has_children(name, row.run)),
         };
         let is_omitted = (filter.with_note && note(row).is_empty())
             || (filter.without_queued && state == Some(State::Waiting) && !row.started)

@@ -36,14 +36,16 @@ impl Tables {
         let changes = |row: &Row| match action {
             _ if row.work.kind.is_internal() => false,
             Action::Retry => matches!(row.end, Some((End::Failed(_), _))),
-            _ if row.end.is_some() || row.cancelling.is_some() => false,
-            Action::Cancel { .. } => true,
+            _ if row.end.is_some() => false,
+            Action::Cancel { .. } => row.cancelling.is_none() || row.follow_up.is_some(),
+            _ if row.cancelling.is_some() => false,
             Action::Pause => !row.paused,
             Action::Resume => row.paused && (is_versioned(row) || row.keeper.is_none()),
             _ => false,
         };
         let (mut names, last) = self.first_matches(filter, |_| true);
         names.retain(|name| self.rows.get(name).is_some_and(changes));
+        names.retain(|name| !(*action == Action::Retry && self.has_cancelled_parent(name)));
         for name in &names {
             let Some(row) = self.rows.get(name) else { continue };
             let version = want_of(action)
@@ -84,10 +86,14 @@ impl Tables {
         if *action == Action::Pause && !row.started {
             (row.started, row.sleep, row.awaited) = (true, Some(Alarm::NEVER), Vec::new());
         }
+        let is_cancel = matches!(action, Action::Cancel { .. });
+        // A repeated write keeps a follow-up that was requested since.
+        row.follow_up.take_if(|_| is_cancel && version > row.version);
         let unversioned = Command::new(name.clone(), row.run, action.clone());
         let answer = self.apply("", &unversioned);
         if let Some(row) = self.rows.get_mut(name).filter(|row| row.end.is_none()) {
             (row.command, row.version) = (Some(action.clone()), version);
+            row.paused &= !is_cancel;
             self.notify_keeper(name);
         }
         answer

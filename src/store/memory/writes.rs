@@ -69,6 +69,10 @@ impl Tables {
                 if *end == End::Cancelled {
                     return Ok(self.cancel(name, *retention, held.map(|_| me)));
                 }
+                // A failure must not undo a cancel: a retry would continue the run.
+                if let (End::Failed(_), Some(retention)) = (end, row.cancelling) {
+                    return Ok(self.cancel(name, retention, Some(me)));
+                }
                 row.keep(checkpoint.as_ref());
                 row.last_progress = checkpoint.clone().filter(|_| matches!(end, End::Finished(_)));
                 row.finish(end.clone(), self.now_ms, *retention);
@@ -130,21 +134,32 @@ impl Tables {
             row.previous = Some(Previous { run, end: discriminant(&end), owner: None });
             row.follow_up = follow_up;
         }
-        if let Some((parent, bond)) = family::parent_of(name)
-            && let Some(record) = self.rows.get(&parent.name)
+        if let Some((parent, _)) = family::parent_of(name)
+            && let Some(record) = self.rows.get(&parent.name).filter(|it| tag(it.run) == parent.run)
         {
-            let is_cancelled = if tag(record.run) == parent.run {
-                row.how.priority = record.how.priority;
-                record.cancelling.is_some() || matches!(record.end, Some((End::Cancelled, _)))
-            } else {
-                let cancelled = (parent.run, discriminant(&End::Cancelled));
-                record.previous.as_ref().is_some_and(|it| (tag(it.run), it.end) == cancelled)
-            };
-            if is_cancelled && bond == Bond::Attached {
-                row.finish(End::Cancelled, self.now_ms, LATE_CHILD_RETENTION);
-            }
+            row.how.priority = record.how.priority;
+        }
+        if self.has_cancelled_parent(name) {
+            row.finish(End::Cancelled, self.now_ms, LATE_CHILD_RETENTION);
         }
         self.rows.entry(name.clone()).or_insert(row)
+    }
+
+    /// Whether this is an attached child whose parent was cancelled.
+    pub(super) fn has_cancelled_parent(&self, name: &Name) -> bool {
+        let Some((parent, Bond::Attached)) = family::parent_of(name) else { return false };
+        let Some(record) = self.rows.get(&parent.name) else { return false };
+        if tag(record.run) == parent.run {
+            return record.cancelling.is_some() || matches!(record.end, Some((End::Cancelled, _)));
+        }
+        let cancelled = (parent.run, discriminant(&End::Cancelled));
+        record.previous.as_ref().is_some_and(|it| (tag(it.run), it.end) == cancelled)
+    }
+
+    /// Whether a run has attached children, in any stage.
+    pub(super) fn has_children(&self, name: &Name, run: Uuid) -> bool {
+        let prefix = format!("{}~{:08x}/", name.as_str(), tag(run));
+        self.rows.keys().any(|child| child.as_str().starts_with(&prefix))
     }
 }
 

@@ -1,16 +1,13 @@
 //! Sends one command to all tasks that match a filter. A node keeps nothing between two batches.
 
 use std::collections::BTreeSet;
-use std::future::ready;
+use std::iter::successors;
 use std::time::Duration;
 
-use futures_util::{StreamExt, stream};
 use tokio::time::{Instant, timeout};
-use uuid::Uuid;
 
 use super::selection::{Row, Selection, Source};
 use crate::inspect::bulk::Pass;
-use crate::inspect::scope::Scope;
 use crate::inspect::words::count;
 use crate::inspect::{
     BulkCommand, BulkCursor, BulkPreview, BulkProgress, Happened, Sort, TaskQuery,
@@ -18,7 +15,7 @@ use crate::inspect::{
 use crate::node::backend::bulk::AT_ONCE;
 use crate::node::{Node, RunError};
 use crate::registry::Entry;
-use crate::rules::claim::Want;
+use crate::rules::family;
 use crate::rules::ids::Name;
 use crate::rules::record::NodeState;
 use crate::store::{Filter, Listing, Summary};
@@ -118,17 +115,7 @@ impl Node {
             (Instant::now(), BulkProgress { next: Some(cursor), ..BulkProgress::default() });
         while let Some(cursor) = progress.next.take_if(|_| began.elapsed() < BATCH_TIME) {
             let selection = self.selection(command, query, &cursor).await?;
-            let last = match (cursor.pass, selection.backlog_filter(0, AT_ONCE)) {
-                (Pass::Nodes, _) => {
-                    self.command_on_nodes(command, &selection, &mut progress).await?
-                }
-                (pass, Some(filter)) => {
-                    let with_active = pass == Pass::BacklogAgain && selection.has_active_rows();
-                    let filter = Filter { with_active, ..filter };
-                    self.backend().command_all(command, filter, pass, &mut progress).await?
-                }
-                (_, None) => None,
-            };
+            let last = self.command_batch(command, &selection, cursor.pass, &mut progress).await?;
             progress.next = cursor.advance(last);
         }
         if progress.changed > 0 {
@@ -143,7 +130,30 @@ impl Node {
         Ok(progress)
     }
 
-    async fn selection(
+    /// Gives the command to the next tasks of a pass. Returns the last name if there may be more.
+    pub(in crate::node) async fn command_batch(
+        &self,
+        command: BulkCommand,
+        selection: &Selection,
+        pass: Pass,
+        progress: &mut BulkProgress,
+    ) -> Result<Option<Name>, RunError> {
+        if pass == Pass::Nodes {
+            return self.command_on_nodes(command, selection, progress).await;
+        }
+        let Some(filter) = selection.backlog_filter(0, AT_ONCE) else { return Ok(None) };
+        // A parent would take the cancel of its child for an error, and handle that.
+        let parents_first = pass == Pass::Backlog && command == BulkCommand::Cancel;
+        if parents_first && !selection.all_rows {
+            self.cancel_parents(selection, &filter, progress).await?;
+        }
+        let with_parents = parents_first && selection.has_active_rows();
+        let with_active = pass == Pass::BacklogAgain && selection.has_active_rows();
+        let filter = Filter { with_active, with_parents, ..filter };
+        self.backend().command_all(command, filter, pass, progress).await
+    }
+
+    pub(in crate::node) async fn selection(
         &self,
         command: BulkCommand,
         query: &TaskQuery,
@@ -192,32 +202,26 @@ impl Node {
         Ok(Listing { runs, total: total.saturating_sub(internal) })
     }
 
-    /// The tasks that got the opposite command during an outage, and whose rows still lack it. The
-    /// store's own search would take them for tasks that need no change.
-    async fn ahead_of_rows(&self, selection: &Selection) -> Result<BTreeSet<Name>, RunError> {
-        let opposite = match selection.command.filter(|_| selection.all_rows) {
-            Some(BulkCommand::Pause) => Want::Run,
-            Some(BulkCommand::Resume) => Want::Pause,
-            _ => return Ok(BTreeSet::new()),
-        };
-        let (scope, mut runs) = (Scope::of(&selection.filter()), Vec::new());
-        self.registry().scan(|it| {
-            if self.backend().has_row(it) && it.is_active() && scope.has_name(&it.name) {
-                runs.push((it.name.clone(), it.run.uuid));
-            }
-        });
-        let versions = self.local().read(move |control| {
-            let version_of = |(name, run): (Name, Uuid)| {
-                let (want, version) = control.machine().command_of(&name, run)?;
-                (want == opposite).then_some((name, version))
-            };
-            Vec::from_iter(runs.into_iter().filter_map(version_of))
-        });
-        let check = async |(name, version): (Name, u64)| {
-            self.backend().row(&name).await.is_none_or(|row| row.version < version).then_some(name)
-        };
-        let checks = Vec::from_iter(versions.await?.into_iter().map(check));
-        Ok(stream::iter(checks).buffered(AT_ONCE).filter_map(ready).collect().await)
+    /// Cancels the selected tasks on nodes that have descendants in this batch of the backlog.
+    async fn cancel_parents(
+        &self,
+        selection: &Selection,
+        batch: &Filter,
+        progress: &mut BulkProgress,
+    ) -> Result<(), RunError> {
+        let runs = self.backend().list(batch).await?.runs;
+        let parent = |name: &Name| Some(family::parent_of(name)?.0.name);
+        let ancestors: BTreeSet<_> =
+            runs.iter().flat_map(|run| successors(parent(&run.name), parent)).collect();
+        if ancestors.is_empty() {
+            return Ok(());
+        }
+        let selection = Selection { after: None, query: selection.query.clone(), ..*selection };
+        let skips = |it: &Entry| !ancestors.contains(&it.name) || self.backend().lists(it);
+        let parents = self.select(&selection, skips, 0).await?.rows;
+        let parents = parents.into_iter().map(|row| (row.name, None)).collect();
+        self.backend().command_each(BulkCommand::Cancel, parents, Pass::Backlog, progress).await;
+        Ok(())
     }
 
     async fn command_on_nodes(
@@ -227,12 +231,10 @@ impl Node {
         progress: &mut BulkProgress,
     ) -> Result<Option<Name>, RunError> {
         let has_listed_rows = selection.all_rows && selection.backlog_filter(0, 0).is_some();
-        let ahead = self.ahead_of_rows(selection).await?;
         let is_elsewhere = |it: &Entry| {
-            let is_in_store = (self.backend().has_row(it)
-                && (!it.is_active() || selection.has_active_rows()))
-                || (self.backend().lists(it) && has_listed_rows);
-            it.expired || (is_in_store && !ahead.contains(&it.name))
+            it.expired
+                || (self.backend().has_row(it) && (!it.is_active() || selection.has_active_rows()))
+                || (self.backend().lists(it) && has_listed_rows)
         };
         // These come first, because a task moves from them to gossip when a node resumes it.
         let unlinked = self.unlinked_tasks(selection, 2 * AT_ONCE).await?.runs;

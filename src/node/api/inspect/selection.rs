@@ -53,7 +53,7 @@ impl Row {
 }
 
 /// A query, narrowed to the tasks that a bulk command has yet to change.
-pub(super) struct Selection {
+pub(in crate::node) struct Selection {
     pub(crate) query: TaskQuery,
     pub(crate) command: Option<BulkCommand>,
     pub(crate) after: Option<Name>,

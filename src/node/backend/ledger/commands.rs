@@ -5,15 +5,19 @@
 
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
 use super::LedgerBackend;
 use crate::inspect::bulk::Pass;
+use crate::node::backend::bulk::AT_ONCE;
 use crate::node::backend::cluster::commands::command_in_gossip;
 use crate::node::backend::task::TaskRef;
 use crate::node::shared::error::{HandleError, NodeClosed, RunError};
+use crate::registry::TaskState;
 use crate::rules::claim::Want;
+use crate::rules::ids::Name;
 use crate::store::client::{LOCKED, retention};
 use crate::store::{Action, Answer, Applied, Command, End, Filter, Summary};
 
@@ -149,6 +153,9 @@ impl LedgerBackend {
         action: &Action,
         pass: Pass,
     ) -> Result<Applied, RunError> {
+        if pass == Pass::Backlog && filter.after.is_none() {
+            self.update_rows(&filter.prefix, action).await?;
+        }
         let (until, mut pause) = (Instant::now() + LOCK_TIMEOUT, LOCKED[0]);
         let mut applied = self.0.client.command_all(filter, action).await?;
         while applied.locked > 0 && pass == Pass::BacklogAgain && Instant::now() < until {
@@ -159,6 +166,35 @@ impl LedgerBackend {
             applied.changed += changed;
         }
         Ok(applied)
+    }
+
+    /// Writes the opposite commands that gossip has to their rows. A row lacks a command from an
+    /// outage for a while, and the store would take its task for one that needs no change.
+    async fn update_rows(&self, prefix: &str, next: &Action) -> Result<(), RunError> {
+        let (want, action) = match next {
+            Action::Pause => (Want::Run, Action::Resume),
+            Action::Resume => (Want::Pause, Action::Pause),
+            _ => return Ok(()),
+        };
+        let mut runs = Vec::new();
+        self.0.node.registry().scan(|it| {
+            // An old resume must not end a quarantine.
+            let is_held = matches!(it.state, TaskState::Parked | TaskState::Quarantined);
+            if it.in_store && it.is_active() && !is_held && it.name.as_str().starts_with(prefix) {
+                runs.push((it.name.clone(), it.run.uuid));
+            }
+        });
+        let commands = self.0.node.read(move |control| {
+            let command = |(name, run): (Name, Uuid)| {
+                let known = control.machine().command_of(&name, run).filter(|it| it.0 == want)?;
+                Some(Command { version: Some(known.1), ..Command::new(name, run, action.clone()) })
+            };
+            Vec::from_iter(runs.into_iter().filter_map(command))
+        });
+        for batch in commands.await?.chunks(AT_ONCE) {
+            try_join_all(batch.iter().map(|command| self.0.ask(command.clone()))).await?;
+        }
+        Ok(())
     }
 
     /// Applies a command. Returns the run's end if it has one.

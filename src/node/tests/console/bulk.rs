@@ -74,6 +74,27 @@ async fn cancelling_everything_starts_no_queued_task_and_spares_later_ones() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn cancels_parents_before_their_queued_children() {
+    with_both(async |it| {
+        let (begun, parent) = (Instant::now(), Order { endless_children: 20, ..Order::default() });
+        it.enqueue("family", 2, parent, Enqueue::default()).await;
+        it.until_counts(|counts| counts.waiting >= 28).await;
+        let first = it.node().bulk_preview(Cancel, &imports()).await.unwrap().cursor;
+        // Only the backlog's pass, as if that took long.
+        let selection = it.node().selection(Cancel, &imports(), &first).await.unwrap();
+        it.node()
+            .command_batch(Cancel, &selection, first.pass, &mut Default::default())
+            .await
+            .unwrap();
+        sleep(SECOND * 5).await;
+        it.node().bulk(Cancel, &imports()).await.unwrap();
+        it.until_counts(|counts| counts.cancelled == 42).await;
+        assert_eq!(it.calls_since("handled", begun), []);
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn resumes_a_task_that_has_not_finished_the_step_before_its_pause() {
     with_both(async |it| {
         it.enqueue("t", 1, Order { work_ms: 5000, ..endless() }, Enqueue::default()).await;

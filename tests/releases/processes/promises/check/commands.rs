@@ -23,10 +23,11 @@ pub(super) fn stop_is_obeyed(task: &Task<'_>) -> Option<(Fault, String)> {
 
 /// The commands that may come after a pause or a cancel, and undo it.
 fn lifts<'a>(task: &Task<'a>, stop: &Operation<'_>) -> impl Iterator<Item = Operation<'a>> {
-    let resumes = task.possible(Command::Resume).filter(|_| stop.command() == Some(Command::Pause));
     // The current step may have failed first.
     let retries = task.possible(Command::Retry).filter(|_| task.plan == Plan::Fails);
-    resumes.chain(retries).filter(|it| it.answered > stop.sent)
+    let is_pause = stop.command() == Some(Command::Pause);
+    let lifts = task.possible(Command::Resume).chain(retries);
+    lifts.filter(move |it| is_pause && it.answered > stop.sent)
 }
 
 pub(super) fn retry_is_obeyed(task: &Task<'_>) -> Option<(Fault, String)> {
