@@ -65,6 +65,7 @@ struct State {
     rates: BTreeMap<String, Traffic>,
     /// The latest time of the world at which it has served a request.
     served: Nanos,
+    failovers: u32,
 }
 
 /// Seconds of the world's time, each with its number of requests.
@@ -77,7 +78,7 @@ struct Traffic {
 impl Database {
     pub(crate) fn new(wire: Wire) -> Arc<Self> {
         let (away, accepted, rates, served) = Default::default();
-        let state = State { wire, away, accepted, rates, served };
+        let state = State { wire, away, accepted, rates, served, failovers: 0 };
         Arc::new(Self { records: MemoryStore::default(), state: Mutex::new(state) })
     }
 
@@ -87,6 +88,12 @@ impl Database {
 
     pub(crate) const fn records(&self) -> &MemoryStore {
         &self.records
+    }
+
+    pub(crate) fn fail_over(&self, standby: &MemoryStore) {
+        tracing::info!(target: "simulations", "the store fails over");
+        self.lock().failovers += 1;
+        self.records.fail_over(standby);
     }
 
     pub(crate) fn go_away(&self, from: Option<String>) {
@@ -239,10 +246,16 @@ impl Connection {
             }
             Some(0) => {}
             Some(1) => drop(request.await),
-            Some(_) => drop(tokio::spawn(async move {
-                sleep(LATE).await;
-                request.await
-            })),
+            Some(_) => {
+                let (database, failovers) = (self.database.clone(), self.database.lock().failovers);
+                tokio::spawn(async move {
+                    sleep(LATE).await;
+                    // The request is on a connection to the server that was the primary then.
+                    if database.lock().failovers == failovers {
+                        drop(request.await);
+                    }
+                });
+            }
         }
         Err(StoreError::new(LOST))
     }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::SECOND;
 use super::plan::Job;
 use super::script::{BACKOFF, RUN_TIMEOUT};
 use crate::fabric::{Nanos, nanos};
@@ -233,6 +234,13 @@ impl Facts {
             Phase::Unstarted => self.is_held || self.reason.as_deref() == Some("waits_for_slot"),
             _ => false,
         }
+    }
+
+    /// Whether the task fell asleep within the failover that may have lost its record. No node has it then.
+    pub(super) const fn may_be_lost_asleep(&self, phase: &Phase) -> bool {
+        self.may_be_lost
+            && matches!(phase, Phase::Between(Exit::Sleep(_)))
+            && self.changed <= self.job.at + 2 * SECOND
     }
 
     /// Whether the task may hold a slot of `max_running`. A task whose step is overdue does not

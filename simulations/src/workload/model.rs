@@ -363,8 +363,10 @@ impl Model {
 
     /// Starting a child, or waiting for one, fails only in a fault or for the child's own end.
     pub(super) fn child_error(&mut self, name: &str, child: Option<&str>, error: &Error) {
-        let child = child.and_then(|child| self.tasks.get(child));
-        let has_cause = child.is_some_and(|it| it.gave_up.is_some() || it.may_be_cancelled);
+        // The model forgets a child that a failover has lost.
+        let has_cause = child.map(|child| self.tasks.get(child)).is_some_and(|child| {
+            child.is_none_or(|it| it.gave_up.is_some() || it.may_be_cancelled || it.may_be_lost)
+        });
         let is_excused = has_cause || is_lost_request(error) || !self.is_calm_for(PATIENCE);
         self.findings.check(Invariant::W1, name, is_excused, || format!("gets the error: {error}"));
     }

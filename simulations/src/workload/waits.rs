@@ -37,7 +37,8 @@ impl Model {
         let mut watches = std::mem::take(&mut self.watches);
         for (name, task) in &self.tasks {
             let phase = task.phase(now);
-            if matches!(phase, Phase::Planned | Phase::Ended(_)) {
+            if matches!(phase, Phase::Planned | Phase::Ended(_)) || task.may_be_lost_asleep(&phase)
+            {
                 watches.remove(name);
                 continue;
             }
@@ -200,6 +201,7 @@ impl Model {
         let reason = match task.phase(now) {
             Phase::Ended(End::Failed) => return !task.will_be_retried(),
             Phase::Ended(_) => return true,
+            ref phase if task.may_be_lost_asleep(phase) => return true,
             // The next run of the schedule.
             Phase::Planned => return task.accepted.is_some(),
             Phase::Paused if task.resumes_at().is_none() => "paused",

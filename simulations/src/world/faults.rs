@@ -50,7 +50,7 @@ impl World<'_> {
             Act::Admit(pairs) => self.reject(&pairs, false),
             Act::Work(host) => self.disk(&host, Disk::Works),
             Act::Answer(host) => self.site.database.come_back(host.as_ref()),
-            Act::Promote(standby) => self.site.database.records().fail_over(&standby),
+            Act::Promote(standby) => self.site.database.fail_over(&standby),
         }
     }
 
