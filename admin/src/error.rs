@@ -107,9 +107,9 @@ impl From<HandleError> for ApiError {
                 "not_ready",
                 "this node is joining, draining or isolated: send the command through another node",
             ),
-            HandleError::Ended => {
-                refused("the task has ended already; only a failed task can be retried")
-            }
+            HandleError::Ended => refused(
+                "the task has ended already; only a failed task can be retried or dismissed",
+            ),
             HandleError::Cancelled => {
                 refused("the task has been cancelled, which cannot be undone")
             }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
-use handover::inspect::Overview;
+use handover::inspect::{Overview, Unanswered};
 use handover::{Kind, TaskState};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder};
 
@@ -95,10 +95,13 @@ pub(crate) async fn text(State(shared): State<Arc<Shared>>) -> Result<Response, 
 type Gauge = (&'static str, &'static str, Vec<(String, u64)>);
 
 fn cluster_gauges(overview: &Overview) -> [Gauge; 6] {
-    let mut nodes = BTreeMap::from([("answers", 0), ("gone", 0), ("unanswered", 0)]);
+    let mut nodes =
+        BTreeMap::from([("answers", 0), ("gone", 0), ("unanswered", 0), ("unlinked", 0)]);
     for node in &overview.nodes {
         let state = match (node.gone, node.unanswered) {
             (Some(_), _) => "gone",
+            // Only the store knows this node, so no answer is expected.
+            (None, Some(Unanswered::NoLink)) if node.revision.is_none() => "unlinked",
             (None, Some(_)) => "unanswered",
             (None, None) => "answers",
         };

@@ -69,6 +69,8 @@ pub(super) fn give(
 fn told(order: &str, task: &TaskInfo) -> String {
     let TaskInfo { name, node, state, .. } = task;
     match (order, state) {
+        // Only the store has answered, and the node may be gone.
+        ("pause", TaskState::Paused) if task.run.number == 0 => format!("{name} is paused"),
         ("pause", TaskState::Paused) => format!("{name} is paused on {node}"),
         ("dismiss", _) if task.why.reason == "dismissed" => {
             format!("{name} is dismissed, and can still be retried")

@@ -352,9 +352,9 @@ impl dyn Backend {
             return Ok(None);
         }
         let found = self.describe(name, known.as_ref().map(|it| it.run.uuid)).await;
-        // Only the store knows what a sleeper waits for, and whether a retired failure was retried.
+        // Only the store knows what a sleeper waits for, and whether a failure was retried or dismissed.
         let is_final = known.is_some_and(|it| match it.state {
-            TaskState::Failed => !it.in_store || it.retired.is_none(),
+            TaskState::Failed => !it.in_store,
             state => state.is_ended(),
         });
         match found {

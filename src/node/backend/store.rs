@@ -3,9 +3,10 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
 use super::task::TaskRef;
@@ -13,6 +14,7 @@ use super::{Backend, cluster};
 use crate::node::shared::error::{NodeClosed, RunError};
 use crate::node::shared::fresh_uuid;
 use crate::node::shared::local::LocalNode;
+use crate::node::shared::unlinked::Unlinked;
 use crate::registry::Entry;
 use crate::rules::claim::Spec;
 use crate::rules::ids::{Kind, Name, RunId};
@@ -21,6 +23,9 @@ use crate::rules::mode::Mode;
 use crate::store::client::{Client, Request};
 use crate::store::{Answer, Change, Enqueue, Record, Summary, Work, Write};
 use crate::task::yielding::yielding;
+
+/// A live node has sent the store its next heartbeat after this time.
+const NEXT_HEARTBEAT: Duration = Duration::from_millis(1500);
 
 /// A node's way to its store.
 pub(super) struct StoreAccess {
@@ -142,7 +147,7 @@ async fn start_stored(
         return enqueue(spec).await;
     }
     let run = match node.place(spec.clone(), again).await {
-        Err(RunError::UnknownKind(_)) if runs_unlinked(backend, &spec).await => {
+        Err(RunError::UnknownKind(_)) if soon_runs_unlinked(backend, &spec).await => {
             return enqueue(spec).await;
         }
         placed => placed?,
@@ -172,4 +177,21 @@ async fn start_stored(
 async fn runs_unlinked(backend: &dyn StoreBackend, spec: &Spec) -> bool {
     spec.nodes.is_none()
         && backend.unlinked().await.iter().any(|node| node.has_slot_for(&spec.kind).is_some())
+}
+
+/// Like [`runs_unlinked`], but waits for a node that has just become ready, and has yet to record
+/// its kinds with its next heartbeat.
+async fn soon_runs_unlinked(backend: &dyn StoreBackend, spec: &Spec) -> bool {
+    let may_be_new = |node: &Unlinked| node.is_live() && node.session.kinds.is_empty();
+    let until = Instant::now() + NEXT_HEARTBEAT;
+    loop {
+        let has_new = backend.unlinked().await.iter().any(may_be_new);
+        if runs_unlinked(backend, spec).await {
+            return true;
+        }
+        if !has_new || Instant::now() >= until {
+            return false;
+        }
+        sleep(NEXT_HEARTBEAT / 6).await;
+    }
 }

@@ -74,8 +74,8 @@ pub enum MailError {
     /// The name is not registered, its holder handles no messages, or the task is not running. The
     /// message was not handled.
     #[error(
-        "no process or task serves {name}: it has not started, has ended, or is paused or \
-         quarantined; use `Names::call` for a process and `Handle::call` for a task"
+        "no process or task serves {name}: it has not started, waits for a node, has ended, or is \
+         paused or quarantined; use `Names::call` for a process and `Handle::call` for a task"
     )]
     NotFound {
         /// The recipient's name.

@@ -26,7 +26,14 @@ impl Node {
     /// Fails if the node was closed.
     pub async fn history(&self, query: &HistoryQuery) -> Result<History, NodeClosed> {
         let query = query.clone();
-        self.local().read(move |control| control.history(&query)).await
+        let mut history = self.local().read(move |control| control.history(&query)).await?;
+        let backend = self.backend();
+        if backend.may_have_unlinked() && backend.unlinked().await.iter().any(|it| !it.is_in_gossip)
+        {
+            let History { seen_by, totals, .. } = &mut history;
+            totals.text += &format!("; not counted: nodes without a link to {seen_by}");
+        }
+        Ok(history)
     }
 
     /// Returns a stream of the history entries that reach this node after the call. The stream has

@@ -112,7 +112,7 @@ impl Node {
         // Tasks without an example are still counted, or the alert would miss them.
         let runs: usize = hidden.iter().map(open).sum();
         if runs > 0 {
-            let text = format!("{runs} further tasks have failed, or have no node");
+            let text = "a task of a further kind has failed, or has no node";
             let why = Why::urgent("more_kinds", text, "list them with `handover tasks --failing`");
             troubles.push((
                 why.reason.clone(),

@@ -31,9 +31,10 @@ impl Control {
                 admissions.entry(kind.clone()).or_insert_with(|| self.admission(kind, unlinked));
             let keeper = Unlinked::find(unlinked, summary.session.as_deref());
             let keeper = keeper.filter(|_| summary.status.state().is_none());
+            let is_cancelled = summary.status == Status::Cancelling;
             let info = self.describe_summary(summary, admission);
             match keeper {
-                Some(keeper) => on_unlinked_node(info, keeper),
+                Some(keeper) => on_unlinked_node(info, keeper, is_cancelled),
                 None => info,
             }
         };
@@ -104,7 +105,11 @@ impl Control {
             Status::Active | Status::Cancelling if self.external.is_none() => {
                 Why::calm("starting", "is about to start")
             }
-            Status::Active | Status::Cancelling => Why::calm(
+            Status::Cancelling => Why::calm(
+                "cancelling",
+                "is cancelled, and ends once its node has stopped it, or is declared dead",
+            ),
+            Status::Active => Why::calm(
                 "in_store",
                 "is assigned to a node in the store, and gossip has not reported it yet; if that \
                  node is gone, the task resumes once the node is declared dead",
@@ -246,7 +251,7 @@ fn no_node() -> NodeId {
 }
 
 /// Completes the description of a task whose node cannot be asked.
-fn on_unlinked_node(info: TaskInfo, keeper: &Unlinked) -> TaskInfo {
+fn on_unlinked_node(info: TaskInfo, keeper: &Unlinked, is_cancelled: bool) -> TaskInfo {
     let (node, no_link) = (&keeper.node, Unanswered::NoLink.text());
     let (state, why) = if keeper.is_live() {
         let why = Why::calm("in_store", format!("runs on {node}, which {no_link}"));
@@ -259,6 +264,7 @@ fn on_unlinked_node(info: TaskInfo, keeper: &Unlinked) -> TaskInfo {
         );
         (TaskState::Waiting, Why::calm("in_store", text))
     };
+    let why = if is_cancelled { info.why } else { why };
     // Tools add the node to the sentence of a run that has a number.
     let run = RunId { number: 0, ..info.run };
     TaskInfo { state, why, run, unanswered: Some(Unanswered::NoLink), ..info }

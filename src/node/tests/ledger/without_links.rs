@@ -135,6 +135,7 @@ async fn why_and_the_first_screen_show_the_other_nodes_and_their_tasks() {
     let tasks = Vec::from_iter(page.tasks.iter().map(|it| (it.name.as_str(), it.state)));
     assert_eq!(tasks, [("runs", TaskState::Running), ("waits", TaskState::Waiting)]);
     assert_eq!(page.total, 2);
+    assert!(screen.last_hour.text.ends_with("not counted: nodes without a link to web"));
 
     worker.close().await;
     sleep(Duration::from_millis(3100)).await;
@@ -230,4 +231,23 @@ async fn copy_on_standby_reports_the_progress_of_the_owner() {
     let own = task.progress().await.unwrap().done;
     counted(&b.get::<Count>("count"), own + 50).await;
     assert!(task.progress().await.unwrap().done > own + 20);
+}
+
+#[tokio::test(start_paused = true)]
+async fn run_finds_a_worker_that_has_just_become_ready() {
+    let shop = Shop::new();
+    let web = shop.web().await;
+    let _worker = shop.node("worker", None).await;
+    web.run::<Count>("count", ENDLESS).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn why_shows_a_cancel_whose_owner_has_died() {
+    let shop = Shop::new();
+    let (web, worker) = (shop.web().await, shop.worker("worker").await);
+    let task = web.run::<Count>("count", ENDLESS).await.unwrap();
+    counted(&task, 1).await;
+    worker.close().await;
+    task.cancel().await.unwrap();
+    assert_eq!(web.task("count").why().await.unwrap().reason, "cancelling");
 }
