@@ -252,7 +252,7 @@ impl Facts {
             Phase::Paused => !self.open.is_empty(),
             Phase::Between(Exit::Sleep(_) | Exit::RetryAfter(_)) if now < self.due => false,
             // A backoff may be shorter than the model assumes.
-            Phase::Between(_) => now <= self.due + super::SECOND,
+            Phase::Between(_) => now <= self.due + SECOND,
             Phase::Unknown | Phase::Ending(_) => true,
         }
     }
