@@ -161,7 +161,7 @@ impl<'a> Search<'a> {
         match self.filter {
             Filter { with_active: true, .. } => {}
             Filter { with_parents: true, .. } => {
-                group.push("handover.has_children(name, run)".into())
+                group.push("handover.has_children(name, run)".into());
             }
             _ => return listed,
         }

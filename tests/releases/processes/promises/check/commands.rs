@@ -35,8 +35,9 @@ pub(super) fn retry_is_obeyed(task: &Task<'_>) -> Option<(Fault, String)> {
     let (failure, _) = task.ends().find(|(_, end)| matches!(end, End::Failed(_)))?;
     let retry = task.promised(Command::Retry).find(|it| it.sent > failure.answered)?;
     let first = task.possible(Command::Retry).next()?.sent;
-    let mut stops = task.possible(Command::Pause).chain(task.possible(Command::Cancel));
-    let is_excused = stops.any(|stop| stop.answered > first);
+    // A retry by filter skips a run that was cancelled in the step that failed.
+    let is_excused = task.possible(Command::Pause).any(|pause| pause.answered > first)
+        || task.possible(Command::Cancel).next().is_some();
     (!is_excused && task.steps().all(|at| at < first))
         .then(|| (Fault::Stalled, format!("no step followed the retry #{}", retry.id)))
 }
