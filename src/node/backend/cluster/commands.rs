@@ -11,9 +11,10 @@ use crate::node::backend::task::{ATTEMPTS, RETRY, TaskRef, command_result};
 use crate::node::shared::command::Command;
 use crate::node::shared::error::{HandleError, NodeClosed};
 use crate::node::wire::Query;
-use crate::registry::TaskState;
+use crate::node::wire::question::{Question, Reply};
+use crate::registry::{Entry, TaskState};
 use crate::rules::claim::Want;
-use crate::rules::ids::{Name, RunId};
+use crate::rules::ids::Name;
 use crate::store::{End, Record, Stage, Status, Summary};
 
 pub(crate) async fn command(
@@ -110,7 +111,7 @@ pub(crate) async fn retry(backend: &dyn Backend, task: &TaskRef) -> Result<(), H
                 continue;
             }
             // The caller may know of a failure that gossip has not brought to this node yet.
-            _ if has_ended_on_its_node(task, run).await? => {
+            _ if !goes_on(task, &entry).await? => {
                 let registry = task.node.registry();
                 let shown = async {
                     while registry
@@ -136,11 +137,20 @@ pub(crate) async fn retry(backend: &dyn Backend, task: &TaskRef) -> Result<(), H
     Err(HandleError::Gone)
 }
 
-/// Whether the run's node has an output or a last state, which it has only after the run's end.
-async fn has_ended_on_its_node(task: &TaskRef, run: RunId) -> Result<bool, HandleError> {
-    let query = Query::Output { name: task.name.clone(), run };
-    let answer = task.node.call(|reply| Command::Ask { query, attempt: 0, reply }).await?;
-    Ok(answer.ok_or(HandleError::TimedOut)?.is_some())
+/// Whether the run's node confirms that it has the run, and that the run has not ended. A node that
+/// has just joined may know only an earlier owner, or have no link to the owner yet.
+async fn goes_on(task: &TaskRef, entry: &Entry) -> Result<bool, HandleError> {
+    // The node has an output or a last state before it publishes the end.
+    let query = Query::Output { name: task.name.clone(), run: entry.run };
+    let output = task.node.call(|reply| Command::Ask { query, attempt: 0, reply }).await?;
+    if output.ok_or(HandleError::TimedOut)?.is_some() {
+        return Ok(false);
+    }
+    let question = (entry.session.clone(), Question::Tasks(vec![entry.name.clone()]));
+    let Some(Ok(Reply::Tasks(tasks))) = task.node.inquire_all(vec![question]).await?.pop() else {
+        return Ok(false);
+    };
+    Ok(tasks.iter().any(|it| it.node == entry.node && !it.state.is_ended()))
 }
 
 /// Whether the store has this run as failed. False without the store's answer.
