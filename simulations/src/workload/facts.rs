@@ -123,6 +123,8 @@ pub(super) struct Facts {
     pub(super) is_exempt: bool,
     /// A scheduled run or a child that was enqueued during a failover. Only the client submits again.
     pub(super) may_be_lost: bool,
+    /// The ended job was submitted again in a partition, in which a node can miss a retired run (Rule 32).
+    pub(super) may_run_again: bool,
     pub(super) runs: BTreeSet<String>,
     /// A time at which the task had surely not started.
     pub(super) unstarted_at: Nanos,

@@ -183,7 +183,7 @@ impl Model {
             (task.due, task.sleeps_until) = (now, 0);
         }
         task.runs.insert(run_of(cx));
-        let has_one_run = task.runs.len() == 1 || task.is_exempt;
+        let has_one_run = task.runs.len() == 1 || task.is_exempt || task.may_run_again;
         self.findings.check(Invariant::W1, name, has_one_run, || "has a second run".into());
         task.open.insert(life.clone(), (Activity::Working, now));
         (task.changed, task.is_failing) = (now, cx.attempt() > 1);
@@ -269,10 +269,14 @@ impl Model {
         let beside = self.steps_on(life, Activity::holds_slot);
         let has_slot = beside < self.cluster.max_running;
         let is_retried = task.commanded.is_some_and(|it| it.command == Command::Retry);
+        let is_second_run = task.may_run_again && task.runs.iter().any(|run| *run != run_of(cx));
         let findings = &mut self.findings;
-        findings.check(Invariant::W1, name, task.end.is_none() || is_retried, || {
-            format!("runs after its end, {:?}", task.end)
-        });
+        findings.check(
+            Invariant::W1,
+            name,
+            task.end.is_none() || is_retried || is_second_run,
+            || format!("runs after its end, {:?}", task.end),
+        );
         findings.check(Invariant::L4, name, task.open.is_empty() || !is_calm, || {
             format!("runs on {life}, and has the open steps {:?}", task.open)
         });
@@ -387,6 +391,7 @@ impl Model {
         let is_lax = self.is_lax();
         let Some(task) = self.tasks.get_mut(name) else { return };
         task.is_exempt |= is_lax && task.accepted.is_none();
+        task.may_run_again |= is_lax && task.end.is_some();
         task.has_intervened |= task.accepted.is_some();
     }
 
