@@ -13,9 +13,10 @@ use crate::node::backend::task::TaskRef;
 use crate::node::shared::error::{OutputError, RunError};
 use crate::node::{Handle, Node};
 use crate::registry::TaskState;
+use crate::rules::claim::Want;
 use crate::rules::family::{self, Bond};
 use crate::rules::ids::Name;
-use crate::store::Status;
+use crate::store::{Status, Summary};
 use crate::task::{ChildWait, Cx, Job, Wait};
 
 /// Between two tries to start a child in a full cluster: at first, and at most.
@@ -160,16 +161,25 @@ impl Cx {
         output: impl Future<Output = Result<O, OutputError>>,
     ) -> Result<O, OutputError> {
         let output = output.await;
-        if matches!(output, Err(OutputError::Cancelled)) && Box::pin(self.is_cancelled()).await {
+        if matches!(output, Err(OutputError::Cancelled)) && Box::pin(self.obey_cancel()).await {
             pending::<()>().await;
         }
         output
     }
 
-    async fn is_cancelled(&self) -> bool {
+    /// Returns whether this task's row has a cancel, and if so passes it to the node. The store's
+    /// own notice can be lost, and a waiting step makes no write that would reveal the cancel.
+    async fn obey_cancel(&self) -> bool {
         let Ok(node) = self.node() else { return false };
-        let row = node.backend().row(self.task()).await.filter(|it| it.run == self.run().uuid);
-        row.is_some_and(|it| matches!(it.status, Status::Cancelling | Status::Cancelled))
+        let row = node.backend().row(self.task()).await.filter(|it| {
+            it.run == self.run().uuid && matches!(it.status, Status::Cancelling | Status::Cancelled)
+        });
+        let Some(Summary { name, run, version, .. }) = row else { return false };
+        let version = version.max(1);
+        node.local()
+            .read(move |it| it.spread_command(name, run, Want::Cancel, version))
+            .await
+            .is_ok()
     }
 
     async fn typed_child<T: Job>(
