@@ -413,7 +413,7 @@ impl Feeder {
                     return Some(Placed::Doubtful);
                 }
                 Some(entry) if entry.run.uuid != spec.run.uuid => {
-                    if is_on_node(entry.state) {
+                    if entry.run.uuid < spec.run.uuid && is_on_node(entry.state) {
                         if let Ok(open) = timeout_at(began + NEWS, changes.next()).await {
                             open.ok()?;
                             continue;
