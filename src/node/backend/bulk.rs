@@ -48,12 +48,23 @@ impl dyn Backend {
         let task = TaskRef::named(self.node(), name);
         let result = match (command, inactive) {
             (BulkCommand::Cancel, Some(summary)) => self.cancel_inactive(summary).await,
-            (BulkCommand::Cancel, None) => self.command(&task, Want::Cancel).await,
+            (BulkCommand::Cancel, None) => self.cancel_active(&task).await,
             (BulkCommand::Retry, _) => self.retry(&task).await,
             (BulkCommand::Dismiss, _) => self.dismiss(&task).await,
             (BulkCommand::Pause, _) => self.command(&task, Want::Pause).await,
             (BulkCommand::Resume, _) => self.command(&task, Want::Run).await,
         };
         (task.name, result)
+    }
+
+    /// A cancelled task is active until its step ends, so several passes can select it. Only the
+    /// first counts. The others repeat the command, which may be unconfirmed.
+    async fn cancel_active(&self, task: &TaskRef) -> Result<(), HandleError> {
+        let name = task.name.clone();
+        let run = task.node.registry().get(&name).map(|it| it.run);
+        let cancelled =
+            task.node.read(move |it| it.machine().run_wanted(&name, Want::Cancel)).await?;
+        self.command(task, Want::Cancel).await?;
+        if run.is_some() && run == cancelled { Err(HandleError::Cancelled) } else { Ok(()) }
     }
 }

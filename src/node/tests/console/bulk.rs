@@ -95,6 +95,39 @@ async fn cancels_parents_before_their_queued_children() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn counts_a_cancelled_task_once_although_its_step_has_not_ended() {
+    with_both(async |it| {
+        it.enqueue("slow", 3, Order { work_ms: 8000, ..endless() }, Enqueue::default()).await;
+        it.until_counts(|counts| counts.running == 3).await;
+        for expected in [3, 0] {
+            let done = it.node().bulk(Cancel, &imports()).await.unwrap();
+            assert_eq!((done.changed, done.errors), (expected, Vec::new()));
+        }
+        it.until_counts(|counts| counts.cancelled == 3).await;
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiting_parent_obeys_a_cancel_that_no_poll_reports() {
+    with_both(async |it| {
+        let Some(store) = &it.store else { return };
+        let (begun, parent) = (Instant::now(), Order { endless_children: 20, ..Order::default() });
+        it.enqueue("family", 1, parent, Enqueue::default()).await;
+        it.until_counts(|counts| counts.waiting >= 8).await;
+        sleep(SECOND * 3).await;
+        // A command without a version, as from 0.2.0, leaves no notice for the keeper.
+        let parent = it.node().whereis("family/0").unwrap();
+        let cancel = crate::store::Action::Cancel { retention: SECOND * 3600 };
+        let command = crate::store::Command::new(parent.name, parent.run.uuid, cancel);
+        crate::store::Ledger::apply(store, "older", &[command]).await.unwrap();
+        it.until_counts(|counts| counts.cancelled == 21).await;
+        assert_eq!(it.calls_since("handled", begun), []);
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn resumes_a_task_that_has_not_finished_the_step_before_its_pause() {
     with_both(async |it| {
         it.enqueue("t", 1, Order { work_ms: 5000, ..endless() }, Enqueue::default()).await;
