@@ -56,7 +56,10 @@ impl<'a> Search<'a> {
 
     /// Counts up to `most` matches.
     pub(crate) fn total_sql(&self, most: usize) -> String {
-        format!("select count(*) from ({}) t", self.with_active(self.any_matches(most), SORTED))
+        format!(
+            "select count(*) from ({}) t",
+            self.with_active(self.any_matches(most), SORTED, "true")
+        )
     }
 
     /// Estimates a large number of matches, from the shared counts or else from a sample.
@@ -90,8 +93,8 @@ impl<'a> Search<'a> {
             Order::Name => self.first_names("true", descending, most),
             _ => self.first_of_each_group(is_by_time, descending, most),
         };
-        let matches = self.with_active(matches, if order == Order::Name { "name" } else { SORTED });
-        self.summaries_sql(&matches)
+        let columns = if order == Order::Name { "name" } else { SORTED };
+        self.summaries_sql(&self.with_active(matches, columns, "true"))
     }
 
     /// Counts the active runs of the sessions in the fifth parameter.
@@ -148,16 +151,22 @@ impl<'a> Search<'a> {
     /// wakes or falls asleep meanwhile is found exactly once.
     pub(crate) fn command_sql(&self, op: &str, retention_s: f64, newest_epoch: i64) -> String {
         let matches = |most| {
-            let names = self.with_active(self.first_names("true", false, most), "name");
-            format!("select name from ({names}) n {} limit {most}", index_order(false, false))
+            let (first, order) = (self.first_names("true", false, most), index_order(false, false));
+            // Otherwise each batch would look for the children of every active run after it.
+            let last = format!("select name from first_listed {order} offset {most} - 1 limit 1");
+            let in_batch = format!("name ~<=~ coalesce(({last}), name)");
+            let names = self.with_active("select name from first_listed".into(), "name", &in_batch);
+            format!(
+                "with first_listed as materialized ({first}) select name from ({names}) n {order} limit {most}"
+            )
         };
         self.change_sql("command_all", matches, (op, retention_s, newest_epoch))
     }
 
     /// Adds the active matches if the filter asks for them. They are in no index for listings, but
     /// there are only as many active runs as the nodes have tasks.
-    fn with_active(&self, listed: String, columns: &str) -> String {
-        let mut group = vec![self.group_condition("kind", IS_ATTACHED)];
+    fn with_active(&self, listed: String, columns: &str, also: &str) -> String {
+        let mut group = vec![also.to_owned(), self.group_condition("kind", IS_ATTACHED)];
         match self.filter {
             Filter { with_active: true, .. } => {}
             Filter { with_parents: true, .. } => {
