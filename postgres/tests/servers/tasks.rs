@@ -240,3 +240,27 @@ async fn an_idle_node_asks_once_a_second() {
     assert!((1..=begun.elapsed().as_secs() + 1).contains(&asked.into()), "{asked}");
     a.close().await;
 }
+
+#[needs::postgres]
+#[tokio::test(flavor = "multi_thread")]
+async fn callers_that_wait_for_outputs_cost_no_statements_of_their_own() {
+    let server = Server::new().await;
+    let (count, proxy) = (Count::default(), Proxy::to(server.port).await);
+    let a = count.node("a", &proxy.url, None).await;
+    let mut waiters = tokio::task::JoinSet::new();
+    for name in 0..200 {
+        let later = Enqueue::default().after(Duration::from_secs(3600));
+        let task = a.enqueue::<Count>(name.to_string(), Order::of(1), later).await.unwrap();
+        waiters.spawn(async move { task.output().await });
+    }
+    let waited_for = "select count(*) from handover.tasks where waiters is not null";
+    until("the store knows all waiters", async || server.number(waited_for).await == 200).await;
+    sleep(Duration::from_secs(1)).await;
+    let (before, begun) = (proxy.statements(), Instant::now());
+    // Long enough for callers that would poll every ten seconds.
+    sleep(Duration::from_secs(12)).await;
+    let asked = proxy.statements() - before;
+    assert!(u64::from(asked) <= 2 * begun.elapsed().as_secs(), "{asked}");
+    assert!(waiters.try_join_next().is_none());
+    a.close().await;
+}
