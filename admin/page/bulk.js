@@ -22,7 +22,7 @@ const ACTIONS = [
   },
   {
     verb: 'pause', doing: 'Pausing', done: 'Paused',
-    effect: 'This pauses tasks that have started. It does not hold queued tasks, which will start in their place.',
+    effect: 'This pauses tasks that have started, and with Postgres also queued tasks. It does not hold future tasks.',
   },
   {
     verb: 'resume', doing: 'Resuming', done: 'Resumed',
@@ -45,7 +45,7 @@ function offerToPauseAll(filter, choose) {
     const name = filter[type];
     return name ? [h('button', { type: 'button', onclick: () => choose({ type, name }) }, `Pause the whole ${type} instead…`)] : [];
   });
-  return buttons.length ? h('p.links', buttons) : h('p', 'To hold queued tasks too, ', h('a', { href: href('kinds') }, 'pause their kind'), '.');
+  return buttons.length ? h('p.links', buttons) : h('p', 'To hold future tasks too, ', h('a', { href: href('kinds') }, 'pause their kind'), '.');
 }
 
 /** @param {BulkPreview} preview */

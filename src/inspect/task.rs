@@ -142,7 +142,7 @@ pub struct FlowStep {
     pub began_unix_ms: u64,
     /// The time until the step ended, including its retries, or `None` if it has not ended.
     pub took_ms: Option<u64>,
-    /// The number of attempts. A move and `retry` start the count again.
+    /// The number of attempts. `retry` starts the count again.
     pub attempts: u32,
     /// Whether the step ended with an error, or reached its deadline.
     pub failed: bool,

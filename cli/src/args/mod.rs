@@ -194,8 +194,8 @@ Example:
     Events,
     /// Stop tasks after their current step, and keep their state
     #[command(after_help = "\
-A filter selects only tasks that have started, so queued tasks take their slots.
-To hold those back too, use `handover pause-kind` or `handover pause-key`.
+With Postgres, a filter also pauses queued tasks. Otherwise they take the freed slots.
+To stop future tasks too, use `handover pause-kind` or `handover pause-key`.
 
 Examples:
   handover pause import/8812 import/8813

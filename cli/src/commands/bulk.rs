@@ -80,9 +80,9 @@ fn hint(command: BulkCommand, filter: &Filter) -> Option<String> {
     let (group, name) = key.or(filter.kind.as_ref().map(|kind| ("kind", kind.as_str())))?;
     let other = text::command(&format!("{}-{group}", command.as_str()), name);
     match command {
-        BulkCommand::Pause => {
-            Some(format!("Queued tasks will still start. To hold them back too, use `{other}`."))
-        }
+        BulkCommand::Pause => Some(format!(
+            "New tasks will still start, and without Postgres so will queued ones. To stop them too, use `{other}`."
+        )),
         BulkCommand::Resume => Some(format!("To end a pause of the whole {group}, use `{other}`.")),
         _ => None,
     }

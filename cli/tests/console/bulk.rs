@@ -60,7 +60,7 @@ impl Console {
         let page = &self.page;
         self.go("tasks?kind=onboarding");
         page.click(".bulk button", "Pause…");
-        page.sees("dialog", &["does not hold queued tasks"]);
+        page.sees("dialog", &["does not hold future tasks"]);
         page.look("bulk-pause");
         page.click("dialog button", "Pause the whole kind instead");
         page.sees("dialog", &["Pause the kind onboarding?"]);

@@ -153,9 +153,10 @@ impl<T> Handle<T> {
 
     /// Stops the task after its current step, and keeps its state until [`Handle::resume`].
     ///
-    /// `Ok` means that the command survives a move, and the crash of any one node. The task's
-    /// owner has it, and so does a second node if there is one. If the owner is unreachable, the
-    /// call waits for the node that takes the task over.
+    /// `Ok` means that the command survives a move, and the crash of any one node. With Postgres,
+    /// the task's row has it, even if the task is queued. Without a store, or during its outage, the
+    /// task's owner has it, and so does a second node if there is one. If the owner is unreachable
+    /// then, the call waits for the node that takes the task over.
     ///
     /// # Errors
     /// The name is unknown or belongs to another kind; the run has ended, was replaced or was
@@ -182,8 +183,8 @@ impl<T> Handle<T> {
     /// with [`HandleError::Cancelled`].
     ///
     /// # Errors
-    /// The same as for [`Handle::pause`], except that cancelling a cancelled run succeeds and
-    /// changes nothing.
+    /// The same as for [`Handle::pause`], except that cancelling a cancelled run succeeds. With
+    /// Postgres, that also drops a run that was enqueued `again` since the first cancel.
     pub async fn cancel(&self) -> Result<(), HandleError> {
         self.node.backend().command(self.task()?, Want::Cancel).await
     }

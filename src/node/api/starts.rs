@@ -13,7 +13,8 @@ impl Node {
     ///
     /// The cluster chooses the node that runs the task. The call returns once a second node knows
     /// of the task, if the cluster has a second node. By then, [`Node::whereis`] on this node finds
-    /// the task, unless the call has joined a run that only the store has.
+    /// the task, unless the call has joined a run that only the store has. With Postgres, the task
+    /// is enqueued instead if a node without a link to this one accepts its kind.
     ///
     /// The name alone identifies the task. A call that joins a run does not change the run, and its
     /// `args` are ignored even if they differ from the original arguments.

@@ -261,7 +261,7 @@ pub enum RunError {
     NoLedger(&'static str),
 }
 
-/// The reason why `pause`, `resume`, `cancel`, `retry` or `move_to` failed.
+/// The reason why `pause`, `resume`, `cancel`, `retry`, `dismiss` or `move_to` failed.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum HandleError {
