@@ -179,7 +179,8 @@ impl Model {
         task.is_exempt |= is_lax && (task.first_step.is_none() || task.accepted.is_none());
         task.first_step.get_or_insert(now);
         (task.is_requeued, task.is_held) = (false, false);
-        if task.call_due.take().is_some() {
+        // In a partition, the step may be that of a second copy, while the first one naps on.
+        if task.call_due.take().is_some() && !self.health.is_partitioned {
             (task.due, task.sleeps_until) = (now, 0);
         }
         task.runs.insert(run_of(cx));
