@@ -156,6 +156,9 @@ impl Control {
     pub(crate) fn on_link(&mut self, event: LinkEvent) {
         match event {
             LinkEvent::Up { session, address } => {
+                if self.peers.has_lost_link(&session) {
+                    self.doubt_claims_of(&session);
+                }
                 self.peers.link_up(&session, address);
                 self.inspection.chronicle.linked(&session);
                 self.peers.rerouted = true;

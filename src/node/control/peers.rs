@@ -127,6 +127,11 @@ impl Peers {
         }
     }
 
+    /// Whether a link to the session has ever broken.
+    pub(crate) fn has_lost_link(&self, session: &SessionId) -> bool {
+        self.all.get(session).is_some_and(|peer| peer.broke.is_some())
+    }
+
     /// A frame came from it.
     pub(crate) fn lives(&mut self, session: &SessionId, now: Time) {
         if let Some(peer) = self.all.get_mut(session) {

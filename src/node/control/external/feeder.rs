@@ -11,6 +11,7 @@ use tokio_util::task::AbortOnDropHandle;
 use uuid::Uuid;
 
 use super::retention;
+use super::stale_claims::is_on_node;
 use crate::clock::SharedClock;
 use crate::node::control::Control;
 use crate::node::shared::board::Board;
@@ -23,7 +24,7 @@ use crate::rules::absence::{Absences, Heard};
 use crate::rules::claim::{Spec, Want};
 use crate::rules::compat::Feature;
 use crate::rules::ids::{Kind, Name};
-use crate::rules::io::{Event, Gone};
+use crate::rules::io::Gone;
 use crate::rules::machine::Own;
 use crate::rules::mode::Mode;
 use crate::rules::time::Time;
@@ -118,6 +119,7 @@ struct Beats {
     /// assigned a run that is paused only in gossip.
     doubts_pauses: bool,
     paused_review: Option<AbortOnDropHandle<Option<()>>>,
+    claims_review: Option<AbortOnDropHandle<Option<()>>>,
     /// The last beat that was answered: when it was sent, and the store's generation.
     last: Option<(Time, u64)>,
 }
@@ -309,7 +311,8 @@ impl Feeder {
         (sent, generation): (Time, u64),
         next: &mut Poll,
     ) -> Option<()> {
-        let view = |it: &mut Control| {
+        let may_review = state.claims_review.as_ref().is_none_or(AbortOnDropHandle::is_finished);
+        let view = move |it: &mut Control| {
             it.runner.note_sole_claims(|name| it.machine.own(name).is_some_and(Own::is_sole));
             let (known_dead, has_tasks) = (it.machine.config().known_dead, it.runner.has_holds());
             (
@@ -319,9 +322,10 @@ impl Feeder {
                 known_dead,
                 has_tasks,
                 it.shutdown.draining.is_some(),
+                if may_review { it.take_relinked() } else { BTreeSet::new() },
             )
         };
-        let (heard, silence_floor, older, known_dead, has_tasks, is_draining) =
+        let (heard, silence_floor, older, known_dead, has_tasks, is_draining, relinked) =
             self.read(view).await?;
         (state.may_seem_dead, state.has_tasks) = (known_dead && heard.len() > 1, has_tasks);
         let patience = u32::try_from(silence_floor.as_secs()).unwrap_or(u32::MAX).max(2);
@@ -345,6 +349,10 @@ impl Feeder {
             state.paused_review = Some(AbortOnDropHandle::new(review));
         }
         state.doubts_pauses |= roll.is_cut;
+        if !relinked.is_empty() {
+            let review = tokio::spawn(self.clone().review_claims(relinked));
+            state.claims_review = Some(AbortOnDropHandle::new(review));
+        }
         let is_review = state.until_review.is_multiple_of(REVIEW_UNLINKED);
         // Nodes that have never met this node take its tasks only after `patience` polls without a beat.
         let is_partitioned =
@@ -471,13 +479,6 @@ impl Feeder {
         Some(kinds.iter().any(|(of, slots)| *of == kind && *slots > 0))
     }
 
-    /// Drops another node's claim of a run that has slept or ended in the store since. If this node
-    /// got the claim over a link that then broke, gossip may never report its end.
-    async fn forget_claim(&self, Entry { name, session, .. }: Entry) -> Option<()> {
-        let retraction = Event::Claims { of: session, changes: vec![(name, None)] };
-        self.read(|control| control.feed(retraction)).await
-    }
-
     /// Cancels an earlier run that stands still in the way. The store has ended it, and it writes nothing to learn of that.
     async fn clear_away(&self, Entry { name, run, state, .. }: Entry, next: &Spec) {
         let stands =
@@ -531,10 +532,6 @@ impl Feeder {
         self.commands.upgrade()?.send(command(reply)).await.ok()?;
         answer.await.ok()
     }
-}
-
-const fn is_on_node(state: TaskState) -> bool {
-    matches!(state, TaskState::Starting | TaskState::Running)
 }
 
 impl Control {

@@ -3,7 +3,9 @@
 mod commands;
 mod feeder;
 mod paused;
+mod stale_claims;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,7 +21,7 @@ use crate::node::shared::QUEUE;
 use crate::node::shared::board::Board;
 use crate::node::shared::command::Command;
 use crate::rules::claim::{Claim, Phase, Spec};
-use crate::rules::ids::Kind;
+use crate::rules::ids::{Kind, SessionId};
 use crate::rules::io::{Cause, Origin};
 use crate::rules::machine::{MachineConfig, Own};
 use crate::rules::mode::Mode;
@@ -38,6 +40,8 @@ pub(crate) struct Stored {
     freed: Arc<Notify>,
     /// The drain has nothing left to move, and waits until the store has the last states.
     ends_drain: bool,
+    /// The peers whose links have come back since the feeder last reviewed claims.
+    relinked: BTreeSet<SessionId>,
     /// Leads the answers of writes back to the control loop.
     commands: mpsc::WeakSender<Command>,
     feeder: AbortOnDropHandle<()>,
@@ -66,6 +70,7 @@ impl Stored {
             client,
             freed,
             ends_drain: false,
+            relinked: BTreeSet::new(),
             commands,
             feeder: AbortOnDropHandle::new(tokio::spawn(feeder.run())),
             _reader: AbortOnDropHandle::new(tokio::spawn(async move { reader.read_all().await })),

@@ -1,6 +1,7 @@
 //! Tasks that sleep as records of the store.
 
 use super::*;
+use crate::link::LinkEvent;
 use crate::node::control::Control;
 use crate::rules::io::Event;
 
@@ -203,6 +204,32 @@ async fn claim_that_gossip_never_retracts_delays_no_sleeper_and_no_later_run() {
         sleep(Duration::from_secs(22)).await;
         assert_eq!(shop.begun("t"), steps);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn claim_of_an_ended_run_is_dropped_when_its_link_comes_back() {
+    let shop = Shop::new();
+    let a = shop.node("a", None).await;
+    a.run::<Planned>("long", Plan { steps: 1, work_s: 3600, ..Plan::default() }).await.unwrap();
+    let task =
+        a.run::<Planned>("t", Plan { steps: 1, work_s: 2, ..Plan::default() }).await.unwrap();
+    let name = Name::new("t").unwrap();
+    let of = name.clone();
+    let claim = a.local().read(move |it| it.machine().own(&of).map(|own| own.claim().clone()));
+    let claim = claim.await.unwrap();
+    task.output().await.unwrap();
+    sleep(Duration::from_secs(10)).await;
+    let b = shop.node("b", Some(&a)).await;
+    let stale = Event::Claims { of: a.session().clone(), changes: vec![(name, claim)] };
+    b.local().read(|it| Control::behind(it).unwrap().feed(stale)).await.unwrap();
+    until("b believes the claim", || b.whereis("t").is_some_and(|it| it.is_active())).await;
+    let session = a.session().clone();
+    let down = LinkEvent::Down { session: session.clone(), refused: false };
+    for event in [down, LinkEvent::Up { session, address: None }] {
+        b.local().read(|it| Control::behind(it).unwrap().on_link(event)).await.unwrap();
+    }
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!((b.whereis("t"), b.whereis("long").is_some()), (None, true));
 }
 
 #[tokio::test(start_paused = true)]
