@@ -255,7 +255,8 @@ async fn callers_that_wait_for_outputs_cost_no_statements_of_their_own() {
     }
     let waited_for = "select count(*) from handover.tasks where waiters is not null";
     until("the store knows all waiters", async || server.number(waited_for).await == 200).await;
-    sleep(Duration::from_secs(1)).await;
+    // All waiters look again once, five seconds after the node's first poll.
+    sleep(Duration::from_secs(8)).await;
     let (before, begun) = (proxy.statements(), Instant::now());
     // Long enough for callers that would poll every ten seconds.
     sleep(Duration::from_secs(12)).await;
