@@ -2,6 +2,9 @@
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use tokio::time::timeout;
 
 use crate::inspect::scope::{Scope, time_of};
 use crate::inspect::{BulkCommand, Rest, Sort, TaskQuery};
@@ -15,6 +18,9 @@ use crate::rules::compat::Feature;
 use crate::rules::family::Parent;
 use crate::rules::ids::{Kind, Name, NodeId, RunId, SessionId};
 use crate::store::{Filter, Order, State, Summary};
+
+/// The time in milliseconds within which gossip normally brings an end to all nodes.
+const GOSSIP_MS: u64 = 2000;
 
 /// A task that passes the filters, with all that it may be sorted by.
 pub(super) struct Row {
@@ -173,6 +179,9 @@ impl Node {
             .into_iter()
             .any(|end| selection.has_state(end));
         let ends = if has_times && has_ends { self.ends().await? } else { BTreeMap::new() };
+        if selection.command.is_some() && !selection.all_rows {
+            self.until_gossip_has(&ends, &scope).await;
+        }
         let commanded = match selection.command {
             Some(command) => self.commanded(command).await?,
             None => BTreeMap::new(),
@@ -304,6 +313,26 @@ impl Node {
             .into_iter()
             .flat_map(ends)
             .collect())
+    }
+
+    /// Waits for gossip to bring the recent ends that their publishers have reported. Otherwise a
+    /// retry would miss a failure that its caller has just seen on another node.
+    async fn until_gossip_has(&self, ends: &BTreeMap<Name, u64>, scope: &Scope) {
+        let since = self.local().clock.wall_ms().saturating_sub(GOSSIP_MS);
+        let recent = ends
+            .iter()
+            .filter(|(name, at)| **at >= since && scope.has_time(**at) && scope.has_name(name));
+        let recent: Vec<&Name> = recent.map(|(name, _)| name).collect();
+        let arrivals = async {
+            for name in recent {
+                let mut changes = self.registry().changes_of(name);
+                while !self.registry().get(name).is_some_and(|it| it.state.is_ended())
+                    && changes.next().await.is_ok()
+                {}
+            }
+        };
+        // The name may be running again already.
+        let _ = timeout(Duration::from_millis(GOSSIP_MS), arrivals).await;
     }
 
     /// The tasks on nodes that are not awake.

@@ -33,6 +33,32 @@ async fn retries_once_each_task_that_failed_since_a_time() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn retries_a_failure_that_gossip_has_yet_to_bring() {
+    with_both(async |it| {
+        // Replicas learn of a failure at once.
+        for _ in 0..3 {
+            it.add().await;
+        }
+        // A node's first change is pushed at once, and the next ones wait.
+        let enqueue = |n: u64| {
+            let failing = Order { fails: true, work_ms: 3000 + n, ..Order::default() };
+            it.node().enqueue::<Import>(format!("t/{n}"), failing, Enqueue::default())
+        };
+        futures_util::future::try_join_all((0..24).map(enqueue)).await.unwrap();
+        let knows = |node: &Node, n| {
+            node.whereis(&format!("t/{n}")).is_some_and(|it| it.state == TaskState::Failed)
+        };
+        while !(0..24).all(|n| it.nodes.iter().any(|node| knows(node, n))) {
+            sleep(Duration::from_millis(1)).await;
+        }
+        sleep(Duration::from_millis(2)).await;
+        let late = it.nodes.iter().min_by_key(|node| (0..24).filter(|n| knows(node, *n)).count());
+        assert_eq!(late.unwrap().bulk(Retry, &imports()).await.unwrap().changed, 24);
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn pauses_and_resumes_tasks_wherever_they_are() {
     with_both(async |it| {
         it.enqueue("runs", 3, endless(), Enqueue::default()).await;
