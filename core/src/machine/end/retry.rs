@@ -62,7 +62,12 @@ impl Task {
             false => Purpose::Custody,
         };
         // A failed run accepts neither pause nor resume, so this pause is from before the failure.
-        if self.desired_of(run).is_some_and(|desired| desired.want == Want::Pause) {
+        // A retired run has forgotten its commands, but a departed node's gossip can bring one back.
+        let was_retired =
+            env.tombstone(&self.name).is_some_and(|it| it.run == run && !it.in_ledger);
+        if was_retired {
+            self.write_command_from(env, run, Want::Run, env.now.unix());
+        } else if self.desired_of(run).is_some_and(|desired| desired.want == Want::Pause) {
             self.write_command(env, run, Want::Run);
         }
         let failed = self.claims.ended().map(|failed| failed.epoch);
@@ -70,6 +75,10 @@ impl Task {
         if let Some(local) = &mut self.local {
             (local.draft.strikes, local.draft.retried, local.draft.failed) = (0, failed, None);
             local.callers.push(caller);
+        }
+        if was_retired {
+            // That command must not count as the consent to continue without a state.
+            self.heed();
         }
         self.publish(env);
         // The store forgets the failure first: it takes no checkpoint of a run that has ended.

@@ -72,7 +72,19 @@ impl Task {
 
     /// Writes a command above the newest that this node knows.
     pub(crate) fn write_command(&mut self, env: &mut Env, run: RunId, want: Want) -> Desired {
-        let version = self.desired_of(run).map_or(0, |known| known.version).saturating_add(1);
+        self.write_command_from(env, run, want, 1)
+    }
+
+    /// The same, with a version of at least `lowest`.
+    pub(crate) fn write_command_from(
+        &mut self,
+        env: &mut Env,
+        run: RunId,
+        want: Want,
+        lowest: u64,
+    ) -> Desired {
+        let next = self.desired_of(run).map_or(0, |known| known.version).saturating_add(1);
+        let version = next.max(lowest);
         let (name, writer) = (self.name.clone(), env.config.me.clone());
         let desired = Desired { name, run, version, writer, want };
         env.push(Action::PublishDesired(desired.clone()));

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::world::{Disk, MS, Setup, World, name};
 use crate::archive::Tombstone;
-use crate::claim::{Phase, Want};
+use crate::claim::{Desired, Phase, Want};
 use crate::compat::Feature;
 use crate::ids::SessionId;
 use crate::io::{CallError, Event, Notice};
@@ -77,6 +77,30 @@ fn ended_tasks_never_fill_max_names_and_leave_only_tombstones() {
         assert_only_tombstones(&world);
         assert!(nodes.iter().all(|at| tombstone(&world, at, "t7").is_some()));
     }
+}
+
+#[test]
+fn pause_from_before_the_retirement_does_not_stop_a_retried_run() {
+    let (mut world, nodes) = cluster(1, &setup());
+    world.goal = 100_000;
+    world.failing.extend(nodes.iter().map(|node| (name("a"), node.clone())));
+    world.start(&nodes[0], "a");
+    world.run_for(S * 5);
+    let Tombstone { run, body, .. } = tombstone(&world, &nodes[0], "a").unwrap();
+    let last = Some(rmp_serde::from_slice(&body.unwrap().output.unwrap()).unwrap());
+    world.failing.clear();
+    world.give(&nodes[0], Event::Retry { call: 99, name: name("a"), run, last });
+    world.run_for(S);
+    let writer = nodes[2].clone();
+    let pause = Desired { name: name("a"), run, version: 3, writer, want: Want::Pause };
+    for at in &nodes {
+        world.give(at, Event::Desires { desires: vec![pause.clone()] });
+    }
+    world.run_for(S);
+    assert_eq!(world.running("a").len(), 1);
+    world.want(&nodes[1], "a", Want::Pause);
+    world.run_for(S);
+    assert!(world.running("a").is_empty());
 }
 
 #[test]
