@@ -185,6 +185,14 @@ pub enum Action {
         /// Its run.
         run: RunId,
     },
+    /// Read the last state of a failed run, before any later action deletes it. Answered by
+    /// `LoadedLastState` if there is a state.
+    LoadLastState {
+        /// The task.
+        name: Name,
+        /// Its run.
+        run: RunId,
+    },
     /// Delete checkpoints of a run.
     Discard {
         /// The task.

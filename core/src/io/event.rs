@@ -345,6 +345,13 @@ pub enum Event {
         /// The output; none if there is none or it is unreadable.
         output: Option<Bytes>,
     },
+    /// The answer to [`Action::LoadLastState`](super::Action::LoadLastState).
+    LoadedLastState {
+        /// The state's header.
+        header: Header,
+        /// The state.
+        state: Bytes,
+    },
     /// The last progress of a run whose end this node publishes, for the run's tombstone.
     LastProgress {
         /// The task.

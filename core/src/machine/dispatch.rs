@@ -144,6 +144,10 @@ impl Machine {
                 task.on_loaded_for_retirement(env, run, output.clone());
                 task.on_loaded_end(env, run, output);
             }),
+            Event::LoadedLastState { header, state } => {
+                let name = header.name.clone();
+                self.on(&name, |task, env| task.on_loaded_last_state(env, header, state));
+            }
             Event::LastProgress { name, run, progress } => {
                 self.on(&name, |task, _| task.last_progress = Some(Box::new((run, progress))));
             }

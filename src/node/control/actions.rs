@@ -128,6 +128,9 @@ impl Control {
                 let pending = Pending::End { name: name.clone(), run };
                 self.ask_store(pending, Request::Output { name, run });
             }
+            Action::LoadLastState { name, run } => {
+                self.ask_store(Pending::LastState, Request::Output { name, run });
+            }
             Action::Discard { name, run, headers } => {
                 let headers =
                     headers.into_iter().map(|header| (header.position, header.writer)).collect();

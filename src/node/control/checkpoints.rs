@@ -16,6 +16,7 @@ use crate::node::wire::Answer;
 use crate::rules::branch::{Header, Progress};
 use crate::rules::ids::{Name, RunId};
 use crate::rules::io::Event;
+use crate::task::unpack_last;
 
 /// Reads that wait for the store: a node that takes over all names there can be has one for each.
 const MAX_WAITING: usize = 1_000_000;
@@ -47,6 +48,7 @@ impl Control {
         let may_wait = matches!(
             pending,
             Pending::Load(_)
+                | Pending::LastState
                 | Pending::Write(
                     Written::Deletion { .. } | Written::Run { .. } | Written::Archive { .. }
                 )
@@ -62,6 +64,7 @@ impl Control {
                 Pending::End { .. } => {
                     tracing::debug!(target: "handover::task", why, "the result of a run will be replicated later");
                 }
+                Pending::LastState => self.warn(format!("a last state cannot be read: {why}")),
                 Pending::Output(whom) => self.reply(whom, None),
             }
         }
@@ -104,6 +107,15 @@ impl Control {
             (Pending::End { name, run }, Reply::Output(result)) => {
                 let output = self.read_output(result);
                 self.feed(Event::LoadedEnd { name, run, output });
+            }
+            (Pending::LastState, Reply::Output(result)) => {
+                match self.read_output(result).map_or(Ok(None), |packed| unpack_last(&packed)) {
+                    Ok(Some((header, state))) => {
+                        self.feed(Event::LoadedLastState { header, state });
+                    }
+                    Ok(None) => {}
+                    Err(why) => self.warn(format!("a last state cannot be read: {why}")),
+                }
             }
             (pending, reply) => {
                 tracing::error!(target: "handover::task", ?pending, ?reply, "the checkpoint store's answer does not match the request");

@@ -13,6 +13,8 @@ pub(crate) enum Pending {
     Load(Box<Header>),
     /// What an end brought, for the machine.
     End { name: Name, run: RunId },
+    /// The last state of a revoked failure, for the machine.
+    LastState,
     /// An output or a state for a caller.
     Output(Whom),
 }

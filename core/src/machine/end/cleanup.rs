@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use super::outputs::End;
 use crate::archive::Tombstone;
 use crate::branch::{Branches, Header};
@@ -211,17 +213,30 @@ impl Task {
     /// Forgets a failure that is no end, whatever this node's own record of the name says.
     pub(crate) fn revoke_failure(&mut self, env: &mut Env) {
         let is_revoked = |end: &&End| self.is_revoked(env, &end.claim);
-        let Some(run) = self.end.as_deref().filter(is_revoked).map(|end| end.claim.run) else {
-            return;
-        };
+        let Some(end) = self.end.as_deref().filter(is_revoked) else { return };
         if self.is_ending() {
             return;
+        }
+        let run = end.claim.run;
+        // A node that took the task over behind a partition may still be looking for its state.
+        let runs = |claim: &Claim| {
+            claim.run == run && claim.phase == Phase::Running && claim.beats(&end.claim)
+        };
+        if !end.bare && !self.is_outdone(&end.claim) && !self.claims.iter().any(runs) {
+            env.push(Action::LoadLastState { name: self.name.clone(), run });
         }
         self.drop_end(env);
         // What is held of the run is of those above the failure, and must not go with it.
         let held = self.held.get(&run);
         if held.is_none_or(Branches::is_empty) {
             self.discard(env, run);
+        }
+    }
+
+    /// Keeps the last state of a revoked failure as a checkpoint, which the new owner can find.
+    pub(crate) fn on_loaded_last_state(&mut self, env: &mut Env, header: Header, state: Bytes) {
+        if let Some(spec) = self.spec_of(header.run).filter(|_| header.describes(&state)).cloned() {
+            self.keep(env, &spec, header, state, None);
         }
     }
 

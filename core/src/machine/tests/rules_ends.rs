@@ -795,6 +795,27 @@ fn a_failure_behind_a_cut_does_not_end_what_the_survivor_releases_later() {
     }
 }
 
+/// Rule 9: the node behind the cut is no replica, so the failure holds the only state.
+#[test]
+fn a_takeover_without_a_state_continues_from_the_failure_that_it_revokes() {
+    for (seed, cut_for) in [(0, 2), (1, 4), (2, 8), (3, 20), (4, 60)] {
+        let (mut world, owner, others) = World::owned(seed, 3, &durable());
+        let replicas = world.owner(&owner, "a").unwrap().replicas.clone();
+        let alone = others.iter().find(|it| !replicas.contains(&it.node)).unwrap();
+        world.isolate(alone);
+        world.failing.insert((name("a"), owner.clone()));
+        world.run_for(S * 2);
+        world.failing.clear();
+        let (done, failed_at) = (world.stretches.last().unwrap().to_seq, world.now);
+        world.run_for(S * cut_for);
+        assert!(world.running("a").is_empty(), "seed {seed}");
+        world.heal();
+        world.run_for(S * 15);
+        let since = world.since("a", failed_at);
+        assert_eq!(since.first().map(|first| first.from_seq), Some(done), "seed {seed}");
+    }
+}
+
 /// Rule 9: until the owner has stepped over it, a failure above it is an end for nobody.
 #[test]
 fn a_failure_above_a_live_claim_is_told_to_nobody() {

@@ -246,6 +246,14 @@ impl World {
                 let event = Event::LoadedEnd { name, run, output };
                 self.at(MS / 10, Due::Deliver { to: session.clone(), event });
             }
+            Action::LoadLastState { name, run } => {
+                let end = node.disk.runs.get(&(name, run)).and_then(|stored| stored.end.as_ref());
+                let last = end.and_then(|(_, last)| rmp_serde::from_slice(last.as_ref()?).ok());
+                if let Some((header, state)) = last {
+                    let event = Event::LoadedLastState { header, state };
+                    self.at(MS / 10, Due::Deliver { to: session.clone(), event });
+                }
+            }
             Action::Discard { name, run, headers } => {
                 if headers.is_empty() {
                     node.disk.runs.remove(&(name, run));
