@@ -2,16 +2,22 @@
 
 use std::collections::BTreeMap;
 use std::pin::pin;
+use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::{Fuse, FusedFuture, FutureExt};
 use futures_util::stream::FuturesUnordered;
+use tokio::time::sleep;
 
 use super::children::ChildError;
+use crate::AnyTask;
 use crate::error::{Error, Result};
 use crate::node::shared::error::OutputError;
 use crate::registry::TaskState;
 use crate::task::{ChildWait, Cx, Job, Wait};
+
+/// The time between two checks of a failed child whose result has not arrived.
+const CHECK_FAILED_EVERY: Duration = Duration::from_secs(1);
 
 impl Cx {
     /// Runs one [child](Cx::child) for each input, at most `at_once` at a time, and returns their
@@ -102,6 +108,7 @@ impl Cx {
         let mut starting = pin!(Fuse::terminated());
         // A joined child that has failed. Its result may stop the fan-out, so it is read first.
         let mut failed = None;
+        let mut retried = pin!(Fuse::terminated());
         loop {
             if starting.is_terminated()
                 && failed.is_none()
@@ -127,11 +134,15 @@ impl Cx {
                     failed.take_if(|failed| *failed == index);
                     results[index] = Some(keep(result)?);
                 }
+                // Its result now comes only when it ends again.
+                () = &mut retried, if failed.is_some() => failed = None,
                 child = &mut starting => {
                     let (child, index) = (child?, results.len());
                     let name = child.name()?;
-                    let has_failed = |it| matches!(it, TaskState::Failed | TaskState::Cancelled);
                     failed = child.state().is_some_and(has_failed).then_some(index);
+                    if failed.is_some() {
+                        retried.set(Box::pin(until_retried(self.node()?.task(name.as_str()))).fuse());
+                    }
                     under_way.insert(index, name.clone());
                     results.push(None);
                     outputs.push(async move {
@@ -140,6 +151,20 @@ impl Cx {
                     });
                 }
             }
+        }
+    }
+}
+
+const fn has_failed(state: TaskState) -> bool {
+    matches!(state, TaskState::Failed | TaskState::Cancelled)
+}
+
+/// Asks the child's owner or the store, because this node's own record of the child may be stale.
+async fn until_retried(child: AnyTask) {
+    loop {
+        sleep(CHECK_FAILED_EVERY).await;
+        if child.describe().await.is_ok_and(|info| !has_failed(info.state)) {
+            return;
         }
     }
 }

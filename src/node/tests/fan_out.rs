@@ -5,6 +5,7 @@ use std::sync::{Mutex, MutexGuard};
 
 use super::stopping::cluster;
 use super::*;
+use crate::controls::Target;
 use crate::error::{Error, Result};
 use crate::store::MemoryStore;
 use crate::{Enqueue, Retry};
@@ -208,6 +209,22 @@ async fn failed_child_stops_a_fan_out_until_it_is_retried_unless_failures_are_co
         assert_eq!(output(&whole).await.unwrap()[1], Some(0), "{backlog:?}");
         a.close().await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn fan_out_continues_beside_a_retried_child_that_gossip_still_shows_as_failed() {
+    let log = Log::default();
+    let [a] = log.cluster(Backlog::Store, 10).await;
+    let whole = a.run::<Whole>("whole", plan([0, 100, 100], 2)).await.unwrap();
+    output(&whole).await.unwrap_err();
+    // No node takes the retried child, so only its row changes.
+    a.pause_all(Target::kind(Part::KIND).unwrap(), "test").await.unwrap();
+    let failed = log.lock().runs.keys().find(|name| name.ends_with("/0")).cloned().unwrap();
+    a.task(&failed).retry().await.unwrap();
+    whole.retry().await.unwrap();
+    sleep(Duration::from_secs(3)).await;
+    a.task(failed.replace("/part/0", "/part/2")).info().await.expect("the last child is queued");
+    a.close().await;
 }
 
 #[tokio::test(start_paused = true)]
