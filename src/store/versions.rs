@@ -15,8 +15,8 @@ pub(crate) const FIRST_TIMED: u64 = 1 << 40;
 /// A store may count its time in whole milliseconds.
 const TICK: Duration = Duration::from_millis(2);
 
-/// Returns a version above `after`. Only a pause has an odd version, so that a pause and a resume
-/// from two nodes never tie.
+/// Returns a version above `after`. It is odd only for a pause, so that a pause and a resume from
+/// two nodes never tie.
 pub(crate) fn next_version(after: u64, want: Want) -> u64 {
     (after.min(1 << 61) | 1) + 1 + u64::from(want == Want::Pause)
 }

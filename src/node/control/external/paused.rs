@@ -8,7 +8,7 @@ use tokio::time::sleep;
 use super::feeder::Feeder;
 use crate::registry::TaskState;
 use crate::rules::claim::Want;
-use crate::store::Summary;
+use crate::store::{Status, Summary};
 
 /// The shortest time between two reviews, each of which reads the rows of all paused tasks.
 const BETWEEN_REVIEWS: Duration = Duration::from_secs(5);
@@ -41,10 +41,11 @@ impl Feeder {
                     // This node forgot the run's commands when the run fell asleep.
                     None => 0,
                 };
-                // Only a pause has an odd version.
+                let is_stopped =
+                    matches!(status, Status::Paused | Status::Quarantined | Status::Cancelling);
                 if status.is_ended() {
                     control.obey_row(name, run, Want::Run, known.max(version).saturating_add(1));
-                } else if version > known && version.is_multiple_of(2) {
+                } else if version > known && !is_stopped {
                     control.obey_row(name, run, Want::Run, version);
                 }
             })

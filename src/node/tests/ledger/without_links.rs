@@ -3,6 +3,7 @@
 use super::connection::Connection;
 use super::*;
 use crate::inspect::{TaskQuery, Unanswered};
+use crate::store::{Action, Command};
 use crate::task::signals::Signal;
 
 const ENDLESS: CountTo = CountTo { end: u64::MAX, pause_ms: 100 };
@@ -180,20 +181,33 @@ async fn node_that_remembers_a_failure_does_not_undo_its_retry_on_another_node()
 
 #[tokio::test(start_paused = true)]
 async fn paused_copy_learns_that_its_task_was_resumed_on_another_node() {
-    let shop = Shop::new();
-    let a = shop.worker("a").await;
-    let task = a.run::<Count>("count", CountTo { end: 20, pause_ms: 100 }).await.unwrap();
-    counted(&task, 1).await;
-    task.pause().await.unwrap();
-    // At its next review, the node returns the row to the store, and does not take it again.
-    a.cordon().await.unwrap();
-    let b = shop.worker("b").await;
-    sleep(Duration::from_secs(60)).await;
-    until("the other node has it", || b.whereis("count").is_some()).await;
-    a.uncordon().await.unwrap();
-    b.task("count").resume().await.unwrap();
-    assert_eq!(timeout(SOON, task.output()).await.unwrap().unwrap().at, 20);
-    until_reason(&a, "count", "finished").await;
+    for has_odd_version in [false, true] {
+        let shop = Shop::new();
+        let a = shop.worker("a").await;
+        let task = a.run::<Count>("count", CountTo { end: 20, pause_ms: 100 }).await.unwrap();
+        counted(&task, 1).await;
+        task.pause().await.unwrap();
+        // At its next review, the node returns the row to the store, and does not take it again.
+        a.cordon().await.unwrap();
+        let b = shop.worker("b").await;
+        sleep(Duration::from_secs(60)).await;
+        until("the other node has it", || b.whereis("count").is_some()).await;
+        a.uncordon().await.unwrap();
+        if has_odd_version {
+            // Gossip gives such a version to a resume during an outage.
+            let name = task.name().unwrap();
+            let row = shop.store.describe(&name).await.unwrap().unwrap();
+            let resume = Command::new(name, row.run, Action::Resume);
+            let resume = Command { version: Some((row.version | 1) + 2), ..resume };
+            shop.store.apply("", &[resume]).await.unwrap();
+        } else {
+            b.task("count").resume().await.unwrap();
+        }
+        assert_eq!(timeout(SOON, task.output()).await.unwrap().unwrap().at, 20);
+        until_reason(&a, "count", "finished").await;
+        a.close().await;
+        b.close().await;
+    }
 }
 
 #[tokio::test(start_paused = true)]
