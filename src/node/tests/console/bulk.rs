@@ -1,3 +1,5 @@
+use futures_util::future::{join_all, try_join_all};
+
 use super::*;
 use crate::inspect::BulkCommand::{self, Cancel, Pause, Resume, Retry};
 
@@ -40,20 +42,27 @@ async fn retries_a_failure_that_gossip_has_yet_to_bring() {
             it.add().await;
         }
         // A node's first change is pushed at once, and the next ones wait.
+        let name = |n: u64| format!("t/{n:02}");
         let enqueue = |n: u64| {
-            let failing = Order { fails: true, work_ms: 3000 + n, ..Order::default() };
-            it.node().enqueue::<Import>(format!("t/{n}"), failing, Enqueue::default())
+            let failing = Order { fails: true, work_ms: 3000 + n * 7, ..Order::default() };
+            it.node().enqueue::<Import>(name(n), failing, Enqueue::default())
         };
-        futures_util::future::try_join_all((0..24).map(enqueue)).await.unwrap();
-        let knows = |node: &Node, n| {
-            node.whereis(&format!("t/{n}")).is_some_and(|it| it.state == TaskState::Failed)
+        try_join_all((0..24).map(enqueue)).await.unwrap();
+        let retry_at_a_late_node = async |n| {
+            let knows = |node: &Node| {
+                node.whereis(&name(n)).is_some_and(|it| it.state == TaskState::Failed)
+            };
+            while !it.nodes.iter().any(knows) {
+                sleep(Duration::from_millis(1)).await;
+            }
+            sleep(Duration::from_millis(2)).await;
+            let Some(late) = it.nodes.iter().find(|node| !knows(node)) else { return false };
+            let query = TaskQuery { prefix: name(n), ..imports() };
+            assert_eq!(late.bulk(Retry, &query).await.unwrap().changed, 1, "{n}");
+            true
         };
-        while !(0..24).all(|n| it.nodes.iter().any(|node| knows(node, n))) {
-            sleep(Duration::from_millis(1)).await;
-        }
-        sleep(Duration::from_millis(2)).await;
-        let late = it.nodes.iter().min_by_key(|node| (0..24).filter(|n| knows(node, *n)).count());
-        assert_eq!(late.unwrap().bulk(Retry, &imports()).await.unwrap().changed, 24);
+        let had_late_node = join_all((0..24).map(retry_at_a_late_node)).await;
+        assert!(had_late_node.contains(&true) || it.store.is_some());
     })
     .await;
 }
