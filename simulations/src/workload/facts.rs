@@ -123,6 +123,8 @@ pub(super) struct Facts {
     pub(super) is_exempt: bool,
     /// A scheduled run or a child that was enqueued during a failover. Only the client submits again.
     pub(super) may_be_lost: bool,
+    /// The task's code returned its output, or gave up, during a failover.
+    pub(super) ended_in_failover: bool,
     /// The ended job was submitted again in a partition, in which a node can miss a retired run (Rule 32).
     pub(super) may_run_again: bool,
     pub(super) runs: BTreeSet<String>,
@@ -236,6 +238,11 @@ impl Facts {
             Phase::Unstarted => self.is_held || self.reason.as_deref() == Some("waits_for_slot"),
             _ => false,
         }
+    }
+
+    /// Whether the run was created and ended within a failover, which then loses its whole row.
+    pub(super) fn may_have_lost_row(&self) -> bool {
+        self.ended_in_failover && (self.may_be_lost || self.accepted > self.done.or(self.gave_up))
     }
 
     /// Whether the task fell asleep within the failover that may have lost its record. No node has it then.

@@ -270,7 +270,8 @@ impl Model {
         let beside = self.steps_on(life, Activity::holds_slot);
         let has_slot = beside < self.cluster.max_running;
         let is_retried = task.commanded.is_some_and(|it| it.command == Command::Retry);
-        let is_second_run = task.may_run_again && task.runs.iter().any(|run| *run != run_of(cx));
+        let may_run_again = task.may_run_again || task.may_have_lost_row();
+        let is_second_run = may_run_again && task.runs.iter().any(|run| *run != run_of(cx));
         let findings = &mut self.findings;
         findings.check(
             Invariant::W1,
@@ -322,6 +323,8 @@ impl Model {
             Exit::Dropped { is_last_attempt: true } if may_be_timeout => task.gave_up = Some(now),
             _ => {}
         }
+        task.ended_in_failover |=
+            self.health.store_forgets && matches!(exit, Exit::Done | Exit::Failed);
         let due = now + nanos(exit.delay());
         task.exit_is_doubtful = self.health.is_partitioned;
         if matches!(exit, Exit::Sleep(_)) {
@@ -382,6 +385,7 @@ impl Model {
         let is_expired = task.done.is_some_and(|at| at + self.cluster.retention <= self.now());
         let holds = match output {
             Ok(output) => *output == task.job.script.output() && task.done.is_some(),
+            Err(OutputError::Gone) if task.may_have_lost_row() => true,
             Err(_) => is_expired || !self.is_calm_for(0),
         };
         self.findings.check(Invariant::W1, name, holds, || format!("has the output {output:?}"));
@@ -442,7 +446,9 @@ impl Model {
         }
         // One side of a partition cannot take back what only the other side knows.
         let takes_back = matches!(command, Command::Resume | Command::Retry);
-        if health.store_forgets || (health.is_partitioned && (takes_back || answer.is_err())) {
+        // If both sides have started the name, the command may have reached the run that loses.
+        let is_doubtful = takes_back || answer.is_err() || task.is_exempt;
+        if health.store_forgets || (health.is_partitioned && is_doubtful) {
             return;
         }
         task.changed = now;
@@ -462,7 +468,8 @@ impl Model {
             (Command::Retry, Err(HandleError::Gone | HandleError::Unknown)) if is_calm => {
                 let failed = task.gave_up.unwrap_or(task.unstarted_at);
                 let is_expired = failed + self.cluster.failure_retention <= now;
-                self.findings.check(Invariant::W8, name, is_expired, || {
+                let is_gone = is_expired || task.may_have_lost_row();
+                self.findings.check(Invariant::W8, name, is_gone, || {
                     format!("cannot be retried within its retention: {answer:?}")
                 });
                 (task.commanded, task.retries) = (None, u32::MAX);

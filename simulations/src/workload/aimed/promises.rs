@@ -134,6 +134,10 @@ impl Model {
             (Verb::Look, _) => return,
             (_, Answer::Unknown) => return facts.has_doubt |= verb != Verb::Enqueue,
             _ if is_lax => return facts.has_doubt = true,
+            // A pause from an outage may be only in the gossip of the other side, and not in the row.
+            (Verb::Resume, Answer::Changed(0)) if health.is_partitioned && !facts.awaits_poll => {
+                return;
+            }
             // Without a store, a filter pauses only tasks that have started.
             (Verb::Pause, Answer::Changed(0)) => had_started || self.cluster.has_store,
             (_, Answer::Accepted | Answer::Changed(_)) => true,
