@@ -466,7 +466,18 @@ begin
                 update handover.tasks set has_open_fence = false where ctid = t.at;
             else
                 perform from handover.tasks
-                where name = run_.name and run = t.run and delete_after is null and stage <> 'started' and owner is null for share;
+                where name = run_.name and run = t.run and delete_after is null and stage <> 'started' and owner is null
+                for share skip locked;
+                if not found then
+                    -- A wait ends with a lock on the row, however the row has changed. Two callers that
+                    -- kept this lock would deadlock when they replace a cancelled run.
+                    begin
+                        perform from handover.tasks where name = run_.name for share;
+                        raise sqlstate 'HO999';
+                    exception when sqlstate 'HO999' then
+                        continue;
+                    end;
+                end if;
             end if;
             continue when not found;
             -- The chore's trigger wakes the nodes, whose polls have skipped the locked row.
@@ -1955,9 +1966,9 @@ begin
         update handover.tasks row_
         set stage = 'started', keeper = me, owner = me, lease = c.lease, epoch = c.epoch, deaths = c.deaths,
             revision = c.revision, is_waiting = false,
-            -- This may be a delayed copy of the claim that preceded the sleep. The run then counts
-            -- as held only from its next write, so that a poll with `again` recovers it.
-            held = row_.wake_at is null or row_.owner <> me,
+            -- A claim of a sleeping run may be a delayed one, whose sender has given up. The run then
+            -- counts as held only from its next write, so that a poll with `again` recovers it.
+            held = row_.wake_at is null,
             offer_epoch = case when c.has_offer then c.epoch else row_.offer_epoch end,
             paused = row_.command is not distinct from 'pause', command = nullif(row_.command, 'resume'),
             quarantine = null, retried = false, wake_at = null, error = null, delete_after = null, ended_ms = null

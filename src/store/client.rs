@@ -74,7 +74,7 @@ pub(crate) struct Client {
 }
 
 /// The time for which a failed write is expected to reach the store all the same. A late claim
-/// would end its task's sleep, and only the feeder's next review would find that run again.
+/// would end its task's sleep, and the run would then wait for the feeder's review.
 const LATE_WRITE: Duration = Duration::from_secs(5);
 
 /// The state of the store and of the cluster, as of the last beat.
@@ -427,6 +427,11 @@ impl Client {
         let sight = self.sight.borrow();
         let is_settled = sight.write_failed_at.is_none_or(|at| at.elapsed() >= LATE_WRITE);
         sight.heard.is_some() && sight.older.is_none() && sight.trouble().is_none() && is_settled
+    }
+
+    /// The time of the last write that has failed.
+    pub(crate) fn write_failed_at(&self) -> Option<Instant> {
+        self.sight.borrow().write_failed_at
     }
 
     /// Whether the last beat has shown a session that gossip does not reach.

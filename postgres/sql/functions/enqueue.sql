@@ -162,7 +162,18 @@ begin
                 update handover.tasks set has_open_fence = false where ctid = t.at;
             else
                 perform from handover.tasks
-                where name = run_.name and run = t.run and delete_after is null and stage <> 'started' and owner is null for share;
+                where name = run_.name and run = t.run and delete_after is null and stage <> 'started' and owner is null
+                for share skip locked;
+                if not found then
+                    -- A wait ends with a lock on the row, however the row has changed. Two callers that
+                    -- kept this lock would deadlock when they replace a cancelled run.
+                    begin
+                        perform from handover.tasks where name = run_.name for share;
+                        raise sqlstate 'HO999';
+                    exception when sqlstate 'HO999' then
+                        continue;
+                    end;
+                end if;
             end if;
             continue when not found;
             -- The chore's trigger wakes the nodes, whose polls have skipped the locked row.

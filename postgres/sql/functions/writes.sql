@@ -150,9 +150,9 @@ begin
         update handover.tasks row_
         set stage = 'started', keeper = me, owner = me, lease = c.lease, epoch = c.epoch, deaths = c.deaths,
             revision = c.revision, is_waiting = false,
-            -- This may be a delayed copy of the claim that preceded the sleep. The run then counts
-            -- as held only from its next write, so that a poll with `again` recovers it.
-            held = row_.wake_at is null or row_.owner <> me,
+            -- A claim of a sleeping run may be a delayed one, whose sender has given up. The run then
+            -- counts as held only from its next write, so that a poll with `again` recovers it.
+            held = row_.wake_at is null,
             offer_epoch = case when c.has_offer then c.epoch else row_.offer_epoch end,
             paused = row_.command is not distinct from 'pause', command = nullif(row_.command, 'resume'),
             quarantine = null, retried = false, wake_at = null, error = null, delete_after = null, ended_ms = null

@@ -87,6 +87,22 @@ async fn cancellation_in_sql_reaches_a_sleeper_and_its_children_without_a_node()
 
 #[needs::postgres]
 #[tokio::test]
+async fn review_recovers_a_sleeper_that_a_delayed_claim_has_taken() {
+    for claimant in ["a", "standby"] {
+        let server = Server::new().await;
+        let store = server.store().await;
+        let checkpoint = Checkpoint { seq: 1, bytes: Vec::new().into() };
+        let sleep = Action::Sleep(Sleep::new(hold(&store).await, checkpoint, Duration::MAX));
+        let command = Command::new(Name::new("t").unwrap(), Uuid::max(), sleep);
+        store.apply("a", &[command]).await.unwrap();
+        write(&store, claimant, claim(None)).await;
+        let review = Poll { beat: true, again: true, ..room(9) };
+        assert_eq!(store.assign(claimant, &review).await.unwrap().polled.runs.len(), 1);
+    }
+}
+
+#[needs::postgres]
+#[tokio::test]
 async fn follow_up_in_an_open_transaction_starts_only_after_the_commit() {
     let server = Server::new().await;
     let (store, user) = (server.store().await, server.client().await);
@@ -195,6 +211,28 @@ async fn sleepers_and_ended_runs_are_not_read_by_polls_or_repeated_counts() {
         let listing = store.list(&filter).await.unwrap();
         assert_eq!((listing.runs.len(), listing.total), (total.min(1), total));
         println!("{filter:?}: {:.1?}", began.elapsed());
+    }
+}
+
+#[needs::postgres]
+#[tokio::test]
+async fn follow_ups_that_wait_for_a_cancel_do_not_deadlock() {
+    let server = Server::new().await;
+    let (_store, canceller) = (server.store().await, server.client().await);
+    let users = join_all((0..3).map(|_| server.client())).await;
+    let follow_up = "select handover.follow_up('t', 'k')";
+    server.execute(follow_up).await;
+    for _ in 0..10 {
+        canceller.batch_execute("begin; select handover.cancel('t')").await.unwrap();
+        let commit = async {
+            let waiting = "select count(*) from pg_stat_activity where wait_event_type = 'Lock'";
+            until("all wait", async || server.number(waiting).await == 3).await;
+            canceller.batch_execute("commit").await.unwrap();
+        };
+        let calls = users.iter().map(async |user| user.batch_execute(follow_up).await.unwrap());
+        tokio::join!(join_all(calls), commit);
+        let ready = "select count(*) from handover.tasks where stage = 'ready'";
+        assert_eq!(server.number(ready).await, 1);
     }
 }
 

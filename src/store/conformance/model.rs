@@ -60,6 +60,13 @@ pub(super) async fn compare(
                 Request::Command(Command { version, ..Command::new(name.clone(), run, action) })
             }
         };
+        // In 0.2.0 such a claim holds the run at once. A ledger of that time may stay as it is.
+        if matches!(request, Request::Write(Write { change: Change::Claim(_), .. }))
+            && !dice.has_versions
+            && model.sleeps_under_another(&session, &name)
+        {
+            continue;
+        }
         let (mut answer, found) = sides[0].ask(&session, &request, &name, &dice).await?;
         let (models, expected) =
             sides[1].ask(&session, &epochs.for_model(&request), &name, &dice).await?;

@@ -121,6 +121,11 @@ impl MemoryStore {
         (is_newest && tables.epochs.is_present(held.epoch)).then(effect)
     }
 
+    /// Whether the run sleeps, and another session made its last claim.
+    pub(super) fn sleeps_under_another(&self, session: &str, name: &Name) -> bool {
+        self.lock().rows.get(name).is_some_and(|row| row.sleep.is_some() && !row.is_owner(session))
+    }
+
     fn lock(&self) -> MutexGuard<'_, Tables> {
         self.tables.lock().unwrap_or_else(PoisonError::into_inner)
     }

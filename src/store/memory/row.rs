@@ -277,9 +277,9 @@ impl Row {
             of_owner && offer.seq >= stored
         });
         self.offer_epoch = takes_offer.then_some(epoch).or(self.offer_epoch);
-        // This may be a delayed copy of the claim that preceded the sleep. The run then counts as
-        // held only from its next write, so that `Poll::again` recovers it if no task runs.
-        let may_be_stale = self.sleep.is_some() && self.is_owner(me);
+        // A claim of a sleeping run may be a delayed one, whose sender has given up. The run then
+        // counts as held only from its next write, so that `Poll::again` recovers it if no task runs.
+        let may_be_stale = self.sleep.is_some();
         self.give(me, Held { lease: claim.lease, epoch });
         (self.end, self.paused, self.quarantine, self.held) =
             (None, is_paused, None, !may_be_stale);

@@ -39,8 +39,8 @@ const BEAT: Duration = Duration::from_secs(1);
 const AT_ONCE: usize = 256;
 /// Every so many beats the runs that nobody holds are looked at again, in case gossip has dropped one.
 const REVIEW: u32 = 60;
-/// The same review, this many beats after a failed poll. That poll may still reach the store, and assign runs to this
-/// node that the node never learns of.
+/// The same review, this many beats after a failed poll or claim. That request may still reach the store, and give this
+/// node runs that the node never learns of.
 const REVIEW_AFTER_FAILURE: u32 = 4;
 /// Every so many beats a node checks whether nodes without a link to it have got its tasks.
 const REVIEW_UNLINKED: u32 = 10;
@@ -112,6 +112,8 @@ impl Placing {
 struct Beats {
     absences: Absences,
     until_review: u32,
+    /// The last failed write for which a review was scheduled.
+    write_failed_at: Option<Instant>,
     /// Peers would take this node for dead if a firewall refused in its name.
     may_seem_dead: bool,
     has_tasks: bool,
@@ -337,6 +339,10 @@ impl Feeder {
         let last = state.last.replace((sent, generation));
         let has_failed_over = last.is_some_and(|(_, before)| before != generation);
         let was_absent = last.is_some_and(|(before, _)| sent.since(before) >= BEAT * 2);
+        let write_failed_at = self.client.write_failed_at();
+        if std::mem::replace(&mut state.write_failed_at, write_failed_at) != write_failed_at {
+            state.until_review = REVIEW_AFTER_FAILURE + 1;
+        }
         state.until_review = state.until_review.checked_sub(1).unwrap_or(REVIEW - 1);
         (next.evict, next.again) = (roll.evict, has_failed_over || state.until_review == 0);
         let is_alone = heard.iter().filter(|(_, it)| **it == Heard::Present).count() == 1;
