@@ -131,7 +131,9 @@ impl Cx {
                 () = self.leaving(), if starting.is_terminated() => return Err(Error::moved()),
                 Some((index, result)) = outputs.next() => {
                     under_way.remove(&index);
-                    failed.take_if(|failed| *failed == index);
+                    if failed.take_if(|failed| *failed == index).is_some() {
+                        retried.set(Fuse::terminated());
+                    }
                     results[index] = Some(keep(result)?);
                 }
                 // Its result now comes only when it ends again.

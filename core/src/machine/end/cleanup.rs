@@ -220,7 +220,8 @@ impl Task {
         let run = end.claim.run;
         // A node that took the task over behind a partition may still be looking for its state.
         let runs = |claim: &Claim| {
-            claim.run == run && claim.phase == Phase::Running && claim.beats(&end.claim)
+            let is_running = claim.phase == Phase::Running && !env.is_void(claim);
+            claim.run == run && is_running && claim.beats(&end.claim)
         };
         if !end.bare && !self.is_outdone(&end.claim) && !self.claims.iter().any(runs) {
             env.push(Action::LoadLastState { name: self.name.clone(), run });
@@ -237,6 +238,7 @@ impl Task {
     pub(crate) fn on_loaded_last_state(&mut self, env: &mut Env, header: Header, state: Bytes) {
         if let Some(spec) = self.spec_of(header.run).filter(|_| header.describes(&state)).cloned() {
             self.keep(env, &spec, header, state, None);
+            self.keep_run(env);
         }
     }
 

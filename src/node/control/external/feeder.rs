@@ -112,8 +112,10 @@ impl Placing {
 struct Beats {
     absences: Absences,
     until_review: u32,
-    /// The last failed write for which a review was scheduled.
+    /// The time of the last failed write, as of the last beat.
     write_failed_at: Option<Instant>,
+    /// Bit N is set if a write failed N beats ago.
+    failed_writes: u32,
     /// Peers would take this node for dead if a firewall refused in its name.
     may_seem_dead: bool,
     has_tasks: bool,
@@ -339,12 +341,12 @@ impl Feeder {
         let last = state.last.replace((sent, generation));
         let has_failed_over = last.is_some_and(|(_, before)| before != generation);
         let was_absent = last.is_some_and(|(before, _)| sent.since(before) >= BEAT * 2);
-        let write_failed_at = self.client.write_failed_at();
-        if std::mem::replace(&mut state.write_failed_at, write_failed_at) != write_failed_at {
-            state.until_review = REVIEW_AFTER_FAILURE + 1;
-        }
         state.until_review = state.until_review.checked_sub(1).unwrap_or(REVIEW - 1);
         (next.evict, next.again) = (roll.evict, has_failed_over || state.until_review == 0);
+        let failed_at = self.client.write_failed_at();
+        let has_failed = std::mem::replace(&mut state.write_failed_at, failed_at) != failed_at;
+        state.failed_writes = (state.failed_writes << 1) | u32::from(has_failed);
+        next.again |= (state.failed_writes >> REVIEW_AFTER_FAILURE) & 1 == 1;
         let is_alone = heard.iter().filter(|(_, it)| **it == Heard::Present).count() == 1;
         // Only the store can give the stopped tasks to those nodes, which need not wait for the others.
         next.again |= is_draining && is_alone && roll.is_cut;
