@@ -798,8 +798,9 @@ fn a_failure_behind_a_cut_does_not_end_what_the_survivor_releases_later() {
 /// Rule 9: the node behind the cut is no replica, so the failure holds the only state.
 #[test]
 fn a_takeover_without_a_state_continues_from_the_failure_that_it_revokes() {
-    for (seed, cut_for) in [(0, 2), (1, 4), (2, 8), (3, 20), (4, 60)] {
-        let (mut world, owner, others) = World::owned(seed, 3, &durable());
+    let setup = Setup { timing: Timing { retention: S * 600, ..short() }, ..durable() };
+    for (seed, cut_for) in [(0, 0), (1, 1), (2, 3), (3, 20)] {
+        let (mut world, owner, others) = World::owned(seed, 3, &setup);
         let replicas = world.owner(&owner, "a").unwrap().replicas.clone();
         let alone = others.iter().find(|it| !replicas.contains(&it.node)).unwrap();
         world.isolate(alone);
@@ -807,6 +808,7 @@ fn a_takeover_without_a_state_continues_from_the_failure_that_it_revokes() {
         world.run_for(S * 2);
         world.failing.clear();
         let (done, failed_at) = (world.stretches.last().unwrap().to_seq, world.now);
+        world.run_until(S * 20, "taken over", |world| world.claim_of(alone, "a").is_some());
         world.run_for(S * cut_for);
         assert!(world.running("a").is_empty(), "seed {seed}");
         world.heal();
