@@ -357,7 +357,9 @@ impl Model {
     /// The client calls a task. If the task naps, its next step is due at once.
     pub(super) fn called(&mut self, name: &str) {
         let now = self.now();
-        if let Some(task) = self.tasks.get_mut(name).filter(|task| task.call_due.is_some()) {
+        // In a partition, the call may be for an open step of a second copy, while the first one naps on.
+        let naps = |task: &&mut Facts| task.call_due.is_some() && task.open.is_empty();
+        if let Some(task) = self.tasks.get_mut(name).filter(naps) {
             (task.due, task.sleeps_until) = (task.due.min(now), 0);
         }
     }
