@@ -184,7 +184,7 @@ async fn paused_copy_learns_that_its_task_was_resumed_on_another_node() {
     for has_odd_version in [false, true] {
         let shop = Shop::new();
         let a = shop.worker("a").await;
-        let task = a.run::<Count>("count", CountTo { end: 20, pause_ms: 100 }).await.unwrap();
+        let task = a.run::<Count>("count", CountTo { end: 200, pause_ms: 100 }).await.unwrap();
         counted(&task, 1).await;
         task.pause().await.unwrap();
         // At its next review, the node returns the row to the store, and does not take it again.
@@ -203,7 +203,9 @@ async fn paused_copy_learns_that_its_task_was_resumed_on_another_node() {
         } else {
             b.task("count").resume().await.unwrap();
         }
-        assert_eq!(timeout(SOON, task.output()).await.unwrap().unwrap().at, 20);
+        sleep(Duration::from_secs(10)).await;
+        assert_ne!(task.state(), Some(TaskState::Paused), "{has_odd_version}");
+        assert_eq!(timeout(SOON, task.output()).await.unwrap().unwrap().at, 200);
         until_reason(&a, "count", "finished").await;
         a.close().await;
         b.close().await;
