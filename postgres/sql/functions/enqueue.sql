@@ -133,6 +133,7 @@ declare
     t handover.found_task;
     promised uuid;
     replaces boolean;
+    is_shared boolean := false;
 begin
     again := again or follows;
     -- Repeats only if another transaction changes the row meanwhile.
@@ -141,10 +142,14 @@ begin
         the_run := t.run;
         the_kind := t.kind;
         replaces := t.has_ended and case when a_keeper is null then again and t.run <> run_.run else t.run < run_.run end;
-        -- Deleting a row would wait for its fenced transaction, so the new run becomes a follow-up.
-        if t.run is null or (replaces and not (t.has_open_fence and a_keeper is null)) then
+        -- Deleting a row would wait for its fenced transaction, or deadlock with another caller that
+        -- shares its lock. So the new run becomes a follow-up.
+        if t.run is null or (replaces and not ((t.has_open_fence or is_shared) and a_keeper is null)) then
             promised := null;
             if t.run is not null and a_keeper is null then
+                -- The task is locked before its follow-up, as in a cancel, and a retry may have come first.
+                perform from handover.tasks where ctid = t.at and run = t.run and delete_after is not null for update;
+                continue when not found;
                 -- Callers already wait for the id of a follow-up that no poll has promoted yet.
                 promised := handover.remove_follow_up(run_.name);
                 run_.run := coalesce(handover.run_after(t.run, promised), run_.run);
@@ -162,18 +167,9 @@ begin
                 update handover.tasks set has_open_fence = false where ctid = t.at;
             else
                 perform from handover.tasks
-                where name = run_.name and run = t.run and delete_after is null and stage <> 'started' and owner is null
-                for share skip locked;
-                if not found then
-                    -- A wait ends with a lock on the row, however the row has changed. Two callers that
-                    -- kept this lock would deadlock when they replace a cancelled run.
-                    begin
-                        perform from handover.tasks where name = run_.name for share;
-                        raise sqlstate 'HO999';
-                    exception when sqlstate 'HO999' then
-                        continue;
-                    end;
-                end if;
+                where name = run_.name and run = t.run and delete_after is null and stage <> 'started' and owner is null for share;
+                -- The row is also locked if it has changed meanwhile, and is not found.
+                is_shared := true;
             end if;
             continue when not found;
             -- The chore's trigger wakes the nodes, whose polls have skipped the locked row.

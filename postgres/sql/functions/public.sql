@@ -17,7 +17,8 @@ end $$;
 
 -- For users: makes sure that a run of this name starts after the caller's transaction commits.
 -- Returns that run's id. Waits for a transaction that is creating the same run or follow-up, or is
--- cancelling the task before its start.
+-- cancelling the task before its start. Two transactions that each call this function and then
+-- handover.cancel for the same task can deadlock.
 create or replace function handover.follow_up(
     name text, kind text, args jsonb default 'null', priority integer default 0, not_before timestamptz default null,
     limit_key text default null, limit_max integer default null

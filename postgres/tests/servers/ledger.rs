@@ -218,7 +218,7 @@ async fn sleepers_and_ended_runs_are_not_read_by_polls_or_repeated_counts() {
 #[tokio::test]
 async fn follow_ups_that_wait_for_a_cancel_do_not_deadlock() {
     let server = Server::new().await;
-    let (_store, canceller) = (server.store().await, server.client().await);
+    let (store, canceller) = (server.store().await, server.client().await);
     let users = join_all((0..3).map(|_| server.client())).await;
     let follow_up = "select handover.follow_up('t', 'k')";
     server.execute(follow_up).await;
@@ -231,9 +231,34 @@ async fn follow_ups_that_wait_for_a_cancel_do_not_deadlock() {
         };
         let calls = users.iter().map(async |user| user.batch_execute(follow_up).await.unwrap());
         tokio::join!(join_all(calls), commit);
+        store.assign("a", &room(0)).await.unwrap();
         let ready = "select count(*) from handover.tasks where stage = 'ready'";
         assert_eq!(server.number(ready).await, 1);
     }
+}
+
+#[needs::postgres]
+#[tokio::test]
+async fn start_that_loses_to_a_retry_keeps_the_follow_up() {
+    let server = Server::new().await;
+    let (store, retrier, user) =
+        (server.store().await, server.client().await, server.client().await);
+    hold(&store).await;
+    let fail = "select handover.follow_up('t', 'k');
+        update handover.tasks set stage = 'failed', error = 'no', delete_after = now() + interval '1 h'";
+    server.execute(fail).await;
+    let retry =
+        "begin; update handover.tasks set stage = 'started', error = null, delete_after = null";
+    retrier.batch_execute(retry).await.unwrap();
+    let commit = async {
+        let waiting = "select count(*) from pg_stat_activity where wait_event_type = 'Lock'";
+        until("the start waits", async || server.number(waiting).await == 1).await;
+        retrier.batch_execute("commit").await.unwrap();
+    };
+    tokio::join!(user.batch_execute("select handover.start('t', 'k', again => true)"), commit)
+        .0
+        .unwrap();
+    assert_eq!(server.number("select count(*) from handover.follow_ups").await, 1);
 }
 
 /// Runs each assigned task as a node does. A task without a parent enqueues two children.
