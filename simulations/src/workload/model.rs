@@ -171,6 +171,7 @@ impl Model {
         }
         if self.tasks.get(name).is_some_and(|task| task.first_step.is_none() || task.is_requeued) {
             self.check_limit(name);
+            self.note_free_places();
         }
         self.check_step(cx, life);
         self.check_sleep(name, script, position);

@@ -108,6 +108,17 @@ impl Model {
         }
     }
 
+    /// Called before a task takes a place of its limit, which may have been free for only a moment.
+    pub(super) fn note_free_places(&mut self) {
+        let mut watches = std::mem::take(&mut self.watches);
+        for (name, watch) in &mut watches {
+            if self.tasks.get(name).is_some_and(|task| !self.is_surely_limited(task)) {
+                watch.maybe_unlimited = self.now();
+            }
+        }
+        self.watches = watches;
+    }
+
     fn is_surely_limited(&self, task: &Facts) -> bool {
         task.limit().is_some_and(|(key, max)| {
             self.with_key(key).filter(|it| it.is_surely_under_way(self.now())).count()
