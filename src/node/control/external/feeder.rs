@@ -112,6 +112,8 @@ impl Placing {
 struct Beats {
     absences: Absences,
     until_review: u32,
+    /// A poll has failed since the last review.
+    may_have_late_poll: bool,
     /// The time of the last failed write, as of the last beat.
     write_failed_at: Option<Instant>,
     /// Bit N is set if a write failed N beats ago.
@@ -183,9 +185,13 @@ impl Feeder {
                             || polled.runs.len() >= poll.room
                             || poll.kinds.iter().any(|(kind, room)| of(kind.clone()) >= *room);
                         next_work = polled.next.map(|next| Instant::now() + next.min(BEAT));
+                        let is_review = poll.again && beats.until_review == 0;
                         (poll.again, poll.evict) = (false, Vec::new());
-                        // The lost answer to a poll may have named any task.
-                        let signalled = (!std::mem::take(&mut has_failed)).then_some(signalled);
+                        // The lost answer to a poll may have named any task. That poll can reach the
+                        // store as late as the next review.
+                        let may_miss_signals = std::mem::take(&mut has_failed)
+                            || (is_review && std::mem::take(&mut beats.may_have_late_poll));
+                        let signalled = (!may_miss_signals).then_some(signalled);
                         if signalled.as_ref().is_none_or(|names| !names.is_empty()) {
                             self.read(move |it| it.runner.refresh_signals(signalled.as_deref()))
                                 .await?;
@@ -218,7 +224,8 @@ impl Feeder {
                     }
                     Err(_) => {
                         (poll.again, has_failed, next_work) = (true, true, None);
-                        beats.until_review = REVIEW_AFTER_FAILURE;
+                        (beats.until_review, beats.may_have_late_poll) =
+                            (REVIEW_AFTER_FAILURE, true);
                     }
                 }
             }

@@ -3,7 +3,8 @@
 use super::connection::Connection;
 use super::*;
 use crate::inspect::{TaskQuery, Unanswered};
-use crate::store::{Action, Command};
+use crate::store::client::session_text;
+use crate::store::{Action, Command, Poll, StoredSignal};
 use crate::task::signals::Signal;
 
 const ENDLESS: CountTo = CountTo { end: u64::MAX, pause_ms: 100 };
@@ -23,6 +24,20 @@ impl Task for Export {
         let go = cx.try_signal(GO).await?;
         cx.progress(1 + u64::from(go.is_some()), 2);
         Ok(go.map_or(Step::Wait(HOUR), Step::Done))
+    }
+}
+
+/// Waits for its signal inside a step, and so stays on its node.
+struct Listen;
+
+impl Task for Listen {
+    const KIND: &'static str = "listen";
+    type Args = ();
+    type State = ();
+    type Output = Option<u64>;
+
+    async fn step(&self, cx: &mut Cx, (): &(), (): &mut ()) -> Result<Step<Option<u64>>> {
+        Ok(Step::Done(cx.signal(GO, cx.now() + HOUR).await?))
     }
 }
 
@@ -57,6 +72,27 @@ async fn web_node_starts_signals_and_awaits_a_task() {
     assert_eq!(timeout(SOON, export.output()).await.unwrap(), Ok(7));
     assert!(timeout(SOON, progress).await.unwrap().unwrap().ends_with(&[1, 2]));
     assert_eq!(web.task("export").info().await.unwrap().node.as_str(), "worker");
+}
+
+#[tokio::test(start_paused = true)]
+async fn signal_arrives_although_a_delayed_poll_has_taken_its_notice() {
+    let shop = Shop::new();
+    let connection = Connection::to(&shop.store);
+    let node = builder("a", Seeds::None, Arc::new(AtomicBool::new(true)));
+    let a = ready(node.store(connection.clone()).task(Listen)).await;
+    let task = a.run::<Listen>("listen", ()).await.unwrap();
+    until_reason(&a, "listen", "waits_for_signal").await;
+    connection.set_broken(true);
+    sleep(Duration::from_millis(1100)).await;
+    connection.set_broken(false);
+    sleep(Duration::from_secs(2)).await;
+    let run = shop.store.describe(&task.name().unwrap()).await.unwrap().unwrap().run;
+    let signal = StoredSignal::new(1, Name::new("go").unwrap(), vec![7].into());
+    let command = Command::new(task.name().unwrap(), run, Action::Signal(signal));
+    shop.store.apply("", &[command]).await.unwrap();
+    let delayed = shop.store.assign(&session_text(a.session()), &Poll::default()).await.unwrap();
+    assert_eq!(delayed.signalled.len(), 1);
+    assert_eq!(timeout(Duration::from_secs(5), task.output()).await.unwrap(), Ok(Some(7)));
 }
 
 #[tokio::test(start_paused = true)]
