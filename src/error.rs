@@ -43,6 +43,8 @@ pub struct Error {
 enum Class {
     Retry,
     RetryAfter(Duration),
+    /// The failures in a row of a flow's item, and the delay before its next attempt.
+    Counted(u32, Duration),
     Fatal,
     Stuck,
     Unreadable,
@@ -99,6 +101,20 @@ impl Error {
     pub(crate) const fn requested_delay(&self) -> Option<Duration> {
         match self.class {
             Class::RetryAfter(delay) => Some(delay),
+            _ => None,
+        }
+    }
+
+    /// A failure that a flow has counted for one of its items. The task loop adopts the count and
+    /// the delay.
+    pub(crate) fn counted(message: String, failures: u32, delay: Duration) -> Self {
+        Self::new(Class::Counted(failures, delay), message)
+    }
+
+    /// The failures and the delay of [`Error::counted`].
+    pub(crate) const fn count(&self) -> Option<(u32, Duration)> {
+        match self.class {
+            Class::Counted(failures, delay) => Some((failures, delay)),
             _ => None,
         }
     }

@@ -4,14 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::sync::Arc;
 
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
+use futures_util::FutureExt;
 
 use super::call::Options;
-use super::engine::{Engine, Found, Yield, encode};
-use super::journal::{EntryKind, Misfit, Stage, join};
-use super::{Call, FlowCx, StepCx, Storable, kind};
-use crate::error::{Error, Result};
+use super::concurrent::{Item, OnFailure, Work};
+use super::engine::{Engine, Found, encode};
+use super::journal::{EntryKind, Misfit, Stage, item_path};
+use super::undo::Items;
+use super::{Call, FlowCx, StepCx, StepError, Storable, kind};
+use crate::error::Result;
 
 impl FlowCx {
     /// Runs one step for each item, at most `at_once` at a time, and returns the results in the
@@ -21,8 +22,12 @@ impl FlowCx {
     /// run on this node, in the flow's one slot; [`FlowCx::children`] spreads work over the cluster.
     ///
     /// Each result is stored. A move waits for the running items, and a crash repeats them and the
-    /// items of the last second (`checkpoint_every`). After an error, no further item begins. The
-    /// unfinished items are then retried together, as one [step](FlowCx::step) is.
+    /// items of the last second (`checkpoint_every`).
+    ///
+    /// Each item has its own attempts and timeout. An item that has failed keeps its place among
+    /// the `at_once`, and its next attempt waits until the running items have ended. Once an item
+    /// has failed for good, no further item begins, and the call fails. To continue instead, use
+    /// [`FlowCx::all_results`].
     ///
     /// ```
     /// # use handover::prelude::*;
@@ -43,24 +48,93 @@ impl FlowCx {
         T: Storable,
         Fut: Future<Output = Result<T>> + Send + 'a,
     {
-        let items = Vec::from_iter(items);
-        let mut call = Call::new(self, name.as_ref(), move |engine, options| {
-            engine.all(options, at_once.max(1), items, work)
+        let work = Arc::new(work);
+        let items = items.into_iter().map(|item| {
+            let (id, work) = (item.to_string(), Arc::clone(&work));
+            (id, Work::Once(Box::new(move |s| work(s, item).map(stored).boxed())))
         });
-        call.options.timeout = self.engine.timeout;
-        call
+        self.items(name.as_ref(), at_once, items.collect(), None)
+    }
+
+    /// Like [`FlowCx::all`], but continues after an item has failed for good. Returns each item's
+    /// result or error, in the order of the items.
+    ///
+    /// The errors are stored like results, so a retry of the run does not repeat their items. An
+    /// item's next attempt does not wait for other items.
+    pub fn all_results<'a, I, T, Fut>(
+        &'a mut self,
+        name: impl AsRef<str>,
+        at_once: usize,
+        items: impl IntoIterator<Item = I>,
+        work: impl Fn(StepCx, I) -> Fut + Send + Sync + 'a,
+    ) -> Call<'a, Vec<Result<T, StepError>>, kind::All>
+    where
+        I: Display + Clone + Send + 'a,
+        T: Storable,
+        Fut: Future<Output = Result<T>> + Send + 'a,
+    {
+        let work = Arc::new(work);
+        let items = items.into_iter().map(|item| {
+            let (id, work) = (item.to_string(), Arc::clone(&work));
+            let attempt = move |s| work(s, item.clone()).map(|it| stored(it.map(Ok))).boxed();
+            (id, Work::Repeatable(Box::new(attempt)))
+        });
+        self.items(name.as_ref(), at_once, items.collect(), Some(Err))
+    }
+
+    /// With `of_error`, an item's error is its result.
+    fn items<'a, T: Storable>(
+        &'a self,
+        name: &str,
+        at_once: usize,
+        items: Vec<(String, Work<'a, T>)>,
+        of_error: Option<fn(StepError) -> T>,
+    ) -> Call<'a, Vec<T>, kind::All> {
+        let (ids, work): (Vec<_>, Vec<_>) = items.into_iter().unzip();
+        let ids = Arc::<[String]>::from(ids);
+        let begun = self.begun_items::<T>(Arc::clone(&ids));
+        let mut call = Call::new(self, name, move |engine, it| engine.all(it, ids, work, of_error));
+        (call.options.timeout, call.options.at_once) = (self.engine.timeout, at_once);
+        call.with_items(begun)
+    }
+
+    /// Lists the items that have begun, for [`Call::undo_each`].
+    fn begun_items<T: Storable>(&self, ids: Arc<[String]>) -> Items<'_> {
+        let engine = &self.engine;
+        let list = move |path: String| async move {
+            let (stage, mut items) = (engine.lock().journal.stage(&path), Vec::new());
+            let mut values: BTreeMap<String, T> = match stage {
+                Some(Stage::Done(values)) => engine.decode(&path, &values).await,
+                _ => BTreeMap::new(),
+            };
+            for id in ids.iter() {
+                let stage = engine.lock().journal.stage(&item_path(&path, id));
+                let result = match (values.remove(id).map(|value| encode(&value)), stage) {
+                    (Some(value), _) => Some(engine.or_raise(value).await),
+                    (None, Some(Stage::Done(value))) => Some(value),
+                    (None, Some(_)) => None,
+                    (None, None) => continue,
+                };
+                items.push((id.clone(), result));
+            }
+            items
+        };
+        Box::new(move |path| list(path).boxed())
     }
 }
 
+fn stored<T: Storable>(result: Result<T>) -> Result<(bytes::Bytes, T)> {
+    result.and_then(|value| Ok((encode(&value)?, value)))
+}
+
 impl Engine {
-    async fn all<I: Display, T: Storable, Fut: Future<Output = Result<T>>>(
+    async fn all<T: Storable>(
         self: &Arc<Self>,
         options: Options,
-        at_once: usize,
-        items: Vec<I>,
-        work: impl Fn(StepCx, I) -> Fut,
+        ids: Arc<[String]>,
+        work: Vec<Work<'_, T>>,
+        of_error: Option<fn(StepError) -> T>,
     ) -> Result<Vec<T>> {
-        let ids: Vec<String> = items.iter().map(I::to_string).collect();
         let is_new = match self.find(&options, EntryKind::All).await? {
             Found::Done(values) => {
                 let values = self.decode(&options.path, &values).await;
@@ -68,69 +142,36 @@ impl Engine {
             }
             Found::Open(stage) => stage.is_none(),
         };
-        let (mut results, mut open, mut paths) = (Vec::new(), Vec::new(), BTreeSet::new());
-        for (item, id) in items.into_iter().zip(&ids) {
-            let path = join(&format!("{}/", options.path), id);
+        let (mut values, mut open, mut paths) = (BTreeMap::new(), Vec::new(), BTreeSet::new());
+        for (index, (id, work)) in ids.iter().zip(work).enumerate() {
+            let path = item_path(&options.path, id);
             let stage = self.checked(|state| match paths.insert(path.clone()) {
                 true => state.journal.ask(&path, EntryKind::Step),
                 false => Err(Misfit::RepeatedItem(path.clone())),
             });
-            match stage.await {
-                Some(Stage::Done(value)) => results.push(Some(self.decode(&path, &value).await)),
-                stage => {
-                    open.push((results.len(), item, path, stage));
-                    results.push(None);
-                }
+            if let Some(Stage::Done(value)) = stage.await {
+                let value = self.decode(&path, &value).await;
+                values.insert(id.clone(), value);
+            } else {
+                let names = (path, item_path(&options.label, id));
+                open.push(Item::new(index, names, (EntryKind::Step, work), &options));
             }
         }
         self.begin(&options, is_new.then_some((EntryKind::All, Stage::Begun(None)))).await;
-        self.save().await;
-
-        let (mut open, mut running, mut error) = (open.into_iter(), FuturesUnordered::new(), None);
-        let (work, limit, mut has_result) = (&work, options.timeout, false);
-        loop {
-            let may_begin = error.is_none() && !self.cx().is_leaving();
-            let is_paused = self.cx().shared().paused_by().is_some();
-            let free = if may_begin && !is_paused { at_once - running.len() } else { 0 };
-            for (index, item, path, stage) in open.by_ref().take(free) {
-                if stage.is_none() {
-                    self.lock().journal.create(
-                        &path,
-                        EntryKind::Step,
-                        Stage::Begun(None),
-                        options.is_added,
-                    );
+        let on_failure = if of_error.is_some() { OnFailure::Continue } else { OnFailure::Stop };
+        let ended = self.run_items(open, options.at_once, on_failure).await;
+        for (index, result) in ended {
+            let value = match (result, of_error) {
+                (Ok(value), _) => value,
+                (Err(error), Some(of_error)) => of_error(error),
+                (Err(StepError { kind, message, .. }), None) => {
+                    let message = format!("item \"{}\": {message}", ids[index]);
+                    return Err(self.fail(&options, kind, message));
                 }
-                running.push(async move {
-                    let result =
-                        self.attempt((path.clone(), stage), limit, |s| work(s, item)).await;
-                    (index, path, result)
-                });
-            }
-            self.lock().in_flight = running.len();
-            if std::mem::take(&mut has_result) && !running.is_empty() {
-                self.yield_with(Yield::Checkpoint).await;
-            }
-            match running.next().await {
-                Some((index, path, Ok(value))) => {
-                    let encoded = self.or_raise(encode(&value)).await;
-                    self.lock().advance(&path, Stage::Done(encoded), true);
-                    (results[index], has_result) = (Some(value), true);
-                }
-                Some((index, _, Err(new))) if new.is_fatal() => {
-                    error = Some(Error::fatal(format!("item \"{}\": {new}", ids[index])));
-                }
-                Some((.., Err(new))) if error.is_none() => error = Some(new),
-                Some(_) => {}
-                // The task loop waits here until the pause ends.
-                None if may_begin && open.len() > 0 => self.yield_with(Yield::Checkpoint).await,
-                None => break,
-            }
+            };
+            values.insert(ids[index].clone(), value);
         }
-        let values: Option<BTreeMap<String, T>> =
-            ids.iter().zip(results).map(|(id, value)| Some((id.clone(), value?))).collect();
-        let values = values.ok_or_else(|| error.unwrap_or_else(Error::moved));
-        let values = self.conclude(&options, values).await?;
+        self.finish(&options, encode(&values)).await;
         Ok(self.in_order(&options, &ids, values).await)
     }
 

@@ -8,8 +8,10 @@ use std::time::{Duration, SystemTime};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
+use super::concurrent::Work;
 use super::engine::{Engine, Skipped};
-use super::journal::join;
+use super::journal::{EntryKind, join};
+use super::undo::Items;
 use super::{FlowCx, StepError, StepErrorKind};
 use crate::error::{Error, Result};
 use crate::task::Retry;
@@ -45,6 +47,16 @@ pub mod kind {
 
     impl Attempted for Step {}
     impl Attempted for All {}
+
+    /// The calls that can have items.
+    #[diagnostic::on_unimplemented(
+        message = "only `all` and `children` have items",
+        note = "use `.undo` for a single step"
+    )]
+    pub trait Many {}
+
+    impl Many for All {}
+    impl Many for Wait {}
 }
 
 #[derive(Debug, Default)]
@@ -58,6 +70,13 @@ pub(super) struct Options {
     pub(super) retry: Option<Retry>,
     pub(super) timeout: Option<Duration>,
     pub(super) deadline: Option<Deadline>,
+    /// The most items that run at a time.
+    pub(super) at_once: usize,
+    pub(super) has_undo: bool,
+    /// The call is the undo of another call.
+    pub(super) is_undo: bool,
+    /// The call only returns what the journal has, and never begins.
+    pub(super) is_peek: bool,
 }
 
 /// When a step may be repeated.
@@ -79,6 +98,12 @@ impl Options {
     pub(super) fn is_cheap(&self) -> bool {
         self.repetition == Repetition::AlsoAfterFinishing
     }
+
+    /// Whether the journal must know exactly that the work has begun. Its entry is then committed
+    /// right before the work, and not while a pause holds the flow.
+    pub(super) fn is_guarded(&self) -> bool {
+        self.has_undo || self.repetition == Repetition::Never
+    }
 }
 
 /// A step, a sleep or another call on a [`FlowCx`]. It runs when you `await` it, and yields a
@@ -88,11 +113,17 @@ impl Options {
 /// [`Call::timeout`] or [`Call::within`] instead of `select!`.
 #[must_use = "a step of a flow runs only when you `await` it"]
 pub struct Call<'a, T, K> {
+    pub(super) engine: &'a Arc<Engine>,
     prefix: &'a str,
     pub(super) options: Options,
-    run: Box<dyn FnOnce(Options) -> BoxFuture<'a, Result<T>> + Send + 'a>,
+    run: Run<'a, T>,
+    /// The work of a call of a join, whose `run` only looks the result up.
+    pub(super) joined: Option<(EntryKind, Work<'a, ()>)>,
+    pub(super) items: Option<Items<'a>>,
     kind: PhantomData<K>,
 }
+
+pub(super) type Run<'a, T> = Box<dyn FnOnce(Options) -> BoxFuture<'a, Result<T>> + Send + 'a>;
 
 impl<'a, T: 'a, K> Call<'a, T, K> {
     pub(super) fn new<Fut: Future<Output = Result<T>> + Send + 'a>(
@@ -102,11 +133,28 @@ impl<'a, T: 'a, K> Call<'a, T, K> {
     ) -> Self {
         let path = join(&f.prefix, name);
         Self {
+            engine: &f.engine,
             prefix: &f.prefix,
             options: Options { label: path.clone(), path, ..Options::default() },
             run: Box::new(|options| run(&f.engine, options).boxed()),
+            joined: None,
+            items: None,
             kind: PhantomData,
         }
+    }
+
+    pub(super) fn with_items(self, items: Items<'a>) -> Self {
+        Self { items: Some(items), ..self }
+    }
+
+    /// Puts `around` around the call.
+    pub(super) fn wrap<U, Fut: Future<Output = Result<U>> + Send + 'a>(
+        self,
+        around: impl FnOnce(Run<'a, T>, Options) -> Fut + Send + 'a,
+    ) -> Call<'a, U, K> {
+        let Self { engine, prefix, options, run, joined, items, kind } = self;
+        let run: Run<'a, U> = Box::new(move |options| around(run, options).boxed());
+        Call { engine, prefix, options, run, joined, items, kind }
     }
 
     /// Renames a step. The step is still stored under its first name and keeps its key, in new
@@ -125,15 +173,14 @@ impl<'a, T: 'a, K> Call<'a, T, K> {
     }
 
     fn none_if(self, is_none: fn(&Error) -> bool) -> Call<'a, Option<T>, K> {
-        let Self { prefix, options, run, kind } = self;
         let convert = move |result: Result<T>| match result {
             Err(error) if is_none(&error) => Ok(None),
             result => result.map(Some),
         };
-        Call { prefix, options, run: Box::new(move |it| run(it).map(convert).boxed()), kind }
+        self.wrap(move |run, options| run(options).map(convert))
     }
 
-    /// Replaces [`Flow::retry`](super::Flow::retry) for this step.
+    /// Replaces [`Flow::retry`](super::Flow::retry) for this step, or for each item of `all`.
     pub fn retry(mut self, retry: Retry) -> Self
     where
         K: kind::Attempted,

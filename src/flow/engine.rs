@@ -1,7 +1,7 @@
 //! The state that a flow's function shares with its task loop, and the ways to yield to that loop.
 
 use std::future::pending;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,13 +13,12 @@ use super::journal::{EntryKind, Journal, Misfit, Stage};
 use super::{StepError, StepErrorKind, Storable};
 use crate::codec;
 use crate::error::{Error, Result};
-use crate::rules::branch::{Trail, TrailStep};
 use crate::rules::limits;
 use crate::task::codec::{Limits, Value};
 use crate::task::{Cx, Retry, dropped, erased};
 
 /// The longest stored error message, in bytes.
-const MAX_MESSAGE: usize = 4096;
+pub(super) const MAX_MESSAGE: usize = 4096;
 
 /// The reason why the function ends a step of the task loop.
 pub(super) enum Yield {
@@ -28,6 +27,8 @@ pub(super) enum Yield {
     /// The function continues once the journal is acknowledged.
     Commit,
     Wait(Duration),
+    /// Like `Commit`, but the function is dropped, and the next step calls it again.
+    Restart,
     /// The function is dropped, and the loop handles the error.
     Error(Error),
 }
@@ -51,13 +52,17 @@ pub(super) struct State {
     /// The journal has a change that must be acknowledged before the next step begins.
     pub(super) needs_ack: bool,
     /// The call that has not returned yet.
-    open_call: Option<String>,
-    /// The error of the last call, and its path. It is stored only if the function continues.
-    failure: Option<(String, StepError)>,
-    /// A step that runs at most once, and whose entry exists although its work has not begun.
-    pub(super) unstarted: Option<String>,
-    /// The number of items of `all` that are running.
+    pub(super) open_call: Option<String>,
+    /// The errors of the last call, with their paths. They are stored only if the function continues.
+    failures: Vec<(String, StepError)>,
+    /// The [guarded](Options::is_guarded) entries whose work has not begun.
+    pub(super) unstarted: Vec<String>,
+    /// The number of concurrent steps that are running.
     pub(super) in_flight: usize,
+    /// The function must continue as soon as its commit is acknowledged.
+    pub(super) is_urgent: bool,
+    /// The entry that this call of the function is to reach and undo.
+    pub(super) undo_target: Option<String>,
 }
 
 /// How a call finds its entry.
@@ -72,6 +77,11 @@ pub(super) enum Found {
 #[error("the step was added after the flow had passed it")]
 pub(super) struct Skipped;
 
+/// The result of a call that was only looked up, and has not ended.
+#[derive(Debug, thiserror::Error)]
+#[error("the call has not run: a call of `join` runs only if the closure returns it")]
+pub(super) struct Unfinished;
+
 impl State {
     /// Changes an entry's stage.
     pub(super) fn advance(&mut self, path: &str, stage: Stage, needs_ack: bool) {
@@ -82,7 +92,7 @@ impl State {
 
     /// Ends the previous call for good, because the function has continued.
     pub(super) fn next_call(&mut self) -> Result<(), Misfit> {
-        if let Some((path, error)) = self.failure.take() {
+        for (path, error) in std::mem::take(&mut self.failures) {
             self.advance(&path, Stage::Failed(error), true);
         }
         self.check_no_open_call()
@@ -92,11 +102,15 @@ impl State {
         self.open_call.clone().map_or(Ok(()), |path| Err(Misfit::Dropped(path)))
     }
 
-    /// Refuses anything new until the function has asked for every stored entry.
+    /// Refuses anything new until the function has asked for every stored entry. A flow that
+    /// undoes its work runs nothing but undos.
     pub(super) fn check_replayed(
         &mut self,
         instead: impl FnOnce() -> String,
     ) -> Result<(), Misfit> {
+        if let Some(target) = &self.undo_target {
+            return Err(Misfit::UndoMissing(target.clone()));
+        }
         let Some(stored) = self.journal.first_unasked() else { return Ok(()) };
         if !self.cx.shared().accepts_loss {
             return Err(Misfit::Unasked { stored: stored.to_owned(), instead: instead() });
@@ -106,37 +120,24 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn edit_trail(&self, edit: impl FnOnce(&mut Vec<TrailStep>)) {
-        let mut account = self.cx.shared().account.lock();
-        edit(&mut Arc::make_mut(account.trail.get_or_insert_default()).0);
+    /// Creates the entry of a call, or of one of its items.
+    pub(super) fn create(&mut self, path: &str, (kind, stage): (EntryKind, Stage), of: &Options) {
+        self.journal.create(path, kind, stage, of.is_added);
+        if of.has_undo && path == of.path {
+            self.journal.mark_undo(path);
+        }
+        self.has_changed = true;
     }
 
-    /// Shows operators that a call begins, or continues.
-    fn show_begun(&self, options: &Options, is_new: bool) {
-        let name = limits::clipped(options.label.clone(), Trail::MAX_NAME);
-        let (began_ms, retries) = (self.cx.wall_ms(), self.cx.attempt() - 1);
-        self.edit_trail(|steps| match steps.last_mut().filter(|_| !is_new) {
-            Some(last) => {
-                (last.name, last.took_ms, last.has_failed) = (name, None, false);
-                last.retries = last.retries.max(retries);
-            }
-            None => {
-                steps.push(TrailStep { name, began_ms, ..TrailStep::default() });
-                steps.drain(..steps.len().saturating_sub(Trail::MAX));
-            }
-        });
-        self.cx.shared().account.lock().retry = options.retry.clone().map(Box::new);
+    /// Removes the entries whose work has not begun. Returns whether there were any.
+    pub(super) fn withdraw_unstarted(&mut self) -> bool {
+        let unstarted = std::mem::take(&mut self.unstarted);
+        unstarted.iter().for_each(|path| self.journal.remove(path));
+        !unstarted.is_empty()
     }
 
-    fn end_call(&mut self, has_failed: bool) {
-        let now_ms = self.cx.wall_ms();
-        self.edit_trail(|steps| {
-            if let Some(last) = steps.last_mut() {
-                (last.took_ms, last.has_failed) =
-                    (Some(now_ms.saturating_sub(last.began_ms)), has_failed);
-            }
-        });
-        self.cx.shared().account.lock().retry = None;
+    fn end_call(&mut self, options: &Options, error: Option<&StepError>) {
+        self.show_ended(options, error);
         self.open_call = None;
     }
 }
@@ -149,14 +150,16 @@ impl Engine {
         (retry, timeout): (Retry, Option<Duration>),
     ) -> Self {
         let state = State {
+            undo_target: journal.next_undo().map(str::to_owned),
             journal,
             cx,
             has_changed: false,
             needs_ack: false,
             open_call: None,
-            failure: None,
-            unstarted: None,
+            failures: Vec::new(),
+            unstarted: Vec::new(),
             in_flight: 0,
+            is_urgent: false,
         };
         Self { state: Mutex::new(state), yields, retry, timeout }
     }
@@ -187,10 +190,23 @@ impl Engine {
         self.yield_with(reason).await;
     }
 
+    /// Like [`Engine::save`], but neither a pause nor a move holds the function afterwards.
+    pub(super) async fn save_and_continue(&self) {
+        self.lock().is_urgent = true;
+        self.save().await;
+        self.lock().is_urgent = false;
+    }
+
+    /// Drops the function, and calls it again.
+    pub(super) async fn restart<T>(&self) -> T {
+        self.yield_with(Yield::Restart).await;
+        pending().await
+    }
+
     /// Passes an error to the task loop, so that no code of the flow can catch it. The loop goes
     /// back to its last state, so finished steps are saved first.
     pub(super) async fn raise<T>(&self, error: Error) -> T {
-        self.save().await;
+        self.save_and_continue().await;
         self.yield_with(Yield::Error(error)).await;
         pending().await
     }
@@ -201,36 +217,52 @@ impl Engine {
             Ok(value) => return value,
             Err(misfit) => misfit,
         };
+        if self.skip_unreachable_undo() {
+            return self.restart().await;
+        }
         self.raise(Error::unreadable(misfit)).await
     }
 
     /// Looks a call up.
     ///
     /// # Errors
-    /// The call's stored error, or [`Skipped`].
+    /// The call's stored error, [`Skipped`], or [`Unfinished`] for a peek.
     pub(super) async fn find(&self, options: &Options, kind: EntryKind) -> Result<Found> {
         let path = &options.path;
         self.checked(|state| {
             state.next_call()?;
-            Ok(match state.journal.ask(path, kind)? {
+            let stage = match options.is_peek {
+                true => state.journal.stage(path),
+                false => state.journal.ask(path, kind)?,
+            };
+            // A deploy may have added the undo.
+            if options.has_undo && state.journal.mark_undo(path) {
+                (state.has_changed, state.needs_ack) = (true, true);
+            }
+            let is_over = options.is_peek || state.journal.is_undoing();
+            Ok(match stage {
                 Some(Stage::Done(value)) => Ok(Found::Done(value)),
                 Some(Stage::Failed(error)) => Err(error.into_fatal()),
-                _ if options.is_added && state.journal.has_passed(path) => Err(Skipped.into()),
+                Some(_) if options.is_peek => Err(Error::from(Unfinished).into_fatal()),
+                _ if options.is_added && (is_over || state.journal.has_passed(path)) => {
+                    Err(Skipped.into())
+                }
                 stage => Ok(Found::Open(stage)),
             })
         })
         .await
     }
 
-    /// Begins or continues a call that has not ended. `new` is the entry of a call that has none.
+    /// Begins or continues a call that has not ended, and creates the entry `new`.
     pub(super) async fn begin(&self, options: &Options, new: Option<(EntryKind, Stage)>) {
         self.checked(|state| {
-            state.check_replayed(|| format!("reaches \"{}\"", options.path))?;
-            state.show_begun(options, new.is_some());
+            if !options.is_undo {
+                state.check_replayed(|| format!("reaches \"{}\"", options.path))?;
+            }
+            state.show_begun(options);
             state.open_call = Some(options.path.clone());
-            if let Some((kind, stage)) = new {
-                state.journal.create(&options.path, kind, stage, options.is_added);
-                state.has_changed = true;
+            if let Some(new) = new {
+                state.create(&options.path, new, options);
                 state.needs_ack |= !options.is_cheap();
             }
             Ok(())
@@ -238,12 +270,54 @@ impl Engine {
         .await;
     }
 
+    /// Creates the missing entries of steps that are about to begin, and commits them if one is
+    /// [guarded](Options::is_guarded). Returns `false`, and leaves no guarded entry behind, if a
+    /// pause or a move keeps the steps from beginning.
+    pub(super) async fn announce(&self, steps: &[(&str, EntryKind, &Options)]) -> bool {
+        let may_begin = || !self.cx().is_leaving() && self.cx().shared().paused_by().is_none();
+        if !may_begin() {
+            return false;
+        }
+        {
+            let mut state = self.lock();
+            for &(path, kind, options) in steps {
+                if state.journal.get(path).is_none() {
+                    state.create(path, (kind, Stage::Begun(None)), options);
+                    state.unstarted.extend(options.is_guarded().then(|| path.to_owned()));
+                }
+            }
+            if state.unstarted.is_empty() {
+                return true;
+            }
+            state.needs_ack = true;
+        }
+        self.save_and_continue().await;
+        if may_begin() {
+            self.lock().unstarted.clear();
+            return true;
+        }
+        {
+            let mut state = self.lock();
+            state.needs_ack |= state.withdraw_unstarted();
+        }
+        self.save().await;
+        false
+    }
+
+    /// Leaves it to the task loop to wait for the end of a pause, or to move the flow.
+    pub(super) async fn stand_by(&self) {
+        match self.cx().is_leaving() {
+            true => self.raise(Error::moved()).await,
+            false => self.yield_with(Yield::Checkpoint).await,
+        }
+    }
+
     /// Ends a call with its result, which the next commit carries.
     pub(super) async fn finish(&self, options: &Options, result: Result<Bytes>) {
         let value = self.or_raise(result).await;
         let mut state = self.lock();
         state.advance(&options.path, Stage::Done(value), !options.is_cheap());
-        state.end_call(false);
+        state.end_call(options, None);
     }
 
     /// Ends a call with an error for the function.
@@ -251,8 +325,8 @@ impl Engine {
         let message = limits::clipped(message, MAX_MESSAGE);
         let error = StepError { step: options.label.clone(), kind, message };
         let mut state = self.lock();
-        state.failure = Some((options.path.clone(), error.clone()));
-        state.end_call(true);
+        state.failures.push((options.path.clone(), error.clone()));
+        state.end_call(options, Some(&error));
         error.into_fatal()
     }
 

@@ -17,16 +17,18 @@ use crate::rules::mode::Mode;
 use crate::rules::record::Versions;
 use crate::task::codec::{Limits, Value};
 use crate::task::erased::{AnyKind, Instance, Times, Unreadable, Writing, decode, encode, loss_of};
+use crate::task::undo::{UndoCause, UndoState};
 use crate::task::{Cx, Retry, Step};
 
-/// The version of the journal's format.
-const VERSION: u32 = 1;
+/// The versions of the journal's format. Only a journal with an undo has the second, so that no
+/// build runs it that would end the run without undoing it.
+const VERSIONS: Versions = Versions { oldest: 1, newest: 2 };
 
 pub(super) struct FlowKind<F>(pub(super) Arc<F>);
 
 impl<F: Flow> AnyKind for FlowKind<F> {
     fn versions(&self) -> Versions {
-        Versions { oldest: VERSION, newest: VERSION }
+        VERSIONS
     }
 
     fn retry(&self) -> Retry {
@@ -62,8 +64,8 @@ impl<F: Flow> AnyKind for FlowKind<F> {
     ) -> Result<Box<dyn Instance>, Unreadable> {
         let upgrade = |_, bytes: &[u8]| crate::task::decode(bytes);
         let (args, journal) = decode(args, state, &limits, self.versions(), upgrade)?;
-        let new = Some((Arc::clone(&self.0), args));
-        Ok(Box::new(FlowInstance { new, journal, called: None, limits }))
+        let (flow, args) = (Arc::clone(&self.0), Arc::new(args));
+        Ok(Box::new(FlowInstance { flow, args, journal, called: None, limits }))
     }
 
     /// Results are checked when the function asks for them, because only then is their type known.
@@ -81,8 +83,9 @@ impl<F: Flow> AnyKind for FlowKind<F> {
 }
 
 struct FlowInstance<F: Flow> {
-    /// The flow, its args and its journal, until the first step moves them into `called`.
-    new: Option<(Arc<F>, F::Args)>,
+    flow: Arc<F>,
+    args: Arc<F::Args>,
+    /// Empty while `called` has the journal.
     journal: Journal,
     called: Option<Called>,
     limits: Limits,
@@ -94,11 +97,12 @@ struct Called {
     function: BoxFuture<'static, Bytes>,
     yields: mpsc::UnboundedReceiver<(Yield, oneshot::Sender<()>)>,
     suspended: Vec<oneshot::Sender<()>>,
+    must_restart: bool,
 }
 
 impl Called {
     fn new<F: Flow>(
-        (flow, args): (Arc<F>, F::Args),
+        (flow, args): (Arc<F>, Arc<F::Args>),
         journal: Journal,
         cx: &Cx,
         limits: Limits,
@@ -108,15 +112,22 @@ impl Called {
         let engine = Arc::new(Engine::new(journal.rewound(), cx.share(), sender, defaults));
         let mut f = FlowCx::new(Arc::clone(&engine));
         let function = Box::pin(async move {
+            f.engine.end_if_undone().await;
             let result = AssertUnwindSafe(flow.run(&mut f, &args)).catch_unwind().await;
             let result = result.unwrap_or_else(|panic| Err(Error::panicked("the flow", &*panic)));
             if result.as_ref().err().is_none_or(Error::is_fatal) {
                 f.engine.checked(|state| state.check_no_open_call()).await;
                 f.engine.checked(|state| state.check_replayed(|| "ends".to_owned())).await;
             }
-            f.engine.or_raise(result.and_then(|it| encode(&it, Value::Output, &limits))).await
+            match result.and_then(|it| encode(&it, Value::Output, &limits)) {
+                Ok(output) => output,
+                Err(error) if fails_run(&f.engine, &error) && flow.is_final(&error) => {
+                    f.engine.undo_after(error).await
+                }
+                Err(error) => f.engine.raise(error).await,
+            }
         });
-        Self { engine, function, yields, suspended: Vec::new() }
+        Self { engine, function, yields, suspended: Vec::new(), must_restart: false }
     }
 
     async fn step(&mut self, cx: &mut Cx) -> Result<Step<Bytes>> {
@@ -134,6 +145,7 @@ impl Called {
             match reason {
                 Yield::Checkpoint => continue,
                 Yield::Commit => {}
+                Yield::Restart => self.must_restart = true,
                 Yield::Wait(length) => step = Step::Wait(length),
                 Yield::Error(error) => return Err(error),
             }
@@ -146,38 +158,70 @@ impl Called {
     }
 }
 
+/// Whether the task loop would fail the run with this error of the function.
+fn fails_run(engine: &Engine, error: &Error) -> bool {
+    let is_last = error.is_fatal() || engine.cx().attempt() >= engine.retry.budget();
+    let is_failure = !error.is_stuck() && !error.is_moved() && error.requested_delay().is_none();
+    is_last && is_failure && !engine.lock().journal.is_undoing()
+}
+
+impl<F: Flow> FlowInstance<F> {
+    fn read_journal<T>(&self, read: impl FnOnce(&Journal) -> T) -> T {
+        let state = self.called.as_ref().map(|called| called.engine.lock());
+        read(state.as_ref().map_or(&self.journal, |state| &state.journal))
+    }
+
+    /// Drops the function, and keeps its journal for the next call.
+    fn drop_function(&mut self) {
+        if let Some(called) = self.called.take() {
+            let mut state = called.engine.lock();
+            state.withdraw_unstarted();
+            self.journal = std::mem::take(&mut state.journal);
+        }
+    }
+}
+
 impl<F: Flow> Instance for FlowInstance<F> {
     fn step<'a>(&'a mut self, cx: &'a mut Cx) -> BoxFuture<'a, Result<Step<Bytes>>> {
         Box::pin(async move {
-            if let Some(new) = self.new.take() {
-                self.called =
-                    Some(Called::new(new, std::mem::take(&mut self.journal), cx, self.limits));
+            let called = self.called.get_or_insert_with(|| {
+                let flow = (Arc::clone(&self.flow), Arc::clone(&self.args));
+                Called::new(flow, std::mem::take(&mut self.journal), cx, self.limits)
+            });
+            let step = called.step(cx).await;
+            if called.must_restart {
+                self.drop_function();
             }
-            self.called
-                .as_mut()
-                .ok_or_else(|| Error::fatal("the flow was not called"))?
-                .step(cx)
-                .await
+            step
         })
     }
 
     fn encode(&mut self) -> Result<(u32, Bytes)> {
-        let state = self.called.as_ref().map(|called| called.engine.lock());
-        let journal = state.as_ref().map_or(&self.journal, |state| &state.journal);
-        Ok((VERSION, encode(journal, Value::State, &self.limits)?))
+        self.read_journal(|journal| {
+            let version = match journal.undo_state() {
+                UndoState::Nothing => VERSIONS.oldest,
+                _ => VERSIONS.newest,
+            };
+            Ok((version, encode(journal, Value::State, &self.limits)?))
+        })
     }
 
     fn has_work_in_flight(&self) -> bool {
-        self.called.as_ref().is_some_and(|called| called.engine.lock().in_flight > 0)
+        let state = self.called.as_ref().map(|called| called.engine.lock());
+        state.is_some_and(|state| state.in_flight > 0 || state.is_urgent)
     }
 
-    /// Withdraws an unstarted step, which the next node would take for an interrupted one.
+    /// Withdraws the unstarted steps, which the next node would take for interrupted ones.
     fn prepare_to_stop(&mut self) -> bool {
-        let Some(called) = &self.called else { return false };
-        let mut state = called.engine.lock();
-        let Some(path) = state.unstarted.take() else { return false };
-        state.journal.remove(&path);
-        state.edit_trail(|steps| _ = steps.pop());
-        true
+        self.called.as_ref().is_some_and(|called| called.engine.lock().withdraw_unstarted())
+    }
+
+    fn undo_state(&self) -> UndoState {
+        self.read_journal(Journal::undo_state)
+    }
+
+    fn begin_undo(&mut self, cause: UndoCause) {
+        self.drop_function();
+        self.journal.begin_undo(cause);
     }
 }

@@ -1,15 +1,20 @@
 //! A flow's state, and the rules by which a build's calls are matched with it. No I/O and no clock.
 
+mod undo;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub(super) use self::undo::UNDO;
+use self::undo::UndoMark;
 use super::StepError;
+use crate::task::undo::UndoCause;
 
-/// The entries of a flow by path. A path is `NAME`, `LOOP#ROUND/PATH` or `NAME/ITEM`. Paths are
-/// part of idempotency keys, so they must never change.
+/// The entries of a flow by path. A path is `NAME`, `LOOP#ROUND/PATH`, `NAME/ITEM` or `PATH~undo`.
+/// Paths are part of idempotency keys, so they must never change.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Journal {
     /// Without a default, so that the state of a plain task is not taken for an empty journal.
@@ -17,6 +22,9 @@ pub(super) struct Journal {
     entries: BTreeMap<String, Entry>,
     /// The number of entries that were ever created.
     created: u64,
+    /// Once this is set, only undos run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    undoing: Option<UndoCause>,
     /// The stored entries that the function has not asked for since it was called.
     #[serde(skip)]
     unasked: BTreeSet<String>,
@@ -39,6 +47,25 @@ pub(super) struct Entry {
     /// The operator has accepted that a build drops fields of the value.
     #[serde(rename = "l", default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) may_lose_fields: bool,
+    #[serde(rename = "u", default, skip_serializing_if = "Option::is_none")]
+    undo: Option<UndoMark>,
+    /// The entry belongs to an earlier round or to a failed `all`, and is kept only for an undo.
+    #[serde(rename = "p", default, skip_serializing_if = "std::ops::Not::not")]
+    is_past: bool,
+    /// Only for concurrent steps. The task loop counts the failures of any other step.
+    #[serde(rename = "f", default, skip_serializing_if = "Option::is_none")]
+    pub(super) failures: Option<Box<Failures>>,
+}
+
+/// The failed attempts in a row of an item, or of a step of a join.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Failures {
+    pub(super) count: u32,
+    /// When the next attempt is due, in Unix milliseconds.
+    pub(super) retry_at: u64,
+    /// The last error was `Error::retry_after`, which does not count.
+    pub(super) is_requested: bool,
+    pub(super) error: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -97,12 +124,22 @@ pub(super) enum Misfit {
          instead of `select!` or `timeout` around a call"
     )]
     Dropped(String),
+    #[error(
+        "the step \"{0}\" must be undone, but this build does not reach its undo: deploy a build \
+         that has it; `resume` skips the undo"
+    )]
+    UndoMissing(String),
+    #[error("the call \"{0}\" has no items: use `.undo` instead of `.undo_each`")]
+    NoItems(String),
+    #[error("the call \"{0}\" does not belong to this `join`: make it on the closure's argument")]
+    NotJoined(String),
 }
 
 impl Journal {
     /// Prepares a decoded journal for a new call of the function.
     pub(super) fn rewound(mut self) -> Self {
-        self.unasked = self.entries.keys().cloned().collect();
+        let asked = self.entries.iter().filter(|(_, it)| !it.is_past || self.undoing.is_some());
+        (self.unasked, self.reached) = (asked.map(|(path, _)| path.clone()).collect(), 0);
         self
     }
 
@@ -145,20 +182,66 @@ impl Journal {
     pub(super) fn create(&mut self, path: &str, kind: EntryKind, stage: Stage, is_optional: bool) {
         self.created = self.created.saturating_add(1);
         self.reached = self.created;
-        let entry =
-            Entry { number: self.created, kind, stage, is_optional, may_lose_fields: false };
+        let entry = Entry {
+            number: self.created,
+            kind,
+            stage,
+            is_optional,
+            may_lose_fields: false,
+            undo: None,
+            is_past: false,
+            failures: None,
+        };
         let replaced = self.entries.insert(path.to_owned(), entry);
         debug_assert!(replaced.is_none(), "{path} is created twice");
     }
 
-    /// Changes an entry's stage, and forgets its items or its last round.
+    /// Changes an entry's stage, and forgets its items or its last round, unless an undo needs them.
     pub(super) fn advance(&mut self, path: &str, stage: Stage) {
         let Some(entry) = self.entries.get_mut(path) else { return };
-        (entry.stage, entry.may_lose_fields) = (stage, false);
-        if matches!(entry.kind, EntryKind::All | EntryKind::Repeat) {
-            self.entries.retain(|other, _| !is_inside(other, path));
-            self.unasked.retain(|other| !is_inside(other, path));
+        let earlier = std::mem::replace(&mut entry.stage, stage);
+        (entry.may_lose_fields, entry.failures) = (false, None);
+        match earlier {
+            Stage::Round(number, _) => {
+                let round = Entry { stage: earlier, is_past: true, ..entry.clone() };
+                let path = format!("{path}#{number}");
+                let is_needed = self.inside(&path).any(|(_, entry)| entry.is_undo_due());
+                self.close(&path, is_needed);
+                if is_needed {
+                    self.entries.insert(path, round);
+                }
+            }
+            _ if entry.kind == EntryKind::All => {
+                let is_needed = entry.is_undo_due() && matches!(entry.stage, Stage::Failed(_));
+                self.close(path, is_needed);
+            }
+            _ => {}
         }
+    }
+
+    /// The function will not ask for the entries inside a round or an `all` again.
+    fn close(&mut self, path: &str, is_kept: bool) {
+        let inside = Vec::from_iter(self.inside(path).map(|(path, _)| path.clone()));
+        for path in inside {
+            self.unasked.remove(&path);
+            match self.entries.get_mut(&path) {
+                Some(entry) if is_kept => entry.is_past = true,
+                _ => self.remove(&path),
+            }
+        }
+    }
+
+    fn inside(&self, path: &str) -> impl Iterator<Item = (&String, &Entry)> {
+        // '0' follows '/'.
+        self.entries.range(format!("{path}/")..format!("{path}0"))
+    }
+
+    pub(super) fn get(&self, path: &str) -> Option<&Entry> {
+        self.entries.get(path)
+    }
+
+    pub(super) fn stage(&self, path: &str) -> Option<Stage> {
+        self.get(path).map(|entry| entry.stage.clone())
     }
 
     pub(super) fn get_mut(&mut self, path: &str) -> Option<&mut Entry> {
@@ -176,6 +259,11 @@ impl Journal {
 
 fn is_inside(path: &str, outer: &str) -> bool {
     path.strip_prefix(outer).is_some_and(|rest| rest.starts_with(['#', '/']))
+}
+
+/// The path of an item of `all`, or of a child of `children`.
+pub(super) fn item_path(call: &str, item: &str) -> String {
+    join(&format!("{call}/"), item)
 }
 
 /// Appends a name to a path. Escapes the characters that have a meaning in paths or task names.

@@ -32,10 +32,11 @@
 //! the results of its steps, by name. To resume, a node calls the function from the top, and
 //! finished steps return their stored results. So the code between steps repeats: put every effect,
 //! clock reading and random number into a step. `docs/guides/flows.md` in the repository has the
-//! rules for loops, errors and deploys.
+//! rules for loops, errors and deploys. A step can name its [undo](Call::undo), which runs if the
+//! flow is cancelled.
 //!
 //! A flow makes one call at a time, and the compiler refuses two steps at once. Use
-//! [`FlowCx::all`] for concurrency.
+//! [`FlowCx::join`] or [`FlowCx::all`] for concurrency.
 //!
 //! ```compile_fail,E0499
 //! # use handover::prelude::*;
@@ -55,10 +56,13 @@
 
 mod all;
 mod call;
+mod children;
+mod concurrent;
 mod context;
 mod engine;
 mod error;
 mod instance;
+mod join;
 mod journal;
 #[cfg(test)]
 mod released;
@@ -66,6 +70,9 @@ mod repeat;
 mod step;
 #[cfg(test)]
 mod tests;
+mod trail;
+mod undo;
+mod waits;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -76,6 +83,7 @@ use serde::de::DeserializeOwned;
 pub use self::call::{Call, kind};
 pub use self::context::FlowCx;
 pub use self::error::{StepError, StepErrorKind};
+pub use self::join::{Calls, JoinCx};
 pub use self::repeat::Repeat;
 pub use self::step::StepCx;
 use crate::error::{Error, Result};
@@ -106,6 +114,14 @@ pub trait Flow: Send + Sync + 'static {
         f: &mut FlowCx,
         args: &Self::Args,
     ) -> impl Future<Output = Result<Self::Output>> + Send;
+
+    /// Whether the error with which the run fails is final. The flow then stops its children, runs
+    /// its [undos](Call::undo), and fails for good. Default: `false`, so that a failed run keeps
+    /// its work for [`Handle::retry`](crate::Handle::retry), and only a cancel undoes it.
+    fn is_final(&self, error: &Error) -> bool {
+        let _ = error;
+        false
+    }
 
     /// The retry policy of each step that has [none of its own](Call::retry).
     fn retry(&self) -> Retry {

@@ -62,7 +62,12 @@ impl<V: Storable> Repeat<'_, V> {
         let (engine, path, last) = (&self.inner.engine, &self.path, self.round);
         let stored = engine.checked(|state| {
             state.next_call()?;
-            if last.is_some() { Ok(None) } else { state.journal.ask(path, EntryKind::Repeat) }
+            if last.is_some() {
+                return Ok(None);
+            }
+            let target = state.undo_target.as_deref();
+            let past = target.and_then(|target| state.journal.past_round(path, target));
+            Ok(past.or(state.journal.ask(path, EntryKind::Repeat)?))
         });
         let number = if let Some(Stage::Round(number, value)) = stored.await {
             self.value = engine.decode(path, &value).await;

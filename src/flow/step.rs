@@ -15,11 +15,12 @@ use tracing::{Instrument, Span};
 
 use super::call::{Options, Repetition};
 use super::engine::{Engine, Found, Yield, encode};
-use super::journal::{EntryKind, Stage};
+use super::journal::{EntryKind, Stage, UNDO};
 use super::{Call, FlowCx, StepErrorKind, Storable, kind};
 use crate::error::{Error, Result};
-use crate::task::Cx;
+use crate::task::rate_waits::RateWaits;
 use crate::task::timeouts::STEP;
+use crate::task::{Cx, Retry};
 
 /// The context of one step of a flow. It dereferences to [`Cx`], which has the clock, the fencing
 /// token and the number of the attempt.
@@ -31,6 +32,8 @@ pub struct StepCx {
     /// Cancelled to end the attempt, because the flow moves.
     moves: CancellationToken,
 }
+
+pub(super) const OUTCOME_UNKNOWN: &str = "the step has begun before, and its outcome is unknown";
 
 #[derive(Debug, thiserror::Error)]
 #[error("{STEP} after {0:?}")]
@@ -69,6 +72,13 @@ impl StepCx {
     /// in every attempt and every build. If a step has several effects, append a suffix for each.
     pub fn key(&self) -> String {
         self.cx.effect_key("handover.flow", &self.path)
+    }
+
+    /// In an [undo](Call::undo), returns the [key](StepCx::key) of the step that is undone. Use it
+    /// to find what the step has done when its result is not known. In any other step, it is the
+    /// same as `key`.
+    pub fn step_key(&self) -> String {
+        self.cx.effect_key("handover.flow", self.path.strip_suffix(UNDO).unwrap_or(&self.path))
     }
 
     /// Returns the partial result that an earlier attempt has [saved](StepCx::checkpoint), on any
@@ -123,22 +133,28 @@ impl Engine {
             Found::Done(value) => return Ok(self.decode(&options.path, &value).await),
             Found::Open(stage) => stage,
         };
-        self.begin(&options, stage.is_none().then_some((kind, Stage::Begun(None)))).await;
-        if options.repetition == Repetition::Never {
-            if stage.is_some() {
-                let message = "the step has begun before, and its outcome is unknown".to_owned();
-                return Err(self.fail(&options, StepErrorKind::OutcomeUnknown, message));
+        let is_announced = stage.is_none() && options.is_guarded();
+        let new = (stage.is_none() && !is_announced).then_some((kind, Stage::Begun(None)));
+        self.begin(&options, new).await;
+        if is_announced {
+            // The announcement keeps the flow's slot.
+            if self.cx().shared().seat.is_wanted() {
+                self.yield_with(Yield::Checkpoint).await;
             }
-            self.lock().unstarted = Some(options.path.clone());
+            while !self.announce(&[(&options.path, kind, &options)]).await {
+                self.stand_by().await;
+            }
+        } else if options.repetition == Repetition::Never {
+            return Err(self.fail(&options, StepErrorKind::OutcomeUnknown, OUTCOME_UNKNOWN.into()));
+        } else {
+            self.save().await;
         }
-        self.save().await;
-        self.lock().unstarted = None;
         // Cheap steps come by the million.
         let span = match self.cx().shared().spec.trace().is_some() && !options.is_cheap() {
             true => tracing::info_span!(target: "handover::task", "step", name = options.label),
             false => Span::none(),
         };
-        let attempt = self.attempt((options.path.clone(), stage), options.timeout, work);
+        let attempt = self.attempt(&options, &options.path, self.cx().attempt(), work);
         let result = attempt.instrument(span).await;
         self.conclude(&options, result).await
     }
@@ -146,16 +162,21 @@ impl Engine {
     /// Runs the user's code once.
     pub(super) async fn attempt<T, Fut: Future<Output = Result<T>>>(
         self: &Arc<Self>,
-        (path, stage): (String, Option<Stage>),
-        limit: Option<Duration>,
+        options: &Options,
+        path: &str,
+        number: u32,
         work: impl FnOnce(StepCx) -> Fut,
     ) -> Result<T> {
+        self.lock().show_attempt(options, number - 1);
+        let stage = self.lock().journal.stage(path);
         let resumed = if let Some(Stage::Begun(partial)) = stage { partial } else { None };
-        let (mut cx, moves) = (self.cx().nested(), CancellationToken::new());
+        let (limit, rate_waits) = (options.timeout, Arc::<RateWaits>::default());
+        let mut cx = self.cx().nested(number, Arc::clone(&rate_waits));
+        let moves = CancellationToken::new();
         let step = StepCx {
             cx: cx.share(),
             engine: Arc::clone(self),
-            path,
+            path: path.to_owned(),
             resumed,
             moves: moves.clone(),
         };
@@ -165,7 +186,7 @@ impl Engine {
                 result.unwrap_or_else(|panic| Err(Error::panicked("the step", &*panic)))
             }
             () = moves.cancelled() => Err(Error::moved()),
-            () = expiry(&cx, limit.unwrap_or_default()), if limit.is_some() => {
+            () = expiry(&rate_waits, limit.unwrap_or_default()), if limit.is_some() => {
                 Err(TimedOut(limit.unwrap_or_default()).into())
             }
         };
@@ -186,38 +207,50 @@ impl Engine {
             }
             Err(error) => error,
         };
-        let is_final = error.is_fatal() || options.repetition == Repetition::Never;
-        // Items that have finished reset the count of attempts. But a move here would lose a final error.
-        if !is_final {
-            self.save().await;
-        }
         let cx = self.cx();
-        let may_retry = error.requested_delay().is_some()
-            || cx.attempt() < options.retry.as_ref().unwrap_or(&self.retry).budget();
-        if error.is_moved() || (may_retry && !is_final) {
+        let Some((kind, message)) = self.last_failure(options, &error, cx.attempt()) else {
             return self.raise(error).await;
-        }
+        };
         cx.join().await;
+        Err(self.fail(options, kind, message))
+    }
+
+    /// Describes the error of an attempt, unless another attempt follows.
+    pub(super) fn last_failure(
+        &self,
+        options: &Options,
+        error: &Error,
+        attempt: u32,
+    ) -> Option<(StepErrorKind, String)> {
+        let is_fatal = error.is_fatal() || options.repetition == Repetition::Never;
+        let may_retry =
+            error.requested_delay().is_some() || attempt < self.policy(options).budget();
+        if error.is_moved() || (may_retry && !is_fatal) {
+            return None;
+        }
         let kind = match error.downcast_ref::<TimedOut>() {
             Some(_) => StepErrorKind::TimedOut,
             None => StepErrorKind::Failed,
         };
-        let message = match is_final {
+        let message = match is_fatal {
             true => error.to_string(),
-            false => format!("gave up after attempt {}: {error}", cx.attempt()),
+            false => format!("gave up after attempt {attempt}: {error}"),
         };
-        Err(self.fail(options, kind, message))
+        Some((kind, message))
+    }
+
+    pub(super) fn policy<'a>(&'a self, options: &'a Options) -> &'a Retry {
+        options.retry.as_ref().unwrap_or(&self.retry)
     }
 }
 
-/// Completes after `limit`, not counting the time for which the task waits for rates.
-async fn expiry(cx: &Cx, limit: Duration) {
-    let throttled = || cx.shared().account.lock().throttled_for(cx.shared().clock.boot());
+/// Completes after `limit`, not counting the time for which the attempt waits for rates.
+async fn expiry(rate_waits: &RateWaits, limit: Duration) {
     let mut left = limit;
     while !left.is_zero() {
-        let before = throttled();
+        let before = rate_waits.total();
         sleep(left).await;
-        left = throttled().saturating_sub(before).min(left);
+        left = rate_waits.total().saturating_sub(before).min(left);
     }
 }
 

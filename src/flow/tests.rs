@@ -29,6 +29,10 @@ impl Flow for Script {
     async fn run(&self, f: &mut FlowCx, (): &()) -> Result<u64> {
         self.1(f, &self.0).await
     }
+
+    fn is_final(&self, error: &Error) -> bool {
+        error.to_string().contains("final")
+    }
 }
 
 macro_rules! flow {
@@ -36,6 +40,9 @@ macro_rules! flow {
         |effects| Script(effects, |$f, $world| Box::pin(async move { $body }))
     };
 }
+
+mod concurrent;
+mod undo;
 
 fn trial(build: Build) -> Trial<Script> {
     Trial::new(build, ())

@@ -253,7 +253,7 @@ impl Seat {
     }
 
     /// Whether other tasks are queued for a slot.
-    pub(super) fn is_wanted(&self) -> bool {
+    pub(crate) fn is_wanted(&self) -> bool {
         self.capacity.is_wanted.load(Ordering::Relaxed)
     }
 

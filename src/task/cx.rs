@@ -22,6 +22,7 @@ use super::activity::{SharedAccount, Wait, Waiting};
 use super::capacity::Seat;
 use super::orders::{Gate, Halt, Orders, gated};
 use super::polls::Polls;
+use super::rate_waits::RateWaits;
 use super::signals::{Inboxes, Reader};
 use super::slots::{Slots, Urgency};
 use crate::clock::SharedClock;
@@ -44,6 +45,8 @@ pub struct Cx {
     /// Ends what the running attempt has spawned.
     scope: CancellationToken,
     force: bool,
+    /// Only in an attempt of a flow's step.
+    pub(crate) rate_waits: Option<Arc<RateWaits>>,
 }
 
 /// What stays the same, or is shared, for as long as a task runs here.
@@ -415,6 +418,7 @@ impl Cx {
             scope: shared.life.child_token(),
             turn: Turn { lease, token: None, seq, attempt: 1 },
             force: false,
+            rate_waits: None,
             shared,
         }
     }
@@ -426,12 +430,15 @@ impl Cx {
             turn: self.turn.clone(),
             scope: self.scope.clone(),
             force: false,
+            rate_waits: self.rate_waits.clone(),
         }
     }
 
-    /// Makes this a context whose spawned work can be abandoned apart from that of its step.
-    pub(crate) fn nested(self) -> Self {
-        Self { scope: self.scope.child_token(), ..self }
+    /// Makes this the context of one attempt of a flow's step. Its spawned work can be abandoned
+    /// apart from that of concurrent steps.
+    pub(crate) fn nested(self, attempt: u32, rate_waits: Arc<RateWaits>) -> Self {
+        let (scope, turn) = (self.scope.child_token(), Turn { attempt, ..self.turn });
+        Self { scope, turn, rate_waits: Some(rate_waits), ..self }
     }
 
     pub(crate) fn wall_ms(&self) -> u64 {

@@ -14,6 +14,7 @@ use serde::de::DeserializeOwned;
 use super::codec::{self, Limits, Value};
 use super::dropped::{Loss, forgotten, loss};
 use super::reconcile::Branch;
+use super::undo::{UndoCause, UndoState};
 use super::{Cx, Retry, Step, Task};
 use crate::error::{Error, Result};
 use crate::planted::{Bug, planted};
@@ -151,7 +152,7 @@ pub(crate) trait Instance: Send {
         Box::pin(std::future::ready(()))
     }
 
-    /// Whether a stop between these two steps would drop concurrent work that has begun.
+    /// Whether a stop or a pause between these two steps would interrupt work that has begun.
     fn has_work_in_flight(&self) -> bool {
         false
     }
@@ -160,6 +161,14 @@ pub(crate) trait Instance: Send {
     fn prepare_to_stop(&mut self) -> bool {
         false
     }
+
+    /// Describes the state that [`Instance::encode`] would return.
+    fn undo_state(&self) -> UndoState {
+        UndoState::Nothing
+    }
+
+    /// Changes the state, so that the following steps undo the run's work. The first cause stays.
+    fn begin_undo(&mut self, _cause: UndoCause) {}
 }
 
 /// Puts something around each instance that a loop runs.

@@ -24,6 +24,7 @@ mod orders;
 mod overdue;
 mod polls;
 mod pulse;
+pub(crate) mod rate_waits;
 mod reconcile;
 mod replaced;
 mod resumable;
@@ -39,6 +40,7 @@ mod task_loop;
 mod tests;
 pub(crate) mod timeouts;
 mod typed;
+pub(crate) mod undo;
 pub(crate) mod yielding;
 
 pub(crate) use self::activity::{Account, ChildWait, Held, Wait};

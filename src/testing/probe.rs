@@ -16,6 +16,7 @@ use crate::inspect::words::{count, ms, span};
 use crate::rules::ids::Name;
 use crate::rules::lease::Epoch;
 use crate::task::erased::Instance;
+use crate::task::undo::{UndoCause, UndoState};
 use crate::task::{Cx, Step, Woken};
 
 /// The number of lines that a story shows before its fault, and from the fault on.
@@ -187,5 +188,13 @@ impl Instance for Probed {
 
     fn prepare_to_stop(&mut self) -> bool {
         self.0.prepare_to_stop()
+    }
+
+    fn undo_state(&self) -> UndoState {
+        self.0.undo_state()
+    }
+
+    fn begin_undo(&mut self, cause: UndoCause) {
+        self.0.begin_undo(cause);
     }
 }

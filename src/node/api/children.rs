@@ -153,6 +153,25 @@ impl Cx {
         }
     }
 
+    /// Waits for the end of a child, without starting it. Returns `None` if it has never started.
+    pub(crate) async fn child_result<T: Job>(
+        &self,
+        key: &str,
+    ) -> Result<Option<Result<T::Output, ChildError>>> {
+        let name = self.child_name(Bond::Attached, key)?;
+        let child = self.node()?.get::<T>(name.as_str());
+        let _waiting = self.waiting(Wait::Child(ChildWait { name: name.clone(), for_room: false }));
+        tokio::select! {
+            biased;
+            () = self.leaving() => Err(Error::moved()),
+            output = child.wait_for_output() => match output {
+                Err(OutputError::Unknown) => Ok(None),
+                Err(OutputError::Closed(closed)) => Err(closed.into()),
+                output => Ok(Some(output.map_err(|why| ChildError { name, why }))),
+            }
+        }
+    }
+
     /// Returns a child's result, unless the child was cancelled together with this task. The store
     /// can report the child's end before this task's own cancel, and the task must not handle that
     /// as an error.

@@ -18,6 +18,7 @@ use crate::node::shared::throttled::{Group, MAX_HOLD_BACK};
 use crate::node::{Node, NodeClosed, WeakNode};
 use crate::rules::ids::Name;
 use crate::rules::rates::{Permits, Rate, TOLERANCE};
+use crate::task::rate_waits::RateWaits;
 use crate::task::yielding::PATIENCE;
 use crate::task::{Cx, Wait, changed};
 
@@ -137,6 +138,7 @@ impl Cx {
             && !self.node()?.local().board.lanes.has_calls(&key);
         let needs_slot = is_only_user || shared.spec.key() != Some(&key);
         let _waiting = self.waiting(Wait::Rate(key.clone()));
+        let _of_attempt = self.rate_waits.as_deref().map(RateWaits::begin);
         let turn = async {
             let mut has_missed_turn = false;
             loop {

@@ -16,18 +16,23 @@ impl TaskLoop {
     /// Between two steps: commits what is due, waits for what has to be waited for, and says
     /// whether another step may begin.
     pub(super) async fn boundary(&mut self, mut asleep: Option<Sleep>) -> Result<Next> {
-        if self.continues_work_in_flight() {
+        // Work that has begun is not held for a pause, for other tasks, or by an overload.
+        let is_in_flight = self.instance.as_ref().is_some_and(|it| it.has_work_in_flight());
+        if !is_in_flight {
+            self.cx.shared().seat.take_turns();
+        } else if Box::pin(self.continues_work_in_flight()).await {
+            self.confirm_signals();
+            self.prepare_signals(None);
             return Ok(Next::Step);
         }
-        self.cx.shared().seat.take_turns();
         // The task keeps its place at the gate through the rounds of this loop.
-        let (mut has_entered, mut delay) = (false, None);
+        let (mut has_entered, mut delay) = (is_in_flight, None);
         loop {
             let resume_at = asleep.map(|sleep| sleep.until);
             let (halt, ordered) = self.obey();
             self.confirm_signals();
             let sleeps = resume_at.is_some_and(|at| at > self.wires.now());
-            let pause = if sleeps { None } else { self.cx.shared().paused_by() };
+            let pause = if sleeps || is_in_flight { None } else { self.cx.shared().paused_by() };
             let awaits_turn = !sleeps && self.turn.is_some();
             let is_idle = sleeps || pause.is_some() || awaits_turn;
             if is_idle {

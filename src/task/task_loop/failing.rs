@@ -36,12 +36,13 @@ impl TaskLoop {
     pub(super) fn failed(&mut self, error: &Error) -> Result<Duration, String> {
         self.keep_trail();
         self.undo_attempt();
-        self.failures.in_a_row += 1;
+        let (failures, own_delay) = error.count().unzip();
+        self.failures.in_a_row = failures.unwrap_or(self.failures.in_a_row + 1);
         self.meters.of_kind.failed();
         let attempts = self.failures.in_a_row;
         let text = limits::clipped(error.to_string(), Claim::MAX_NOTE);
         self.cx.shared().account.lock().failed(self.wires.now(), attempts, text);
-        let delay = self.retry().delay(attempts, (self.manners.jitter)());
+        let delay = own_delay.or_else(|| self.retry().delay(attempts, (self.manners.jitter)()));
         let floor = if self.wires.hold.is_some() { STORE_RETRY } else { Duration::ZERO };
         match delay.filter(|_| !error.is_fatal()).map(|delay| delay.max(floor)) {
             Some(delay) => {

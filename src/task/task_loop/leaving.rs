@@ -3,10 +3,12 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use tokio::time::timeout;
+
 use super::TaskLoop;
 use crate::error::Result;
 use crate::rules::time::Time;
-use crate::task::orders::Halt;
+use crate::task::orders::{Halt, changed};
 
 /// A task whose steps are all shorter than this steps on however late it is: its step ends within
 /// the grace that a drain gives after its budget.
@@ -15,6 +17,9 @@ const SHORT_STEP: Duration = Duration::from_millis(100);
 /// The first and the longest pause after a step that took less than the first. Such a step may
 /// have ended early because the node drains, and must not be repeated as fast as it can.
 const PAUSE: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(32)];
+
+/// How long work in flight waits for an acknowledgement before a stop may drop it.
+const ACK_IN_FLIGHT: Duration = Duration::from_secs(1);
 
 /// How long the steps of a task have taken on this node.
 #[derive(Debug, Default)]
@@ -54,12 +59,21 @@ impl TaskLoop {
             && self.pace.longest.is_some_and(fits)
     }
 
-    /// Whether the next step follows at once, even if the task is to stop or to share its slot. The
-    /// concurrent steps of a flow get the same grace as any other step.
-    pub(super) fn continues_work_in_flight(&mut self) -> bool {
-        self.instance.as_ref().is_some_and(|instance| instance.has_work_in_flight())
-            && !matches!(self.obey().0, Some(Halt::By(end)) if end <= self.wires.now())
-            && self.held_by().is_none()
+    /// Whether the next step follows at once, even if the task is to stop. The concurrent steps of
+    /// a flow get the same grace as any other step, also while their flow waits for a commit.
+    pub(super) async fn continues_work_in_flight(&mut self) -> bool {
+        let latest = self.wires.now() + ACK_IN_FLIGHT;
+        loop {
+            let end = match self.obey().0 {
+                Some(Halt::By(end)) if end <= self.wires.now() => return false,
+                Some(Halt::By(end)) => end.min(latest),
+                _ => latest,
+            };
+            if self.awaited.is_none() || end <= self.wires.now() {
+                return self.held_by().is_none();
+            }
+            let _ = timeout(self.wires.until(end), changed(&mut self.wires.orders)).await;
+        }
     }
 
     /// Encodes the state of a step that has ended because it is the task's turn to move. If the step

@@ -1,0 +1,211 @@
+//! The order, the keys and the results of undos, after a final failure.
+
+use super::*;
+
+async fn release(s: StepCx, world: &Effects, what: impl std::fmt::Debug) -> Result<()> {
+    world.keyed(s.key(), format!("undo {what:?}")).await
+}
+
+fn book<'a>(f: &'a mut FlowCx, world: &'a Effects, name: &'a str) -> Call<'a, (), kind::Step> {
+    act(f, world, name).undo(move |s, _| release(s, world, name))
+}
+
+fn give_up() -> Result<u64> {
+    Err(Error::fatal("final"))
+}
+
+/// The effects of a flow that fails, which are the same after every fault.
+fn effects_of(trial: Trial<Script>) -> Vec<String> {
+    let run = trial.expect_failure().assert_survives().undisturbed;
+    assert!(run.output.as_ref().unwrap_err().ends_with("final"), "{:?}", run.output);
+    run.effects.iter().map(|it| it.replace('"', "")).collect()
+}
+
+#[test]
+fn undos_run_in_reverse_order_with_the_results_that_are_known() {
+    let trial = trial(flow!(|f, world| {
+        f.step("a", async |_| Ok(7)).undo(|s, result| release(s, world, ("a", result))).await?;
+        act(f, world, "no undo").await?;
+        book(f, world, "cheap").cheap().await?;
+        let fails = || async { Err::<u8, _>(Error::fatal("no")) };
+        let handled = f.step("b", |_| fails()).undo(|s, result| release(s, world, ("b", result)));
+        handled.await.unwrap_err();
+        f.step("c", async |_| give_up()).undo(|s, result| release(s, world, ("c", result))).await?;
+        book(f, world, "never").await.map(|()| 0)
+    }));
+    let undone = ["undo (c, None)", "undo (b, None)", "undo cheap", "undo (a, Some(7))"];
+    assert_eq!(effects_of(trial)[2..], undone);
+}
+
+#[test]
+fn undo_has_its_own_key_and_knows_that_of_its_step() {
+    let mut run = trial(flow!(|f, world| {
+        let undo = async |s: StepCx, _| {
+            world.append(s.step_key()).await?;
+            world.append(s.key()).await
+        };
+        f.step("a", |s| world.append(s.key())).undo(undo).await?;
+        give_up()
+    }))
+    .start();
+    run.finish().unwrap_err();
+    let keys = run.effects();
+    assert_eq!((&keys[0], keys[2].as_str()), (&keys[1], "5e19cbeef56f2da4d9f63e458dc87e32"));
+}
+
+#[test]
+fn run_that_finishes_or_can_be_retried_undoes_nothing() {
+    let mut finishes = trial(flow!(|f, world| book(f, world, "a").await.map(|()| 1))).start();
+    assert_eq!((finishes.finish(), finishes.effects()), (Ok(1), vec!["a".to_owned()]));
+    let mut fails = trial(flow!(|f, world| {
+        book(f, world, "a").await?;
+        Err(Error::fatal("an outage"))
+    }))
+    .start();
+    fails.finish().unwrap_err();
+    assert_eq!(fails.effects(), ["a"]);
+}
+
+#[test]
+fn error_between_steps_is_final_only_after_the_last_attempt() {
+    let mut run = trial(flow!(|f, world| {
+        book(f, world, "a").await?;
+        Err(Error::retry("final"))
+    }))
+    .start();
+    run.advance(60 * SECOND);
+    assert_eq!(run.effects(), ["a"]);
+    run.finish().unwrap_err();
+    assert_eq!(run.effects(), ["a", "undo \"a\""]);
+}
+
+#[test]
+fn earlier_rounds_of_nested_loops_are_undone() {
+    let trial = trial(flow!(|f, world| {
+        book(f, world, "first").await?;
+        let mut rows = f.repeat("rows", 0);
+        while let (f, row @ ..2) = rows.round().await {
+            let mut cells = f.repeat("cells", 0);
+            while let (f, cell @ ..3) = cells.round().await {
+                let id = f.step("id", async |_| Ok(*row * 10 + *cell)).await?;
+                if *cell != 1 {
+                    let step = f.step("cell", |s| world.keyed(s.key(), id));
+                    step.undo(|s, _| release(s, world, id)).await?;
+                }
+                *cell += 1;
+            }
+            *row += 1;
+        }
+        book(f, world, "last").await?;
+        give_up()
+    }));
+    let undone = ["undo last", "undo 12", "undo 10", "undo 2", "undo 0", "undo first"];
+    assert_eq!(effects_of(trial)[6..], undone);
+}
+
+#[test]
+fn items_that_have_begun_are_undone() {
+    let trial = trial(flow!(|f, world| {
+        let each = |s, item, result| release(s, world, (item, result));
+        f.all("done", 1, [10, 9], async |_, item| Ok(item)).undo_each(each).await?;
+        let odd = async |_, item: u64| if item == 2 { give_up() } else { Ok(item) };
+        f.all("handled", 1, 1..4, odd).undo_each(each).await.unwrap_err();
+        let each_result = |s, item, result: Option<Result<u64, StepError>>| {
+            release(s, world, (item, result.map(|it| it.is_ok())))
+        };
+        f.all_results("results", 1, 1..3, odd).undo_each(each_result).await?;
+        f.all("fails", 1, 0..4, odd).undo_each(each).await.map(|_| 0)
+    }));
+    let undone = [
+        ["undo (2, None)", "undo (1, Some(1))", "undo (0, Some(0))"].as_slice(),
+        &["undo (2, Some(false))", "undo (1, Some(true))"],
+        &["undo (2, None)", "undo (1, Some(1))"],
+        &["undo (9, Some(9))", "undo (10, Some(10))"],
+    ];
+    assert_eq!(effects_of(trial), undone.concat());
+}
+
+#[test]
+fn both_steps_of_a_join_are_undone_when_one_fails() {
+    let trial = trial(flow!(|f, world| {
+        let both = f.join(|f| {
+            let slow = f.step("slow", async |s| {
+                sleep(SECOND).await;
+                world.keyed(s.key(), "slow").await
+            });
+            let fails = f.step("fails", async |_| give_up());
+            (
+                slow.undo(|s, _| release(s, world, "slow")),
+                fails.undo(|s, _| release(s, world, "fails")),
+            )
+        });
+        both.await.map(|((), number)| number)
+    }));
+    assert_eq!(effects_of(trial), ["slow", "undo fails", "undo slow"]);
+}
+
+#[test]
+fn finished_children_are_undone_with_their_outputs() {
+    let trial = trial(flow!(|f, world| {
+        f.child::<Square>("one", 2).undo(|s, output| release(s, world, output)).await?;
+        let each = |s, at, output| release(s, world, (at, output));
+        f.children::<Square>("many", 1, [3, 1 << 32, 4]).undo_each(each).await.unwrap_err();
+        give_up()
+    }));
+    let undone = ["undo (1, None)", "undo (0, Some(9))", "undo Some(4)"];
+    assert_eq!(effects_of(trial.with(Square))[3..], undone);
+}
+
+#[test]
+fn undo_is_retried_and_continues_from_its_partial_result() {
+    let mut run = trial(flow!(|f, world| {
+        let undo = async |mut s: StepCx, _| {
+            let part = s.resumed().await.unwrap_or(0);
+            world.append(part).await?;
+            s.checkpoint(&(part + 1)).await;
+            if part < 2 { Err(Error::retry("busy")) } else { Ok(()) }
+        };
+        act(f, world, "a").retry(Retry::never()).undo(undo).await?;
+        give_up()
+    }))
+    .start();
+    assert_eq!(run.finish().unwrap_err(), "final");
+    assert_eq!(run.effects(), ["a", "0", "1", "2"]);
+}
+
+#[test]
+fn deploy_can_add_an_undo_to_a_finished_step() {
+    async fn rest(f: &mut FlowCx) -> Result<u64> {
+        f.sleep("rest", DAY).await?;
+        give_up()
+    }
+    let old = flow!(|f, world| act(f, world, "a").await.and(rest(f).await));
+    let new = flow!(|f, world| book(f, world, "a").await.and(rest(f).await));
+    let mut run = trial(old).then_deploy(new).start();
+    run.run_to("rest");
+    run.deploy();
+    run.finish().unwrap_err();
+    assert_eq!(run.effects(), ["a", "undo \"a\""]);
+}
+
+#[test]
+fn build_without_the_undo_parks_the_flow_until_resume_skips_it() {
+    let old = flow!(|f, world| {
+        book(f, world, "a").await?;
+        book(f, world, "b").await?;
+        f.sleep("rest", DAY).await.and(give_up())
+    });
+    let new = flow!(|f, world| {
+        book(f, world, "a").await?;
+        act(f, world, "b").await?;
+        f.sleep("rest", DAY).await.and(give_up())
+    });
+    let mut run = trial(old).then_deploy(new).start();
+    run.run_to("rest");
+    run.deploy();
+    let error = run.finish().unwrap_err();
+    assert!(error.contains("\"b\" must be undone"), "{error}");
+    run.resume();
+    assert_eq!(run.finish().unwrap_err(), "final");
+    assert_eq!(run.effects(), ["a", "b", "undo \"a\""]);
+}
