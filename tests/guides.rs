@@ -5,6 +5,7 @@
 
 use std::time::{Duration, SystemTime};
 
+use handover::Retry;
 use handover::prelude::*;
 use handover::testing::{Effects, Trial};
 
@@ -92,6 +93,29 @@ async fn export(f: &mut FlowCx, copy_page: fn(u64) -> Page) -> Result<u64> {
     Ok(last)
 }
 
+async fn check_out(f: &mut FlowCx, cart: u64) -> Result<(u64, String)> {
+    const MINUTE: Duration = Duration::from_secs(60);
+    let (quote, look_up) = (async |_| Ok(0), async |_| Ok(String::new()));
+    let both = f.join(|f| {
+        let price = f.step("price", |_| quote(cart));
+        let address = f.step("address", |_| look_up(cart)).timeout(MINUTE);
+        (price, address)
+    });
+    let (price, address) = both.await?;
+    Ok((price, address))
+}
+
+async fn invite_all(
+    f: &mut FlowCx,
+    users: Vec<u64>,
+    invite: fn(u64, String) -> Page,
+) -> Result<usize> {
+    let sent = f.all_results("invite", 8, users, |s, user| invite(user, s.key()));
+    let results = sent.retry(Retry::default().attempts(3)).await?;
+    let bounced = results.iter().filter(|result| result.is_err()).count();
+    Ok(bounced)
+}
+
 struct Fake(Effects);
 
 impl Shop for Fake {
@@ -127,6 +151,7 @@ fn mail_follows_a_day_after_the_charge() {
 fn guides_show_only_code_from_this_file() {
     let source: Vec<&str> = include_str!("guides.rs").lines().map(str::trim).collect();
     for page in [
+        include_str!("../docs/guides/concurrency.md"),
         include_str!("../docs/guides/flows.md"),
         include_str!("../docs/guides/signals.md"),
         include_str!("../docs/guides/testing.md"),

@@ -112,6 +112,30 @@ impl Flow for Invite {
     }
 }
 
+/// A flow with an item that hangs and one that is throttled, and then a step that runs at most once.
+struct Pay(Import);
+
+impl Flow for Pay {
+    const KIND: &'static str = "pay";
+    type Args = ();
+    type Output = bool;
+
+    async fn run(&self, f: &mut FlowCx, (): &()) -> Result<bool> {
+        let work = async |s: crate::flow::StepCx, is_throttled| match is_throttled {
+            true => s.throttle("closed", RATE).await,
+            false => std::future::pending().await,
+        };
+        let items = f.all_results("prepare", 2, [false, true], work).timeout(SECOND * 3);
+        let prepared = items.retry(crate::Retry::never()).await?;
+        let wire = async |s: crate::flow::StepCx| {
+            self.0.call(s.name());
+            Ok(())
+        };
+        f.step("wire", wire).at_most_once().await?;
+        Ok(prepared[0].is_err() && prepared[1].is_ok())
+    }
+}
+
 /// Three nodes with four slots each.
 struct Cluster {
     nodes: Vec<Node>,
@@ -143,6 +167,7 @@ impl Cluster {
             Arc::new(true.into()),
         );
         let node = node.task(self.import.clone()).task(Invite(self.import.clone())).max_running(4);
+        let node = node.task(Pay(self.import.clone()));
         // Gossip takes most of these tests' processor time.
         let mut timing = timing();
         timing.gossip_interval *= 3;

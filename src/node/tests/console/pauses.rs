@@ -85,6 +85,40 @@ async fn pauses_cost_the_concurrent_steps_of_a_flow_no_attempt() {
     .await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn crash_during_a_pause_does_not_fail_a_step_that_runs_at_most_once() {
+    with_both(async |it| {
+        let (begun, pay) = (Instant::now(), Target::kind("pay").unwrap());
+        it.node().run::<Pay>("pay", ()).await.unwrap();
+        sleep(SECOND).await;
+        it.node().pause_all(pay.clone(), "").await.unwrap();
+        sleep(SECOND * 10).await;
+        let owner = it.node().whereis("pay").unwrap().session;
+        let owner = it.nodes.iter().position(|node| *node.session() == owner).unwrap();
+        it.nodes.remove(owner).close().await;
+        sleep(SECOND * 20).await;
+        assert_eq!(it.calls_since("pay", begun), []);
+        it.node().resume_all(pay).await.unwrap();
+        assert!(timeout(SOON, it.node().get::<Pay>("pay").output()).await.unwrap().unwrap());
+        assert_eq!(it.calls_since("pay", begun).len(), 1);
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn item_times_out_while_another_waits_for_a_rate() {
+    with_both(async |it| {
+        let closed = Target::key("closed").unwrap();
+        it.node().pause_all(closed.clone(), "").await.unwrap();
+        let pay = it.node().run::<Pay>("pay", ()).await.unwrap();
+        sleep(SECOND * 20).await;
+        it.node().resume_all(closed).await.unwrap();
+        // The other item's timeout would only begin now, if the wait had suspended it.
+        assert!(timeout(SECOND * 2, pay.output()).await.unwrap().unwrap());
+    })
+    .await;
+}
+
 #[cfg(feature = "redb")]
 #[tokio::test(start_paused = true)]
 async fn a_data_directory_keeps_controls_but_does_not_undo_a_later_resume() {
