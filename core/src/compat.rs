@@ -32,6 +32,8 @@ pub enum Feature {
     StoreCommands,
     /// Keeps dismissals, and does not report a dismissed failure as a problem.
     Dismissals,
+    /// Applies the deltas of checkpoints (Rule 38).
+    Deltas,
 }
 
 impl NodeRecord {
@@ -41,6 +43,7 @@ impl NodeRecord {
             Feature::Inspection => self.inspects,
             Feature::StoreCommands => self.reads_commands,
             Feature::Dismissals => self.dismisses,
+            Feature::Deltas => self.applies_deltas,
             // 0.2.0 announces all of these with one flag.
             Feature::Retirement
             | Feature::Witnesses

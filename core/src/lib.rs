@@ -19,6 +19,7 @@ pub mod claim;
 pub mod claims;
 pub mod compat;
 pub mod controls;
+pub mod delta;
 pub mod family;
 pub mod ids;
 pub mod inbox;

@@ -251,6 +251,7 @@ mod tests {
             retention: BTreeMap::new(),
             inspects: false,
             retires: false,
+            applies_deltas: false,
             reads_commands: false,
             dismisses: false,
         }

@@ -76,6 +76,26 @@ create unlogged table handover.fences (
 ) with (vacuum_truncate = false);
 create unique index fences_revoked on handover.fences (name, run) where revoked_by is not null;
 
+-- The last heartbeat of a node that knows at most version 2.
+alter table handover.sessions add polled_2_at timestamptz;
+
+-- The large checkpoints of runs whose `state` is empty: see functions/deltas.sql.
+create table handover.deltas (
+    name text collate "C",
+    number integer,
+    -- The fingerprint and the length of the whole checkpoint.
+    id uuid not null,
+    size integer not null,
+    -- The pieces and the bytes that were received for this row and all earlier ones.
+    pieces integer not null,
+    weight bigint not null,
+    starts bigint[] not null,
+    sources bigint[] not null,
+    bytes bytea not null,
+    primary key (name, number)
+) with (toast_tuple_target = 8160, autovacuum_vacuum_scale_factor = 0.05);
+alter table handover.deltas alter bytes set storage external;
+
 -- The result of handover.find_task. `at` is the row's ctid.
 create type handover.found_task as (
     at tid, run uuid, kind text, stage text, owner text, has_ended boolean, is_cancelling boolean, has_open_fence boolean
@@ -100,6 +120,106 @@ alter table handover.tasks add dismissed boolean not null default false;
 
 ---------------------------------------------------------------------------------------------------
 -- New and changed functions, copied from the folder `functions`
+
+-- Takes pieces whose base is row `base`, and makes them independent of all rows above `lowest`.
+-- Returns nulls if a row is missing or damaged.
+create or replace function handover.resolve_pieces(a_name text, base integer, lowest integer, inout the_starts bigint[], inout the_sources bigint[])
+language plpgsql stable as $$
+begin
+    while base > lowest and the_starts is not null loop
+        select array_agg(p.start order by p.start) || the_starts[cardinality(the_starts):], array_agg(p.source order by p.start)
+        into the_starts, the_sources
+        -- The concatenation reads each array from its TOAST table once, and not for each piece.
+        from (select starts || '{}' as starts, sources || '{}' as sources from handover.deltas where name = a_name and number = base offset 0) b,
+            unnest(the_starts, the_starts[2:], the_sources) w (start, stop, source),
+            lateral (
+                select w.start, w.source where w.source >> 32 > 0
+                union all
+                select w.start + greatest(b.starts[i] - w.source, 0), b.sources[i] + greatest(w.source - b.starts[i], 0)
+                from generate_series(width_bucket(w.source, b.starts), width_bucket(w.source + w.stop - w.start - 1, b.starts)) i
+                where w.source >> 32 = 0
+            ) p
+        having count(*) > 0;
+        base := case when base = 0 then -1 else base & (base - 1) end;
+    end loop;
+exception when data_exception then
+    the_starts := null;
+    the_sources := null;
+end $$;
+
+-- The first `len` bytes of the checkpoint in a run's rows, or all of it. Damaged rows give bytes that
+-- fail the checkpoint's checksum, and neither a null, which would restart the run, nor an error,
+-- which would fail the other requests of the batch.
+create or replace function handover.assemble_state(a_name text, len integer) returns bytea
+language plpgsql stable set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
+begin
+    return coalesce((
+        select string_agg(piece, '') from (
+            select (select substring(bytes from (p.source & 4294967295)::integer + 1 for (p.stop - p.start)::integer)
+                from handover.deltas where name = a_name and number = (p.source >> 32)::integer - 1) as piece
+            from (select number, size from handover.deltas where name = a_name order by number desc limit 1) newest,
+                handover.resolve_pieces(a_name, newest.number, -1, array[0, least(len, newest.size)]::bigint[], '{0}') r,
+                unnest(r.the_starts, r.the_starts[2:], r.the_sources) p (start, stop, source)
+            order by p.start
+        ) pieces
+    ), '');
+exception when data_exception then
+    return '';
+end $$;
+
+-- The checkpoint of a row of handover.tasks with this name and state, or its first `len` bytes.
+create or replace function handover.whole_state(a_name text, a_state bytea, len integer default null) returns bytea language sql stable as $$
+    select case when octet_length(a_state) = 0 then handover.assemble_state(a_name, len)
+        when len is null then a_state else substring(a_state for len) end
+$$;
+
+-- Stores the checkpoint of a locked run. `delta` has the fields `id`, `starts` and `sources`, in which
+-- `literals` stand for row 0, and `base`, the id of the checkpoint before, unless it is whole. Returns the
+-- value for the column `state`, or null if the node must send the checkpoint whole.
+create or replace function handover.store_delta(a_name text, delta jsonb, literals bytea) returns bytea language plpgsql as $$
+declare
+    the_starts bigint[] := (delta->>'starts')::bigint[];
+    the_sources bigint[] := (delta->>'sources')::bigint[];
+    the_size integer := the_starts[cardinality(the_starts)];
+    the_number integer := 0;
+    the_pieces integer := cardinality(the_sources);
+    the_weight bigint := octet_length(literals) + 32 * the_pieces + 128;
+begin
+    -- Version 2 reads the column itself when it shows a task.
+    if handover.older_session() is not null then
+        return case when not delta ? 'base' then literals end;
+    elsif not delta ? 'base' then
+        delete from handover.deltas where name = a_name;
+    else
+        select number + 1, pieces + the_pieces, weight + the_weight into the_number, the_pieces, the_weight
+        from (select number, id, pieces, weight from handover.deltas where name = a_name order by number desc limit 1) newest
+        where id = (delta->>'base')::uuid;
+        -- These bounds keep the rows' size and a reader's work in proportion to the checkpoint.
+        if not found or the_weight > 3::bigint * the_size or the_pieces > 65536 then
+            return null;
+        end if;
+        the_sources := array(select source + (source >> 32) * (the_number::bigint << 32) from unnest(the_sources) source);
+        select r.the_starts, r.the_sources into the_starts, the_sources
+        from handover.resolve_pieces(a_name, the_number - 1, the_number & (the_number - 1), the_starts, the_sources) r;
+        if the_starts is null then
+            return null;
+        end if;
+    end if;
+    insert into handover.deltas (name, number, id, size, pieces, weight, starts, sources, bytes)
+    values (a_name, the_number, (delta->>'id')::uuid, the_size, the_pieces, the_weight, the_starts, the_sources, literals);
+    return '';
+end $$;
+
+-- Runs when a state is replaced or deleted, by any function of any version or by hand.
+create or replace function handover.drop_deltas() returns trigger language plpgsql set enable_seqscan = off set jit = off as $$
+begin
+    if tg_op = 'TRUNCATE' then
+        delete from handover.deltas;
+    else
+        delete from handover.deltas where name = old.name;
+    end if;
+    return null;
+end $$;
 
 -- Makes failed runs wait again. The caller has locked them.
 create or replace function handover.retry_runs(names text[]) returns void language plpgsql as $$
@@ -304,7 +424,7 @@ begin
     if t.delete_after is not null and not (op = 'claim' and t.stage = 'failed' and (more->>'revives')::boolean) then
         select t.stage, t.error, t.output into answer, the_text, the_output;
         if op = 'claim' then
-            select t.seq, t.state into the_seq, the_state;
+            select t.seq, handover.whole_state(t.name, t.state) into the_seq, the_state;
         end if;
         return;
     end if;
@@ -349,7 +469,7 @@ begin
         or (not is_sure and (more->>'offer_lease')::bigint > t.lease))) then
         answer := 'holds';
     else
-        select 'holds_from', t.seq, t.state into answer, the_seq, the_state;
+        select 'holds_from', t.seq, handover.whole_state(t.name, t.state) into answer, the_seq, the_state;
     end if;
 end $$;
 
@@ -1860,6 +1980,7 @@ declare
     all_deaths integer[];
     revisions text[];
     accepted_offers boolean[];
+    began timestamptz := clock_timestamp();
     cancelled text[];
 begin
     for t in
@@ -1878,8 +1999,11 @@ begin
         is_fresh := (t.more->>'fresh')::boolean and not is_repeated;
         if t.is_locked is not true then
             reply.answer := handover.refusal(t.request);
+        -- To assemble the deltas of a whole batch could take longer than the node waits.
+        elsif octet_length(t.state) = 0 and clock_timestamp() > began + interval '1 second' then
+            reply.answer := 'busy';
         elsif t.delete_after is not null and (t.stage = 'failed' and (t.more->>'revives')::boolean) is not true then
-            reply := (t.at, t.stage, null, t.error, null, t.seq, t.state, t.output);
+            reply := (t.at, t.stage, null, t.error, null, t.seq, handover.whole_state(t.name, t.state), t.output);
         elsif (case when t.owner = me then same_generation and t.lease > t.new_lease
             else t.held and t.owner is distinct from t.more->>'over' end) then
             reply.answer := 'held';
@@ -1952,7 +2076,7 @@ begin
             end;
             accepted_offers := accepted_offers || offer_is_current;
             reply := case when offer_is_current then (t.at, 'holds', reply.epoch, null, null, null, null, null)::handover.reply
-                else (t.at, 'holds_from', reply.epoch, null, null, t.seq, t.state, null)::handover.reply end;
+                else (t.at, 'holds_from', reply.epoch, null, null, t.seq, handover.whole_state(t.name, t.state), null)::handover.reply end;
             -- Not after one crash, because the count also rises when all nodes restart cleanly.
             reply.text_ := case when the_deaths > 1 then 'suspect' end;
         end if;
@@ -2038,6 +2162,14 @@ begin
                     continue;
                 end if;
                 r.seq := case when r.seq >= t.seq and r.op <> 'finished' then r.seq end;
+                if r.seq is not null and r.more ? 'delta' then
+                    states[r.at] := handover.store_delta(r.name, r.more->'delta', states[r.at]);
+                    if states[r.at] is null then
+                        reply.answer := 'no_base';
+                        return next reply;
+                        continue;
+                    end if;
+                end if;
                 if r.op = 'sleep' and r.more->'signals' <> '[]' and handover.has_signal(r.name, r.run, handover.texts(r.more->'signals')) then
                     r.more := r.more || '{"delay_s": 0}';
                 end if;
@@ -2105,6 +2237,45 @@ begin
     end if;
 end $$;
 
+-- A live session of a release before 0.3.0.
+create or replace function handover.older_session() returns text
+language plpgsql security definer set search_path = pg_catalog, pg_temp as $$
+begin
+    return (select min(session) from handover.sessions where polled_2_at > clock_timestamp() - interval '10 seconds');
+end $$;
+
+-- Counts a heartbeat, and lists the heartbeats of all sessions and keepers.
+create or replace function handover.beat(me text, version integer) returns table (session_ text, beat_ bigint) language plpgsql as $$
+declare
+    s record;
+    low text collate "C" := '';
+begin
+    insert into handover.sessions as own (session, beat, beat_at, polled_1_at, polled_2_at)
+    values (me, 1, now(), case when version = 1 then now() end, case when version <= 2 then now() end)
+    on conflict (session) do update set beat = own.beat + 1, beat_at = now(), polled_1_at = excluded.polled_1_at, polled_2_at = excluded.polled_2_at;
+    -- Keepers without a heartbeat are searched between the sessions. That skips the sessions' own
+    -- index entries, which pile up while an old snapshot prevents vacuum.
+    for s in select session, beat from handover.sessions union all select null, null order by 1 loop
+        loop
+            if s.session is null then
+                select min(keeper) into session_ from handover.tasks where stage = 'started' and wake_at is null and keeper > low;
+            else
+                select min(keeper) into session_ from handover.tasks
+                where stage = 'started' and wake_at is null and keeper > low and keeper < s.session;
+            end if;
+            exit when session_ is null;
+            low := session_;
+            beat_ := 0;
+            return next;
+        end loop;
+        exit when s.session is null;
+        low := s.session;
+        session_ := s.session;
+        beat_ := s.beat;
+        return next;
+    end loop;
+end $$;
+
 -- The counts for nodes that know only version 2.
 create or replace function handover.counts(stages text[] default '{later,blocked,ready,started,paused,quarantined,failed,cancelled,finished}')
 returns table (
@@ -2157,6 +2328,12 @@ create constraint trigger check_fence after insert on handover.fences initially 
     for each row when (new.revoked_by is null) execute function handover.check_fence();
 alter table handover.fences enable always trigger check_fence;
 
+create trigger drop_replaced_deltas after update of state on handover.tasks for each row
+    when (octet_length(old.state) = 0 and octet_length(new.state) is distinct from 0) execute function handover.drop_deltas();
+create trigger drop_deleted_deltas after delete on handover.tasks for each row
+    when (octet_length(old.state) = 0) execute function handover.drop_deltas();
+create trigger drop_all_deltas after truncate on handover.tasks execute function handover.drop_deltas();
+
 ---------------------------------------------------------------------------------------------------
 -- Rights. A role that could make a call with version 1 or 2 can still make it.
 
@@ -2205,6 +2382,11 @@ begin
             ('DELETE', 'insert on handover.chores, handover.signalled'),
             ('DELETE', 'select, insert, update, delete on handover.follow_ups'),
             ('DELETE', 'select, delete on handover.signals, handover.fences'),
+            -- Whoever may read, write or delete a state may do the same with its deltas.
+            ('SELECT', 'select on handover.deltas'),
+            ('UPDATE', 'select (name), insert, delete on handover.deltas'),
+            ('DELETE', 'select (name), delete on handover.deltas'),
+            ('TRUNCATE', 'delete, truncate on handover.deltas'),
             -- Roles with rights to single columns.
             ('columns SELECT', format('select (%s) on handover.tasks', bookkeeping)),
             ('columns INSERT', format('insert (number, delete_after, %s) on handover.tasks', added)),

@@ -18,6 +18,7 @@ mod call;
 mod connection;
 mod controls;
 mod counts;
+mod deltas;
 mod epochs;
 mod error;
 mod floors;

@@ -19,7 +19,10 @@ pub(crate) const POLL: &str =
     "select * from handover.poll_2($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)";
 
 /// The limit is `MAX_PAYLOAD`.
-pub(crate) const CHECKPOINT: &str = "select seq, state from handover.tasks where name = $1 and run = $2 and stage <> 'finished' and octet_length(state) <= 1048576";
+pub(crate) const CHECKPOINT: &str = "select seq, state from (
+    select seq, handover.whole_state(name, state, 1048577) as state from handover.tasks
+    where name = $1 and run = $2 and stage <> 'finished' and octet_length(state) <= 1048576 offset 0
+) t where octet_length(state) <= 1048576";
 
 pub(crate) fn assigned(
     rows: &[Row],

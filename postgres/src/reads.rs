@@ -38,10 +38,13 @@ pub(crate) fn records() -> String {
 /// `$1` has the names, `$2` the runs, and `$3` the lengths.
 pub(crate) fn checkpoint_prefixes() -> String {
     format!(
-        "select at, state is not null as is_found, substring(state for len) as prefix from (
-            select at, len, state, sum(least(len, octet_length(state))) over earlier as bytes
+        "select at, state is not null as is_found, handover.whole_state(name, state, len) as prefix from (
+            select at, name, len, state, sum(least(len, coalesce(size, octet_length(state), 0))) over earlier as bytes
             from unnest($1, $2, $3) with ordinality q (name, run, len, at)
-            left join lateral (select state from handover.tasks where name = q.name and run = q.run limit 1) t on true {EARLIER}
+            left join lateral (select state from handover.tasks where name = q.name and run = q.run limit 1) t on true
+            left join lateral (
+                select size from handover.deltas where name = q.name and octet_length(state) = 0 order by number desc limit 1
+            ) d on true {EARLIER}
         ) t where coalesce(bytes, 0) < {MAX_BYTES} order by at"
     )
 }

@@ -28,6 +28,7 @@ use uuid::Uuid;
 use crate::connection::{Dialer, Line, Param, Source, connector};
 use crate::controls::ControlRow;
 use crate::counts::Recounter;
+use crate::deltas::Bases;
 use crate::floors::Floors;
 use crate::listing::{EXACT_TOTAL, SlowListings};
 use crate::search::Search;
@@ -45,6 +46,7 @@ pub struct Postgres {
     dialer: Dialer,
     listener: Option<Dialer>,
     writes: Line,
+    bases: Bases,
     /// The last write failed or was dropped, so it may have committed without being durable.
     is_write_in_doubt: AtomicBool,
     /// The answer to a write has announced a command. It wakes a node that gets no notifications.
@@ -96,6 +98,7 @@ impl Postgres {
             recounter: Recounter::spawn(dialer.clone()),
             dialer,
             writes: Line::for_calls(),
+            bases: Bases::new(),
             is_write_in_doubt: AtomicBool::new(false),
             commanded: watch::Sender::new(()),
             polls: Line::for_calls(),
@@ -142,7 +145,22 @@ impl Postgres {
         rows.iter().map(listing::summary).collect::<Result<_, _>>().map_err(unreadable)
     }
 
+    /// Sends large checkpoints as deltas, and then those whole whose deltas were refused.
     async fn send(&self, session: &str, batch: &Batch<'_>) -> Result<Vec<Row>, StoreError> {
+        let plan = self.bases.plan(batch);
+        let mut rows =
+            self.send_as_is(session, plan.encode(batch).as_ref().unwrap_or(batch)).await?;
+        let (refused, again) = plan.refused(batch, &rows);
+        if !refused.is_empty() {
+            for (at, row) in refused.into_iter().zip(self.send_as_is(session, &again).await?) {
+                rows[at] = row;
+            }
+        }
+        self.bases.record(batch, plan, &rows);
+        Ok(rows)
+    }
+
+    async fn send_as_is(&self, session: &str, batch: &Batch<'_>) -> Result<Vec<Row>, StoreError> {
         let newest = self.dialer.newest.get();
         // A repeated write changes nothing, and so would not wait for a synchronous standby.
         if self.is_write_in_doubt.swap(true, Ordering::Relaxed) {

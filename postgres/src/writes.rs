@@ -21,7 +21,7 @@ pub(crate) const SQL: &str =
 /// Leaves room for later versions in a `bigint`.
 const MAX_VERSION: u64 = 1 << 62;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Batch<'a> {
     ops: Vec<&'static str>,
     names: Vec<&'a str>,
@@ -85,6 +85,39 @@ impl<'a> Batch<'a> {
         self.data.push(work.map(|work| &*work.args).or(output));
         self.nodes.push(work.map(|work| &*work.nodes));
         self.more.push(more.map(|more| more.to_string()));
+    }
+
+    /// Appends a request of another batch.
+    pub(crate) fn push_from(&mut self, other: &Self, at: usize) {
+        let Self { ops, names, runs, leases, epochs, seqs, states, data, nodes, more } = other;
+        self.ops.push(ops[at]);
+        self.names.push(names[at]);
+        self.runs.push(runs[at]);
+        self.leases.push(leases[at]);
+        self.epochs.push(epochs[at]);
+        self.seqs.push(seqs[at]);
+        self.states.push(states[at]);
+        self.data.push(data[at]);
+        self.nodes.push(nodes[at]);
+        self.more.push(more[at].clone());
+    }
+
+    /// The operation, the task's name and the checkpoint of each request.
+    pub(crate) fn requests(&self) -> impl Iterator<Item = (&str, &str, Option<&[u8]>)> {
+        (0..self.ops.len()).map(|at| (self.ops[at], self.names[at], self.states[at]))
+    }
+
+    /// Replaces a request's checkpoint by the literals and the description that `encode` returns.
+    pub(crate) fn set_delta(
+        &mut self,
+        at: usize,
+        encode: impl FnOnce(&'a [u8]) -> (&'a [u8], serde_json::Value),
+    ) {
+        let Some((literals, delta)) = self.states[at].map(encode) else { return };
+        let more = self.more[at].as_deref().and_then(|more| serde_json::from_str(more).ok());
+        let mut more: serde_json::Value = more.unwrap_or_default();
+        more["delta"] = delta;
+        (self.states[at], self.more[at]) = (Some(literals), Some(more.to_string()));
     }
 
     pub(crate) fn params<'p>(&'p self, session: &'p &str, newest: &'p i64) -> [Param<'p>; 12] {

@@ -40,6 +40,9 @@ pub use self::requests::{
 };
 pub use self::sessions::{ActiveRuns, Session};
 pub use self::stats::{Sample, Stats};
+// For handover-postgres, and no part of the API.
+#[doc(hidden)]
+pub use crate::rules::delta;
 use crate::rules::ids::Name;
 #[doc(inline)]
 pub use crate::rules::inbox::{MAX_INBOX_BYTES, MAX_SIGNALS, StoredSignal};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::task::Task;
 use super::{Env, Machine, MachineConfig, Needs};
-use crate::branch::RunStart;
+use crate::branch::{Header, Position, RunStart};
 use crate::claim::{Claim, Spec};
 use crate::ids::{Kind, Name, RunId, SessionId};
 use crate::io::{Cause, Gone};
@@ -48,7 +48,7 @@ impl<'a> Own<'a> {
     }
 
     /// The header of the newest checkpoint that this node has.
-    pub fn latest(self) -> Option<&'a crate::branch::Header> {
+    pub fn latest(self) -> Option<&'a Header> {
         self.task.local.as_deref()?.latest.as_ref()
     }
 
@@ -240,6 +240,16 @@ impl Machine {
     pub fn run_wanted(&self, name: &Name, want: crate::claim::Want) -> Option<RunId> {
         let order = self.tasks.get(name)?.desired.as_deref()?;
         (order.want == want).then_some(order.run)
+    }
+
+    /// The header of a checkpoint that is held here, by its [key](Header::key).
+    pub fn held_checkpoint(
+        &self,
+        name: &Name,
+        run: RunId,
+        key: (Position, &SessionId),
+    ) -> Option<&Header> {
+        self.tasks.get(name)?.checkpoints(run).find(|held| held.key() == key)
     }
 
     /// The spec of a run, if that is known here.

@@ -92,7 +92,7 @@ begin
     if t.delete_after is not null and not (op = 'claim' and t.stage = 'failed' and (more->>'revives')::boolean) then
         select t.stage, t.error, t.output into answer, the_text, the_output;
         if op = 'claim' then
-            select t.seq, t.state into the_seq, the_state;
+            select t.seq, handover.whole_state(t.name, t.state) into the_seq, the_state;
         end if;
         return;
     end if;
@@ -137,7 +137,7 @@ begin
         or (not is_sure and (more->>'offer_lease')::bigint > t.lease))) then
         answer := 'holds';
     else
-        select 'holds_from', t.seq, t.state into answer, the_seq, the_state;
+        select 'holds_from', t.seq, handover.whole_state(t.name, t.state) into answer, the_seq, the_state;
     end if;
 end $$;
 

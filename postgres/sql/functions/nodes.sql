@@ -54,8 +54,9 @@ declare
     s record;
     low text collate "C" := '';
 begin
-    insert into handover.sessions as own (session, beat, beat_at, polled_1_at) values (me, 1, now(), case when version = 1 then now() end)
-    on conflict (session) do update set beat = own.beat + 1, beat_at = now(), polled_1_at = excluded.polled_1_at;
+    insert into handover.sessions as own (session, beat, beat_at, polled_1_at, polled_2_at)
+    values (me, 1, now(), case when version = 1 then now() end, case when version <= 2 then now() end)
+    on conflict (session) do update set beat = own.beat + 1, beat_at = now(), polled_1_at = excluded.polled_1_at, polled_2_at = excluded.polled_2_at;
     -- Keepers without a heartbeat are searched between the sessions. That skips the sessions' own
     -- index entries, which pile up while an old snapshot prevents vacuum.
     for s in select session, beat from handover.sessions union all select null, null order by 1 loop
@@ -86,4 +87,11 @@ declare
 begin
     update handover.sessions set kinds = accepted, free_kinds = free
     where session = me and (kinds, free_kinds) is distinct from (accepted, free);
+end $$;
+
+-- A live session of a release before 0.3.0.
+create or replace function handover.older_session() returns text
+language plpgsql security definer set search_path = pg_catalog, pg_temp as $$
+begin
+    return (select min(session) from handover.sessions where polled_2_at > clock_timestamp() - interval '10 seconds');
 end $$;

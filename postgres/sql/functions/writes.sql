@@ -48,6 +48,7 @@ declare
     all_deaths integer[];
     revisions text[];
     accepted_offers boolean[];
+    began timestamptz := clock_timestamp();
     cancelled text[];
 begin
     for t in
@@ -66,8 +67,11 @@ begin
         is_fresh := (t.more->>'fresh')::boolean and not is_repeated;
         if t.is_locked is not true then
             reply.answer := handover.refusal(t.request);
+        -- To assemble the deltas of a whole batch could take longer than the node waits.
+        elsif octet_length(t.state) = 0 and clock_timestamp() > began + interval '1 second' then
+            reply.answer := 'busy';
         elsif t.delete_after is not null and (t.stage = 'failed' and (t.more->>'revives')::boolean) is not true then
-            reply := (t.at, t.stage, null, t.error, null, t.seq, t.state, t.output);
+            reply := (t.at, t.stage, null, t.error, null, t.seq, handover.whole_state(t.name, t.state), t.output);
         elsif (case when t.owner = me then same_generation and t.lease > t.new_lease
             else t.held and t.owner is distinct from t.more->>'over' end) then
             reply.answer := 'held';
@@ -140,7 +144,7 @@ begin
             end;
             accepted_offers := accepted_offers || offer_is_current;
             reply := case when offer_is_current then (t.at, 'holds', reply.epoch, null, null, null, null, null)::handover.reply
-                else (t.at, 'holds_from', reply.epoch, null, null, t.seq, t.state, null)::handover.reply end;
+                else (t.at, 'holds_from', reply.epoch, null, null, t.seq, handover.whole_state(t.name, t.state), null)::handover.reply end;
             -- Not after one crash, because the count also rises when all nodes restart cleanly.
             reply.text_ := case when the_deaths > 1 then 'suspect' end;
         end if;
@@ -241,6 +245,14 @@ begin
                     continue;
                 end if;
                 r.seq := case when r.seq >= t.seq and r.op <> 'finished' then r.seq end;
+                if r.seq is not null and r.more ? 'delta' then
+                    states[r.at] := handover.store_delta(r.name, r.more->'delta', states[r.at]);
+                    if states[r.at] is null then
+                        reply.answer := 'no_base';
+                        return next reply;
+                        continue;
+                    end if;
+                end if;
                 if r.op = 'sleep' and r.more->'signals' <> '[]' and handover.has_signal(r.name, r.run, handover.texts(r.more->'signals')) then
                     r.more := r.more || '{"delay_s": 0}';
                 end if;

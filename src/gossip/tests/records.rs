@@ -63,6 +63,7 @@ async fn three_nodes_learn_of_each_other_through_one_seed() {
         retention: BTreeMap::new(),
         inspects: false,
         retires: false,
+        applies_deltas: false,
         reads_commands: false,
         dismisses: false,
     };
@@ -384,6 +385,7 @@ async fn a_node_that_says_too_much_of_itself_is_told_so() {
         retention: BTreeMap::new(),
         inspects: false,
         retires: false,
+        applies_deltas: false,
         reads_commands: false,
         dismisses: false,
     };

@@ -23,7 +23,7 @@ use crate::rules::message::Message;
 use crate::task::{Past, Permit};
 
 /// Frames up to this size may overtake bulk transfers.
-const SMALL: usize = 16 << 10;
+pub(super) const SMALL: usize = 16 << 10;
 
 /// A caller that is told that tasks still run ends the process next: by then its peers are to have heard which those are.
 const LAST_WORDS: Duration = Duration::from_millis(100);
@@ -201,7 +201,12 @@ impl Control {
     }
 
     fn send_core(&mut self, to: &SessionId, message: Message) {
-        self.send(to, &Wire::Core(Box::new(message)));
+        if let Message::Obsolete { header } = &message {
+            self.deltas.outgoing.forget_copy(to, &header.name);
+        }
+        if !self.send_delta(to, &message) {
+            self.send(to, &Wire::Core(Box::new(message)));
+        }
     }
 
     /// Sends a frame. One that no link takes is lost, as it would be with the link.
@@ -211,6 +216,16 @@ impl Control {
 
     /// The same to several sessions, encoded once.
     pub(crate) fn send_each(&mut self, all: &[SessionId], frame: &Wire) {
+        self.send_as(all, frame, class);
+    }
+
+    /// The same, in the queue that `class` chooses for the encoded frame.
+    pub(super) fn send_as(
+        &mut self,
+        all: &[SessionId],
+        frame: &Wire,
+        class: impl Fn(&Bytes) -> Class,
+    ) {
         let bytes = match wire::encode(frame) {
             Ok(bytes) => bytes,
             Err(error) => {

@@ -61,6 +61,7 @@ impl Control {
             match full.0 {
                 Pending::Write(written) => self.on_written(written, Some(why)),
                 Pending::Load(header) => self.on_loaded(*header, Err(why)),
+                Pending::Base(header) => self.refuse_deltas(&header.name),
                 Pending::End { .. } => {
                     tracing::debug!(target: "handover::task", why, "the result of a run will be replicated later");
                 }
@@ -84,11 +85,7 @@ impl Control {
                 self.on_written(written, result.err().map(|error| error.to_string()));
             }
             (Pending::Load(header), Reply::Loaded(result)) => {
-                if let Err(StoreError::Corrupt(damage)) = &result
-                    && let Damage::Checkpoint { fell_back_to: Some(to), .. } = &**damage
-                {
-                    self.feed(Event::FellBack { damaged: (*header).clone(), to: (**to).clone() });
-                }
+                self.note_fallback(&header, result.as_ref().err());
                 let state = match result {
                     Ok(found) => Ok(found.map(|(_, state)| state)),
                     // Told as damage; the store holds it no more.
@@ -96,6 +93,10 @@ impl Control {
                     Err(error) => Err(error.to_string()),
                 };
                 self.on_loaded(*header, state);
+            }
+            (Pending::Base(header), Reply::Loaded(result)) => {
+                self.note_fallback(&header, result.as_ref().err());
+                self.on_base(&header.name, result.ok().flatten());
             }
             (Pending::Output(whom), Reply::Output(result)) => {
                 let output = self.read_output(result);
@@ -122,6 +123,15 @@ impl Control {
             }
         }
         self.report_damage(answer.damage);
+    }
+
+    /// Tells the machine if an older checkpoint now stands for one that could not be read.
+    fn note_fallback(&mut self, header: &Header, error: Option<&StoreError>) {
+        if let Some(StoreError::Corrupt(damage)) = error
+            && let Damage::Checkpoint { fell_back_to: Some(to), .. } = &**damage
+        {
+            self.feed(Event::FellBack { damaged: header.clone(), to: (**to).clone() });
+        }
     }
 
     fn read_output(&self, result: Result<Option<Bytes>, StoreError>) -> Option<Bytes> {

@@ -151,6 +151,7 @@ impl Control {
         self.links.unwant(session);
         self.peers.unwanted(session);
         self.queries.lost(session);
+        self.deltas.outgoing.forget_peer(session);
     }
 
     pub(crate) fn on_link(&mut self, event: LinkEvent) {
@@ -183,6 +184,7 @@ impl Control {
     fn on_link_down(&mut self, with: SessionId, refused: bool) {
         tracing::debug!(target: "handover::link", peer = %with, refused, "link down");
         self.queries.lost(&with);
+        self.deltas.outgoing.forget_peer(&with);
         self.telemetry.conflicts.link_down(&with);
         self.peers.rerouted = true;
         self.names.feed(&*self.clock, || names::Event::Cut(with.clone()));
@@ -199,6 +201,9 @@ impl Control {
             Some(Wire::Core(message)) => {
                 if matches!(*message, Message::Offer { .. } | Message::Transferred { .. }) {
                     self.shedding.overload.note_handover(self.clock.boot());
+                }
+                if let Message::CheckpointReply { name, position, .. } = &*message {
+                    self.deltas.outgoing.answered(&from, name, *position);
                 }
                 self.peers.rerouted |= message.may_reroute();
                 self.feed(Event::Message { from, message: *message });
@@ -228,6 +233,10 @@ impl Control {
             }
             Some(Wire::Happened(page)) => self.on_happened(from, *page),
             Some(Wire::Missed(seen)) => self.on_missed(&from, &seen),
+            Some(Wire::Delta(delta)) => self.on_delta(from, *delta),
+            Some(Wire::DeltaRefused { name, position }) => {
+                self.on_delta_refused(&from, &name, position);
+            }
             None => {}
         }
     }

@@ -7,6 +7,7 @@ pub(super) mod blocking;
 pub(super) mod calls;
 mod capacity;
 pub(super) mod checkpoints;
+mod deltas;
 pub(super) mod discovery;
 pub(super) mod disk;
 pub(super) mod draining;
@@ -40,6 +41,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use self::blocking::Runtime;
 use self::calls::Calls;
 use self::checkpoints::Checkpoints;
+use self::deltas::Deltas;
 use self::discovery::Discovery;
 use self::draining::Draining;
 use self::external::Stored;
@@ -108,6 +110,7 @@ pub(super) struct Control {
 
     // The state of the loop itself.
     pub(super) checkpoints: Checkpoints,
+    pub(super) deltas: Deltas,
     pub(super) peers: Peers,
     pub(super) calls: Calls,
     pub(super) queries: Queries,
@@ -305,6 +308,7 @@ impl Control {
             metrics::overload(&self.shedding.overload);
             self.count_failed_attempts();
             self.keep_controls(now);
+            self.expire_deltas(now);
             // These pass over all tasks.
             if self.shedding.may_scan() {
                 self.set_gauges();

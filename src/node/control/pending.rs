@@ -11,6 +11,8 @@ pub(crate) enum Pending {
     Write(Written),
     /// A checkpoint for the machine.
     Load(Box<Header>),
+    /// The base of a task's first waiting delta.
+    Base(Box<Header>),
     /// What an end brought, for the machine.
     End { name: Name, run: RunId },
     /// The last state of a revoked failure, for the machine.

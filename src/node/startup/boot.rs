@@ -262,6 +262,7 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
         retention: kinds.retentions(),
         inspects: true,
         retires: true,
+        applies_deltas: true,
         reads_commands: true,
         dismisses: true,
     };
@@ -375,6 +376,7 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
         silence_floor: config.timing.silence_floor,
         mute: false,
         shedding: Default::default(),
+        deltas: Default::default(),
     };
     control.merge_settings(control.checkpoints.disk.settings());
     let inputs = Inputs {

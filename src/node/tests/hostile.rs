@@ -20,10 +20,8 @@ async fn event(events: &mut mpsc::Receiver<LinkEvent>) -> LinkEvent {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn who_sends_what_no_build_sends_loses_its_link_and_who_sends_what_a_later_one_may_does_not()
-{
-    let node = start("a", None).await;
+/// A session that is no node, with its link to a node.
+pub(super) async fn link_to(node: &Node) -> (SessionId, Links, mpsc::Receiver<LinkEvent>) {
     let loopback = ([127, 0, 0, 1], 0).into();
     let errs = SessionId::new(NodeId::new("errs").unwrap(), Uuid::now_v7());
     let (sender, mut events) = mpsc::channel(64);
@@ -42,7 +40,14 @@ async fn who_sends_what_no_build_sends_loses_its_link_and_who_sends_what_a_later
     let links = Links::start(config, sender).await.unwrap();
     links.want(node.session(), node.address());
     assert!(matches!(event(&mut events).await, LinkEvent::Up { .. }));
+    (errs, links, events)
+}
 
+#[tokio::test(start_paused = true)]
+async fn who_sends_what_no_build_sends_loses_its_link_and_who_sends_what_a_later_one_may_does_not()
+{
+    let node = start("a", None).await;
+    let (errs, links, mut events) = link_to(&node).await;
     links.send(node.session(), Class::Control, b"of a later build"[..].into()).unwrap();
     if let Ok(event) = timeout(Duration::from_millis(300), event(&mut events)).await {
         panic!("{event:?}");

@@ -38,6 +38,7 @@ mod console;
 mod cut_steps;
 #[cfg(feature = "redb")]
 mod damage;
+mod deltas;
 mod failing;
 mod fan_out;
 mod fencing;

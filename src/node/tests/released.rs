@@ -197,6 +197,7 @@ fn records_of_the_first_release_are_read_and_written_alike() {
         retention: BTreeMap::new(),
         inspects: false,
         retires: false,
+        applies_deltas: false,
         reads_commands: false,
         dismisses: false,
     };

@@ -2,6 +2,7 @@
 //!
 //! Other releases read this too: see "How formats may grow" in CONTRIBUTING.md before you change it.
 
+pub(super) mod delta;
 pub(super) mod question;
 pub(super) mod records;
 pub(super) mod salvage;
@@ -11,10 +12,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use self::delta::CheckpointDelta;
 use self::question::{Question, Reply};
 use crate::inspect::log::{Page, Seen};
 pub(super) use crate::msgpack::{decode, decode_next, encode};
-use crate::rules::branch::Progress;
+use crate::rules::branch::{Position, Progress};
 use crate::rules::ids::{Kind, Name, RunId, SessionId};
 use crate::rules::later::grows;
 use crate::rules::limits;
@@ -85,6 +87,17 @@ pub(crate) enum Wire {
     /// Asks for the entries of the history that come after those seen. Only to such nodes.
     #[serde(rename = "m")]
     Missed(Seen),
+    /// A checkpoint as a delta. Only to nodes whose record says that they apply deltas.
+    #[serde(rename = "d")]
+    Delta(Box<CheckpointDelta>),
+    /// The sender cannot apply a [`Wire::Delta`], and needs the whole checkpoint.
+    #[serde(rename = "w")]
+    DeltaRefused {
+        /// The task.
+        name: Name,
+        /// The position of the new checkpoint.
+        position: Position,
+    },
 }
 
 /// What one node asks another about a task.
@@ -228,7 +241,7 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
-    use crate::rules::branch::{Ancestor, Header, Position};
+    use crate::rules::branch::{Ancestor, Header};
     use crate::rules::claim::{Claim, Phase, Spec};
     use crate::rules::deaths::Deaths;
     use crate::rules::ids::{Kind, NodeId, SessionId};

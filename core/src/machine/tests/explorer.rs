@@ -149,6 +149,7 @@ fn record(voters: &Voters) -> NodeRecord {
         retention: BTreeMap::new(),
         inspects: false,
         retires: false,
+        applies_deltas: false,
         reads_commands: false,
         dismisses: false,
         rollout: None,

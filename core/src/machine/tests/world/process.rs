@@ -150,6 +150,7 @@ impl World {
             retention: BTreeMap::new(),
             inspects: false,
             retires: setup.retires,
+            applies_deltas: false,
             reads_commands: setup.retires,
             dismisses: false,
         };

@@ -1,0 +1,166 @@
+//! Finds what has changed, without a copy of the base.
+//!
+//! Bytes are cut into chunks where a rolling hash says so, as in FastCDC, so an insertion moves the
+//! later cuts with it. A chunk whose hash the base has too is a copy.
+
+use std::collections::HashMap;
+use std::ops::Range;
+
+use foldhash::fast::FixedState;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::{Delta, MAX_LEN, MAX_PIECES, Piece};
+
+/// The bounds of a chunk's length. With [`CUT_BITS`], a chunk has 112 bytes on average.
+const MIN_CHUNK: usize = 48;
+const MAX_CHUNK: usize = 1024;
+/// A chunk ends where so many of the rolling hash's high bits are zero.
+const CUT_BITS: u32 = 6;
+/// The rolling hash depends on so many bytes.
+const WINDOW: usize = u32::BITS as usize;
+
+/// After so many versions in a row without a useful delta, only every [`PROBE_EVERY`]th is tried.
+const MAX_MISSES: u32 = 4;
+const PROBE_EVERY: u32 = 16;
+
+/// A random number for each byte, from SplitMix64.
+static GEAR: [u32; 256] = {
+    let (mut table, mut byte) = ([0; 256], 0);
+    while byte < table.len() {
+        let mut x = (byte as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        table[byte] = (x >> 32) as u32;
+        byte += 1;
+    }
+    table
+};
+
+/// What a sender remembers of a base: 12 bytes for each chunk, or about a tenth of the base.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Signature {
+    seed: u64,
+    /// The hash and the end of each chunk.
+    hashes: Vec<u64>,
+    ends: Vec<u32>,
+    /// The versions in a row, up to this one, that had no useful delta.
+    misses: u32,
+}
+
+impl Signature {
+    /// The signature of some bytes. With a random `seed`, whoever supplies a part of the bytes
+    /// cannot prepare two chunks with one hash.
+    pub fn new(bytes: &[u8], seed: u64) -> Self {
+        Self::empty(seed, 0).diff(bytes).1
+    }
+
+    /// Returns the delta from this signature's bytes to `bytes`, if it saves at least a quarter, and
+    /// the signature of `bytes`.
+    pub fn diff(&self, bytes: &[u8]) -> (Option<Delta>, Self) {
+        let misses = self.misses.wrapping_add(1);
+        let mut next = Self::empty(self.seed, misses);
+        // A state that is compressed or encrypted changes throughout, and would be scanned in vain.
+        let rests = self.hashes.is_empty() && misses > MAX_MISSES;
+        if bytes.len() > MAX_LEN || (rests && !misses.is_multiple_of(PROBE_EVERY)) {
+            return (None, next);
+        }
+        let pieces = self.scan(bytes, &mut next);
+        let delta = useful(pieces, bytes);
+        if delta.is_some() {
+            next.misses = 0;
+        } else if misses > MAX_MISSES && !rests {
+            next = Self::empty(self.seed, misses);
+        }
+        (delta, next)
+    }
+
+    const fn empty(seed: u64, misses: u32) -> Self {
+        Self { seed, hashes: Vec::new(), ends: Vec::new(), misses }
+    }
+
+    /// Returns the pieces of `bytes`, and adds their chunks to `next`.
+    fn scan(&self, bytes: &[u8], next: &mut Self) -> Vec<Piece> {
+        let hash_of = |chunk| xxh3_64_with_seed(chunk, self.seed);
+        let (mut pieces, mut index, mut expected, mut at) = (Vec::new(), None, 0, 0);
+        while at < bytes.len() {
+            let rest = &bytes[at..];
+            // Most chunks follow the same chunk as in the base, which saves the search for their end.
+            // The base's last chunk ends at no cut.
+            let guess = (expected + 1 < self.hashes.len())
+                .then(|| rest.get(..self.range(expected).len()))
+                .flatten()
+                .filter(|chunk| hash_of(chunk) == self.hashes[expected]);
+            let (len, hash, found) = if let Some(chunk) = guess {
+                (chunk.len(), self.hashes[expected], Some(expected))
+            } else {
+                let len = chunk_len(rest);
+                let hash = hash_of(&rest[..len]);
+                let found = index.get_or_insert_with(|| self.index()).get(&hash).copied();
+                (len, hash, found.filter(|chunk| self.range(*chunk).len() == len))
+            };
+            expected = found.map_or(expected, |chunk| chunk + 1);
+            let from = found.map(|chunk| self.range(chunk).start as u32);
+            append(&mut pieces, Piece { from, len: len as u32 });
+            at += len;
+            next.hashes.push(hash);
+            next.ends.push(at as u32);
+        }
+        next.hashes.shrink_to_fit();
+        next.ends.shrink_to_fit();
+        pieces
+    }
+
+    fn range(&self, chunk: usize) -> Range<usize> {
+        let start = chunk.checked_sub(1).map_or(0, |before| self.ends[before]);
+        start as usize..self.ends[chunk] as usize
+    }
+
+    /// The first chunk with each hash.
+    fn index(&self) -> HashMap<u64, usize, FixedState> {
+        self.hashes.iter().copied().enumerate().rev().map(|(chunk, hash)| (hash, chunk)).collect()
+    }
+
+    /// The memory that it takes, in bytes.
+    #[cfg(test)]
+    pub(super) const fn size(&self) -> usize {
+        self.hashes.capacity() * 8 + self.ends.capacity() * 4
+    }
+}
+
+/// The length of the first chunk of `bytes`.
+fn chunk_len(bytes: &[u8]) -> usize {
+    let (end, mut hash) = (bytes.len().min(MAX_CHUNK), 0_u32);
+    // A short pattern that repeats may have no cut. Its lowest hash still marks the same place each time.
+    let (mut lowest, mut fallback) = (u32::MAX, end);
+    for (at, byte) in bytes[..end].iter().enumerate().skip(MIN_CHUNK - WINDOW) {
+        hash = (hash << 1).wrapping_add(GEAR[usize::from(*byte)]);
+        if hash <= lowest && at >= MIN_CHUNK {
+            if hash >> (u32::BITS - CUT_BITS) == 0 {
+                return at + 1;
+            }
+            (lowest, fallback) = (hash, at + 1);
+        }
+    }
+    if end < MAX_CHUNK { end } else { fallback }
+}
+
+/// Appends a piece, or lengthens the last one.
+fn append(pieces: &mut Vec<Piece>, new: Piece) {
+    match pieces.last_mut() {
+        Some(last) if last.from.map(|from| from + last.len) == new.from => last.len += new.len,
+        _ => pieces.push(new),
+    }
+}
+
+/// The delta with these pieces of `bytes`, unless it saves too little.
+fn useful(pieces: Vec<Piece>, bytes: &[u8]) -> Option<Delta> {
+    let (mut literals, mut at) = (Vec::new(), 0);
+    for piece in &pieces {
+        let range = at..at + piece.len as usize;
+        at = range.end;
+        literals.extend(piece.from.is_none().then(|| &bytes[range]));
+    }
+    let weight = literals.iter().map(|it| it.len()).sum::<usize>() + Piece::WEIGHT * pieces.len();
+    let is_useful = pieces.len() <= MAX_PIECES && weight < bytes.len() / 4 * 3;
+    is_useful.then(|| Delta { pieces, literals: literals.concat().into() })
+}
