@@ -5,10 +5,11 @@ import { h } from './dom.js';
 import { entries } from './history.js';
 import { hasNode, keyLink, kindLink, taskState } from './labels.js';
 import { ask, orders } from './orders.js';
-import { advice, capital, clock, count, duration, facts, href, nodeLink, number, progress, quiet, section, state, table, taskLink, title, unanswered } from './parts.js';
+import { advice, capital, clock, count, duration, facts, href, nodeLink, number, progress, quiet, section, taskLink, title, unanswered } from './parts.js';
 import { dataSection } from './task-data.js';
 import { taskTable } from './tasks.js';
 import { sentence } from './text.js';
+import { timelineSection } from './timeline.js';
 
 const ENDED = ['finished', 'failed', 'cancelled', 'superseded'];
 const HALTED = ['paused', 'parked', 'quarantined'];
@@ -123,32 +124,6 @@ function route({ entries }) {
   return moves.length > 0 && section('route', 'Where it ran', h('ol.route', h('li', nodeLink(moves[0].from)), moves.map(stop)));
 }
 
-const STEP_COLUMNS = [
-  { name: 'Step', look: 'lead' },
-  { name: 'State', look: 'aside' },
-  { name: 'Began (UTC)', label: 'began' },
-  { name: 'Took', label: 'took', look: 'figure' },
-  { name: 'Attempts', label: 'attempts', look: 'figure' },
-];
-
-/**
- * The last steps of a flow.
- * @param {{name: string, began_unix_ms: number, took_ms: ?number, attempts: number, failed: boolean}[]} [steps]
- */
-function flowSteps(steps) {
-  const rows = steps?.map(({ name, began_unix_ms, took_ms, attempts, failed }, index) => ({
-    key: String(index),
-    cells: [
-      h('bdi', name),
-      took_ms == null ? state('running', 'current') : state(failed ? 'failed' : 'finished'),
-      clock(began_unix_ms),
-      took_ms != null && duration(took_ms),
-      number(attempts),
-    ],
-  }));
-  return rows && section('steps', 'Steps', table('Steps', STEP_COLUMNS, rows));
-}
-
 function childrenOf(page, name, listings) {
   const children = listings.flatMap(({ tasks }) => tasks).filter(({ parent }) => parent === name);
   return children.length > 0 && section('children', 'Children', taskTable(page, 'Children', children),
@@ -185,7 +160,7 @@ export const task = {
         data.task.unknown ? h('p.card.empty', sentence(capital(data.task.unknown))) : present(page, data.task),
         h('div.beside', !data.task.unknown && section('facts', 'Facts', factsOf(data.task)), route(data.history)),
         !data.task.unknown && dataSection(page),
-        flowSteps(data.task.activity?.steps),
+        timelineSection(data.task.timeline, page.memory.taskData?.fields.get('state')),
         childrenOf(page, name, data.children),
         section('history', 'History', entries(data.history, 'No move, failure or command is recorded for this task.', true)),
       ],

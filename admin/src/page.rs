@@ -44,6 +44,7 @@ const FILES: &[(&str, &str, &str)] = &[
     ("/task.js", SCRIPT, include_str!("../page/task.js")),
     ("/tasks.js", SCRIPT, include_str!("../page/tasks.js")),
     ("/text.js", SCRIPT, include_str!("../page/text.js")),
+    ("/timeline.js", SCRIPT, include_str!("../page/timeline.js")),
     ("/toast.js", SCRIPT, include_str!("../page/toast.js")),
     ("/trends.js", SCRIPT, include_str!("../page/trends.js")),
 ];

@@ -121,12 +121,12 @@ impl Scene {
         self.shops[1].post("/checkout", &[("name", "order/7")]).unwrap();
         self.go("task?name=order/7");
         self.page.sees("#why", &["waits for the signal", "approval"]);
-        self.page.sees("#steps tr", &["reserve <stock>", "finished"]);
-        self.page.until(
-            "document.querySelector('#steps tr:nth-child(2)').lastChild.textContent === '3'",
-        );
+        self.page.sees("#timeline li", &["reserve <stock>", "done"]);
+        self.page.sees("#timeline li", &["charge", "3 attempts", "the bank is busy"]);
         self.page.look("flow");
         self.order("cancel", "order/7");
+        self.page.sees("#timeline li", &["approval", "interrupted"]);
+        self.page.sees("#timeline li:last-child", &["command", "cancel"]);
     }
 
     fn shows_a_task_that_fails(&self) {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -10,6 +11,7 @@ use super::ids::{Kind, Name, RunId, SessionId};
 use super::inbox::Marks;
 use super::lease::Epoch;
 use super::limits;
+use super::timeline::CallKind;
 use crate::planted::{Bug, planted};
 
 /// Where a checkpoint stands in its line of descent: ordered by epoch, then sequence number.
@@ -93,8 +95,8 @@ pub struct Wait {
     pub is_backoff: bool,
 }
 
-const fn is_zero(number: &u32) -> bool {
-    *number == 0
+fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
+    *number == T::default()
 }
 
 impl Wait {
@@ -127,7 +129,8 @@ impl Wait {
     }
 }
 
-/// The last steps of a flow, the oldest first. Only operators read them.
+/// The last steps of a flow, the oldest first. Only operators read them. Add steps with
+/// [`Trail::push`], which keeps some earlier ones too.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trail(
     #[serde(deserialize_with = "limits::list::<_, _, { Trail::MAX }>")] pub Vec<TrailStep>,
@@ -139,9 +142,9 @@ impl Trail {
     /// The length in bytes to which a step's name is truncated.
     pub const MAX_NAME: usize = 200;
 
-    /// The name of the step that has begun and not ended.
+    /// The name of the newest step that has begun and not ended.
     pub fn current(&self) -> Option<&str> {
-        self.0.last().filter(|step| step.took_ms.is_none()).map(|step| step.name.as_str())
+        self.0.iter().rfind(|step| step.took_ms.is_none()).map(|step| step.name.as_str())
     }
 }
 
@@ -164,6 +167,40 @@ pub struct TrailStep {
     /// The step ended with an error.
     #[serde(rename = "f", skip_serializing_if = "std::ops::Not::not")]
     pub has_failed: bool,
+    /// The type of the call. Nodes of 0.2.0 drop this field and the following ones.
+    #[serde(rename = "k", skip_serializing_if = "CallKind::is_step")]
+    pub kind: CallKind,
+    /// The call reached its deadline, which the flow has allowed for.
+    #[serde(rename = "x", skip_serializing_if = "std::ops::Not::not")]
+    pub has_expired: bool,
+    /// The flow has gone on to something else, although the call had not ended.
+    #[serde(rename = "i", skip_serializing_if = "std::ops::Not::not")]
+    pub is_interrupted: bool,
+    /// The error of the last failed attempt.
+    #[serde(
+        rename = "e",
+        skip_serializing_if = "String::is_empty",
+        deserialize_with = "limits::text::<_, { Trail::MAX_ERROR }>"
+    )]
+    pub error: String,
+    /// The name of the signal that the call has read.
+    #[serde(
+        rename = "s",
+        skip_serializing_if = "String::is_empty",
+        deserialize_with = "limits::text::<_, { Trail::MAX_SIGNAL }>"
+    )]
+    pub signal: String,
+    /// The number of steps that are left out right before this one.
+    #[serde(rename = "o", skip_serializing_if = "is_zero")]
+    pub skipped: u64,
+    /// Only in a trail's first step: the steps that are kept from before it. They stay encoded,
+    /// because they seldom change and every commit copies them. Read them with [`Trail::kept`].
+    #[serde(
+        rename = "p",
+        skip_serializing_if = "Bytes::is_empty",
+        deserialize_with = "limits::bytes::<_, _, { Trail::MAX_EARLIER_BYTES }>"
+    )]
+    pub earlier: Bytes,
 }
 
 /// What a checkpoint says of itself, apart from the state's bytes.

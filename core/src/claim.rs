@@ -16,6 +16,7 @@ use super::lease::{Epoch, Lease};
 use super::limits;
 use super::mode::{Mode, Terms};
 use super::nodes::Nodes;
+use super::timeline::CommandLog;
 use super::trace::TraceContext;
 use crate::planted::{Bug, planted};
 
@@ -608,6 +609,9 @@ pub struct Desired {
     /// The value.
     #[serde(rename = "d")]
     pub want: Want,
+    /// This command and those before it, for operators. Empty if a ledger has them.
+    #[serde(rename = "l", default, skip_serializing_if = "CommandLog::is_empty")]
+    pub log: CommandLog,
 }
 
 impl Desired {

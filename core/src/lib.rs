@@ -47,6 +47,7 @@ pub mod reconcile;
 pub mod record;
 pub mod stored;
 pub mod time;
+pub mod timeline;
 pub mod timing;
 pub mod trace;
 #[cfg(test)]

@@ -18,6 +18,7 @@ use super::lease::Epoch;
 use super::limits;
 use super::record::NodeState;
 use super::time::Time;
+use super::timeline::FlowRecord;
 use super::votes::{Ballot, Denial};
 
 /// A message from session to session. Lost with the link; every exchange is repeated or times out.
@@ -279,6 +280,13 @@ pub enum Message {
         /// How long ago it ended, as far as the sender knows: a copy is no younger.
         #[serde(default)]
         age: Duration,
+        /// The encoded [`FlowRecord`] of a flow.
+        #[serde(
+            default,
+            skip_serializing_if = "Option::is_none",
+            deserialize_with = "limits::optional_bytes::<_, { FlowRecord::MAX }>"
+        )]
+        record: Option<Bytes>,
     },
     /// To a [`Message::Ended`].
     EndedReply {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -9,6 +10,8 @@ use super::branch::Header;
 use super::claim::{Claim, Cut, Desired, Failed, Spec};
 use super::deaths::Deaths;
 use super::lease::Epoch;
+use super::limits;
+use super::timeline::FlowRecord;
 
 /// One run.
 #[derive(Clone, Debug, PartialEq)]
@@ -34,6 +37,13 @@ pub struct StoredEnd {
     pub claim: Claim,
     /// When, in unix seconds: boot time means nothing to the next process.
     pub at: u64,
+    /// The encoded [`FlowRecord`] of a flow.
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "limits::optional_bytes::<_, { FlowRecord::MAX }>"
+    )]
+    pub record: Option<Bytes>,
 }
 
 /// What the next process of a node is to know of those that died with a run (Rule 28).

@@ -58,6 +58,8 @@ alter table handover.tasks
     add command text,
     -- The version of the last command, in Unix microseconds. A command with a lower version changes nothing.
     add command_version bigint;
+-- The last commands, for operators: see handover.with_command.
+alter table handover.tasks add commands jsonb;
 -- With true, the notice tells the keeper to read the run's command. With false, the run was cancelled.
 alter table handover.notices add is_command boolean not null default false;
 -- With these defaults a node restores the row after a tool has emptied the table.
@@ -228,6 +230,7 @@ begin
         update handover.tasks
         set stage = handover.waiting_stage(null, limit_key), not_before = null, error = null, delete_after = null,
             command_version = handover.next_version(command_version, 'resume'),
+            commands = handover.with_command(commands, 'retry'),
             retried = true, lease = null, paused = false, deaths = 0, queued_ms = default, ended_ms = null
         where name = any (names) returning limit_key
     )
@@ -246,6 +249,37 @@ begin
     update handover.tasks set paused = false, quarantine = null, deaths = 0, command = nullif(command, 'pause'),
         wake_at = case when paused and wake_at > now() then now() else wake_at end
     where name = any (names);
+end $$;
+
+-- Adds a command to a row's `commands`, as `CommandLog::push` does. Each entry is its number, the
+-- command and the time in Unix milliseconds.
+create or replace function handover.with_command(commands jsonb, command text) returns jsonb language plpgsql as $$
+begin
+    if commands->-1->>1 = command and command <> 'retry' then
+        return commands;
+    end if;
+    return case when jsonb_array_length(commands) >= 16 then commands - 0 else coalesce(commands, '[]') end
+        || jsonb_build_array(jsonb_build_array(coalesce((commands->-1->>0)::bigint, 0) + 1, command, handover.unix_ms(clock_timestamp())));
+end $$;
+
+-- What stays of a cancelled flow's checkpoint, as in `envelope::remains`: all of it if the state has
+-- at most 16 KiB, and otherwise its header, which has the steps. Null for other tasks.
+create or replace function handover.remains(a_name text, a_state bytea) returns bytea language plpgsql stable as $$
+declare
+    -- Enough for the largest header and such a state.
+    checkpoint constant bytea := handover.whole_state(a_name, a_state, 82000);
+    -- The magic, the version, and the lengths of the header and the state.
+    fixed constant bytea := substring(checkpoint for 18);
+    header bytea;
+begin
+    if length(fixed) = 18 and substring(fixed for 8) = 'HOCP'::bytea || '\x00010000'::bytea then
+        header := substring(checkpoint for 18 + get_byte(fixed, 8) * 256 + get_byte(fixed, 9));
+        -- The field's name as MessagePack.
+        if position('\xa5'::bytea || 'trail'::bytea in header) > 0 then
+            return case when substring(fixed from 11) <= int8send(16384) then checkpoint else header end;
+        end if;
+    end if;
+    return null;
 end $$;
 
 -- Serves 'pause', which is a write of version 1, and one command other than 'sleep'.
@@ -760,7 +794,9 @@ begin
     with ended as (
         update handover.tasks t
         set stage = e.stage, output = e.output, error = e.error, dismissed = false, keeper = null, held = false,
-            state = case when e.stage = 'failed' then t.state end, delete_after = clock_timestamp() + e.retention,
+            state = case when e.stage = 'failed' then t.state
+                when e.stage = 'cancelled' and t.state is not null then handover.remains(t.name, t.state) end,
+            delete_after = clock_timestamp() + e.retention,
             wake_at = null, quarantine = null, cancelling = null, command = null, ended_ms = handover.unix_ms(clock_timestamp())
         from unnest(names, stages, outputs, errors, retentions) e (name, stage, output, error, retention)
         where t.name = any (names) and t.name = e.name collate "C"
@@ -821,7 +857,8 @@ begin
     perform handover.drop_follow_ups(names);
     with commanded as (
         update handover.tasks
-        set cancelling = retention, command = 'cancel', command_version = handover.next_version(command_version, 'cancel'), paused = false
+        set cancelling = retention, command = 'cancel', command_version = handover.next_version(command_version, 'cancel'), paused = false,
+            commands = handover.with_command(commands, 'cancel')
         where name = any (names) returning keeper, name, run
     )
     insert into handover.notices (keeper, name, run, is_command) select keeper, name, run, true from commanded where keeper is not null;
@@ -1669,7 +1706,7 @@ declare
 begin
     select name, run, keeper, limit_key, waiters, paused and wake_at is null as is_kept into t from handover.tasks where ctid = at;
     update handover.tasks
-    set stage = 'cancelled', output = null, error = null, keeper = null, held = false, state = null,
+    set stage = 'cancelled', output = null, error = null, keeper = null, held = false, state = handover.remains(name, state),
         delete_after = clock_timestamp() + retention, wake_at = null, quarantine = null, cancelling = null, command = null,
         ended_ms = handover.unix_ms(clock_timestamp()), has_open_fence = is_fenced
     where ctid = at;
@@ -1799,6 +1836,7 @@ begin
         set command = a_command, command_version = coalesce(a_version, handover.next_version(command_version, a_command)),
             paused = a_command = 'pause' or (paused and a_command <> 'cancel'),
             stays_paused = stays_paused or a_command = 'pause',
+            commands = handover.with_command(commands, a_command),
             cancelling = case when a_command = 'cancel' then retention end
         where name = any (names) and delete_after is null returning keeper, name, run
     )
@@ -2216,7 +2254,7 @@ begin
         perform handover.finish(array_agg(name), array_agg(op), array_agg(data[at]), array_agg(more->>'error'),
             array_agg(handover.retention(more)))
         from unnest(ended);
-        -- A finished run keeps its last progress in the place of its state.
+        -- A finished run keeps its last progress, and a flow its record, in the place of its state.
         if exists (select from unnest(ended) e where e.op = 'finished' and states[e.at] is not null) then
             update handover.tasks row_ set state = states[e.at] from unnest(ended) e
             where row_.name = any (array(select name from unnest(ended))) and row_.name = e.name
@@ -2362,6 +2400,8 @@ begin
             union
             select grantee, 'columns ' || privilege from held where column_ = 'stage' and privilege <> 'SELECT'
             union
+            select grantee, 'state SELECT' from held where column_ = 'state' and privilege = 'SELECT'
+            union
             select grantee, 'columns SELECT' from held
             group by grantee having bool_or(privilege = 'SELECT' and column_ is not null) and bool_or(privilege in ('INSERT', 'UPDATE'))
         )
@@ -2384,6 +2424,7 @@ begin
             ('DELETE', 'select, delete on handover.signals, handover.fences'),
             -- Whoever may read, write or delete a state may do the same with its deltas.
             ('SELECT', 'select on handover.deltas'),
+            ('state SELECT', 'select on handover.deltas'),
             ('UPDATE', 'select (name), insert, delete on handover.deltas'),
             ('DELETE', 'select (name), delete on handover.deltas'),
             ('TRUNCATE', 'delete, truncate on handover.deltas'),

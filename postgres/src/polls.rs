@@ -21,7 +21,7 @@ pub(crate) const POLL: &str =
 /// The limit is `MAX_PAYLOAD`.
 pub(crate) const CHECKPOINT: &str = "select seq, state from (
     select seq, handover.whole_state(name, state, 1048577) as state from handover.tasks
-    where name = $1 and run = $2 and stage <> 'finished' and octet_length(state) <= 1048576 offset 0
+    where name = $1 and run = $2 and stage not in ('finished', 'cancelled') and octet_length(state) <= 1048576 offset 0
 ) t where octet_length(state) <= 1048576";
 
 pub(crate) fn assigned(

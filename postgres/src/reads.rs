@@ -2,7 +2,7 @@
 //! with the request's number in the column `at`, and whether it has found anything in `is_found`.
 
 use bytes::Bytes;
-use handover::store::{StoreError, Watched};
+use handover::store::{CommandLog, StoreError, Watched};
 use tokio_postgres::Row;
 
 use crate::listing::SUMMARY;
@@ -64,6 +64,22 @@ pub(crate) fn signals() -> String {
         ) q left join lateral (select * from {unread} offset 0) s on true
         where coalesce(bytes, 0) < {MAX_BYTES} order by at, number"
     )
+}
+
+/// The commands of one run: see `handover.with_command`.
+pub(crate) const COMMANDS: &str = "
+    select (c->>0)::bigint as number, c->>1 as command, (c->>2)::bigint as at_ms
+    from handover.tasks, jsonb_array_elements(commands) c where name = $1 and run = $2 order by 1";
+
+pub(crate) fn commands(rows: &[Row]) -> Result<CommandLog, Unreadable> {
+    let mut log = CommandLog::default();
+    if let Some(first) = rows.first() {
+        log.left_out = u64::try_from(first.try_get::<_, i64>("number")?)?.saturating_sub(1);
+    }
+    for row in rows {
+        log.push(row.try_get("command")?, row.try_get::<_, i64>("at_ms")?.try_into()?);
+    }
+    Ok(log)
 }
 
 pub(crate) const WATCH: &str = "select *, true as is_found from handover.watch($1, $2, $3)";

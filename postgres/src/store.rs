@@ -12,9 +12,9 @@ use bytes::Bytes;
 use futures_util::{FutureExt, TryFutureExt};
 use handover::controls::{Controls, Rate};
 use handover::store::{
-    Action, ActiveRuns, Answer, Applied, Assigned, Checkpoint, Command, ControlChange, Count,
-    Filter, Ledger, Listing, Permits, Poll, Polled, Record, Sample, Session, Store, StoreError,
-    StoredSignal, Summary, Watched, Write, Written,
+    Action, ActiveRuns, Answer, Applied, Assigned, Checkpoint, Command, CommandLog, ControlChange,
+    Count, Filter, Ledger, Listing, Permits, Poll, Polled, Record, Sample, Session, Store,
+    StoreError, StoredSignal, Summary, Watched, Write, Written,
 };
 use handover::{Kind, Name};
 use tokio::sync::watch;
@@ -393,6 +393,12 @@ impl Ledger for Postgres {
             [(&names, Type::TEXT_ARRAY), (&runs, Type::UUID_ARRAY), (&lens, Type::INT4_ARRAY)];
         let rows = self.query(&self.reads, &reads::checkpoint_prefixes(), &params).await;
         reads::answers(rows, names.len(), reads::checkpoint_prefix)
+    }
+
+    async fn commands(&self, name: &Name, run: Uuid) -> Result<CommandLog, StoreError> {
+        let params: [Param<'_>; 2] = [(&name.as_str(), Type::TEXT), (&run, Type::UUID)];
+        let rows = self.query(&self.reads, reads::COMMANDS, &params).await?;
+        reads::commands(&rows).map_err(unreadable)
     }
 
     async fn sessions(&self) -> Result<Vec<Session>, StoreError> {

@@ -266,7 +266,7 @@ pub(crate) fn answer(row: &Row) -> Result<Answer, Unreadable> {
         "full" => INBOX_FULL,
         "other" => Answer::OtherRun,
         "busy" => Answer::Busy,
-        stage => Answer::Ended(end(stage, row)?, checkpoint.filter(|_| stage != "finished")),
+        stage => Answer::Ended(end(stage, row)?, checkpoint.filter(|_| stage == "failed")),
     })
 }
 

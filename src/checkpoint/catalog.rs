@@ -164,7 +164,10 @@ impl Catalog {
             Write::DropOutput { name, run } => {
                 let mut plan = Plan::default();
                 let run = self.runs.get_mut(&(name.clone(), *run));
-                if let Some((_, output)) = run.and_then(|run| run.end.as_mut()) {
+                if let Some((end, output)) = run.and_then(|run| run.end.as_mut()) {
+                    if end.record.take().is_some() {
+                        plan.record = Change::Write;
+                    }
                     *output = false;
                     plan.output = Change::Remove;
                 }

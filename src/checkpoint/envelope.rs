@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::frame::{Format, FrameError};
 use crate::rules::branch::Header;
 use crate::rules::limits;
+use crate::rules::timeline::FlowRecord;
 
 const FORMAT: Format =
     Format { magic: *b"HOCP", version: 1, max_header: 64 << 10, max_body: limits::STATE };
@@ -64,6 +65,16 @@ pub(crate) const MAX_PREFIX: usize = FORMAT.max_prefix();
 /// The header in the first bytes of a checkpoint. It is not verified, so use it only for display.
 pub(crate) fn peek(prefix: &[u8]) -> Option<Header> {
     parse(FORMAT.peek(prefix)?).ok()
+}
+
+/// What a ledger keeps of a cancelled flow's last checkpoint: all of a small one, and otherwise
+/// enough for [`peek`]. None for other tasks. `handover.remains` does the same.
+pub(crate) fn remains(checkpoint: &Bytes) -> Option<Bytes> {
+    let (header, state) = inspect(checkpoint).ok().filter(|(header, _)| header.trail.is_some())?;
+    Some(match header.len as usize <= FlowRecord::MAX_RESULTS {
+        true => checkpoint.clone(),
+        false => Bytes::copy_from_slice(&checkpoint[..state.start]),
+    })
 }
 
 fn parse(header: &[u8]) -> Result<Header, FrameError> {

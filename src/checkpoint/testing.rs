@@ -73,7 +73,7 @@ pub(crate) fn spec(task: &str, number: u64) -> Spec {
 }
 
 pub(crate) fn end(task: &str, epoch: u64, phase: Phase) -> StoredEnd {
-    StoredEnd { claim: claim(task, epoch, phase), at: 1_700_000_000 }
+    StoredEnd { claim: claim(task, epoch, phase), at: 1_700_000_000, record: None }
 }
 
 pub(crate) fn claim(task: &str, epoch: u64, phase: Phase) -> Claim {

@@ -77,6 +77,8 @@ pub(super) struct Options {
     pub(super) is_undo: bool,
     /// The call only returns what the journal has, and never begins.
     pub(super) is_peek: bool,
+    /// The deadline of this wait is no failure.
+    pub(super) may_expire: bool,
 }
 
 /// When a step may be repeated.
@@ -235,7 +237,8 @@ impl<'a, T: 'a> Call<'a, T, kind::Signal> {
     }
 
     /// Yields `None` at the deadline, instead of an error.
-    pub fn or_none(self) -> Call<'a, Option<T>, kind::Signal> {
+    pub fn or_none(mut self) -> Call<'a, Option<T>, kind::Signal> {
+        self.options.may_expire = true;
         self.none_if(|error| {
             error.downcast_ref().is_some_and(|it: &StepError| it.kind == StepErrorKind::TimedOut)
         })

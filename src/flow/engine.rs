@@ -259,7 +259,7 @@ impl Engine {
             if !options.is_undo {
                 state.check_replayed(|| format!("reaches \"{}\"", options.path))?;
             }
-            state.show_begun(options);
+            state.show_begun(options, new.as_ref().map(|(kind, _)| *kind));
             state.open_call = Some(options.path.clone());
             if let Some(new) = new {
                 state.create(&options.path, new, options);

@@ -206,6 +206,10 @@ impl<F: Flow> Instance for FlowInstance<F> {
         })
     }
 
+    fn results(&self) -> Option<Bytes> {
+        self.read_journal(super::results::bounded)
+    }
+
     fn has_work_in_flight(&self) -> bool {
         let state = self.called.as_ref().map(|called| called.engine.lock());
         state.is_some_and(|state| state.in_flight > 0 || state.is_urgent)

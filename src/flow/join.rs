@@ -175,8 +175,7 @@ impl Engine {
         let errors = errors.into_iter().map(|(of, kind, message)| self.fail(of, kind, message));
         let first = Vec::from_iter(errors).into_iter().next();
         let mut state = self.lock();
-        let cause = first.as_ref().and_then(Error::downcast_ref);
-        unended.into_iter().flatten().for_each(|options| state.show_ended(options, cause));
+        unended.into_iter().flatten().for_each(|options| state.show_abandoned(options));
         state.open_call = None;
         first.map_or(Ok(true), Err)
     }

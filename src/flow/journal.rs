@@ -240,6 +240,21 @@ impl Journal {
         self.entries.get(path)
     }
 
+    pub(super) fn kind(&self, path: &str) -> Option<EntryKind> {
+        Some(self.entries.get(path)?.kind)
+    }
+
+    /// The results of calls and the values of loops, in the order in which the calls began.
+    pub(super) fn results(&self) -> Vec<(&str, EntryKind, &Bytes)> {
+        let mut entries = Vec::from_iter(&self.entries);
+        entries.sort_by_key(|(_, entry)| entry.number);
+        let results = entries.into_iter().filter_map(|(path, entry)| match &entry.stage {
+            Stage::Done(value) | Stage::Round(_, value) => Some((path.as_str(), entry.kind, value)),
+            _ => None,
+        });
+        results.collect()
+    }
+
     pub(super) fn stage(&self, path: &str) -> Option<Stage> {
         self.get(path).map(|entry| entry.stage.clone())
     }

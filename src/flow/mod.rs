@@ -67,6 +67,7 @@ mod journal;
 #[cfg(test)]
 mod released;
 mod repeat;
+mod results;
 mod step;
 #[cfg(test)]
 mod tests;

@@ -190,7 +190,10 @@ impl Engine {
                 Err(TimedOut(limit.unwrap_or_default()).into())
             }
         };
-        result.inspect_err(|_| cx.abandon())
+        result.inspect_err(|error| {
+            self.lock().show_error(options, path, error);
+            cx.abandon();
+        })
     }
 
     /// Stores a result, has the task loop retry, or returns the error to the function.

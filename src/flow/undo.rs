@@ -16,6 +16,7 @@ use super::journal::{EntryKind, Misfit, Stage, UNDO, item_path};
 use super::{Call, StepCx, Storable, kind};
 use crate::error::{Error, Result};
 use crate::rules::limits;
+use crate::rules::timeline::UNDO_SUFFIX;
 use crate::task::undo::{UndoCause, UndoState};
 
 /// Given a call's path, lists its items that have begun, in order, with the results that are known.
@@ -140,7 +141,7 @@ impl Engine {
     fn undo_options(&self, of: &Options) -> Options {
         Options {
             path: format!("{}{UNDO}", of.path),
-            label: format!("{} (undo)", of.label),
+            label: format!("{}{UNDO_SUFFIX}", of.label),
             timeout: self.timeout,
             is_undo: true,
             ..Options::default()
@@ -159,7 +160,7 @@ impl Engine {
         for (id, work) in work {
             let path = item_path(&of.path, &id) + UNDO;
             if !matches!(self.lock().journal.stage(&path), Some(Stage::Done(_))) {
-                let names = (path, item_path(&of.label, &id) + " (undo)");
+                let names = (path, item_path(&of.label, &id) + UNDO_SUFFIX);
                 items.push(Item::new(items.len(), names, (EntryKind::Step, work), &options));
             }
         }

@@ -27,7 +27,8 @@ pub struct TaskData {
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "present")]
     pub output: Option<Value>,
     /// The last checkpoint of a run that has failed or not ended, up to 1 MiB. The state of a
-    /// [flow](crate::flow) is an object with the result of each step.
+    /// [flow](crate::flow) is an object with the result of each step. A flow that has finished or
+    /// was cancelled keeps up to 16 KiB of those results.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "present")]
     pub state: Option<Value>,
     /// Sentences that explain missing values.

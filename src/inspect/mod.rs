@@ -5,6 +5,7 @@
 //! | Is anything wrong? | [`Node::overview`](crate::Node::overview) |
 //! | Which node runs which task? | [`Node::tasks`](crate::Node::tasks) |
 //! | Why is this task stalled? | [`AnyTask::why`](crate::AnyTask::why) |
+//! | What did this flow do? | [`TaskInfo::timeline`] |
 //! | What were its arguments and its result? | [`AnyTask::data`](crate::AnyTask::data) |
 //! | Is the backlog growing? | [`Overview::kinds`], [`Node::trends`](crate::Node::trends) |
 //! | How do I retry or cancel many tasks? | [`Node::bulk`](crate::Node::bulk) |
@@ -32,6 +33,7 @@ mod stop;
 pub(crate) mod summary;
 mod task;
 mod telling;
+mod timeline;
 pub(crate) mod verdict;
 pub(crate) mod why;
 pub(crate) mod words;
@@ -48,3 +50,4 @@ pub use node::{DrainProgress, LongStep, NodeInfo, NodeReport, Overview, Trouble}
 pub use schedule::ScheduleInfo;
 pub use stop::{Move, Obstacle, StopCheck, Taker, Verdict, Votes};
 pub use task::{Activity, FlowStep, Rest, Sort, TaskInfo, TaskPage, TaskQuery, Unanswered, Why};
+pub use timeline::{Timeline, TimelineEntry, TimelineKind, TimelineOutcome};

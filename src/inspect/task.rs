@@ -2,10 +2,12 @@
 
 use serde::{Deserialize, Deserializer, Serialize};
 
+use super::Timeline;
 use crate::error::one_line;
 use crate::registry::TaskState;
 use crate::rules::branch::{Progress, Trail};
 use crate::rules::ids::{Kind, Name, NodeId, RunId};
+use crate::rules::timeline::CallKind;
 use crate::rules::{later, limits};
 use crate::task::{Account, Held};
 
@@ -53,6 +55,9 @@ pub struct TaskInfo {
     /// have any. A listing can miss the children of a task that has just moved.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub children_prefix: Option<String>,
+    /// What a [flow](crate::flow) has done, also after its end. Listings may omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timeline: Option<Box<Timeline>>,
 }
 
 /// Whether a task has work that it may do now.
@@ -144,13 +149,15 @@ pub struct FlowStep {
     pub took_ms: Option<u64>,
     /// The number of attempts. `retry` starts the count again.
     pub attempts: u32,
-    /// Whether the step ended with an error, or reached its deadline.
+    /// Whether the step ended with an error. A deadline that the flow allows for with `or_none` is
+    /// no error.
     pub failed: bool,
 }
 
 impl FlowStep {
     pub(crate) fn list(trail: Option<&Trail>) -> Vec<Self> {
-        let steps = trail.iter().flat_map(|trail| &trail.0).map(|step| Self {
+        let steps = trail.iter().flat_map(|trail| &trail.0);
+        let steps = steps.filter(|step| step.kind != CallKind::Error).map(|step| Self {
             name: step.name.clone(),
             began_unix_ms: step.began_ms,
             took_ms: step.took_ms,
@@ -166,7 +173,7 @@ impl TaskInfo {
     pub(crate) fn add_steps(&mut self, trail: &Trail, failed_attempts: u32) {
         let steps = &mut self.activity.get_or_insert_default().steps;
         *steps = FlowStep::list(Some(trail));
-        if let Some(current) = steps.last_mut().filter(|step| step.took_ms.is_none()) {
+        if let Some(current) = steps.iter_mut().rfind(|step| step.took_ms.is_none()) {
             current.attempts = current.attempts.max(failed_attempts);
             let name = one_line(format!("step \"{}\"", current.name));
             if !self.why.text.contains(&name) {

@@ -92,7 +92,9 @@ pub trait Ledger: Send + Sync {
 
     /// Returns the first `len` bytes of a run's checkpoint, whatever its size. Nodes read a task's
     /// progress from them. For a finished run, a ledger may return the checkpoint that came with
-    /// [its end](super::Change::End), which holds only the last progress.
+    /// [its end](super::Change::End), which holds only the last progress and the record of a flow.
+    /// For a cancelled flow, it may return its last checkpoint, or only the header of that.
+    /// Without these, an ended flow has no [timeline](crate::inspect::Timeline).
     ///
     /// # Errors
     /// The store did not answer.
@@ -104,6 +106,17 @@ pub trait Ledger: Send + Sync {
     ) -> Result<Option<Bytes>, StoreError> {
         let checkpoint = self.checkpoint(name, run).await?;
         Ok(checkpoint.map(|it| it.bytes.slice(..len.min(it.bytes.len()))))
+    }
+
+    /// Returns the pauses, resumes, retries and cancels of a run, for its
+    /// [timeline](crate::inspect::Timeline). A cancel that ends the run at once may be missing. By
+    /// default the log is empty.
+    ///
+    /// # Errors
+    /// The store did not answer.
+    async fn commands(&self, name: &Name, run: Uuid) -> Result<super::CommandLog, StoreError> {
+        let _ = (name, run);
+        Ok(super::CommandLog::default())
     }
 
     /// Lists the sessions that have sent a heartbeat and were not evicted. By default the list is

@@ -83,7 +83,7 @@ pub enum Change {
         held: Option<Held>,
         /// How the run ended.
         end: End,
-        /// The last state of a failed run, or the last progress of a finished one.
+        /// The last state of a failed run, or the last progress and the record of a finished one.
         checkpoint: Option<Checkpoint>,
         /// The time after which the record may be deleted.
         retention: Duration,

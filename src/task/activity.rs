@@ -12,6 +12,7 @@ use crate::rules::branch::Trail;
 use crate::rules::controls::Target;
 use crate::rules::ids::Name;
 use crate::rules::time::Time;
+use crate::rules::timeline::FlowRecord;
 
 /// See the module.
 #[derive(Clone, Debug, Default)]
@@ -61,6 +62,8 @@ pub(crate) struct Account {
     pub(crate) inbox: Option<Box<SignalFacts>>,
     /// The last steps of a flow.
     pub(crate) trail: Option<Arc<Trail>>,
+    /// The record of a flow that has ended.
+    pub(crate) record: Option<Box<FlowRecord>>,
     /// The retry policy of a flow's present step, in place of the kind's.
     pub(crate) retry: Option<Box<Retry>>,
 }

@@ -169,6 +169,11 @@ pub(crate) trait Instance: Send {
 
     /// Changes the state, so that the following steps undo the run's work. The first cause stays.
     fn begin_undo(&mut self, _cause: UndoCause) {}
+
+    /// The results of a flow's steps, for `FlowRecord::results`.
+    fn results(&self) -> Option<Bytes> {
+        None
+    }
 }
 
 /// Puts something around each instance that a loop runs.

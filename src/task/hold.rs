@@ -8,11 +8,11 @@ use bytes::Bytes;
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
+use super::last::Ending;
 use super::orders::{Halt, Orders};
 use crate::checkpoint::envelope;
 use crate::error::one_line;
-use crate::msgpack;
-use crate::rules::branch::{Header, Progress, Wait};
+use crate::rules::branch::{Header, Wait};
 use crate::rules::claim::Spec;
 use crate::rules::ids::{Name, SessionId};
 use crate::rules::lease::Epoch;
@@ -183,18 +183,18 @@ impl Hold {
         is_expected.then(|| self.released.clone().cancelled_owned())
     }
 
-    /// Ends the run. A failed run keeps its last state, and a finished run its last progress. False
+    /// Ends the run. A failed run keeps its last state, and a finished run its [`Ending`]. False
     /// if the store has refused this copy.
     pub(super) async fn end(
         &self,
         end: End,
         last: Option<(&Header, &Bytes)>,
-        progress: Option<Progress>,
+        ending: Ending,
     ) -> bool {
         let checkpoint = match end {
-            End::Finished(_) => progress
+            End::Finished(_) => Some(ending)
                 .filter(|_| self.client().has_ledger())
-                .and_then(|it| Some(Checkpoint { seq: 0, bytes: msgpack::encode(&it).ok()? })),
+                .and_then(|it| Some(Checkpoint { seq: 0, bytes: it.encode()? })),
             _ => last.and_then(pack),
         };
         let (held, retention) = (Some(self.held()), self.arrival.retention);

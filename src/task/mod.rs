@@ -17,7 +17,7 @@ pub(crate) mod dropped;
 pub(crate) mod erased;
 mod hold;
 mod kinds;
-mod last;
+pub(crate) mod last;
 mod line;
 mod meter;
 mod orders;

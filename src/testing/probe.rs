@@ -182,6 +182,10 @@ impl Instance for Probed {
         self.0.hand_over()
     }
 
+    fn results(&self) -> Option<Bytes> {
+        self.0.results()
+    }
+
     fn has_work_in_flight(&self) -> bool {
         self.0.has_work_in_flight()
     }

@@ -15,6 +15,7 @@ mod signal;
 mod status;
 mod task;
 mod tasks;
+mod timeline;
 mod watch;
 
 use clap::CommandFactory;

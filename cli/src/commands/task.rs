@@ -6,7 +6,7 @@ use handover::inspect::{
 };
 use serde_json::json;
 
-use super::history;
+use super::{history, timeline};
 use crate::failure::{Code, Failure, Outcome};
 use crate::out::Out;
 use crate::page::{Page, Tone, plain, prompt};
@@ -32,7 +32,11 @@ pub(super) fn show(remote: &Remote, out: &mut Out, name: &Name) -> Outcome {
             facts.filter_map(|(label, fact)| Some(vec![plain(label), plain(fact?)])).collect(),
         );
         page.blank();
-        if let Some(activity) = task.value.activity.as_ref().filter(|it| !it.steps.is_empty()) {
+        if let Some(timeline) = &task.value.timeline {
+            timeline::print(page, timeline);
+        } else if let Some(activity) =
+            task.value.activity.as_ref().filter(|it| !it.steps.is_empty())
+        {
             flow_steps(page, &activity.steps);
         }
         history::entries(page, &past.value, false);
@@ -113,6 +117,7 @@ fn sentence(page: &mut Page, task: &TaskInfo) {
     }
 }
 
+/// For a node whose release has no timelines.
 fn flow_steps(page: &mut Page, steps: &[FlowStep]) {
     let row = |step: &FlowStep| {
         let took = match step.took_ms {

@@ -9,11 +9,17 @@ fn operator_sees_the_steps_of_a_flow_and_sends_its_signal() {
     let b = site.node("b", Some(&a), &[]);
     a.post("/checkout", &[("name", TASK)]).unwrap();
     b.why(&["waits for the signal \"approved\", for at most another", "at step \"approval\""]);
-    b.says(&["show", TASK], &["STEP BEGAN TOOK ATTEMPTS", "reserve <stock>", " 3 approval"]);
+    b.says(
+        &["show", TASK],
+        &["WHAT NAME TOOK OUTCOME", "step reserve <stock>", "approval current"],
+    );
     b.order(&["signal", TASK, "approved", "\"yes\"", "--key", "a&b=c"]);
     b.status(&["1 NEEDS YOU", "its value does not fit the task's type", "a new key"]);
     b.order(&["signal", TASK, "approved", "true"]);
     a.why(&["has finished"]);
+    let charge = "done, 3 attempts; last error: the bank is busy";
+    b.says(&["show", TASK], &["step reserve <stock>", charge, "read \"approved\""]);
+    b.says(&["show", TASK, "--json"], &["\"timeline\"", "\"steps_left_out\""]);
     a.order(&["signal", TASK, "approved", "true", "--key", "a&b=c"]);
     let late = a.post("/api/task/signal", &[("name", TASK), ("signal", "approved")]);
     assert!(late.unwrap_err().contains("has ended"));

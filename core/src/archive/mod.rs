@@ -6,6 +6,7 @@
 
 mod dismissal;
 mod packed;
+mod records;
 mod shared;
 #[cfg(test)]
 mod tests;
@@ -19,6 +20,7 @@ use std::time::Duration;
 pub use dismissal::Failure;
 pub(crate) use dismissal::is_dismissal;
 use packed::Packed;
+use records::Records;
 pub use shared::{Archives, SharedArchives};
 pub use tombstone::{Body, Tombstone};
 
@@ -61,6 +63,7 @@ pub struct Archive {
     /// The number of buckets to sweep before the horizon has had its full effect.
     unswept: usize,
     evicted: u64,
+    records: Records,
     changes: Vec<Change>,
 }
 
@@ -71,8 +74,8 @@ const fn bucket_of(name: &Name) -> u32 {
 }
 
 impl Archive {
-    /// An empty archive of at most `budget` bytes, whose tombstones outlast their retention by
-    /// `memory`.
+    /// An empty archive of at most `budget` bytes, and an eighth more for the records of flows. Its
+    /// tombstones outlast their retention by `memory`.
     pub const fn new(budget: usize, memory: Duration, now: Time) -> Self {
         Self {
             buckets: BTreeMap::new(),
@@ -85,6 +88,7 @@ impl Archive {
             horizon: None,
             unswept: 0,
             evicted: 0,
+            records: Records::NONE,
             changes: Vec::new(),
         }
     }
@@ -99,7 +103,7 @@ impl Archive {
         self.bytes
     }
 
-    /// The limit of [`Archive::bytes`].
+    /// The limit of [`Archive::bytes`], without the records of flows.
     pub const fn budget(&self) -> usize {
         self.budget
     }
@@ -165,7 +169,8 @@ impl Archive {
             return false;
         }
         self.put(tombstone, &bytes);
-        while self.bytes > self.budget {
+        self.trim_records();
+        while self.bytes - self.records.bytes > self.budget {
             if self.unswept == 0 {
                 self.raise_horizon();
             }
@@ -183,6 +188,7 @@ impl Archive {
             }
             bucket.extend_from_slice(bytes);
         });
+        self.records.bytes += Packed(bytes).record_len();
         self.count(tombstone, isize::from(!tombstone.is_expired()));
         self.changes.push(Change::Put(tombstone.clone()));
     }
@@ -197,6 +203,7 @@ impl Archive {
     fn take(&mut self, name: &Name) -> bool {
         let Some((offset, packed, old)) = self.find(name) else { return false };
         let (range, was_counted) = (offset..offset + packed.0.len(), packed.has_body());
+        self.records.bytes -= packed.record_len();
         self.edit(bucket_of(name), |bucket| {
             bucket.drain(range);
             bucket.shrink_to(bucket.len() + bucket.len() / 8);
@@ -270,12 +277,18 @@ impl Archive {
         for (_, it) in packed::each(&old) {
             if !self.is_due(it) {
                 kept.extend_from_slice(it.0);
-            } else if let Some(tombstone) = it.unpack(self.now) {
+                continue;
+            }
+            self.records.bytes -= it.record_len();
+            if let Some(mut tombstone) = it.unpack(self.now) {
                 self.count(&tombstone, -isize::from(it.has_body()));
                 if self.is_over(it) || self.is_evicted(it) {
                     self.evicted += u64::from(!self.is_over(it));
                     self.changes.push(Change::Removed(tombstone.name));
                 } else {
+                    // Either its body has expired, or only its record has to make room.
+                    tombstone.evict_record();
+                    self.count(&tombstone, isize::from(!tombstone.is_expired()));
                     kept.extend(packed::pack(&tombstone, self.now));
                     self.changes.push(Change::Put(tombstone));
                 }
@@ -289,7 +302,7 @@ impl Archive {
     /// Whether a sweep has something to free.
     fn is_due(&self, it: Packed<'_>) -> bool {
         let expires = it.has_body() && !it.is_pinned() && it.is_past(Duration::ZERO, self.now);
-        expires || self.is_over(it) || self.is_evicted(it)
+        expires || self.is_over(it) || self.is_evicted(it) || self.records.evicts(it)
     }
 
     /// The changes since the last call, in order.

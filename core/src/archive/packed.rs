@@ -19,6 +19,8 @@ const HAS_BODY: u8 = 1;
 const PINNED: u8 = 2;
 const CHECKPOINTED: u8 = 4;
 const IN_LEDGER: u8 = 8;
+/// The last four bytes are the length of a flow's record.
+const HAS_RECORD: u8 = 16;
 
 type Tail = (Name, u64, Uuid, Kind, Phase, Epoch, NodeId, Uuid, Option<Body>);
 
@@ -46,6 +48,9 @@ pub(super) fn pack(it: &Tombstone, now: Time) -> Vec<u8> {
         (&it.name, run.number, run.uuid, &it.kind, &it.phase, it.epoch, node, nonce, &it.body);
     // Writing these types to memory cannot fail.
     let _ = rmp_serde::encode::write_named(&mut bytes, &tail);
+    if it.record_len() > 0 {
+        bytes.extend((it.record_len() as u32).to_le_bytes());
+    }
     let identity = rmp_serde::to_vec(&(&it.name, run, &it.phase, it.epoch)).unwrap_or_default();
     let at = now.back(it.age);
     let at = at.as_micros() as i64 - Time::ZERO.since(at).as_micros() as i64;
@@ -55,6 +60,7 @@ pub(super) fn pack(it: &Tombstone, now: Time) -> Vec<u8> {
         (it.pinned, PINNED),
         (it.checkpointed, CHECKPOINTED),
         (it.in_ledger, IN_LEDGER),
+        (it.record_len() > 0, HAS_RECORD),
     ];
     let head = [
         &(bytes.len() as u32).to_le_bytes()[..],
@@ -100,6 +106,12 @@ impl Packed<'_> {
 
     pub(super) fn has_body(self) -> bool {
         self.has(HAS_BODY)
+    }
+
+    /// As [`Tombstone::record_len`].
+    pub(super) fn record_len(self) -> usize {
+        let last = self.0.last_chunk().filter(|_| self.has(HAS_RECORD));
+        last.map_or(0, |len| u32::from_le_bytes(*len) as usize)
     }
 
     pub(super) fn is_pinned(self) -> bool {

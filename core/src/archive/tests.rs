@@ -149,3 +149,33 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn records_of_flows_make_room_for_each_other_and_cost_no_name_its_tombstone() {
+    use crate::branch::{Trail, TrailStep};
+    use crate::timeline::FlowRecord;
+
+    let trail = Trail(vec![TrailStep::default(); 3]).into();
+    let record = FlowRecord { trail, results: vec![0; 4000].into(), ..FlowRecord::default() };
+    let (budget, flows) = (800_000, 2000);
+    let mut archive = archive(budget);
+    for index in 0..flows {
+        archive.set_time(Time::ZERO + Duration::from_millis(index as u64));
+        let mut tombstone = tombstone(index);
+        tombstone.body.as_mut().unwrap().record = record.encode();
+        assert!(archive.insert(&tombstone));
+        assert!(archive.bytes() <= budget + budget / 8);
+    }
+    let read = |index| {
+        let body = archive.get(&tombstone(index).name).unwrap().body.unwrap();
+        assert!(body.output.is_some());
+        FlowRecord::decode(&body.record.unwrap()).unwrap()
+    };
+    assert!((0..flows - 50).all(|index| read(index).evicted == Some(3)));
+    assert!((flows - 10..flows).all(|index| read(index) == record));
+    assert_eq!((archive.evicted(), archive.counts().map(|it| it.2).sum()), (0, flows));
+
+    archive.set_time(archive.time() + RETENTION);
+    archive.sweep(BUCKETS as usize);
+    assert_eq!((archive.records.bytes, archive.counts().count()), (0, 0));
+}

@@ -15,6 +15,7 @@ use crate::lease::Epoch;
 use crate::limits;
 use crate::mode::Terms;
 use crate::nodes::Nodes;
+use crate::timeline::FlowRecord;
 
 /// A run that has left gossip (Rule 32).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -93,6 +94,14 @@ pub struct Body {
     /// The last progress that the run reported.
     #[serde(rename = "p", default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<Progress>,
+    /// The encoded [`FlowRecord`] of a flow.
+    #[serde(
+        rename = "h",
+        default,
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "limits::optional_bytes::<_, { FlowRecord::MAX }>"
+    )]
+    pub record: Option<Bytes>,
 }
 
 impl Tombstone {

@@ -297,11 +297,11 @@ fn merged_state_wakes_when_the_first_side_would() {
 
     let side = |by, wall_ms, ms: Option<u64>| {
         let wait = ms.map(|ms| Wait { ms, listens: false, failed: 0, is_backoff: false });
-        (Header { wall_ms, wait, ..first(10, by, 3) }, bytes::Bytes::new())
+        (Header { wall_ms, wait, ..first(10, by, 3) }, Bytes::new())
     };
     for (theirs, wakes_ms) in [(Some(100), Some(2_100)), (Some(9_000), Some(6_000)), (None, None)] {
         let sides = vec![side(1, 1_000, Some(5_000)), side(2, 2_000, theirs)];
-        let merged = reconcile(sides, |_, _| Choice::Merged(1, bytes::Bytes::new()));
+        let merged = reconcile(sides, |_, _| Choice::Merged(1, Bytes::new()));
         assert_eq!(merged.and_then(|side| side.header.wakes_ms()), wakes_ms);
     }
 }

@@ -15,6 +15,7 @@ use crate::placement::Rebalancing;
 use crate::reconcile::Side;
 use crate::record::{Load, NodeRecord, NodeState};
 use crate::time::Time;
+use crate::timeline::FlowRecord;
 
 /// Something that happened.
 #[allow(
@@ -351,6 +352,15 @@ pub enum Event {
         header: Header,
         /// The state.
         state: Bytes,
+    },
+    /// The record of a flow whose [`Event::Ended`] follows. No checkpoint has its last step.
+    Recorded {
+        /// The task.
+        name: Name,
+        /// The epoch of its loop.
+        epoch: Epoch,
+        /// The steps and their results.
+        record: Box<FlowRecord>,
     },
     /// The last progress of a run whose end this node publishes, for the run's tombstone.
     LastProgress {

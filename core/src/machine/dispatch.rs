@@ -148,6 +148,9 @@ impl Machine {
                 let name = header.name.clone();
                 self.on(&name, |task, env| task.on_loaded_last_state(env, header, state));
             }
+            Event::Recorded { name, epoch, record } => {
+                self.on(&name, |task, _| task.on_recorded(epoch, record));
+            }
             Event::LastProgress { name, run, progress } => {
                 self.on(&name, |task, _| task.last_progress = Some(Box::new((run, progress))));
             }
@@ -277,9 +280,9 @@ impl Machine {
                 let state = state.filter(|state| header.describes(state));
                 self.on(&header.name.clone(), |task, env| task.on_state_data(env, header, state));
             }
-            Message::Ended { claim, spec, output, last, age } => {
+            Message::Ended { claim, spec, output, last, age, record } => {
                 self.on(&claim.name.clone(), |task, env| {
-                    task.on_ended_elsewhere(env, from, claim, spec, output.or(last), age);
+                    task.on_ended_elsewhere(env, from, claim, spec, (output.or(last), record), age);
                 });
             }
             Message::EndedReply { name, run } => {

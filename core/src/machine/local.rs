@@ -16,6 +16,7 @@ use crate::io::Cause;
 use crate::lease::Epoch;
 use crate::message::Question;
 use crate::time::Time;
+use crate::timeline::FlowRecord;
 use crate::votes::Votes;
 
 /// My claim of a name, and what this node is doing about it.
@@ -36,6 +37,8 @@ pub(crate) struct Local {
     pub latest: Option<Header>,
     /// Its bytes, while they are on their way to a replica or a target.
     pub bytes: Option<Bytes>,
+    /// A flow's record, as its last loop here has left it.
+    pub record: Option<Box<FlowRecord>>,
     pub replicas: Replicas,
     /// What is known of it while it cannot run here.
     pub parking: Option<Box<Parking>>,
@@ -192,6 +195,7 @@ impl Local {
             prior: Prior::default(),
             latest: None,
             bytes: None,
+            record: None,
             replicas: Replicas::default(),
             parking: None,
             rivals: LiteMap::new(),

@@ -9,6 +9,7 @@ begin
         update handover.tasks
         set stage = handover.waiting_stage(null, limit_key), not_before = null, error = null, delete_after = null,
             command_version = handover.next_version(command_version, 'resume'),
+            commands = handover.with_command(commands, 'retry'),
             retried = true, lease = null, paused = false, deaths = 0, queued_ms = default, ended_ms = null
         where name = any (names) returning limit_key
     )

@@ -10,7 +10,9 @@ begin
     with ended as (
         update handover.tasks t
         set stage = e.stage, output = e.output, error = e.error, dismissed = false, keeper = null, held = false,
-            state = case when e.stage = 'failed' then t.state end, delete_after = clock_timestamp() + e.retention,
+            state = case when e.stage = 'failed' then t.state
+                when e.stage = 'cancelled' and t.state is not null then handover.remains(t.name, t.state) end,
+            delete_after = clock_timestamp() + e.retention,
             wake_at = null, quarantine = null, cancelling = null, command = null, ended_ms = handover.unix_ms(clock_timestamp())
         from unnest(names, stages, outputs, errors, retentions) e (name, stage, output, error, retention)
         where t.name = any (names) and t.name = e.name collate "C"
@@ -96,7 +98,8 @@ begin
     perform handover.drop_follow_ups(names);
     with commanded as (
         update handover.tasks
-        set cancelling = retention, command = 'cancel', command_version = handover.next_version(command_version, 'cancel'), paused = false
+        set cancelling = retention, command = 'cancel', command_version = handover.next_version(command_version, 'cancel'), paused = false,
+            commands = handover.with_command(commands, 'cancel')
         where name = any (names) returning keeper, name, run
     )
     insert into handover.notices (keeper, name, run, is_command) select keeper, name, run, true from commanded where keeper is not null;

@@ -53,6 +53,7 @@ begin
         set command = a_command, command_version = coalesce(a_version, handover.next_version(command_version, a_command)),
             paused = a_command = 'pause' or (paused and a_command <> 'cancel'),
             stays_paused = stays_paused or a_command = 'pause',
+            commands = handover.with_command(commands, a_command),
             cancelling = case when a_command = 'cancel' then retention end
         where name = any (names) and delete_after is null returning keeper, name, run
     )

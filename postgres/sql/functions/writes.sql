@@ -299,7 +299,7 @@ begin
         perform handover.finish(array_agg(name), array_agg(op), array_agg(data[at]), array_agg(more->>'error'),
             array_agg(handover.retention(more)))
         from unnest(ended);
-        -- A finished run keeps its last progress in the place of its state.
+        -- A finished run keeps its last progress, and a flow its record, in the place of its state.
         if exists (select from unnest(ended) e where e.op = 'finished' and states[e.at] is not null) then
             update handover.tasks row_ set state = states[e.at] from unnest(ended) e
             where row_.name = any (array(select name from unnest(ended))) and row_.name = e.name

@@ -26,6 +26,7 @@ mod sql;
 #[path = "../support/mod.rs"]
 mod support;
 mod tasks;
+mod timelines;
 mod tls;
 mod tokens;
 mod transactions;

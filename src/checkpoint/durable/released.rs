@@ -63,6 +63,7 @@ fn last_states_of_the_second_release_are_read_and_written_alike() {
 fn tombstone(phase: Phase) -> Tombstone {
     let has_failed = phase == Phase::Failed;
     let body = Body {
+        record: None,
         output: (phase == Phase::Finished).then(|| "o".into()),
         note: "why".into(),
         args: "a".into(),

@@ -195,8 +195,14 @@ mod tests {
         let plain =
             || Record { spec: spec("t", 1), desired: None, deaths: Default::default(), end: None };
         let writer = session("w");
-        let desired =
-            Desired { name: name("t"), run: run(1), version: 2, writer, want: Want::Pause };
+        let desired = Desired {
+            name: name("t"),
+            run: run(1),
+            version: 2,
+            writer,
+            want: Want::Pause,
+            log: Default::default(),
+        };
         let end = Some(end("t", 3, Phase::Finished));
         let runs =
             [("going_on", plain()), ("ended", Record { desired: Some(desired), end, ..plain() })];

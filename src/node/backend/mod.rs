@@ -58,6 +58,7 @@ use crate::rules::ids::{Kind, Name};
 use crate::rules::inbox::StoredSignal;
 use crate::rules::nodes::Nodes;
 use crate::rules::rates::{Permits, Rate};
+use crate::rules::timeline::{CommandLog, FlowRecord};
 use crate::store::client::Client;
 use crate::store::{ActiveRuns, Count, Enqueue, Filter, Listing, Record, Sample, Summary};
 use crate::task::Cx;
@@ -304,6 +305,16 @@ pub(crate) trait Backend: AsBackend + Send + Sync + 'static {
     /// The header of the last checkpoint of a task that has no loop.
     async fn last_header(&self, task: &TaskRef, info: &TaskInfo) -> Option<Header> {
         cluster::inspect::last_header(task, info).await
+    }
+
+    /// The record of a flow that has ended, unless only its node has it.
+    async fn flow_record(&self, info: &TaskInfo) -> Option<FlowRecord> {
+        cluster::inspect::flow_record(self.node(), info).await
+    }
+
+    /// The commands of a run, if the nodes do not log them.
+    async fn commands(&self, _: &TaskInfo) -> Option<CommandLog> {
+        None
     }
 
     /// The whole cluster's numbers for the charts, in periods of `minutes` from the minute `first`.

@@ -291,8 +291,11 @@ impl Control {
                 self.note_stop(name, header, lost.is_some());
                 self.telemetry.tally.sealed(name, header, *lost);
             }
-            Event::Ended { name, outcome, .. } => {
+            Event::Ended { name, epoch, outcome, .. } => {
                 self.count_end(name, outcome);
+                if let Some(record) = self.runner.take_record(name) {
+                    self.feed(Event::Recorded { name: name.clone(), epoch: *epoch, record });
+                }
                 // No commit has the progress of the last step.
                 let last = self.runner.last_progress(name);
                 if let (Some(progress), Some(claim)) =

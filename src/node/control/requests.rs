@@ -138,6 +138,13 @@ impl Control {
                 }
             }
             Query::State { name, run } => {
+                let has_ended =
+                    self.board.registry.get(&name).is_some_and(|it| it.state.is_ended());
+                if let Some(record) =
+                    has_ended.then(|| self.machine.flow_record(&name, run)).flatten()
+                {
+                    return self.reply(whom, Some(Answer::Output(record.results)));
+                }
                 let latest = self.machine.own(&name).and_then(Own::latest).cloned();
                 match latest
                     .filter(|it| it.run == run && it.len as usize <= crate::store::MAX_PAYLOAD)

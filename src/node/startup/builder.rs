@@ -409,6 +409,9 @@ impl NodeBuilder {
     /// At the limit, the node forgets the oldest records early, logs one warning, and counts them
     /// in `handover_ended_evicted_total`. Once all nodes have forgotten a run, `run` starts its
     /// name again, and a stale copy from a partition or an old disk can resume.
+    ///
+    /// The [timelines](crate::inspect::Timeline) of ended flows take up to an eighth of the limit on top
+    /// of it. Beyond that, the node drops the oldest timelines, and keeps the ends.
     pub fn max_ended_bytes(mut self, limit: usize) -> Self {
         self.0.max_ended_bytes = limit;
         self

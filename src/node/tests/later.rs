@@ -105,7 +105,14 @@ fn an_unknown_variant_costs_no_message() {
     };
     reads_as(offer(Cause::Rollback), &Cause::Rollback, offer(Cause::Moved));
     let wants = |want| Message::Desire {
-        desired: Desired { name: name("t"), run: run(1), version: 1, writer: session("a"), want },
+        desired: Desired {
+            name: name("t"),
+            run: run(1),
+            version: 1,
+            writer: session("a"),
+            want,
+            log: Default::default(),
+        },
     };
     reads_as(wants(Want::Pause), &Want::Pause, wants(Want::Run));
     let denied = |why| Message::Votes {

@@ -66,6 +66,7 @@ mod starting;
 mod stopping;
 mod task_messages;
 mod third_release;
+mod timelines;
 mod tunnel;
 mod unlinked;
 mod unstoppable;

@@ -63,7 +63,14 @@ fn full_header() -> Header {
 }
 
 fn desired(want: Want) -> Desired {
-    Desired { name: name("t"), run: run(1), version: 2, writer: session("w"), want }
+    Desired {
+        name: name("t"),
+        run: run(1),
+        version: 2,
+        writer: session("w"),
+        want,
+        log: Default::default(),
+    }
 }
 
 #[test]
@@ -148,6 +155,7 @@ fn fields_that_came_later_are_read_and_written_alike() {
         spec: spec("t", 1),
         output: None,
         last: Some(Bytes::from_static(b"s")),
+        record: None,
         age: Duration::ZERO,
     };
     let messages = [("state", state), ("checkpoint", checkpoint), ("ended", ended)];
@@ -396,6 +404,7 @@ fn messages_of_the_first_release_are_read_and_written_alike() {
                     output: Some(Bytes::from_static(b"o")),
                     age: Duration::from_millis(1500),
                     last: None,
+                    record: None,
                 },
             ),
             ("ended_reply", Message::EndedReply { name: name("t"), run: run(1) }),
@@ -513,6 +522,7 @@ fn tombstones_and_their_messages_are_read_and_written_alike() {
     };
     let body = Some(Body {
         context: None,
+        record: None,
         output: Some(Bytes::from_static(b"o")),
         note: "why".into(),
         args: Bytes::from_static(b"a"),

@@ -48,6 +48,7 @@ fn checkpoint_headers_are_read_and_written_alike() {
         took_ms: Some(6),
         retries: 2,
         has_failed: true,
+        ..TrailStep::default()
     };
     let header = Header {
         start: Some(RunStart { unix_ms: 4, retried: true }),

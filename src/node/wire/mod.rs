@@ -119,8 +119,8 @@ pub(crate) enum Query {
         /// Which run.
         run: RunId,
     },
-    /// Asks for the last committed state, as an [`Answer::Output`]. Only to nodes whose record says
-    /// that they retire runs.
+    /// Asks for the last committed state, or for the results of a flow that has ended, as an
+    /// [`Answer::Output`]. Only to nodes whose record says that they retire runs.
     State {
         /// The task.
         name: Name,
@@ -392,7 +392,7 @@ mod tests {
         let sessions = |count| vec![session("a"); count];
         let ended = |claim, spec, len| {
             let output = Some(blob(len));
-            Message::Ended { claim, spec, output, last: None, age: Duration::ZERO }
+            Message::Ended { claim, spec, output, last: None, record: None, age: Duration::ZERO }
         };
         let reply = |why| Message::CheckpointReply {
             name: name.clone(),

@@ -12,8 +12,8 @@ use crate::rules::controls::Controls;
 use crate::rules::ids::{Kind, Name};
 use crate::rules::rates::Rate;
 use crate::store::{
-    ActiveRuns, Checkpoint, ControlChange, Count, Filter, Listing, Permits, Record, Session,
-    StoreError, StoredSignal, Summary, Watched,
+    ActiveRuns, Checkpoint, CommandLog, ControlChange, Count, Filter, Listing, Permits, Record,
+    Session, StoreError, StoredSignal, Summary, Watched,
 };
 
 /// The maximum number of requests in one call.
@@ -26,6 +26,7 @@ pub(super) struct Reads {
     signals: Batcher<(Name, Uuid, Vec<i64>), Vec<StoredSignal>>,
     checkpoints: Batcher<(Name, Uuid), Option<Checkpoint>>,
     prefixes: Batcher<(Name, Uuid, usize), Option<Bytes>>,
+    commands: Batcher<(Name, Uuid), CommandLog>,
     sessions: Batcher<(), Vec<Session>>,
     active: Batcher<(Vec<String>, Filter), ActiveRuns>,
     permits: Batcher<(Name, Rate, u32), (Permits, Instant)>,
@@ -61,6 +62,9 @@ impl Default for Reads {
                 ledger.checkpoint(&runs[0].0, runs[0].1).await
             ]),
             prefixes: with_ledger!(BATCH, |ledger, runs| ledger.checkpoint_prefix_many(runs).await),
+            commands: with_ledger!(1, |ledger, runs| vec![
+                ledger.commands(&runs[0].0, runs[0].1).await
+            ]),
             sessions: with_ledger!(1, |ledger, _| vec![ledger.sessions().await]),
             active: with_ledger!(1, |ledger, one| vec![
                 ledger.list_active(&one[0].0, &one[0].1).await
@@ -96,6 +100,7 @@ impl Client {
             reads.signals.serve(self),
             reads.checkpoints.serve(self),
             reads.prefixes.serve(self),
+            reads.commands.serve(self),
             reads.sessions.serve(self),
             reads.active.serve(self),
             reads.permits.serve(self),
@@ -140,6 +145,10 @@ impl Client {
         len: usize,
     ) -> Result<Option<Bytes>, StoreError> {
         self.reads.prefixes.ask(self, (name.clone(), run, len)).await
+    }
+
+    pub(crate) async fn commands(&self, name: &Name, run: Uuid) -> Result<CommandLog, StoreError> {
+        self.reads.commands.ask(self, (name.clone(), run)).await
     }
 
     pub(crate) async fn sessions(&self) -> Result<Vec<Session>, StoreError> {

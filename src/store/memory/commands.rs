@@ -34,6 +34,7 @@ impl Tables {
                 (row.end, row.started, row.retried, row.lease_is_void) = (None, false, true, true);
                 (row.paused, row.deaths, row.how.not_before_ms) = (false, 0, None);
                 row.queued_ms = self.now_ms;
+                row.commands.push("retry", self.now_ms);
                 let after = row.version.max(self.now_ms.saturating_mul(1000));
                 row.version = next_version(after, Want::Run);
             }

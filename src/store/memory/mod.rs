@@ -242,8 +242,14 @@ impl Ledger for MemoryStore {
     ) -> Result<Option<Bytes>, StoreError> {
         let tables = self.lock();
         let row = tables.rows.get(name).filter(|row| row.run == run);
-        let checkpoint = row.and_then(|row| row.checkpoint.as_ref().or(row.last_progress.as_ref()));
+        let checkpoint = row.and_then(|row| row.checkpoint.as_ref().or(row.remains.as_ref()));
         Ok(checkpoint.map(|it| it.bytes.slice(..len.min(it.bytes.len()))))
+    }
+
+    async fn commands(&self, name: &Name, run: Uuid) -> Result<super::CommandLog, StoreError> {
+        let tables = self.lock();
+        let row = tables.rows.get(name).filter(|row| row.run == run);
+        Ok(row.map(|row| row.commands.clone()).unwrap_or_default())
     }
 
     async fn sessions(&self) -> Result<Vec<Session>, StoreError> {

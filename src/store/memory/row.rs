@@ -5,12 +5,14 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use super::crashes::Crashes;
+use crate::checkpoint::envelope;
 use crate::clock::ms;
 use crate::rules::ids::Name;
 use crate::rules::inbox::Inbox;
 use crate::rules::lease::Epoch;
 use crate::store::{
-    Action, Answer, Checkpoint, Claim, End, Enqueue, GENERATION_SHIFT, Held, Summary, Waits, Work,
+    Action, Answer, Checkpoint, Claim, CommandLog, End, Enqueue, GENERATION_SHIFT, Held, Summary,
+    Waits, Work,
 };
 
 #[derive(Clone, Debug, Default)]
@@ -43,8 +45,8 @@ pub(super) struct Row {
     /// The epoch of the last claim whose offer was accepted.
     offer_epoch: Option<Epoch>,
     pub(super) checkpoint: Option<Checkpoint>,
-    /// The checkpoint that came with the end of a finished run.
-    pub(super) last_progress: Option<Checkpoint>,
+    /// The checkpoint that came with the end of a finished run, or what stays of a cancelled flow's.
+    pub(super) remains: Option<Checkpoint>,
     pub(super) paused: bool,
     /// The reason for the pause of a poison task.
     pub(super) quarantine: Option<String>,
@@ -65,6 +67,7 @@ pub(super) struct Row {
     /// The last versioned command: a pause, a cancel, or a resume that no claim has followed yet.
     pub(super) command: Option<Action>,
     pub(super) version: u64,
+    pub(super) commands: CommandLog,
     pub(super) follow_up: Option<Box<FollowUp>>,
     pub(super) previous: Option<Previous>,
 }
@@ -128,7 +131,7 @@ impl Row {
             offer_epoch: None,
             held: false,
             checkpoint: None,
-            last_progress: None,
+            remains: None,
             paused: false,
             quarantine: None,
             deaths: 0,
@@ -142,6 +145,7 @@ impl Row {
             cancelling: None,
             command: None,
             version: 0,
+            commands: CommandLog::default(),
             follow_up: None,
             previous: None,
         }
@@ -199,6 +203,12 @@ impl Row {
     pub(super) fn finish(&mut self, end: End, now_ms: u64, retention: Duration) {
         let until_ms = now_ms.saturating_add(ms(retention));
         (self.last_end_ms, self.command, self.dismissed) = (now_ms, None, false);
+        if end == End::Cancelled {
+            let remains = |it: &Checkpoint| {
+                Some(Checkpoint { seq: it.seq, bytes: envelope::remains(&it.bytes)? })
+            };
+            self.remains = self.checkpoint.as_ref().and_then(remains);
+        }
         self.checkpoint.take_if(|_| !matches!(end, End::Failed(_)));
         (self.end, self.keeper, self.held) = (Some((end, until_ms)), None, false);
         (self.sleep, self.last_error, self.quarantine, self.cancelling) = (None, None, None, None);

@@ -94,6 +94,12 @@ impl Tables {
         if let Some(row) = self.rows.get_mut(name).filter(|row| row.end.is_none()) {
             (row.command, row.version) = (Some(action.clone()), version);
             row.paused &= !is_cancel;
+            let logged = match action {
+                Action::Pause => "pause",
+                Action::Resume => "resume",
+                _ => "cancel",
+            };
+            row.commands.push(logged, self.now_ms);
             self.notify_keeper(name);
         }
         answer

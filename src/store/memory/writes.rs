@@ -74,7 +74,7 @@ impl Tables {
                     return Ok(self.cancel(name, retention, Some(me)));
                 }
                 row.keep(checkpoint.as_ref());
-                row.last_progress = checkpoint.clone().filter(|_| matches!(end, End::Finished(_)));
+                row.remains = checkpoint.clone().filter(|_| matches!(end, End::Finished(_)));
                 row.finish(end.clone(), self.now_ms, *retention);
                 Ok(Answer::Ended(end.clone(), None))
             }

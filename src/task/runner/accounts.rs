@@ -5,6 +5,7 @@ use std::sync::PoisonError;
 use super::Runner;
 use crate::rules::branch::{Progress, RunStart};
 use crate::rules::ids::{Kind, Name};
+use crate::rules::timeline::FlowRecord;
 use crate::task::Retry;
 use crate::task::activity::{Account, Held};
 use crate::task::meter::KindMeter;
@@ -27,6 +28,11 @@ impl Runner {
         let entry = self.tasks.get(name)?;
         let progress = entry.shared.progress.lock();
         progress.unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// The record of a flow that has just ended.
+    pub(crate) fn take_record(&self, name: &Name) -> Option<Box<FlowRecord>> {
+        self.tasks.get(name)?.shared.account.lock().record.take()
     }
 
     /// The account of a task that runs here, and how its kind retries.

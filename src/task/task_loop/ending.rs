@@ -21,6 +21,7 @@ use crate::task::orders::{Halt, changed, gated};
 impl TaskLoop {
     /// The task has ended by itself.
     pub(super) async fn ended(mut self: Box<Self>, outcome: Outcome) -> Event {
+        self.record_flow(&outcome);
         self.joined().await;
         self.permitted().await;
         self.line.drop_wait();

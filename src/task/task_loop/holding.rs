@@ -17,6 +17,7 @@ use crate::store::client::session_text;
 use crate::store::{Answer, Checkpoint, End, MAX_DEATHS, MAX_PAYLOAD, Status, Summary};
 use crate::task::activity::Held;
 use crate::task::hold::Hold;
+use crate::task::last::Ending;
 use crate::task::orders::{Halt, Wires, changed};
 use crate::task::slots::Urgency;
 
@@ -220,10 +221,12 @@ impl TaskLoop {
             (Header { start, ..header.clone() }, state)
         });
         let last = last.as_ref().map(|(header, state)| (header, *state));
+        let record = self.cx.shared().account.lock().record.clone();
+        let ending = Ending { progress: self.cx.reported(), record };
         self.show(Some(Held::Store));
         tokio::select! {
             biased;
-            is_stored = hold.end(end, last, self.cx.reported()) => is_stored,
+            is_stored = hold.end(end, last, ending) => is_stored,
             () = overdue(&mut self.wires) => false,
         }
     }

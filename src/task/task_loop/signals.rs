@@ -1,9 +1,13 @@
 //! Keeps a task's signal marks, and a flow's trail, in step with its checkpoints (Rule 33).
 
+use std::sync::Arc;
+
 use super::TaskLoop;
 use super::sleep::Sleep;
 use crate::rules::branch::Wait;
 use crate::rules::ids::Name;
+use crate::rules::io::Outcome;
+use crate::rules::timeline::FlowRecord;
 use crate::task::cx::Shared;
 use crate::task::signals::Reader;
 
@@ -44,6 +48,21 @@ impl TaskLoop {
             let trail = self.cx.shared().account.lock().trail.clone();
             self.line.annotate(header.signals.clone(), trail);
         }
+    }
+
+    /// Leaves the record of a flow that ends. Call it before the instance is dropped.
+    pub(super) fn record_flow(&mut self, outcome: &Outcome) {
+        let Some(mut trail) = self.cx.shared().account.lock().trail.clone() else { return };
+        if let Outcome::Failed(error) = outcome {
+            Arc::make_mut(&mut trail).push_failure(error, self.wires.clock.wall_ms());
+            self.cx.shared().account.lock().trail = Some(Arc::clone(&trail));
+            self.keep_trail();
+        }
+        let kept = self.line.kept().and_then(|(header, state)| FlowRecord::at(header, Some(state)));
+        let results = self.instance.as_ref().and_then(|instance| instance.results());
+        let results = results.or(kept.map(|kept| kept.results)).unwrap_or_default();
+        let record = FlowRecord { trail, results, ..FlowRecord::default() };
+        self.cx.shared().account.lock().record = Some(Box::new(record));
     }
 
     /// Lets the inbox consume the kept state's reads, once that state is durable.

@@ -81,13 +81,14 @@ impl Task {
             env.push(Action::PublishDesired(desired.clone()));
             self.desired = Some(Box::new(desired));
         }
-        if let Some((StoredEnd { claim, at }, output)) = end {
+        if let Some((StoredEnd { claim, at, record }, output)) = end {
             self.claims.raise(claim.epoch);
             if self.end.as_deref().is_none_or(|known| claim.beats(&known.claim)) {
                 // A clock that was set back makes it no older than it is, but younger.
                 let age = Duration::from_secs(env.now.unix().saturating_sub(at));
                 let bare = claim.phase == Phase::Finished && !output;
-                let end = End { stored: true, ..End::new(claim, env.now.at.back(age), bare) };
+                let end =
+                    End { stored: true, record, ..End::new(claim, env.now.at.back(age), bare) };
                 self.set_end(env, end);
                 env.agenda.dirty.insert(self.name.clone());
             } else {

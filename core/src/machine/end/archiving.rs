@@ -22,7 +22,7 @@ const CACHE: usize = 4 << 20;
 const SWEPT: usize = 32;
 /// Bound on [`Retired::kinds`].
 const MAX_KINDS: usize = 4096;
-/// A batch of tombstones is sent when its outputs have this many bytes.
+/// A batch of tombstones is sent when its outputs and records have this many bytes.
 const BATCH_BYTES: usize = 256 << 10;
 
 /// The state of Rule 32.
@@ -122,8 +122,8 @@ impl Env {
     /// Sends a tombstone to all peers, with the next batch.
     pub(crate) fn announce_retired(&mut self, tombstone: Tombstone) {
         let (unsent, bytes) = &mut self.retired.unsent;
-        let output = tombstone.body.as_ref().and_then(|body| body.output.as_ref());
-        *bytes += output.map_or(0, |output| output.len());
+        let parts = tombstone.body.iter().flat_map(|body| [&body.output, &body.record]);
+        *bytes += parts.flatten().map(|part| part.len()).sum::<usize>();
         unsent.push((self.now.at.back(tombstone.age), tombstone));
         if unsent.len() >= limits::LISTED || *bytes >= BATCH_BYTES || self.drain.is_some() {
             self.send_retired();

@@ -149,6 +149,9 @@ impl Task {
         match self.end.take() {
             Some(old) if old.claim.run == end.claim.run => {
                 (end.copies, end.told) = (old.copies, old.told);
+                if old.claim.phase == end.claim.phase && old.claim.epoch == end.claim.epoch {
+                    end.record = end.record.or(old.record);
+                }
             }
             Some(old) => self.discard(env, old.claim.run),
             None => {}
@@ -355,7 +358,8 @@ impl Task {
     fn expire(&mut self, env: &mut Env) {
         let Some(end) = self.end.as_deref_mut() else { return };
         let run = end.claim.run;
-        if !std::mem::replace(&mut end.bare, true) {
+        let had_record = end.record.take().is_some();
+        if !std::mem::replace(&mut end.bare, true) || had_record {
             env.push(Action::DropOutput { name: self.name.clone(), run });
         }
         // It may have come without its output, or from a disk: nobody there knows that its time is over.

@@ -4,6 +4,7 @@ pub(crate) mod archiving;
 pub(crate) mod cleanup;
 pub(crate) mod exchange;
 pub(crate) mod outputs;
+mod records;
 pub(crate) mod reminders;
 pub(crate) mod retire;
 pub(crate) mod retry;
@@ -30,6 +31,7 @@ use crate::machine::task::Task;
 use crate::message::Message;
 use crate::planted::{Bug, planted};
 use crate::stored::StoredEnd;
+use crate::timeline::FlowRecord;
 
 impl Task {
     /// Tells a loop to stop; what does not run is dealt with at once.
@@ -212,6 +214,8 @@ impl Task {
             && let Some(local) = &mut self.local
         {
             let spec = local.spec.clone();
+            // A paused flow can be cancelled when its state is no longer at hand.
+            local.record = FlowRecord::at(&header, Some(&state)).map(Box::new);
             local.latest = Some(header.clone());
             local.bytes = Some(state.clone());
             self.keep(env, &spec, header, state, None);
@@ -225,7 +229,7 @@ impl Task {
         if phase != Phase::Failed {
             self.outlive(env, true);
         }
-        let targets = self.replica_targets(env);
+        let (targets, record) = (self.replica_targets(env), self.take_record(env, &phase));
         let Some(local) = &mut self.local else { return };
         let mut waiting: BTreeSet<SessionId> =
             local.replicas.copies.to.iter().filter(|s| !env.members.is_gone(s)).cloned().collect();
@@ -240,7 +244,7 @@ impl Task {
         local.doing = Doing::Ending { phase, output, copies, widened: false };
         local.draft.note.clone_from(&claim.note);
         let run = claim.run;
-        self.set_end(env, End::new(claim, env.now.at, false));
+        self.set_end(env, End { record, ..End::new(claim, env.now.at, false) });
         self.forget_runs(env, run);
         self.store_own_end(env);
         self.ask_to_keep_end(env, waiting);
@@ -299,7 +303,7 @@ impl Task {
         let Some(end) = self.end.as_deref_mut() else { return };
         end.stored = false;
         let at = env.now.unix().saturating_sub(env.now.at.since(end.at).as_secs());
-        let end = StoredEnd { claim: end.claim.clone(), at };
+        let end = StoredEnd { claim: end.claim.clone(), at, record: end.record.clone() };
         env.push(Action::StoreEnd { end, spec, output, from });
     }
 
@@ -319,7 +323,7 @@ impl Task {
         let Doing::Ending { output, copies, .. } = &mut local.doing else { return };
         copies.expect(END, env.now.at);
         for to in ask {
-            env.send_end(&to, &end.claim, &local.spec, output.as_ref(), Duration::ZERO);
+            env.send_end(&to, end, &local.spec, output.as_ref(), Duration::ZERO);
         }
         env.alarm_in(&self.name, env.config.timing.convergence());
     }
@@ -398,7 +402,7 @@ impl Task {
         from: &SessionId,
         claim: Claim,
         spec: Spec,
-        output: Option<Bytes>,
+        (output, record): (Option<Bytes>, Option<Bytes>),
         age: Duration,
     ) {
         if !claim.phase.is_terminal() || spec.name != claim.name || spec.run != claim.run {
@@ -416,7 +420,12 @@ impl Task {
         self.learn(env, spec.clone());
         let known = self.kept_end(env, &claim).is_some_and(|end| !claim.beats(end));
         let is_bare = self.end.as_deref().is_some_and(|end| end.bare);
-        let held = known && !(output.is_some() && is_bare);
+        let lacks = |end: &End| end.record.is_none() && !end.claim.expired;
+        let lacks_record = self.end.as_deref().is_some_and(|end| {
+            lacks(end) && end.claim.run == claim.run && end.claim.phase == claim.phase
+        });
+        let record = record.filter(|_| !claim.expired);
+        let held = known && !(output.is_some() && is_bare) && !(record.is_some() && lacks_record);
         if output.is_some() || claim.phase != Phase::Finished {
             // It holds what it has sent.
             self.copied(env, from, claim.run);
@@ -435,9 +444,11 @@ impl Task {
         let bare = output.is_none() && claim.phase == Phase::Finished && !here;
         let run = claim.run;
         match self.end.as_deref_mut().filter(|_| known) {
-            // Only its output was missing.
-            Some(end) => end.bare = bare,
-            None => self.set_end(env, End::new(claim, env.now.at.back(age), bare)),
+            // Only its output or its record was missing.
+            Some(end) => (end.bare, end.record) = (bare, end.record.take().or(record)),
+            None => {
+                self.set_end(env, End { record, ..End::new(claim, env.now.at.back(age), bare) })
+            }
         }
         self.forget_runs(env, run);
         let retention = self.retention(env);

@@ -30,11 +30,13 @@ pub(crate) struct End {
     pub copies: Option<Copies>,
     /// The publisher, if it knows of the copy here.
     pub told: Option<SessionId>,
+    /// The encoded record of a flow.
+    pub record: Option<Bytes>,
 }
 
 impl End {
     pub(crate) const fn new(claim: Claim, at: Time, bare: bool) -> Self {
-        Self { claim, at, stored: false, bare, copies: None, told: None }
+        Self { claim, at, stored: false, bare, copies: None, told: None, record: None }
     }
 }
 
@@ -123,9 +125,9 @@ impl Task {
             return;
         }
         let (Some(spec), Some(end)) = (self.spec_of(run), self.end.as_deref()) else { return };
-        let (claim, spec, age) = (end.claim.clone(), spec.clone(), env.now.at.since(end.at));
+        let age = env.now.at.since(end.at);
         for to in self.lacking(env) {
-            env.send_end(&to, &claim, &spec, output.as_ref(), age);
+            env.send_end(&to, end, spec, output.as_ref(), age);
         }
     }
 
@@ -177,7 +179,7 @@ impl Env {
     pub(crate) fn send_end(
         &mut self,
         to: &SessionId,
-        claim: &Claim,
+        end: &End,
         spec: &Spec,
         brought: Option<&Bytes>,
         age: Duration,
@@ -185,7 +187,7 @@ impl Env {
         let is_long = brought.is_some_and(|brought| brought.len() > limits::OUTPUT);
         let (output, last) = if is_long { (None, brought) } else { (brought, None) };
         let (output, last) = (output.cloned(), last.cloned());
-        let (claim, spec) = (claim.clone(), spec.clone());
-        self.send(to, Message::Ended { claim, spec, output, last, age });
+        let (claim, spec, record) = (end.claim.clone(), spec.clone(), end.record.clone());
+        self.send(to, Message::Ended { claim, spec, output, last, age, record });
     }
 }

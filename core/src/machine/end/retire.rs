@@ -179,7 +179,9 @@ impl Task {
         let progress = last.map(|(_, progress)| progress.clone());
         let progress = progress.or_else(|| local.latest.as_ref()?.progress.clone());
         let context = local.spec.context.clone().filter(|_| !in_ledger);
-        let mut body = Body { note: claim.note, progress, context, ..Body::default() };
+        let end = self.end.as_deref().filter(|end| end.claim.run == claim.run);
+        let record = end.and_then(|end| end.record.clone());
+        let mut body = Body { note: claim.note, progress, context, record, ..Body::default() };
         let can_be_retried = claim.phase == Phase::Failed && !in_ledger;
         if can_be_retried {
             (body.args, body.nodes) = (local.spec.args.clone(), local.spec.nodes.clone());

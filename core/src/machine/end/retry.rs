@@ -65,8 +65,12 @@ impl Task {
         // A retired run has forgotten its commands, but a departed node's gossip can bring one back.
         let was_retired =
             env.tombstone(&self.name).is_some_and(|it| it.run == run && !it.in_ledger);
-        if was_retired {
-            self.write_command_from(env, run, Want::Run, env.now.unix());
+        // A flow's record shows each retry.
+        let is_logged = last.as_ref().is_some_and(|(header, _)| header.trail.is_some())
+            && !self.is_in_ledger(env);
+        if was_retired || is_logged {
+            let lowest = if was_retired { env.now.unix() } else { 1 };
+            self.write_command_from(env, run, (Want::Run, "retry"), lowest);
         } else if self.desired_of(run).is_some_and(|desired| desired.want == Want::Pause) {
             self.write_command(env, run, Want::Run);
         }
@@ -76,7 +80,7 @@ impl Task {
             (local.draft.strikes, local.draft.retried, local.draft.failed) = (0, failed, None);
             local.callers.push(caller);
         }
-        if was_retired {
+        if was_retired || is_logged {
             // That command must not count as the consent to continue without a state.
             self.heed();
         }

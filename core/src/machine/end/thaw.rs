@@ -80,7 +80,8 @@ impl Task {
         let output = tombstone.body.as_ref().and_then(|body| body.output.clone());
         let at = env.now.at.back(tombstone.age);
         self.claims.raise(claim.epoch);
-        self.set_end(env, End::new(claim.clone(), at, output.is_none()));
+        let record = tombstone.body.as_ref().and_then(|body| body.record.clone());
+        self.set_end(env, End { record, ..End::new(claim.clone(), at, output.is_none()) });
         self.learn(env, spec.clone());
         self.forget_runs(env, tombstone.run);
         self.store_end(env, spec.clone(), output, None);

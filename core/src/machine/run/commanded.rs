@@ -22,7 +22,14 @@ impl Task {
             return;
         }
         let writer = env.config.me.clone();
-        let desired = Desired { name: self.name.clone(), run, version, writer, want };
+        let desired = Desired {
+            name: self.name.clone(),
+            run,
+            version,
+            writer,
+            want,
+            log: Default::default(),
+        };
         env.push(Action::PublishDesired(desired.clone()));
         let owner = holder.map(|it| it.session.clone());
         if let Some(owner) = owner.filter(|it| *it != env.config.me && !env.members.is_gone(it)) {

@@ -72,21 +72,28 @@ impl Task {
 
     /// Writes a command above the newest that this node knows.
     pub(crate) fn write_command(&mut self, env: &mut Env, run: RunId, want: Want) -> Desired {
-        self.write_command_from(env, run, want, 1)
+        let name = match want {
+            Want::Run => "resume",
+            Want::Pause => "pause",
+            Want::Cancel => "cancel",
+        };
+        self.write_command_from(env, run, (want, name), 1)
     }
 
-    /// The same, with a version of at least `lowest`.
+    /// The same, with a version of at least `lowest`, and with its name for the log.
     pub(crate) fn write_command_from(
         &mut self,
         env: &mut Env,
         run: RunId,
-        want: Want,
+        (want, logged): (Want, &str),
         lowest: u64,
     ) -> Desired {
         let next = self.desired_of(run).map_or(0, |known| known.version).saturating_add(1);
         let version = next.max(lowest);
         let (name, writer) = (self.name.clone(), env.config.me.clone());
-        let desired = Desired { name, run, version, writer, want };
+        let mut log = self.commands(env, run);
+        log.push(logged, env.now.wall_ms);
+        let desired = Desired { name, run, version, writer, want, log };
         env.push(Action::PublishDesired(desired.clone()));
         self.learn_desired(env, desired.clone());
         desired

@@ -236,6 +236,7 @@ fn plain() -> impl Strategy<Value = Message> {
                 claim,
                 spec,
                 output: output.clone(),
+                record: output.clone(),
                 last: output,
                 age: Duration::MAX,
             })
@@ -439,7 +440,14 @@ fn names_sessions_and_askers_without_number_fill_no_memory() {
                 }],
             },
             Message::Found { offers: vec![(name.clone(), run, None)] },
-            Message::Ended { claim, spec, output: None, last: None, age: Duration::ZERO },
+            Message::Ended {
+                claim,
+                spec,
+                output: None,
+                last: None,
+                record: None,
+                age: Duration::ZERO,
+            },
             Message::Dead { session: invented.clone() },
             Message::Relay {
                 from: invented.clone(),

@@ -373,7 +373,8 @@ fn an_output_and_a_higher_record_of_its_end_are_kept_together() {
     let output = world.nodes[&has_it[0]].disk.runs.values().find_map(|run| run.end.clone()?.1);
     let tell = |world: &mut World, to: &SessionId, claim: &Claim, output: Option<Bytes>| {
         let (claim, spec) = (claim.clone(), spec.clone());
-        let message = Message::Ended { claim, spec, output, last: None, age: Duration::ZERO };
+        let message =
+            Message::Ended { claim, spec, output, last: None, record: None, age: Duration::ZERO };
         world.give(to, Event::Message { from: nodes[0].clone(), message });
         world.run_for(MS * 10);
     };
@@ -598,8 +599,14 @@ fn a_failure_below_a_live_claim_costs_no_checkpoint() {
         };
         for node in world.living().iter().filter(|node| **node != third) {
             let (claim, spec) = (claim.clone(), spec.clone());
-            let message =
-                Message::Ended { claim, spec, output: None, last: None, age: Duration::ZERO };
+            let message = Message::Ended {
+                claim,
+                spec,
+                output: None,
+                last: None,
+                record: None,
+                age: Duration::ZERO,
+            };
             world.give(node, Event::Message { from: third.clone(), message });
         }
         world.run_for(Duration::from_millis(100));
@@ -625,7 +632,7 @@ fn a_failure_on_disk_below_a_checkpoint_is_no_end() {
         assert!(run.checkpoints.iter().all(|(header, _)| header.position.epoch == mine.epoch));
         let epoch = Epoch(mine.epoch.0 - 1);
         let claim = Claim { epoch, phase: Phase::Failed, ..mine.clone() };
-        run.end = Some((StoredEnd { claim, at: world.clock().unix() }, None));
+        run.end = Some((StoredEnd { claim, at: world.clock().unix(), record: None }, None));
     }
     nodes.iter().for_each(|node| world.crash(node));
     let before = world.now;
@@ -942,7 +949,7 @@ fn an_old_end_from_a_peer_leaves_a_task_that_is_ending_its_end() {
     let epoch = mine.epoch.next();
     let claim = Claim { session: third.clone(), epoch, phase: Phase::Cancelled, ..mine };
     let age = setup.timing.retention + setup.timing.tombstone_retention + S;
-    let message = Message::Ended { claim, spec, output: None, last: None, age };
+    let message = Message::Ended { claim, spec, output: None, last: None, record: None, age };
     world.give(&owner, Event::Message { from: third, message });
     world.nodes.values_mut().for_each(|node| node.disk_full = false);
     world.run_for(S * 10);

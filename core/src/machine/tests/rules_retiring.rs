@@ -92,7 +92,14 @@ fn pause_from_before_the_retirement_does_not_stop_a_retried_run() {
     world.give(&nodes[0], Event::Retry { call: 99, name: name("a"), run, last });
     world.run_for(S);
     let writer = nodes[2].clone();
-    let pause = Desired { name: name("a"), run, version: 3, writer, want: Want::Pause };
+    let pause = Desired {
+        name: name("a"),
+        run,
+        version: 3,
+        writer,
+        want: Want::Pause,
+        log: Default::default(),
+    };
     for at in &nodes {
         world.give(at, Event::Desires { desires: vec![pause.clone()] });
     }

@@ -63,7 +63,14 @@ fn pause_that_came_too_late_for_the_last_attempt_does_not_stop_the_retry() {
     for seed in 0..4 {
         let (mut world, owner, others, done) = failed(seed, &Setup::default());
         let (run, writer) = (world.owner(&owner, "a").unwrap().run, others[1].clone());
-        let desired = Desired { name: name("a"), run, version: 1, writer, want: Want::Pause };
+        let desired = Desired {
+            name: name("a"),
+            run,
+            version: 1,
+            writer,
+            want: Want::Pause,
+            log: Default::default(),
+        };
         for to in [&owner, &others[0]] {
             let (from, message) = (others[1].clone(), Message::Desire { desired: desired.clone() });
             world.give(to, Event::Message { from, message });

@@ -343,8 +343,14 @@ fn after_a_peer_said(number: u64) -> (World, SessionId, [u64; 2]) {
     let of = world.owner(&nodes[0], "a").unwrap().run;
     let writer = nodes[1].clone();
     let want = Want::Pause;
-    let desired =
-        Desired { name: name("a"), run: of, version: number, writer: writer.clone(), want };
+    let desired = Desired {
+        name: name("a"),
+        run: of,
+        version: number,
+        writer: writer.clone(),
+        want,
+        log: Default::default(),
+    };
     let message = Message::Desire { desired };
     world.give(&nodes[0], Event::Message { from: nodes[1].clone(), message });
     let resume = world.want(&nodes[0], "a", Want::Run);

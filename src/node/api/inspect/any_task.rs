@@ -5,13 +5,14 @@ use tokio::time::timeout;
 
 use super::inactive::archived;
 use crate::inspect::scope::children_prefix;
-use crate::inspect::{Happened, TaskInfo, Unanswered, Why};
+use crate::inspect::{Happened, TaskInfo, Timeline, Unanswered, Why};
 use crate::node::backend::task::TaskRef;
 use crate::node::shared::inquiry::PATIENCE;
 use crate::node::{Handle, HandleError, Node, Sending, SignalError};
 use crate::registry::TaskState;
 use crate::rules::branch::Header;
 use crate::rules::ids::{InvalidName, Name, NodeId};
+use crate::rules::timeline::FlowRecord;
 use crate::store::{State, Status};
 use crate::task::signals::Signal;
 
@@ -39,12 +40,37 @@ impl Node {
 }
 
 impl AnyTask {
-    /// Returns the task's details. The method asks the task's owner, and waits at most one second
-    /// for each node that it asks.
+    /// Returns the task's details, with the [timeline](TaskInfo::timeline) of a flow. The method asks
+    /// the task's owner, and waits at most one second for each node that it asks.
     ///
     /// # Errors
     /// Fails if this node knows no task with this name, or if this node was closed.
     pub async fn info(&self) -> Result<TaskInfo, HandleError> {
+        let mut info = self.details().await?;
+        let backend = self.node.backend();
+        // A node's record has the commands, which the header of a failed run lacks.
+        let is_recorded =
+            |info: &TaskInfo| info.timeline.is_some() && info.state != TaskState::Failed;
+        if info.state.is_ended()
+            && !is_recorded(&info)
+            && let Ok(Some(record)) = timeout(PATIENCE, backend.flow_record(&info)).await
+            && (record.evicted.is_none() || info.timeline.is_none())
+        {
+            info.timeline = Some(Box::new(Timeline::of(&record, &info)));
+        }
+        info.timeline_from_steps();
+        if info.timeline.is_some()
+            && let Ok(Some(log)) = timeout(PATIENCE, backend.commands(&info)).await
+            && let Some(timeline) = &mut info.timeline
+        {
+            timeline.set_commands(log);
+        }
+        info.complete_timeline();
+        Ok(info)
+    }
+
+    /// All details except those that only the timeline needs.
+    async fn details(&self) -> Result<TaskInfo, HandleError> {
         let mut info = self.describe().await?;
         if info.activity.as_ref().is_none_or(|it| it.steps.is_empty())
             && let Ok(Some(Header { trail, wait, progress, .. })) =
@@ -52,6 +78,9 @@ impl AnyTask {
         {
             if let Some(trail) = trail {
                 info.add_steps(&trail, wait.map_or(0, |wait| wait.failed));
+                let record = FlowRecord { trail, ..FlowRecord::default() };
+                let timeline = Box::new(Timeline::of(&record, &info));
+                info.timeline.get_or_insert(timeline);
             }
             if let Some(progress) = progress {
                 info.activity.get_or_insert_default().progress.get_or_insert(progress);
@@ -121,7 +150,7 @@ impl AnyTask {
     /// # Errors
     /// The same as for [`AnyTask::info`].
     pub async fn why(&self) -> Result<Why, HandleError> {
-        Ok(self.info().await?.why)
+        Ok(self.details().await?.why)
     }
 
     /// Pauses the task. See [`Handle::pause`].

@@ -22,6 +22,7 @@ impl AnyTask {
         let record = self.node.backend().record(&info.name, Some(info.run.uuid)).await;
         let record = record.map_err(|error| HandleError::Refused(error.to_string()))?;
         let record = record.filter(|record| record.run == info.run.uuid);
+        let results = self.results(&info).await?;
         let mut notes = Vec::new();
         let mut show = |bytes: Option<Bytes>, missing: &str| {
             let bytes = bytes.filter(|bytes| (1..=MAX_PAYLOAD).contains(&bytes.len()));
@@ -51,7 +52,25 @@ impl AnyTask {
                 ),
             ),
         };
+        let state = state.or_else(|| {
+            show(Some(results?), "the steps' results were not kept: they exceeded 16 KiB, the paused flow had moved, or the nodes needed the room")
+        });
         Ok(TaskData { name: info.name, kind: info.kind, args, output, state, notes })
+    }
+
+    /// The results in the record of a flow that has finished or was cancelled.
+    async fn results(&self, info: &TaskInfo) -> Result<Option<Bytes>, HandleError> {
+        if !matches!(info.state, TaskState::Finished | TaskState::Cancelled) {
+            return Ok(None);
+        }
+        match self.node.backend().flow_record(info).await {
+            Some(record) => Ok(Some(record.results)),
+            // The node that has sent the timeline has the record.
+            None if info.timeline.is_some() => {
+                self.task()?.fetch(Query::State { name: info.name.clone(), run: info.run }).await
+            }
+            None => Ok(None),
+        }
     }
 
     async fn args(

@@ -12,6 +12,7 @@ use crate::node::wire::question::{Question, Reply};
 use crate::registry::TaskState;
 use crate::rules::branch::Header;
 use crate::rules::compat::Feature;
+use crate::rules::timeline::FlowRecord;
 use crate::store::Sample;
 
 pub(crate) async fn state(task: &TaskRef, info: &TaskInfo) -> Result<Option<Bytes>, HandleError> {
@@ -38,6 +39,11 @@ pub(crate) async fn last_header(task: &TaskRef, info: &TaskInfo) -> Option<Heade
         return None;
     }
     Some(task.last_state(info.run, 0).await.ok()???.0)
+}
+
+pub(crate) async fn flow_record(node: &LocalNode, info: &TaskInfo) -> Option<FlowRecord> {
+    let (name, run) = (info.name.clone(), info.run);
+    node.read(move |control| control.machine().flow_record(&name, run)).await.ok()?
 }
 
 pub(crate) async fn samples(

@@ -44,6 +44,7 @@ use crate::rules::ids::{Kind, Name};
 use crate::rules::inbox::StoredSignal;
 use crate::rules::nodes::Nodes;
 use crate::rules::rates::{Permits, Rate};
+use crate::rules::timeline::{CommandLog, FlowRecord};
 use crate::store::client::retention;
 use crate::store::{
     Action, ActiveRuns, Answer, Applied, Command, Count, Enqueue, Filter, INBOX_FULL, Listing,
@@ -51,6 +52,7 @@ use crate::store::{
 };
 use crate::task::Cx;
 use crate::task::codec::Limits;
+use crate::task::last::Ending;
 
 /// The number of runs that one statement changes in a ledger.
 const LEDGER_BATCH: usize = 2000;
@@ -313,6 +315,19 @@ impl Backend for LedgerBackend {
             return cluster::inspect::last_header(task, info).await;
         }
         envelope::peek(&self.checkpoint_prefix(&info.name, info.run.uuid).await?)
+    }
+
+    async fn flow_record(&self, info: &TaskInfo) -> Option<FlowRecord> {
+        if let Some(record) = cluster::inspect::flow_record(&self.0.node, info).await {
+            return Some(record);
+        }
+        let prefix = self.checkpoint_prefix(&info.name, info.run.uuid).await?;
+        Ending::read(&prefix)?.record.map(|record| *record)
+    }
+
+    async fn commands(&self, info: &TaskInfo) -> Option<CommandLog> {
+        self.0.client.trouble().is_none().then_some(())?;
+        self.0.client.commands(&info.name, info.run.uuid).await.ok().filter(|it| !it.is_empty())
     }
 
     async fn samples(&self, first: u32, minutes: u32) -> Result<Sampled, RunError> {

@@ -54,12 +54,8 @@ impl LedgerBackend {
             return None;
         }
         let Summary { name, run, status, .. } = self.summary(task).await.ok()??;
-        let progress = self.checkpoint_prefix(&name, run).await.and_then(|prefix| {
-            match envelope::peek(&prefix) {
-                Some(header) => Some(header.progress.unwrap_or_default()),
-                None => crate::msgpack::decode(&prefix).ok(),
-            }
-        });
+        let prefix = self.checkpoint_prefix(&name, run).await;
+        let progress = prefix.and_then(|prefix| crate::task::last::Ending::read(&prefix)?.progress);
         Some(Committed { progress, state: status.state().map(task_state) })
     }
 

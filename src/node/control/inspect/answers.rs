@@ -10,8 +10,8 @@ use crate::inspect::verdict::Prospect;
 use crate::inspect::why::{Facts, all_paused, child_in, dismissed, may_be_troubled};
 use crate::inspect::words::{list, ms};
 use crate::inspect::{
-    Activity, LongStep, NodeReport, Obstacle, Overview, Rest, StopCheck, TaskInfo, Trouble,
-    Unanswered, Verdict,
+    Activity, LongStep, NodeReport, Obstacle, Overview, Rest, StopCheck, TaskInfo, Timeline,
+    Trouble, Unanswered, Verdict,
 };
 use crate::node::control::Control;
 use crate::node::wire::question::{
@@ -25,6 +25,7 @@ use crate::rules::ids::Name;
 use crate::rules::io::Event;
 use crate::rules::machine::{Depth, Own};
 use crate::rules::mode::Mode;
+use crate::rules::timeline::FlowRecord;
 
 impl Control {
     /// None to a question of a later build.
@@ -39,6 +40,8 @@ impl Control {
                         .iter_mut()
                         .flat_map(|task| &mut task.activity)
                         .for_each(|it| it.steps.clear());
+                } else if let Some(task) = tasks.first_mut() {
+                    task.timeline = self.timeline(task).map(Box::new);
                 }
                 Reply::Tasks(tasks)
             }
@@ -87,6 +90,19 @@ impl Control {
     fn ended_ms(&self, own: Own<'_>) -> Option<u64> {
         own.ended_at()
             .map(|at| self.clock.wall_ms().saturating_sub(ms(self.clock.boot().since(at))))
+    }
+
+    /// The timeline of a flow that this node holds, or whose end it keeps.
+    fn timeline(&self, task: &TaskInfo) -> Option<Timeline> {
+        let TaskInfo { name, run, .. } = task;
+        if task.state.is_ended() {
+            return Some(Timeline::of(&self.machine.flow_record(name, *run)?, task));
+        }
+        let running = self.runner.read_account(name, |account| account.trail.clone());
+        let trail = running.unwrap_or_else(|| self.machine.own(name)?.trail())?;
+        let commands = self.machine.commands(name, *run);
+        let record = FlowRecord { trail, commands, ..FlowRecord::default() };
+        task.activity.is_some().then(|| Timeline::of(&record, task))
     }
 
     fn names_with(&self, rest: Rest) -> Vec<Name> {
@@ -179,6 +195,7 @@ impl Control {
             run: entry.run,
             activity,
             unanswered,
+            timeline: None,
         };
         // A schedule's steps mean nothing to the operator, but its note names the next run.
         if info.why.reason == "sleeping"

@@ -143,6 +143,7 @@ impl Control {
         };
         let last_error = Some(note).filter(|note| !note.is_empty());
         TaskInfo {
+            timeline: None,
             rest: match status {
                 Status::Scheduled(_) | Status::Sleeping(_) => Rest::Sleeping,
                 _ => Rest::Awake,

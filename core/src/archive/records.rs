@@ -1,0 +1,62 @@
+//! The records of flows in an archive. They have a budget of their own, so that a record never
+//! costs a name its tombstone.
+
+use super::packed::{self, Packed};
+use super::{Archive, SAMPLE, Tombstone};
+use crate::time::Time;
+use crate::timeline::FlowRecord;
+
+/// Records may take this fraction of the archive's budget, on top of it.
+const SHARE: usize = 8;
+
+/// See the module.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Records {
+    pub(super) bytes: usize,
+    /// The records of ends up to this time are evicted.
+    horizon: Option<Time>,
+    /// The number of buckets to sweep before the horizon has had its full effect.
+    unswept: usize,
+}
+
+impl Records {
+    pub(super) const NONE: Self = Self { bytes: 0, horizon: None, unswept: 0 };
+
+    pub(super) fn evicts(&self, it: Packed<'_>) -> bool {
+        it.record_len() > 0 && self.horizon.is_some_and(|horizon| it.at() <= horizon)
+    }
+}
+
+impl Archive {
+    /// Evicts the oldest records until the others fit.
+    pub(super) fn trim_records(&mut self) {
+        while self.records.bytes > self.budget / SHARE {
+            if self.records.unswept == 0 {
+                // A quarter at a time, because the search may have to pass all tombstones.
+                let all = self.buckets.values().flat_map(|bucket| packed::each(bucket));
+                let recorded = all.filter(|(_, it)| it.record_len() > 0);
+                let mut times: Vec<Time> = recorded.take(SAMPLE).map(|(_, it)| it.at()).collect();
+                times.sort_unstable();
+                let Some(&oldest) = times.get(times.len() / 4) else { return };
+                self.records.horizon = self.records.horizon.max(Some(oldest));
+                self.records.unswept = self.buckets.len();
+            }
+            self.records.unswept -= 1;
+            self.sweep_next();
+        }
+    }
+}
+
+impl Tombstone {
+    /// The bytes that an eviction of the record would free.
+    pub(super) fn record_len(&self) -> usize {
+        let len = self.body.as_ref().and_then(|body| body.record.as_ref()).map(|it| it.len());
+        len.filter(|len| *len > FlowRecord::MAX_EVICTED).unwrap_or(0)
+    }
+
+    pub(super) fn evict_record(&mut self) {
+        if let Some(body) = &mut self.body {
+            body.record = body.record.as_deref().and_then(FlowRecord::evict);
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! The record of a flow without a ledger. It travels with the run's end, and then with its tombstone.
+
+use bytes::Bytes;
+
+use crate::claim::Phase;
+use crate::ids::{Name, RunId};
+use crate::lease::Epoch;
+use crate::machine::task::Task;
+use crate::machine::{Env, Machine};
+use crate::timeline::{CommandLog, FlowRecord};
+
+impl Task {
+    pub(crate) fn on_recorded(&mut self, epoch: Epoch, record: Box<FlowRecord>) {
+        if let Some(local) = self.local.as_deref_mut().filter(|local| local.is_of_loop(epoch)) {
+            local.record = Some(record);
+        }
+    }
+
+    /// The encoded record of the run that ends here now.
+    pub(super) fn take_record(&mut self, env: &Env, phase: &Phase) -> Option<Bytes> {
+        let local = self.local.as_deref_mut()?;
+        let last = || FlowRecord::at(local.latest.as_ref()?, local.bytes.as_ref());
+        let mut record = local.record.take().map(|record| *record).or_else(last)?;
+        let run = local.draft.run;
+        if self.is_in_ledger(env) {
+            return None;
+        }
+        if *phase == Phase::Failed {
+            // The end carries the whole state.
+            record.results = Bytes::new();
+        }
+        record.commands = self.commands(env, run);
+        record.encode()
+    }
+
+    /// The commands of a run so far. A failed run that was retired has them in its tombstone.
+    pub(crate) fn commands(&self, env: &Env, run: RunId) -> CommandLog {
+        let logged = self.desired_of(run).map(|desired| desired.log.clone());
+        let retired = env.retired_record(&self.name, run).map(|record| record.commands);
+        let count = |log: &CommandLog| log.left_out.saturating_add(log.last.len() as u64);
+        logged.into_iter().chain(retired).max_by_key(count).unwrap_or_default()
+    }
+}
+
+impl Env {
+    fn retired_record(&self, name: &Name, run: RunId) -> Option<FlowRecord> {
+        FlowRecord::decode(&self.tombstone(name).filter(|it| it.run == run)?.body?.record?)
+    }
+}
+
+impl Machine {
+    /// The record of a flow's run that has ended, if this node has it.
+    pub fn flow_record(&self, name: &Name, run: RunId) -> Option<FlowRecord> {
+        let end = self.tasks.get(name).and_then(|task| task.end.as_deref());
+        match end.filter(|end| end.claim.run == run).and_then(|end| end.record.as_ref()) {
+            Some(record) => FlowRecord::decode(record),
+            None => self.env.retired_record(name, run),
+        }
+    }
+
+    /// The commands that a run without a ledger has been given.
+    pub fn commands(&self, name: &Name, run: RunId) -> CommandLog {
+        self.tasks.get(name).map(|task| task.commands(&self.env, run)).unwrap_or_default()
+    }
+}

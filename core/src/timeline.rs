@@ -1,0 +1,291 @@
+//! The record of a flow's run, for operators: which steps it keeps, its commands, and what stays
+//! after the end.
+//!
+//! Other releases read this too: see "How formats may grow" in CONTRIBUTING.md before you change it.
+
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::branch::{Header, Trail, TrailStep};
+use crate::later::grows;
+use crate::limits;
+
+/// The steps at the beginning of a run that are always kept. Every commit carries them.
+const FIRST: usize = 8;
+/// The most steps that are kept before the last [`Trail::MAX`].
+const EARLIER: usize = 32;
+/// The bytes for the errors of the last steps, and again for those of the earlier steps.
+const ERROR_BYTES: usize = 1536;
+
+/// What follows the name of a step in the name of its undo.
+pub const UNDO_SUFFIX: &str = " (undo)";
+
+/// The type of a flow's call.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
+pub enum CallKind {
+    /// A step, or a call of a type that this build does not know.
+    #[default]
+    #[serde(rename = "s")]
+    Step,
+    /// A sleep.
+    #[serde(rename = "w")]
+    Sleep,
+    /// A wait for a signal.
+    #[serde(rename = "g")]
+    Signal,
+    /// One child or many.
+    #[serde(rename = "c")]
+    Child,
+    /// The undo of a step.
+    #[serde(rename = "u")]
+    Undo,
+    /// No call, but an error of the flow's function or of its run.
+    #[serde(rename = "e")]
+    Error,
+}
+
+grows!(CallKind, "s");
+
+impl CallKind {
+    pub(crate) fn is_step(&self) -> bool {
+        *self == Self::Step
+    }
+}
+
+/// The steps before the last [`Trail::MAX`], as [`TrailStep::earlier`] holds them.
+#[derive(Default, Serialize, Deserialize)]
+struct Earlier(#[serde(deserialize_with = "limits::list::<_, _, EARLIER>")] Vec<TrailStep>);
+
+impl Earlier {
+    /// Damaged bytes cost only these steps.
+    fn decode(bytes: &[u8]) -> Vec<TrailStep> {
+        decode::<Self>(bytes).unwrap_or_default().0
+    }
+}
+
+impl TrailStep {
+    /// How much the step explains about a run. Zero for a step that simply succeeded.
+    fn weight(&self) -> u8 {
+        match self {
+            Self { has_failed: true, .. } | Self { is_interrupted: true, .. } => 3,
+            Self { kind: CallKind::Undo, .. } => 2,
+            _ => u8::from(self.retries > 0 || !self.error.is_empty()),
+        }
+    }
+
+    /// Counts a step right before this one as left out.
+    const fn skip(&mut self, dropped: &Self) {
+        self.skipped = self.skipped.saturating_add(dropped.skipped).saturating_add(1);
+    }
+}
+
+impl Trail {
+    /// The length in bytes to which an error is truncated.
+    pub const MAX_ERROR: usize = 240;
+    /// The length in bytes to which a signal's name is truncated.
+    pub const MAX_SIGNAL: usize = 64;
+    /// Bound on [`TrailStep::earlier`]. Each step takes less than 512 bytes without its error.
+    pub(crate) const MAX_EARLIER_BYTES: usize = EARLIER * 512 + ERROR_BYTES;
+
+    /// All kept steps, the oldest first.
+    pub fn kept(&self) -> impl Iterator<Item = TrailStep> {
+        let earlier = self.0.first().map(|first| Earlier::decode(&first.earlier));
+        let all = earlier.into_iter().flatten().chain(self.0.iter().cloned());
+        all.map(|step| TrailStep { earlier: Bytes::new(), ..step })
+    }
+
+    /// The number of steps, kept or not.
+    pub fn total(&self) -> u64 {
+        self.kept().fold(0, |sum, step| step.skipped.saturating_add(1).saturating_add(sum))
+    }
+
+    /// Adds a step. The step that it pushes out of the last [`Trail::MAX`] stays if it is among the
+    /// first of the run, or says more than a success does.
+    pub fn push(&mut self, step: TrailStep) {
+        self.0.push(step);
+        if self.0.len() <= Self::MAX {
+            return;
+        }
+        let mut oldest = self.0.remove(0);
+        let next = &mut self.0[0];
+        next.earlier = std::mem::take(&mut oldest.earlier);
+        // Cheap steps come by the million, and take this way without any decoding.
+        if oldest.skipped > 0 && oldest.weight() == 0 {
+            return next.skip(&oldest);
+        }
+        let mut earlier = Earlier::decode(&next.earlier);
+        earlier.push(oldest);
+        // Among equals the later step goes: the first failure is often the cause of the others.
+        let later = earlier.iter().enumerate().skip(FIRST).rev();
+        let least = later.map(|(at, step)| (step.weight(), at)).min_by_key(|(weight, _)| *weight);
+        if let Some((_, at)) = least.filter(|(weight, _)| *weight == 0 || earlier.len() > EARLIER) {
+            let dropped = earlier.remove(at);
+            earlier.get_mut(at).unwrap_or(next).skip(&dropped);
+        }
+        shorten_errors(&mut earlier);
+        next.earlier = rmp_serde::to_vec_named(&Earlier(earlier)).unwrap_or_default().into();
+    }
+
+    /// Adds the error that fails the run, unless the trail has it: as a step's error, or because the
+    /// undos that it has caused have begun.
+    pub fn push_failure(&mut self, error: &str, now_ms: u64) {
+        if error.starts_with("step \"") || self.0.iter().any(|step| step.kind == CallKind::Undo) {
+            return;
+        }
+        self.push(TrailStep {
+            name: "run".to_owned(),
+            began_ms: now_ms,
+            took_ms: Some(0),
+            has_failed: true,
+            kind: CallKind::Error,
+            ..TrailStep::default()
+        });
+        self.set_error(self.0.len() - 1, error.to_owned());
+    }
+
+    /// Sets the error of one of the last steps.
+    pub fn set_error(&mut self, index: usize, error: String) {
+        if let Some(step) = self.0.get_mut(index) {
+            step.error = shortened(error, Self::MAX_ERROR);
+            shorten_errors(&mut self.0);
+        }
+    }
+}
+
+/// Shortens the longest errors until all fit, so that no step loses its error altogether.
+fn shorten_errors(steps: &mut [TrailStep]) {
+    let mut most = Trail::MAX_ERROR;
+    while steps.iter().map(|step| step.error.len()).sum::<usize>() > ERROR_BYTES {
+        most -= most.div_ceil(8);
+        for step in &mut *steps {
+            step.error = shortened(std::mem::take(&mut step.error), most);
+        }
+    }
+}
+
+fn shortened(text: String, most: usize) -> String {
+    const MARK: &str = "…";
+    match text.len() > most {
+        true => limits::clipped(text, most.saturating_sub(MARK.len())) + MARK,
+        false => text,
+    }
+}
+
+/// The last commands that a run has been given.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct CommandLog {
+    /// At most [`CommandLog::MAX`] commands, the oldest first.
+    #[serde(rename = "l", deserialize_with = "limits::list::<_, _, { CommandLog::MAX }>")]
+    pub last: Vec<LoggedCommand>,
+    /// The number of commands before those.
+    #[serde(rename = "o")]
+    pub left_out: u64,
+}
+
+/// One entry of a [`CommandLog`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct LoggedCommand {
+    /// The command, such as `pause`, `resume`, `retry` or `cancel`.
+    #[serde(rename = "n", deserialize_with = "limits::text::<_, { limits::OF_ONE }>")]
+    pub name: String,
+    /// When it was given, in Unix milliseconds.
+    #[serde(rename = "t")]
+    pub at_unix_ms: u64,
+}
+
+impl CommandLog {
+    /// The maximum number of commands.
+    pub const MAX: usize = 16;
+
+    /// Adds a command, unless it only repeats the last one. Each `retry` counts, because a failure
+    /// lies between two.
+    pub fn push(&mut self, name: &str, at_unix_ms: u64) {
+        if name != "retry" && self.last.last().is_some_and(|last| last.name == name) {
+            return;
+        }
+        if self.last.len() >= Self::MAX {
+            self.last.remove(0);
+            self.left_out = self.left_out.saturating_add(1);
+        }
+        let name = limits::clipped(name.to_owned(), limits::OF_ONE);
+        self.last.push(LoggedCommand { name, at_unix_ms });
+    }
+
+    /// Whether no command was given.
+    pub const fn is_empty(&self) -> bool {
+        self.last.is_empty()
+    }
+}
+
+/// What stays of a flow's run after its end.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FlowRecord {
+    /// The steps.
+    #[serde(rename = "t")]
+    pub trail: Arc<Trail>,
+    /// The commands, unless a ledger has them.
+    #[serde(rename = "c", skip_serializing_if = "CommandLog::is_empty")]
+    pub commands: CommandLog,
+    /// The steps' results as MessagePack: a map by step, or the flow's last state. Empty if none are
+    /// kept. They are the task's data, and may hold secrets.
+    #[serde(
+        rename = "r",
+        skip_serializing_if = "Bytes::is_empty",
+        deserialize_with = "limits::bytes::<_, _, { FlowRecord::MAX_RESULTS }>"
+    )]
+    pub results: Bytes,
+    /// The number of steps, if the record had to make room and holds nothing else.
+    #[serde(rename = "d", skip_serializing_if = "Option::is_none")]
+    pub evicted: Option<u64>,
+}
+
+impl FlowRecord {
+    /// Bound on [`FlowRecord::results`]. `handover.remains` has the same.
+    pub const MAX_RESULTS: usize = 16 << 10;
+    /// Bound on an encoded record.
+    pub const MAX: usize = 60 << 10;
+    /// Bound on the result of [`FlowRecord::evict`].
+    pub(crate) const MAX_EVICTED: usize = 16;
+
+    /// The record of a run that ends at a checkpoint. None unless the run is a flow's.
+    pub fn at(header: &Header, state: Option<&Bytes>) -> Option<Self> {
+        let trail = header.trail.clone()?;
+        let results = state.filter(|state| state.len() <= Self::MAX_RESULTS).cloned();
+        Some(Self { trail, results: results.unwrap_or_default(), ..Self::default() })
+    }
+
+    /// None if a peer's oversized trail makes it exceed [`FlowRecord::MAX`].
+    pub fn encode(&self) -> Option<Bytes> {
+        let bytes = rmp_serde::to_vec_named(self).ok().filter(|it| it.len() <= Self::MAX)?;
+        Some(bytes.into_boxed_slice().into())
+    }
+
+    /// None if the bytes are damaged.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        decode(bytes)
+    }
+
+    /// Reduces an encoded record to the number of its steps.
+    pub(crate) fn evict(bytes: &[u8]) -> Option<Bytes> {
+        let steps = Self::decode(bytes)?.trail.total();
+        Self { evicted: Some(steps), ..Self::default() }.encode()
+    }
+}
+
+fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    let mut decoder = rmp_serde::Deserializer::from_read_ref(bytes);
+    // Unknown fields of a peer must not be able to exhaust the stack.
+    decoder.set_max_depth(16);
+    T::deserialize(&mut decoder).ok()
+}
