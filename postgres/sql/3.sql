@@ -196,8 +196,9 @@ begin
         select number + 1, pieces + the_pieces, weight + the_weight into the_number, the_pieces, the_weight
         from (select number, id, pieces, weight from handover.deltas where name = a_name order by number desc limit 1) newest
         where id = (delta->>'base')::uuid;
-        -- These bounds keep the rows' size and a reader's work in proportion to the checkpoint.
-        if not found or the_weight > 3::bigint * the_size or the_pieces > 65536 then
+        -- These bounds keep the rows' size and a reader's work in proportion to the checkpoint. Without
+        -- the constant, a small checkpoint would be rewritten after every few deltas.
+        if not found or the_weight > 3::bigint * the_size + 32768 or the_pieces > 65536 then
             return null;
         end if;
         the_sources := array(select source + (source >> 32) * (the_number::bigint << 32) from unnest(the_sources) source);

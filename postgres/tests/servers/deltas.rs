@@ -124,7 +124,7 @@ async fn each_checkpoint_reads_back_whole_and_its_rows_stay_in_proportion() {
         let sql = "select count(*), coalesce(sum(octet_length(bytes)), 0) from handover.deltas";
         let row = client.query_one(sql, &[]).await.unwrap();
         let (rows, bytes): (i64, i64) = (row.get(0), row.get(1));
-        assert!(bytes as usize <= 3 * run.bytes.len());
+        assert!(bytes as usize <= 3 * run.bytes.len() + (32 << 10));
         (longest, compactions) = (longest.max(rows), compactions + usize::from(rows == 1));
     }
     assert!(longest > 32 && (3..20).contains(&compactions), "{longest}, {compactions}");

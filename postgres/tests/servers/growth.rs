@@ -5,12 +5,15 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Duration;
 
 use async_trait::async_trait;
+use futures_util::FutureExt;
 use handover::net::{Datagrams, Listener, Network, Stream, SystemNetwork};
 use handover::prelude::*;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, duplex, split};
+use tokio::time::sleep;
 use uuid::Uuid;
 
 use crate::cluster::{Count, ready};
@@ -63,7 +66,11 @@ impl Flow for Import {
                     transcript.push(f.step("ask", |_| text(if is_list { 0 } else { 2048 })).await?);
                 }
             }
-            Shape::All => drop(f.all("pages", 16, 0..count, |_, _| text(1024)).await?),
+            Shape::All => {
+                // Items that end within one checkpoint interval would never be written.
+                let page = |_, _| sleep(Duration::from_millis(50)).then(|()| text(1024));
+                f.all("pages", 4, 0..count, page).await?;
+            }
             Shape::Children => {
                 f.children::<Self>("pages", 16, vec![(Shape::Steps(1024), 1); count]).await?;
             }
@@ -151,8 +158,10 @@ async fn ten_times_the_steps_cost_at_most_fifteen_times_the_bytes() {
         for (at, what) in ["WAL", "links"].into_iter().enumerate() {
             let (few, many) = (few[at], many[at]);
             println!("{shape:?} x {count}, {what}: {few:.2} MB, {many:.2} MB: {:.1}", many / few);
-            // The clock decides how many checkpoints these two write.
-            ratios.extend((!matches!(shape, Shape::All | Shape::Children)).then_some(many / few));
+            // The clock decides how many checkpoints the first two write, and the shorter run of the
+            // third never has a large one.
+            let is_bound = !matches!(shape, Shape::All | Shape::Children | Shape::Steps(8));
+            ratios.extend(is_bound.then_some(many / few));
         }
     }
     assert!(ratios.iter().all(|ratio| *ratio <= 15.0), "{ratios:.1?}");
