@@ -1,5 +1,7 @@
 //! The error a task's code returns, and whether trying again can help.
 
+mod foreign;
+
 use std::any::Any;
 use std::error::Error as StdError;
 use std::fmt;
@@ -11,7 +13,8 @@ use crate::rules::limits;
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// The error of a failed step. The `?` operator converts any [`std::error::Error`] into a retryable
-/// `Error`. Use [`Classify`] to make an error fatal.
+/// `Error`. Use [`Classify`] to make an error fatal. For an `anyhow::Error` or a boxed error, write
+/// `.map_err(Error::other)?`. In the other direction, `?` is enough.
 ///
 /// A retryable error discards the step's changes to the state, and the step is repeated after the
 /// delay that the task's [`Retry`](crate::Retry) policy sets. A fatal error fails the run. The last
@@ -186,13 +189,13 @@ impl Error {
 
     /// Returns the underlying error, if it has the type `E`.
     pub fn downcast_ref<E: StdError + 'static>(&self) -> Option<&E> {
-        self.source.downcast_ref()
+        foreign::downcast(&*self.source)
     }
 }
 
 impl<E: StdError + Send + Sync + 'static> From<E> for Error {
     fn from(error: E) -> Self {
-        Self { class: Class::Retry, source: Box::new(error) }
+        Self::of(Box::new(error))
     }
 }
 
