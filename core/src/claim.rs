@@ -18,6 +18,7 @@ use super::mode::{Mode, Terms};
 use super::nodes::Nodes;
 use super::timeline::CommandLog;
 use super::trace::TraceContext;
+use crate::pauses::RunPauses;
 use crate::planted::{Bug, planted};
 
 /// The claimant's state with the name. A state that only a later build knows is read as `Running`: it has the name.
@@ -612,6 +613,9 @@ pub struct Desired {
     /// This command and those before it, for operators. Empty if a ledger has them.
     #[serde(rename = "l", default, skip_serializing_if = "CommandLog::is_empty")]
     pub log: CommandLog,
+    /// The run's pauses up to this command. A node of 0.2.0 or older drops them.
+    #[serde(rename = "p", default, skip_serializing_if = "RunPauses::is_empty")]
+    pub pauses: RunPauses,
 }
 
 impl Desired {

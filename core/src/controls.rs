@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{InvalidName, Kind, Name};
 use crate::limits;
+use crate::pauses::{EndedPauses, Span, covered};
 use crate::rates::Rate;
 
 /// The tasks that a pause applies to.
@@ -80,6 +81,8 @@ pub struct Controls {
     pub paused_keys: BTreeMap<Name, Pause>,
     /// The keys whose rate was set with `Node::set_rate`.
     pub rates: BTreeMap<Name, Rate>,
+    #[serde(skip)]
+    ended: EndedPauses,
 }
 
 impl Controls {
@@ -90,6 +93,15 @@ impl Controls {
 
     /// Applies a change that was made at this time.
     pub fn apply(&mut self, change: ControlChange, unix_ms: u64) {
+        if let ControlChange::Pause(target, _) | ControlChange::Resume(target) = &change {
+            let last = match target {
+                Target::Kind(kind) => self.paused_kinds.get(kind),
+                Target::Key(key) => self.paused_keys.get(key),
+            };
+            if let Some(last) = last {
+                self.ended.push(target.clone(), (last.since_unix_ms, unix_ms));
+            }
+        }
         let pause = |reason| Pause { since_unix_ms: unix_ms, reason };
         match change {
             ControlChange::Pause(Target::Kind(kind), reason) => {
@@ -113,6 +125,19 @@ impl Controls {
         count(&after) <= count(self).max(Self::MAX)
     }
 
+    /// For how long the kind or the key was paused between two times, in Unix milliseconds.
+    #[doc(hidden)]
+    pub fn paused_for(&self, kind: &Kind, key: Option<&Name>, between: (u64, u64)) -> Duration {
+        let ended = self.ended.iter().filter(|(target, _)| match target {
+            Target::Kind(paused) => paused == kind,
+            Target::Key(paused) => Some(paused) == key,
+        });
+        let present = [self.paused_kinds.get(kind), key.and_then(|key| self.paused_keys.get(key))];
+        let present = present.into_iter().flatten().map(|pause| (pause.since_unix_ms, u64::MAX));
+        let spans = ended.map(|(_, span)| *span).chain(present).collect();
+        Duration::from_millis(covered(spans, between))
+    }
+
     /// Returns the pause that applies to a task with this kind and key.
     pub fn pause_of(&self, kind: &Kind, key: Option<&Name>) -> Option<(Target, &Pause)> {
         let of_kind = self.paused_kinds.get(kind).map(|it| (Target::Kind(kind.clone()), it));
@@ -126,15 +151,20 @@ impl Controls {
 /// The capacity of [`Settings`]. The oldest removals are forgotten first.
 const MAX_SETTINGS: usize = 4 * Controls::MAX;
 
+const MAX_TOPIC: usize = 32;
+
 const PAUSED_KIND: &str = "paused_kind";
 const PAUSED_KEY: &str = "paused_key";
+/// The topic `ended/TOPIC/SINCE` stands for a pause from `SINCE` to the entry's time. Such entries
+/// are removals, so they never displace a pause.
+const ENDED: &str = "ended/";
 const RATE: &str = "rate";
 const LONG_STEPS: &str = "long_steps";
 
 /// The latest value under one topic and name. Nodes pass on topics that they do not know.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 struct Setting {
-    #[serde(deserialize_with = "limits::text::<_, 32>")]
+    #[serde(deserialize_with = "limits::text::<_, MAX_TOPIC>")]
     topic: String,
     #[serde(deserialize_with = "limits::text::<_, 255>")]
     name: String,
@@ -143,6 +173,18 @@ struct Setting {
     is_set: bool,
     #[serde(deserialize_with = "limits::text::<_, { Controls::MAX_REASON }>")]
     value: String,
+}
+
+impl Setting {
+    fn ended_pause(&self) -> Option<(Target, Span)> {
+        let (topic, since) = self.topic.strip_prefix(ENDED)?.split_once('/')?;
+        let target = match topic {
+            PAUSED_KIND => Target::kind(&self.name),
+            PAUSED_KEY => Target::key(&self.name),
+            _ => return None,
+        };
+        Some((target.ok()?, (since.parse().ok()?, self.unix_ms)))
+    }
 }
 
 /// A map that nodes exchange whole, and in which the last change of each entry wins. It has the
@@ -180,10 +222,18 @@ impl Settings {
                 return self.set(RATE, key.as_str(), rate.map(String::from), unix_ms);
             }
         };
-        match target {
-            Target::Kind(kind) => self.set(PAUSED_KIND, kind.as_str(), value, unix_ms),
-            Target::Key(key) => self.set(PAUSED_KEY, key.as_str(), value, unix_ms),
+        let (topic, name) = match target {
+            Target::Kind(kind) => (PAUSED_KIND, kind.as_str()),
+            Target::Key(key) => (PAUSED_KEY, key.as_str()),
+        };
+        if let Some(since) = self.get(topic, name).filter(|it| it.is_set).map(|it| it.unix_ms) {
+            let ended = format!("{ENDED}{topic}/{since}");
+            // Peers refuse a longer topic, which only an absurd clock makes.
+            if ended.len() <= MAX_TOPIC {
+                self.set(&ended, name, None, unix_ms);
+            }
         }
+        self.set(topic, name, value, unix_ms);
     }
 
     /// The controls after all recorded changes.
@@ -195,6 +245,10 @@ impl Settings {
             _ => None,
         };
         let mut controls = Controls::default();
+        // The oldest first, because they are forgotten first.
+        for (target, span) in self.entries.iter().rev().filter_map(Setting::ended_pause) {
+            controls.ended.push(target, span);
+        }
         for setting in self.entries.iter().filter(|it| it.is_set) {
             change(setting).into_iter().for_each(|it| controls.apply(it, setting.unix_ms));
         }

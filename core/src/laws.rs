@@ -129,7 +129,15 @@ fn view<'a>(claims: impl IntoIterator<Item = &'a Claim>) -> View {
 pub(crate) fn desired() -> impl Strategy<Value = Desired> {
     let want = prop_oneof![Just(Want::Run), Just(Want::Pause), Just(Want::Cancel)];
     (name(), run(), count(8), session(), want).prop_map(|(name, run, version, writer, want)| {
-        Desired { name, run, version, writer, want, log: Default::default() }
+        Desired {
+            name,
+            run,
+            version,
+            writer,
+            want,
+            log: Default::default(),
+            pauses: Default::default(),
+        }
     })
 }
 

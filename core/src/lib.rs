@@ -37,6 +37,7 @@ pub mod mode;
 pub mod names;
 pub mod nodes;
 pub mod overload;
+pub mod pauses;
 pub mod placement;
 pub mod planted;
 pub mod published;

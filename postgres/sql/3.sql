@@ -119,6 +119,8 @@ alter table handover.sessions
     add free_kinds text[];
 -- An operator has dismissed the run's last failure. This counts only in the stage 'failed'.
 alter table handover.tasks add dismissed boolean not null default false;
+-- The length of the run's ended pauses, which its time limit does not count.
+alter table handover.tasks add paused_ms bigint;
 
 ---------------------------------------------------------------------------------------------------
 -- New and changed functions, copied from the folder `functions`
@@ -237,6 +239,30 @@ begin
     )
     insert into handover.freed (limit_key) select distinct limit_key from queued where limit_key is not null;
     perform handover.notify();
+end $$;
+
+-- Sets a pause or a rate, or removes it if the value is null. The limit is Controls::MAX.
+create or replace function handover.control(a_topic text, a_name text, a_value text, a_interval_us bigint, seen bigint)
+returns void language plpgsql as $$
+begin
+    perform handover.begin_command(seen);
+    -- The row's lock also keeps the limit exact.
+    update handover.meta set controls_version = ('x' || right(gen_random_uuid()::text, 12))::bit(48)::bigint;
+    -- The last 1000 ended pauses stay, for the time limits of runs. Their value is the time of their end.
+    insert into handover.controls (topic, name, value, since_ms)
+    select format('ended/%s/%s', topic, since_ms), name, handover.unix_ms(clock_timestamp())::text, since_ms
+    from handover.controls where topic = a_topic and name = a_name and topic <> 'rate'
+    on conflict (topic, name) do update set value = excluded.value;
+    delete from handover.controls where (topic, name) in (
+        select topic, name from handover.controls where topic like 'ended/%' order by value::bigint desc offset 1000);
+    delete from handover.controls where topic = a_topic and name = a_name;
+    if a_value is not null then
+        if (select count(*) from handover.controls where topic not like 'ended/%') >= 1000 then
+            raise exception 'handover: the cluster has 1000 pauses and rates: remove some' using errcode = 'program_limit_exceeded';
+        end if;
+        insert into handover.controls values (a_topic, a_name, a_value, a_interval_us, handover.unix_ms(clock_timestamp()));
+    end if;
+    insert into handover.freed (limit_key) select a_name where a_topic <> 'paused_kind';
 end $$;
 
 -- Ends the pause of runs that the caller has locked.
@@ -1806,6 +1832,10 @@ declare
     unheld text[];
     locked integer := 0;
 begin
+    -- A version from 2^40 on is a time. See `Summary::paused_for`.
+    update handover.tasks
+    set paused_ms = coalesce(paused_ms, 0) + greatest(0, coalesce(a_version, handover.now_us()) - command_version) / 1000
+    where name = any (names) and command = 'pause' and owner is not null and command_version >> 40 > 0 and a_command <> 'cancel';
     if a_command = 'pause' then
         with dequeued as (
             update handover.tasks set stage = 'started', paused = true, wake_at = handover.never(), listens = false, awaits = null

@@ -11,9 +11,10 @@ use crate::listing::unsigned;
 use crate::store::Unreadable;
 use crate::writes::text;
 
-/// Yields the version also if there are no controls.
-pub(crate) const READ: &str =
-    "select controls_version, c.* from handover.meta left join handover.controls c on true";
+/// Yields the version also if there are no controls. Ended pauses come first, to be replayed.
+pub(crate) const READ: &str = "
+    select controls_version, c.* from handover.meta left join handover.controls c on true
+    order by topic not like 'ended/%', since_ms";
 pub(crate) const CHANGE: &str = "select handover.control($1, $2, $3, $4, $5)";
 pub(crate) const HOLD_BACK: &str = "select handover.hold_back($1, $2, $3)";
 pub(crate) const RESERVE: &str =
@@ -58,7 +59,15 @@ pub(crate) fn controls(rows: &[Row]) -> Result<(u64, Controls), Unreadable> {
         version = unsigned(row, "controls_version")?.unwrap_or(0);
         let Some(since_ms) = unsigned(row, "since_ms")? else { continue };
         let (name, value): (&str, String) = (row.try_get("name")?, row.try_get("value")?);
-        let change = match row.try_get("topic")? {
+        let topic: &str = row.try_get("topic")?;
+        if let Some(ended) = topic.strip_prefix("ended/") {
+            let is_kind = ended.starts_with("paused_kind/");
+            let target = if is_kind { Target::kind(name)? } else { Target::key(name)? };
+            controls.apply(ControlChange::Pause(target.clone(), String::new()), since_ms);
+            controls.apply(ControlChange::Resume(target), value.parse()?);
+            continue;
+        }
+        let change = match topic {
             "paused_kind" => ControlChange::Pause(Target::kind(name)?, value),
             "paused_key" => ControlChange::Pause(Target::key(name)?, value),
             "rate" => ControlChange::SetRate(Name::new(name)?, Some(value.parse()?)),

@@ -21,7 +21,7 @@ pub(crate) const STATE: &str = "handover.state_of(stage, paused, quarantine, kee
 pub(crate) const SUMMARY: &str = "
     name, run, kind, stage, handover.state_of(stage, paused, quarantine, keeper) as state,
     cancelling is not null as is_cancelling, limit_key, limit_max, nodes, ended_ms, command_version,
-    coalesce(keeper, owner) as session,
+    coalesce(keeper, owner) as session, paused_ms,
     handover.has_children(name, run) as has_children, dismissed and stage = 'failed' as is_dismissed,
     coalesce(case when wake_at is not null then awaits end, '{}') as awaits,
     coalesce(case when stage <> 'failed' then quarantine end, error, '') as note,
@@ -70,6 +70,7 @@ pub(crate) fn summary(row: &Row) -> Result<Summary, Unreadable> {
     summary.has_children = row.try_get("has_children")?;
     summary.session = row.try_get("session")?;
     summary.dismissed = row.try_get("is_dismissed")?;
+    summary.paused_for = Duration::from_millis(unsigned(row, "paused_ms")?.unwrap_or(0));
     Ok(summary)
 }
 

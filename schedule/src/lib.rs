@@ -26,10 +26,14 @@
 //! applies once it is deployed. To suspend a schedule, pause its task. The task of a schedule that you
 //! remove from the code ends by itself. `Node::schedules` and the admin page show the next and last run
 //! of each schedule, and `Node::run_schedule` starts an extra run.
+//!
+//! For schedules that are made at run time, such as one for each customer, start a flow that calls
+//! [`Times::sleep`] in a loop.
 
 mod console;
 mod removed;
 mod served;
+mod sleep;
 mod surprises;
 mod times;
 
@@ -131,8 +135,17 @@ impl Schedules {
     /// expression, such as `*/90` in the minute field. Cancel-safe.
     ///
     /// # Errors
-    /// The same as for [`Node::run`]. It is safe to call this method again after an error.
+    /// [`RunError::UnknownSchedule`] if the node has registered other schedules, which lack one of
+    /// these. Nothing is started then. A node that has registered none learns that from the other
+    /// nodes, which takes about ten seconds. For schedules that are made at run time, see
+    /// [`Times::sleep`].
+    ///
+    /// The other errors are those of [`Node::run`]. It is safe to call this method again after one.
     pub async fn start(&self, node: &Node) -> Result<(), RunError> {
+        let registered = node.registered::<Self>();
+        if let Some(name) = registered.as_ref().and_then(|it| self.first_missing_in(it)) {
+            return Err(RunError::UnknownSchedule(name.clone()));
+        }
         for (name, Schedule { times, .. }) in &self.0 {
             times.surprises().iter().for_each(|surprise| warn_about(name, times, surprise));
         }
@@ -141,9 +154,23 @@ impl Schedules {
         for name in self.0.keys() {
             node.rerun::<Self>(task_name(name), name.clone()).await?;
         }
+        for name in self.0.keys().filter(|_| registered.is_none()) {
+            removed::check_known(node, name).await?;
+        }
         let names = self.0.keys().cloned().collect();
         tokio::spawn(removed::restart_ended(node.downgrade(), names));
         Ok(())
+    }
+
+    /// The first schedule that `others` lack, or have with other times or another kind.
+    fn first_missing_in(&self, others: &Self) -> Option<&String> {
+        let is_same = |a: &Schedule, b: &Schedule| {
+            (a.kind, a.times.expression()) == (b.kind, b.times.expression())
+        };
+        let is_missing = |(name, own): &(&String, &Schedule)| {
+            others.0.get(*name).is_none_or(|other| !is_same(own, other))
+        };
+        self.0.iter().find(is_missing).map(|(name, _)| name)
     }
 }
 
@@ -205,6 +232,10 @@ impl Schedule {
         Ok(None)
     }
 
+    fn is_kind_paused(&self, node: &Node) -> bool {
+        node.controls().paused_kinds.keys().any(|kind| kind.as_str() == self.kind)
+    }
+
     /// Looks for the next run. Returns the time to wait, or none if the state has changed.
     fn decide(
         &self,
@@ -214,6 +245,11 @@ impl Schedule {
         now: Timestamp,
     ) -> Result<Option<Duration>> {
         let times = &self.times;
+        // Runs would pile up during the pause, and all start at its end, whatever `Missed` says.
+        if served.is_due(times, now.as_second()) && self.is_kind_paused(&cx.node()?) {
+            cx.note(format!("a run is due, but the kind {} is paused", self.kind));
+            return Ok(Some(SOON));
+        }
         match served.advance(times, now.as_second()) {
             Next::Commit => {}
             Next::Skipped(until) => {

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use handover::{Cx, NodeState, Result, Step, Task, TaskState, WeakNode};
+use handover::{Cx, Node, NodeState, Result, RunError, Step, Task, TaskState, WeakNode};
 use jiff::Timestamp;
 use tokio::time::{sleep, timeout};
 
@@ -15,6 +15,32 @@ use crate::{LOOK, SOON, Schedules, Served, task_name};
 const GRACE: Duration = Duration::from_secs(10);
 /// How long a step waits for a move, which completes only after the step.
 const ASKING: Duration = Duration::from_millis(100);
+
+const LACKS: &str = "this build lacks the schedule; the task ends unless another node has it";
+
+/// For a node that runs no schedules: waits until the schedule's task has found a node that has the
+/// schedule. If that stays unclear, as for a task that is paused, the schedule counts as known.
+///
+/// # Errors
+/// The task has ended, because no node has the schedule.
+pub(crate) async fn check_known(node: &Node, name: &str) -> Result<(), RunError> {
+    let task = node.get::<Schedules>(&task_name(name));
+    let has_ended = async {
+        loop {
+            let note = task.progress().await.map(|it| it.note).unwrap_or_default();
+            match task.state() {
+                Some(TaskState::Finished) => return true,
+                Some(TaskState::Paused | TaskState::Parked | TaskState::Cancelled) => return false,
+                _ if !note.is_empty() && note != LACKS => return false,
+                _ => sleep(ASKING).await,
+            }
+        }
+    };
+    match timeout(GRACE * 3, has_ended).await {
+        Ok(true) => Err(RunError::UnknownSchedule(name.to_owned())),
+        _ => Ok(()),
+    }
+}
 
 /// Moves the task to a node that it has not visited, or ends it.
 pub(crate) async fn step(
@@ -40,7 +66,7 @@ pub(crate) async fn step(
         tracing::info!(target: "handover::schedule", name, "no node has this schedule any more, so its task ends");
         return Ok(Step::Done(()));
     }
-    cx.note("this build lacks the schedule; the task ends unless another node has it");
+    cx.note(LACKS);
     // A node may refuse, so each look asks another one.
     if let Some(turn) = (now.as_second().unsigned_abs() as usize).checked_rem(peers.len()) {
         let task = node.get::<Schedules>(cx.name());

@@ -123,6 +123,11 @@ impl Served {
         }
     }
 
+    /// Whether a time has come since the end of the served period.
+    pub(crate) fn is_due(&self, times: &Times, now: i64) -> bool {
+        self.until.and_then(|until| times.after(until)).is_some_and(|time| time <= now)
+    }
+
     /// Records that this build lacks the schedule. False if the state says so already.
     pub(crate) fn mark_removed(&mut self, now: i64) -> bool {
         let is_new = self.removed.is_none();

@@ -15,7 +15,7 @@ use crate::surprises::surprises;
 const MAX_CANDIDATES: usize = 1000;
 
 /// The policy for occurrences that were missed, because the cluster was down or the schedule's
-/// task was paused. A cluster remembers its schedules after all nodes have stopped only if it has a
+/// task or the kind of its runs was paused. A cluster remembers its schedules after all nodes have stopped only if it has a
 /// store or data directories.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Missed {

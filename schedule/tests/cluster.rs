@@ -2,11 +2,15 @@
 
 #![allow(clippy::unwrap_used)]
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use handover::clock::{Clock, SystemClock, Time};
+use handover::controls::Target;
+use handover::flow::{Flow, FlowCx};
 use handover::store::MemoryStore;
-use handover::{Cx, Node, Result, Step, Task, Timing};
+use handover::{Classify, Cx, Node, Result, RunError, Step, Task, Timing};
 use handover_schedule::jiff::Timestamp;
 use handover_schedule::{Missed, Schedules, Times};
 use tokio::time::{sleep, timeout};
@@ -184,4 +188,106 @@ async fn a_schedule_ends_without_a_failure_once_no_node_has_it() {
         tokio::join!(old.close(), new.close());
     };
     tokio::join!(removes(None), removes(Some(MemoryStore::default())));
+}
+
+fn every_second(name: &str) -> Schedules {
+    let times = Times::new("* * * * * *", "UTC", Missed::Skip).unwrap();
+    Schedules::default().add::<Tick>(name, times, |time| time.timestamp().as_second()).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_schedule_that_no_node_has_registered_is_refused() {
+    let node = Tick::default().node_with("a", every_second("tick"), None, None).await;
+    let web = Node::builder(observer::cluster_name()).node_id("web").revision("r1");
+    let web = web.seeds(node.address()).start().await.unwrap();
+    for node in [&node, &web] {
+        every_second("tick").start(node).await.unwrap();
+        let refused = every_second("late").start(node).await;
+        assert!(
+            matches!(&refused, Err(RunError::UnknownSchedule(it)) if it == "late"),
+            "{refused:?}"
+        );
+    }
+    let daily = Times::new("@daily", "UTC", Missed::Skip).unwrap();
+    let changed = Schedules::default().add::<Tick>("tick", daily, |_| 0).unwrap();
+    assert!(matches!(changed.start(&node).await, Err(RunError::UnknownSchedule(_))));
+    assert_eq!(node.schedules().await.unwrap()[0].expression, "* * * * * *");
+    tokio::join!(node.close(), web.close());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn runs_do_not_pile_up_while_their_kind_is_paused() {
+    let pauses = async |store: Option<MemoryStore>| {
+        let (tick, kind) = (Tick::default(), Target::kind(Tick::KIND).unwrap());
+        let times = Times::new("* * * * * *", "UTC", Missed::Skip).unwrap();
+        let times = times.missed_after(Duration::from_secs(2));
+        let node = tick.node("a", &times, store.as_ref(), None).await;
+        tick.next().await;
+        node.pause_all(kind.clone(), "").await.unwrap();
+        let missed = Timestamp::now().as_second() + 2;
+        sleep(Duration::from_secs(6)).await;
+        node.resume_all(kind).await.unwrap();
+        let seconds = tick.next().await;
+        assert!(!seconds.contains(&missed), "{missed}: {seconds:?}");
+        node.close().await;
+    };
+    tokio::join!(pauses(None), pauses(Some(MemoryStore::default())));
+}
+
+/// A wall clock that is this many milliseconds behind.
+#[derive(Debug, Default)]
+struct Behind(AtomicU64);
+
+impl Clock for Behind {
+    fn boot(&self) -> Time {
+        SystemClock.boot()
+    }
+
+    fn wall_ms(&self) -> u64 {
+        SystemClock.wall_ms() - self.0.load(Ordering::Relaxed)
+    }
+}
+
+/// Returns the first three times of its expression, and sets the clock back after each.
+struct Customer(Arc<Behind>);
+
+impl Flow for Customer {
+    const KIND: &'static str = "customer";
+    type Args = String;
+    type Output = Vec<i64>;
+
+    async fn run(&self, f: &mut FlowCx, cron: &String) -> Result<Vec<i64>> {
+        let times = Times::new(cron, "Asia/Tokyo", Missed::Once).fatal()?;
+        let mut rounds = f.repeat("rounds", (None, Vec::new()));
+        loop {
+            let (f, (last, seconds)) = rounds.round().await;
+            let second = times.sleep(f, "due", last).await?.timestamp().as_second();
+            let work = f.step("work", |s| async move {
+                assert!(Timestamp::try_from(s.now())?.as_second() >= second);
+                Ok(self.0.0.fetch_add(1500, Ordering::Relaxed))
+            });
+            work.await?;
+            seconds.push(second);
+            if seconds.len() == 3 {
+                return Ok(seconds.clone());
+            }
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_flow_serves_no_time_twice_although_the_clock_goes_back() {
+    let clock = Arc::<Behind>::default();
+    let node = Node::builder(observer::cluster_name()).revision("r1").single_process();
+    let node = node.clock(clock.clone()).task(Customer(clock)).start().await.unwrap();
+    node.wait_ready().await.unwrap();
+    let output = async |cron: &str| {
+        let flow = node.run::<Customer>(cron, cron.to_owned()).await.unwrap();
+        timeout(Duration::from_secs(60), flow.output()).await.unwrap()
+    };
+    let seconds = output("* * * * * *").await.unwrap();
+    assert!(seconds.is_sorted_by(|a, b| a < b), "{seconds:?}");
+    let error = output("0 0 30 2 *").await.unwrap_err().to_string();
+    assert!(error.contains("matches no date"), "{error}");
+    node.close().await;
 }

@@ -247,7 +247,8 @@ impl Engine {
     }
 }
 
-/// Completes after `limit`, not counting the time for which the attempt waits for rates.
+/// Completes after `limit`, not counting the time for which the attempt waits for rates or is held
+/// by a pause.
 async fn expiry(rate_waits: &RateWaits, limit: Duration) {
     let mut left = limit;
     while !left.is_zero() {

@@ -47,8 +47,6 @@ pub(crate) struct Facts<'a> {
     /// The child that its last error is about, as it is now.
     pub(crate) child: Option<Entry>,
     pub(crate) drain_budget: Duration,
-    /// The run has lasted longer than its kind allows.
-    pub(crate) is_overdue: bool,
 }
 
 /// Whether the present step takes far longer than usual, and shows no progress.
@@ -157,7 +155,9 @@ impl Facts<'_> {
         match state {
             TaskState::Running => match (&self.account, unanswered) {
                 (Some((account, _)), _) => self.running(account),
-                (None, Some(_)) if self.cut_off => self.alone(&format!("was last reported running on {node}")),
+                (None, Some(_)) if self.cut_off => {
+                    self.alone(&format!("was last reported running on {node}"))
+                }
                 (None, Some(why)) => Why::calm(
                     "unanswered",
                     format!("was last reported running on {node}; that node {}", why.text()),
@@ -165,16 +165,15 @@ impl Facts<'_> {
                 .advise("ask that node directly, or check the node with `handover status`"),
                 (None, None) => Why::calm("stopped", "has stopped, and is about to move or end"),
             },
-            TaskState::Paused if self.is_overdue => Why::calm("paused", "is paused, and its run is over its time limit")
-                .advise("resume the task, wait until it fails, then retry it; a retried run has no time limit")
-                .with_command("resume", name),
             TaskState::Paused => Why::calm("paused", "is paused, and keeps its state")
                 .advise("resume the task to continue")
                 .with_command("resume", name),
             // Only its owner knows whether `resume` would give up a state.
-            TaskState::Parked if unanswered.is_some() => {
-                Why::urgent("parked", format!("is parked: {note}"), format!("run `handover why` against {node} for the next step"))
-            }
+            TaskState::Parked if unanswered.is_some() => Why::urgent(
+                "parked",
+                format!("is parked: {note}"),
+                format!("run `handover why` against {node} for the next step"),
+            ),
             TaskState::Parked => Why::urgent(
                 "parked",
                 format!("is parked: {note}"),
@@ -189,16 +188,20 @@ impl Facts<'_> {
             )
             .with_command("show", name),
             TaskState::Failed => {
- let Entry { name, note, expired, .. } = self.entry;
- failed(name, note, *expired, self.child.as_ref())
-}
+                let Entry { name, note, expired, .. } = self.entry;
+                failed(name, note, *expired, self.child.as_ref())
+            }
             TaskState::Finished => Why::calm("finished", "has finished"),
             TaskState::Cancelled => Why::calm("cancelled", "was cancelled"),
-            TaskState::Superseded => Why::calm("superseded", "was superseded by another run with the same name"),
+            TaskState::Superseded => {
+                Why::calm("superseded", "was superseded by another run with the same name")
+            }
             TaskState::Stored => Why::calm(
                 "stored",
-                format!("is on the disk of {node}, which has just started and is asking its peers \
-                         for newer checkpoints"),
+                format!(
+                    "is on the disk of {node}, which has just started and is asking its peers \
+                         for newer checkpoints"
+                ),
             ),
             TaskState::Waiting => Why::calm("waits_for_room", "waits for a node"),
             TaskState::Released => Why::calm("released", format!("was released by {node}")),

@@ -496,6 +496,10 @@ pub struct Summary {
     pub session: Option<String>,
     /// Whether the run has failed, and that failure was [dismissed](Ledger::dismiss).
     pub dismissed: bool,
+    /// The total length of the run's ended pauses since its first claim, each from the
+    /// [version](Command::version) of the pause to that of the next command. `Task::run_timeout`
+    /// does not count this time. A ledger may leave it out.
+    pub paused_for: Duration,
 }
 
 impl Summary {
@@ -515,6 +519,7 @@ impl Summary {
             version: 0,
             session: None,
             dismissed: false,
+            paused_for: Duration::ZERO,
         }
     }
 }

@@ -68,17 +68,25 @@ pub(crate) struct Account {
     pub(crate) retry: Option<Box<Retry>>,
 }
 
-/// A task's waits for rates.
+/// A task's waits for rates, and for the end of a pause.
 #[derive(Clone, Debug, Default)]
 struct Throttled {
     /// One key for each call that waits.
     keys: Vec<Name>,
     /// How many of those calls need no slot.
     idle: usize,
+    /// How many calls wait for the end of a pause.
+    paused: usize,
     /// Since when any call has waited.
     since: Time,
     /// The length of the earlier waits.
     before: Duration,
+}
+
+impl Throttled {
+    const fn waits(&self) -> bool {
+        !self.keys.is_empty() || self.paused > 0
+    }
 }
 
 /// The last attempt that failed.
@@ -145,6 +153,8 @@ pub(crate) enum Wait {
     Rate(Name),
     /// Stands beside `Rate`, while that call needs no slot.
     IdleRate,
+    /// The end of the pause of the task's kind or key.
+    Resume(Target),
 }
 
 impl Account {
@@ -174,15 +184,13 @@ impl Account {
 
     /// Whether its step waits for a message, a child, or another call of the library.
     pub(super) fn waits(&self) -> bool {
-        self.receives()
-            || self.throttled_by().is_some()
-            || self.calls > 0
-            || !self.children.is_empty()
+        self.receives() || self.is_throttled() || self.calls > 0 || !self.children.is_empty()
     }
 
     /// Whether its step waits for something for which it gives up its slot at once.
     pub(crate) fn is_idle(&self) -> bool {
-        let is_throttled = |it: &Throttled| it.idle > 0 && it.idle == it.keys.len();
+        let is_throttled =
+            |it: &Throttled| it.paused > 0 || (it.idle > 0 && it.idle == it.keys.len());
         self.throttled.as_deref().is_some_and(is_throttled)
             || self.receives()
             || self.long_calls > 0
@@ -194,29 +202,29 @@ impl Account {
         self.throttled.as_ref()?.keys.first()
     }
 
-    /// The total time for which the task has waited for rates on this node.
+    /// The total time for which the task has waited for rates or in paused calls, on this node.
     pub(crate) fn throttled_for(&self, now: Time) -> Duration {
         let total = |it: &Throttled| {
-            if it.keys.is_empty() { it.before } else { it.before + now.since(it.since) }
+            if it.waits() { it.before + now.since(it.since) } else { it.before }
         };
         self.throttled.as_deref().map_or(Duration::ZERO, total)
     }
 
-    fn throttle(&mut self, key: &Name, now: Time) {
-        let throttled = self.throttled.get_or_insert_default();
-        if throttled.keys.is_empty() {
-            throttled.since = now;
-        }
-        throttled.keys.push(key.clone());
+    fn is_throttled(&self) -> bool {
+        self.throttled.as_deref().is_some_and(Throttled::waits)
     }
 
-    /// A call has its turn. The wait does not count as work.
-    fn unthrottle(&mut self, key: &Name, now: Time) {
-        let Throttled { keys, since, before, .. } = &mut **self.throttled.get_or_insert_default();
-        remove_one(keys, key);
-        if keys.is_empty() {
-            *before += now.since(*since);
-            self.busy_since = now.min(self.busy_since + now.since(*since));
+    /// Adds or removes a wait. The time in which there is any does not count as work.
+    fn throttle(&mut self, now: Time, change: impl FnOnce(&mut Throttled)) {
+        let throttled = &mut **self.throttled.get_or_insert_default();
+        if !throttled.waits() {
+            throttled.since = now;
+        }
+        change(throttled);
+        if !throttled.waits() {
+            let waited = now.since(throttled.since);
+            throttled.before += waited;
+            self.busy_since = now.min(self.busy_since + waited);
         }
     }
 
@@ -239,7 +247,7 @@ impl Account {
     /// a message, a child, a slot or a rate.
     pub(crate) fn busy_for(&self, now: Time) -> Option<Duration> {
         let is_busy = self.began.is_some() && !self.receives() && self.children.is_empty();
-        (is_busy && self.queued.is_none() && self.throttled_by().is_none())
+        (is_busy && self.queued.is_none() && !self.is_throttled())
             .then(|| now.since(self.busy_since))
     }
 
@@ -308,7 +316,13 @@ impl<'a> Waiting<'a> {
         let mut account = shared.account.lock();
         match &wait {
             Wait::Message => account.receivers += 1,
-            Wait::Rate(key) => account.throttle(key, shared.clock.boot()),
+            Wait::Rate(key) => {
+                account.throttle(shared.clock.boot(), |it| it.keys.push(key.clone()))
+            }
+            Wait::Resume(target) => {
+                account.held = Some(Held::Paused(target.clone()));
+                account.throttle(shared.clock.boot(), |it| it.paused += 1);
+            }
             Wait::IdleRate => account.throttled.get_or_insert_default().idle += 1,
             Wait::Call => account.calls += 1,
             Wait::LongCall => account.long_calls += 1,
@@ -326,7 +340,14 @@ impl Drop for Waiting<'_> {
     fn drop(&mut self) {
         let mut account = self.shared.account.lock();
         match &self.wait {
-            Wait::Rate(key) => return account.unthrottle(key, self.shared.clock.boot()),
+            Wait::Rate(key) => {
+                return account
+                    .throttle(self.shared.clock.boot(), |it| remove_one(&mut it.keys, key));
+            }
+            Wait::Resume(_) => {
+                account.held.take_if(|held| matches!(held, Held::Paused(_)));
+                return account.throttle(self.shared.clock.boot(), |it| it.paused -= 1);
+            }
             Wait::IdleRate => return account.throttled.get_or_insert_default().idle -= 1,
             Wait::Call => return account.calls -= 1,
             Wait::LongCall => return account.long_calls -= 1,

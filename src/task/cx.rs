@@ -96,7 +96,7 @@ impl Shared {
     }
 
     /// Completes when the answer of [`Shared::paused_by`] differs from `known`. Cancel-safe.
-    pub(super) async fn pause_changed(&self, known: Option<&Target>) {
+    pub(crate) async fn pause_changed(&self, known: Option<&Target>) {
         // Boxed, so that the loop of a task that is not paused stays small.
         let changed = Box::pin(async {
             let mut controls = self.controls.clone();
@@ -340,12 +340,19 @@ impl Cx {
     ///
     /// While it waits, the task holds no slot of `max_running`, unless work from [`Cx::spawn`] or
     /// [`Cx::blocking`] is running. The step takes a slot again before any of its code continues.
+    /// While the task's kind or key is paused, the messages stay in the mailbox.
     pub async fn receive<M: Message>(&self) -> Option<Request<M>> {
         let _waiting = self.waiting(Wait::Message);
-        tokio::select! {
-            biased;
-            () = self.leaving() => None,
-            request = self.shared.inbox.receive() => Some(request),
+        loop {
+            self.until_resumed().await.ok()?;
+            let next = std::pin::pin!(self.shared.inbox.receive());
+            tokio::select! {
+                biased;
+                () = self.leaving() => return None,
+                request = self.unless_paused(next) => if request.is_some() {
+                    return request;
+                },
+            }
         }
     }
 

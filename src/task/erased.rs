@@ -59,12 +59,17 @@ pub(super) fn stepped(task: impl Task) -> Erased {
     Erased(Arc::new(Stepped(Arc::new(task))))
 }
 
+/// The value with which a kind was registered, if that has the type `T`.
+pub(crate) fn task_of<T: Task>(kind: &dyn AnyKind) -> Option<Arc<T>> {
+    (kind as &dyn std::any::Any).downcast_ref().map(|Stepped(task)| Arc::clone(task))
+}
+
 /// A kind without its types. Cannot be named outside the crate, which seals [`Job`].
 #[allow(missing_debug_implementations)]
 pub struct Erased(pub(crate) Arc<dyn AnyKind>);
 
 /// A registered kind.
-pub(crate) trait AnyKind: Send + Sync {
+pub(crate) trait AnyKind: std::any::Any + Send + Sync {
     fn versions(&self) -> Versions;
     fn retry(&self) -> Retry;
     fn times(&self) -> Times;

@@ -22,6 +22,7 @@ mod line;
 mod meter;
 mod orders;
 mod overdue;
+mod paused;
 mod polls;
 mod pulse;
 pub(crate) mod rate_waits;
@@ -184,11 +185,11 @@ pub trait Task: Send + Sync + 'static {
     /// The time limit for a whole run. Default: `None`, no limit.
     ///
     /// The timer starts with the run's first step, so time spent in a [queue](crate::Node::enqueue)
-    /// does not count. It follows the nodes' wall clocks, and keeps running through moves, pauses
-    /// and restarts.
+    /// does not count. It follows the nodes' wall clocks, and keeps running through moves and
+    /// restarts. It stands still while the task, its kind or its key is paused.
     ///
     /// When the limit is reached, the step is dropped and the run fails with "the run timed out". A
-    /// paused or parked task fails when it resumes. The state is kept as after any failure.
+    /// parked task fails when it resumes. The state is kept as after any failure.
     /// [`Handle::retry`](crate::Handle::retry) lifts the limit for the rest of the run.
     fn run_timeout(&self) -> Option<Duration> {
         None

@@ -1,5 +1,5 @@
-//! The time for which one attempt of a flow's step has waited for rates. That time does not count
-//! towards the attempt's timeout, whereas the waits of concurrent steps do.
+//! The time for which one attempt of a flow's step has waited for rates, or for the end of a pause.
+//! That time does not count towards the attempt's timeout, whereas the waits of concurrent steps do.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;

@@ -78,6 +78,8 @@ pub(crate) struct Past {
     pub(crate) proof: Duration,
     /// Somebody has retried the run after a failure, which lifts its time limit.
     pub(crate) retried: bool,
+    /// Commands have kept the run paused for this long, which its time limit does not count.
+    pub(crate) paused: Duration,
     /// Its claim says that it mostly waits, so it was admitted without a free slot.
     pub(crate) waits: bool,
     /// No other build is left to try the task, if this build cannot read it.

@@ -8,6 +8,7 @@ use tokio::time::sleep;
 
 use super::cx::Shared;
 use crate::error::Error;
+use crate::rules::branch::RunStart;
 use crate::rules::time::Time;
 
 /// The error of a step or a run that has exceeded its time limit. The task's loop makes it; it appears in logs, in
@@ -24,13 +25,47 @@ enum TimedOut {
 pub(crate) const STEP: &str = "the step timed out";
 pub(crate) const RUN: &str = "the run timed out";
 
+/// While a pause lasts, the end of the run moves. The loop looks at it no more often than this.
+const WHILE_PAUSED: Duration = Duration::from_secs(1);
+
 /// The limits of one task on this node.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Timeouts {
     step: Option<Duration>,
     run_limit: Option<Duration>,
-    /// The limit of the run and when it is reached, once [`Timeouts::start`] has been called.
-    run: Option<(Duration, Time)>,
+    /// Set once [`Timeouts::start`] has been called, unless the run has no limit.
+    run: Option<Arc<RunClock>>,
+}
+
+/// The time that a run has, without its pauses.
+struct RunClock {
+    shared: Arc<Shared>,
+    limit: Duration,
+    /// When the run's first step began, in Unix milliseconds.
+    start_ms: u64,
+    /// When this loop began.
+    began: Time,
+    /// The run's age at that time.
+    age: Duration,
+    /// The pauses of this task alone. They end its loop, so none is added later.
+    paused: Duration,
+}
+
+impl RunClock {
+    /// The end of the run, if its kind or key was paused for this long.
+    fn end_after(&self, held: Duration) -> Time {
+        let allowed = self.limit.saturating_add(self.paused).saturating_add(held);
+        self.began + allowed.saturating_sub(self.age)
+    }
+
+    fn end(&self) -> Time {
+        let Shared { spec, clock, controls, .. } = &*self.shared;
+        let (now, controls) = (clock.boot(), controls.borrow());
+        let so_far = (self.start_ms, clock.wall_ms());
+        let end = self.end_after(controls.paused_for(&spec.kind, spec.key(), so_far));
+        let is_paused = controls.pause_of(&spec.kind, spec.key()).is_some();
+        if is_paused && end > now { end.max(now + WHILE_PAUSED) } else { end }
+    }
 }
 
 impl Timeouts {
@@ -43,21 +78,25 @@ impl Timeouts {
         self.run_limit.is_some()
     }
 
-    /// Sets the end of a run that has used `elapsed` of its limit; none if the limit is lifted.
-    pub(super) fn start(&mut self, now: Time, elapsed: Option<Duration>) {
-        let end = |(limit, elapsed): (Duration, _)| (limit, now + limit.saturating_sub(elapsed));
-        self.run = self.run_limit.zip(elapsed).map(end);
+    /// Starts the clock of a run that commands have `paused` for this long, unless its limit is lifted.
+    pub(super) fn start(&mut self, shared: &Arc<Shared>, start: RunStart, paused: Duration) {
+        let (began, age) = (shared.clock.boot(), start.elapsed(shared.clock.wall_ms()));
+        self.run = self.run_limit.zip(age).map(|(limit, age)| {
+            let (shared, start_ms) = (Arc::clone(shared), start.unix_ms);
+            Arc::new(RunClock { shared, limit, start_ms, began, age, paused })
+        });
     }
 
     /// The error that ends the run, if its time is over.
     pub(super) fn of_run(&self, now: Time) -> Option<Error> {
-        let (limit, _) = self.run.filter(|(_, until)| now >= *until)?;
+        let is_over = |run: &&RunClock| now >= run.end_after(Duration::ZERO) && now >= run.end();
+        let limit = self.run.as_deref().filter(is_over)?.limit;
         Some(Error::fatal(TimedOut::Run(limit).to_string()))
     }
 
-    /// When the run's time is over.
+    /// When the run's time is over. A pause of its kind or key moves that time, so ask again then.
     pub(super) fn run_ends(&self) -> Option<Time> {
-        self.run.map(|(_, until)| until)
+        self.run.as_deref().map(RunClock::end)
     }
 
     /// Ends a wait between steps when the run's time is over.
@@ -66,20 +105,21 @@ impl Timeouts {
     }
 
     /// Completes when the present step is to be dropped; none without a limit.
-    pub(super) fn expiry(self, shared: &Arc<Shared>) -> Option<BoxFuture<'static, Error>> {
+    pub(super) fn expiry(&self, shared: &Arc<Shared>) -> Option<BoxFuture<'static, Error>> {
         let shared = (self.step.is_some() || self.run.is_some()).then(|| Arc::clone(shared))?;
+        let limits = self.clone();
         Some(Box::pin(async move {
             loop {
                 let now = shared.clock.boot();
-                if let Some(error) = self.of_run(now) {
+                if let Some(error) = limits.of_run(now) {
                     return error;
                 }
                 let busy = shared.account.lock().busy_for(now).unwrap_or_default();
-                if let Some(limit) = self.step.filter(|limit| busy >= *limit) {
+                if let Some(limit) = limits.step.filter(|limit| busy >= *limit) {
                     return TimedOut::Step(limit).into();
                 }
-                let step = self.step.map(|limit| limit - busy);
-                let run = self.run.map(|(_, until)| until.since(now));
+                let step = limits.step.map(|limit| limit - busy);
+                let run = limits.run_ends().map(|until| until.since(now));
                 sleep(step.into_iter().chain(run).min().unwrap_or_default()).await;
             }
         }))

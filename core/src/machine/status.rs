@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::task::Task;
 use super::{Env, Machine, MachineConfig, Needs};
-use crate::branch::{Header, Position, RunStart};
+use crate::branch::{Header, Position};
 use crate::claim::{Claim, Spec};
 use crate::ids::{Kind, Name, RunId, SessionId};
 use crate::io::{Cause, Gone};
@@ -55,11 +55,6 @@ impl<'a> Own<'a> {
     /// When its run ended, if it has.
     pub fn ended_at(self) -> Option<crate::time::Time> {
         self.task.published_end()
-    }
-
-    /// The start of its run, by the newest checkpoint that this node has.
-    pub fn run_start(self) -> Option<RunStart> {
-        self.latest()?.run_start()
     }
 
     /// The last steps of a flow, by the newest checkpoint that this node has.

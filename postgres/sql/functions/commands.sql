@@ -165,9 +165,16 @@ begin
     perform handover.begin_command(seen);
     -- The row's lock also keeps the limit exact.
     update handover.meta set controls_version = ('x' || right(gen_random_uuid()::text, 12))::bit(48)::bigint;
+    -- The last 1000 ended pauses stay, for the time limits of runs. Their value is the time of their end.
+    insert into handover.controls (topic, name, value, since_ms)
+    select format('ended/%s/%s', topic, since_ms), name, handover.unix_ms(clock_timestamp())::text, since_ms
+    from handover.controls where topic = a_topic and name = a_name and topic <> 'rate'
+    on conflict (topic, name) do update set value = excluded.value;
+    delete from handover.controls where (topic, name) in (
+        select topic, name from handover.controls where topic like 'ended/%' order by value::bigint desc offset 1000);
     delete from handover.controls where topic = a_topic and name = a_name;
     if a_value is not null then
-        if (select count(*) from handover.controls) >= 1000 then
+        if (select count(*) from handover.controls where topic not like 'ended/%') >= 1000 then
             raise exception 'handover: the cluster has 1000 pauses and rates: remove some' using errcode = 'program_limit_exceeded';
         end if;
         insert into handover.controls values (a_topic, a_name, a_value, a_interval_us, handover.unix_ms(clock_timestamp()));

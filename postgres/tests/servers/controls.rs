@@ -145,3 +145,48 @@ async fn controls_and_turns_are_bounded() {
     store.reserve(&key(), Rate::per_second(1), 1).await.unwrap();
     assert_eq!(server.number("select count(*) from handover.call_turns").await, 1);
 }
+
+#[needs::postgres]
+#[tokio::test]
+async fn the_last_ended_pauses_are_kept_beside_the_limit() {
+    let server = Server::new().await;
+    let (store, kind) = (server.store().await, handover::Kind::new("k").unwrap());
+    let fill = "insert into handover.controls select 'ended/paused_key/' || i, 'old', i + 1, null, i from generate_series(1, 1000) i";
+    server.execute(fill).await;
+    store.control(&pause(Target::Key(key()))).await.unwrap();
+    server
+        .execute("update handover.controls set since_ms = since_ms - 60000 where name = 'key'")
+        .await;
+    store.control(&ControlChange::Resume(Target::Key(key()))).await.unwrap();
+    store.control(&pause(Target::Key(key()))).await.unwrap();
+
+    let (_, controls) = store.controls().await.unwrap();
+    let so_far = (0, controls.paused_keys[&key()].since_unix_ms);
+    assert!(controls.paused_for(&kind, Some(&key()), so_far) >= Duration::from_secs(60));
+    assert_eq!(controls.paused_for(&kind, None, so_far), Duration::ZERO);
+    assert_eq!(server.number("select count(*) from handover.controls").await, 1001);
+}
+
+#[needs::postgres]
+#[tokio::test]
+async fn a_row_counts_its_pauses_since_its_first_claim() {
+    let server = Server::new().await;
+    let store = server.store().await;
+    server.execute("select handover.start('queued', 'k'), handover.start('claimed', 'k')").await;
+    server
+        .execute("update handover.tasks set stage = 'started', owner = 'a' where name = 'claimed'")
+        .await;
+    for (command, second) in
+        [("pause", 0), ("pause", 1), ("resume", 3), ("resume", 10), ("pause", 20), ("resume", 24)]
+    {
+        let version = (1u64 << 50) + second * 1_000_000;
+        let sql = format!(
+            "select handover.record_commands('{command}', '{{queued,claimed}}', {version}, null, 1)"
+        );
+        server.execute(&sql).await;
+    }
+    for (name, seconds) in [("queued", 0), ("claimed", 7)] {
+        let row = store.describe(&Name::new(name).unwrap()).await.unwrap().unwrap();
+        assert_eq!(row.paused_for, Duration::from_secs(seconds));
+    }
+}

@@ -160,6 +160,10 @@ pub(super) struct Facts {
     /// When the task's code last gave the library a reason to fail the run.
     pub(super) gave_up: Option<Nanos>,
     pub(super) commanded: Option<Commanded>,
+    /// When a pause was sent whose resume has not been acknowledged.
+    pub(super) pause_sent: Option<Nanos>,
+    /// The longest that its ended pauses can have lasted.
+    pub(super) paused_for: Nanos,
     /// The operator has carried out the job's intervention, or has begun to.
     pub(super) has_intervened: bool,
     /// A cancel was sent to this task, or to a task that it is an attached descendant of.
@@ -194,10 +198,10 @@ impl Facts {
         }
     }
 
-    /// The latest time at which the run times out. A retry lifts the limit.
+    /// The latest time at which the run times out. A retry lifts the limit, and a pause moves it.
     pub(super) fn deadline(&self) -> Option<Nanos> {
         let first_step = self.first_step.filter(|_| self.job.has_deadline && self.retries == 0)?;
-        Some(first_step + nanos(RUN_TIMEOUT))
+        self.pause_sent.is_none().then_some(first_step + nanos(RUN_TIMEOUT) + self.paused_for)
     }
 
     /// Whether the run can have timed out by now.

@@ -432,6 +432,9 @@ impl Model {
             task.is_requeued = self.cluster.has_store || task.is_held;
         }
         task.has_intervened |= command != Command::Retry;
+        if command == Command::Pause {
+            task.pause_sent.get_or_insert(now);
+        }
         (task.commanded, task.changed) = (Some(Commanded { command, acknowledged: None }), now);
     }
 
@@ -479,6 +482,7 @@ impl Model {
             }
             (_, Ok(()) | Err(HandleError::Ended | HandleError::Cancelled)) => {
                 (task.commanded, task.exit_is_doubtful) = (None, true);
+                task.paused_for += task.pause_sent.take().map_or(0, |sent| now - sent);
                 task.due = task.due.max(now);
             }
             _ => {}

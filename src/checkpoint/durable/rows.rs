@@ -202,6 +202,7 @@ mod tests {
             writer,
             want: Want::Pause,
             log: Default::default(),
+            pauses: Default::default(),
         };
         let end = Some(end("t", 3, Phase::Finished));
         let runs =

@@ -67,6 +67,7 @@ impl Cx {
     /// call returns. It has this task's priority, and starts before tasks of that priority that
     /// have fewer ancestors. Otherwise, while every node is full, the call waits for capacity in
     /// the same way as [`Cx::wait`] waits for an output. For many children, use [`Cx::fan_out`].
+    /// While this task's kind or key is paused, the call waits in that way too, and starts nothing.
     ///
     /// Nodes of the first release treat children as ordinary tasks. They neither cancel a child
     /// with its parent nor keep its result longer.
@@ -143,14 +144,14 @@ impl Cx {
         let has_ended = child.state().is_some_and(|it| it.is_ended() && it != TaskState::Failed);
         let _aside = (!has_ended)
             .then(|| self.waiting(Wait::Child(ChildWait { name: name.clone(), for_room: false })));
-        tokio::select! {
+        let output = tokio::select! {
             biased;
             // First, or a loop over many children that have ended would never yield.
-            () = self.leaving() => Err(Error::moved()),
-            output = self.unless_cancelled(child.output()) => {
-                output.map_err(|why| ChildError { name, why }.into())
-            }
-        }
+            () = self.leaving() => return Err(Error::moved()),
+            output = self.unless_cancelled(child.output()) => output,
+        };
+        self.until_resumed().await?;
+        output.map_err(|why| ChildError { name, why }.into())
     }
 
     /// Waits for the end of a child, without starting it. Returns `None` if it has never started.
@@ -235,6 +236,7 @@ impl Cx {
             let for_room = || Wait::Child(ChildWait { name: name.clone(), for_room: true });
             // A start that is under way may finish first, so that it does not race with its repetition.
             while !self.is_leaving() {
+                self.until_resumed().await?;
                 let node = self.node()?;
                 match node.backend().run_child(self, new).await {
                     Err(RunError::Full) => {

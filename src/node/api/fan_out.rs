@@ -123,7 +123,10 @@ impl Cx {
                 (true, Some(name)) => {
                     Some(self.waiting(Wait::Child(ChildWait { name, for_room: false })))
                 }
-                (true, None) => return Ok(results.into_iter().flatten().collect()),
+                (true, None) => {
+                    self.until_resumed().await?;
+                    return Ok(results.into_iter().flatten().collect());
+                }
                 (false, _) => None,
             };
             tokio::select! {
@@ -134,7 +137,11 @@ impl Cx {
                     if failed.take_if(|failed| *failed == index).is_some() {
                         retried.set(Fuse::terminated());
                     }
-                    results[index] = Some(keep(result)?);
+                    let result = keep(result);
+                    if result.is_err() {
+                        self.until_resumed().await?;
+                    }
+                    results[index] = Some(result?);
                 }
                 // Its result now comes only when it ends again.
                 () = &mut retried, if failed.is_some() => failed = None,

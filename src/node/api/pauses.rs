@@ -14,7 +14,8 @@ impl Node {
     /// Pauses all present and future tasks of a kind or a key, in the whole cluster.
     ///
     /// Queued tasks stay in the queue. Tasks that have started finish their step, give up their
-    /// slot, and begin no further step. `run` and `enqueue` still accept tasks. Children have no
+    /// slot, and begin no further step. A step that starts or awaits a child, or waits for a message,
+    /// a signal or a rate, is held in that call. `run` and `enqueue` still accept tasks. Children have no
     /// key, so the pause of a key does not reach them. Operators see the `reason`, which is
     /// truncated to [`Controls::MAX_REASON`] bytes.
     ///

@@ -104,7 +104,8 @@ impl Cx {
     /// the call right after this method returns. Pass the same rate wherever you use the key.
     ///
     /// [`Node::set_rate`] replaces `rate` without a deploy, and while the key is
-    /// [paused](Node::pause_all) no call gets a turn. With a store, the rate also holds during a
+    /// [paused](Node::pause_all) no call gets a turn. Nor does a task whose own kind or key is
+    /// paused. With a store, the rate also holds during a
     /// network partition, and calls wait while the store is unavailable. Without a store, each side
     /// of a partition has the whole rate.
     ///
@@ -142,12 +143,14 @@ impl Cx {
         let turn = async {
             let mut has_missed_turn = false;
             loop {
+                self.until_resumed().await?;
                 // The node ends with its last handle, so none is held during the wait.
                 let turn = self.node().map(|node| join(&node, &key, rate, has_missed_turn))?;
                 // A call that got its slot too late for one turn keeps the slot for the next.
                 let is_idle = !needs_slot && !has_missed_turn;
                 let until = tokio::select! {
                     biased;
+                    () = shared.pause_changed(None) => continue,
                     until = turn => until.map_err(|_| NodeClosed)?,
                     never = Box::pin(self.give_up_slot(&key, rate)), if is_idle => match never {},
                 };

@@ -71,8 +71,18 @@ impl Control {
                 let attempts =
                     self.machine.own(&spec.name).and_then(|own| own.claim().failed.as_ref());
                 let backoff = attempts.and_then(|it| it.backoff.clone()).map(Box::new);
-                let past =
-                    Past { as_is, failed, backoff, closely, proof, retried, waits, is_last_build };
+                let paused = self.machine.paused_for(&spec.name, spec.run);
+                let past = Past {
+                    as_is,
+                    failed,
+                    backoff,
+                    closely,
+                    proof,
+                    retried,
+                    paused,
+                    waits,
+                    is_last_build,
+                };
                 self.runner.expect(&spec.name, past);
                 self.runner.expect_arrival(self.arrival(&spec, &from));
                 self.runner.start(spec, lease, from, lineage, seq);

@@ -116,6 +116,24 @@ pub enum StartError {
          unset it"
     )]
     InvalidRollout(String),
+    /// Another process holds this lock file of
+    /// [`NodeBuilder::single_process`](crate::NodeBuilder::single_process).
+    #[error(
+        "another process runs as the `single_process` of this cluster, and holds the lock {0}: \
+         stop that process, or give this one another `node_id`"
+    )]
+    AlreadyRunning(PathBuf),
+    /// The lock file of [`NodeBuilder::single_process`](crate::NodeBuilder::single_process) cannot
+    /// be used.
+    #[error(
+        "the lock file {path} cannot be used ({source}): remove it, or set TMPDIR to a writable directory"
+    )]
+    LockFile {
+        /// The file, which is in the temporary directory.
+        path: PathBuf,
+        /// The operating system's error.
+        source: io::Error,
+    },
     /// The data directory cannot be used.
     #[error(transparent)]
     DataDirectory(#[from] DirectoryError),
@@ -239,6 +257,14 @@ pub enum RunError {
         "tasks of kind {0} have no queue to wait in: build the nodes with `queue()`, or with a `store` and the kind in `Mode::External`"
     )]
     NoQueue(Kind),
+    /// `Schedules::start` of the crate `handover-schedule` was called with a schedule that the node
+    /// has not registered, and that would never start a run.
+    #[error(
+        "the schedule {0:?} is not among the registered ones, and would never start a run: pass it to `task` \
+         before the node starts; for a schedule that is made at run time, start a flow that \
+         calls `Times::sleep`"
+    )]
+    UnknownSchedule(String),
     /// The nodes' [queue](crate::NodeBuilder::queue) is full. Nothing was started.
     #[error(
         "the queue is full (50,000 tasks or 16 MiB of args): try again later, or give the nodes \

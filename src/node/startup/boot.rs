@@ -199,6 +199,8 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
         None => revision::rollout()?,
     };
     let location = super::location::detect(settings)?;
+    let needs_lock = settings.is_single_process && settings.store.is_some();
+    let single = needs_lock.then(|| super::single::lock(&settings.cluster, &me)).transpose()?;
     let new_client = |store| {
         Arc::new(Client::new(store, (&me, revision.clone()), clock.clone(), settings.store_grace))
     };
@@ -335,7 +337,7 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
         common,
     );
     let stored =
-        client.map(|client| Stored::start(client, to_self, (board.clone(), clock.clone())));
+        client.map(|client| Stored::start(client, to_self, (board.clone(), clock.clone()), single));
     let discovery = Discovery {
         unanswered: (settings.seeds.any() || !seeds.is_empty()).then(|| Unanswered {
             tried: settings.seeds.tried(&seeds),

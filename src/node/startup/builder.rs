@@ -177,6 +177,21 @@ impl NodeBuilder {
         self
     }
 
+    /// Declares that this process is the cluster's only node, as on a laptop. It is ready at once.
+    /// After a crash and a restart, it resumes the tasks of its store or data directory within a
+    /// second, because it waits neither for peers nor for the failure timeout of its predecessor.
+    ///
+    /// A second process fails to start if it has the same data directory. With a store, it also
+    /// fails if it has this setting, and the same cluster name, node id and temporary directory:
+    /// see [`StartError::AlreadyRunning`]. Any other process is an ordinary second node, and loses
+    /// no task to this one.
+    ///
+    /// The setting shortens `solo_after` and `gossip_interval` of the [timing](Self::timing).
+    pub fn single_process(mut self) -> Self {
+        self.0.is_single_process = true;
+        self
+    }
+
     /// Registers a kind of task, so that this node can run tasks of that kind.
     pub fn task<J: Job>(mut self, task: J) -> Self {
         if let Err(error) = self.0.kinds.register(task) {

@@ -68,7 +68,10 @@ impl Settings {
         // What `quorum` needs is right for the others too, and voters keep time with those that they vote for.
         let is_quorum = modes.contains(&Mode::Quorum) || !self.voters.is_empty();
         let preset = if is_quorum { Mode::Quorum } else { self.mode() };
-        let timing = self.timing.take().unwrap_or_else(|| Timing::of_mode(preset));
+        let mut timing = self.timing.take().unwrap_or_else(|| Timing::of_mode(preset));
+        if self.is_single_process {
+            super::single::shorten(&mut timing);
+        }
         timing.check()?;
         let voters = self.voters.iter().map(NodeId::new).collect::<Result<Voters, _>>()?;
         for mode in modes {

@@ -9,3 +9,4 @@ mod location;
 pub(super) mod revision;
 pub(super) mod seeds;
 mod settings;
+mod single;

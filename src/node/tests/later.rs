@@ -112,6 +112,7 @@ fn an_unknown_variant_costs_no_message() {
             writer: session("a"),
             want,
             log: Default::default(),
+            pauses: Default::default(),
         },
     };
     reads_as(wants(Want::Pause), &Want::Pause, wants(Want::Run));

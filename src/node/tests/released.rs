@@ -70,6 +70,7 @@ fn desired(want: Want) -> Desired {
         writer: session("w"),
         want,
         log: Default::default(),
+        pauses: Default::default(),
     }
 }
 

@@ -117,32 +117,18 @@ impl Site {
 }
 
 #[tokio::test(start_paused = true)]
-async fn run_that_times_out_while_stopped_or_paused_fails_once_and_frees_its_slot() {
-    for (does, is_paused) in [
-        (Does::Steps, false),
-        (Does::Steps, true),
-        (Does::Postpones, false),
-        (Does::Postpones, true),
-    ] {
+async fn run_that_times_out_while_stopped_fails_once_and_frees_its_slot() {
+    for does in [Does::Steps, Does::Postpones] {
         let site = Site::new(true);
-        let mut node = site.node("a", None).await;
+        let node = site.node("a", None).await;
         for name in ["export", "next"] {
             let how = Enqueue::default().limit("customer", 1).unwrap();
             node.enqueue::<Site>(name, does, how).await.unwrap();
         }
         site.makes_attempts("export", 2).await;
-        if is_paused {
-            node.task("export").pause().await.unwrap();
-            assert!(!until_reason(&node, "export", "paused").await.why.text.contains("limit"));
-            site.two_hours_pass();
-            let why = node.task("export").why().await.unwrap();
-            assert!(why.text.contains("over its time limit"), "{why:?}");
-            node.task("export").resume().await.unwrap();
-        } else {
-            node.leave().await.unwrap();
-            site.two_hours_pass();
-            node = site.node("b", None).await;
-        }
+        node.leave().await.unwrap();
+        site.two_hours_pass();
+        let node = site.node("b", None).await;
         until_reason(&node, "export", "run_timed_out").await;
         // It has waited for longer than its own limit.
         site.makes_attempts("next", 2).await;

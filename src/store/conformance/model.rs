@@ -190,6 +190,7 @@ fn timeless(mut summary: Summary, dice: &Dice) -> Summary {
     summary.version = if has_version { timeless_version(summary.version) } else { 0 };
     // A ledger may leave it out.
     summary.session = None;
+    summary.paused_for = Default::default();
     summary.ended_ms = summary.ended_ms.and(Some(0));
     match summary.status {
         Status::Sleeping(_) => Summary { status: Status::Sleeping(0), ..summary },

@@ -25,6 +25,7 @@ impl Tables {
             version: row.version,
             session: row.keeper.clone().or_else(|| Some(row.owner.as_ref()?.0.clone())),
             dismissed: row.is_dismissed(),
+            paused_for: row.paused_for,
             ..Summary::new(name.clone(), row.run, kind, status, note)
         }
     }

@@ -68,6 +68,7 @@ pub(super) struct Row {
     pub(super) command: Option<Action>,
     pub(super) version: u64,
     pub(super) commands: CommandLog,
+    pub(super) paused_for: Duration,
     pub(super) follow_up: Option<Box<FollowUp>>,
     pub(super) previous: Option<Previous>,
 }
@@ -125,6 +126,7 @@ impl Row {
             started: false,
             end: None,
             dismissed: false,
+            paused_for: Duration::ZERO,
             keeper: None,
             owner: None,
             lease_is_void: false,

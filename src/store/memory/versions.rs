@@ -1,10 +1,12 @@
 //! Pause, resume and cancel as versioned writes to the record.
 
+use std::time::Duration;
+
 use super::row::{Alarm, Row};
 use super::{Notice, Tables};
 use crate::rules::claim::Want;
 use crate::rules::ids::Name;
-use crate::store::versions::{next_version, want_of};
+use crate::store::versions::{FIRST_TIMED, next_version, want_of};
 use crate::store::{Action, Answer, Applied, Command, End, Filter};
 
 impl Tables {
@@ -83,6 +85,13 @@ impl Tables {
 
     fn record(&mut self, name: &Name, action: &Action, version: u64) -> Answer {
         let Some(row) = self.rows.get_mut(name) else { return Answer::OtherRun };
+        if row.command == Some(Action::Pause)
+            && !matches!(action, Action::Cancel { .. })
+            && row.owner.is_some()
+            && row.version >= FIRST_TIMED
+        {
+            row.paused_for += Duration::from_millis(version.saturating_sub(row.version) / 1000);
+        }
         if *action == Action::Pause && !row.started {
             (row.started, row.sleep, row.awaited) = (true, Some(Alarm::NEVER), Vec::new());
         }

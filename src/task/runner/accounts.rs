@@ -3,7 +3,7 @@
 use std::sync::PoisonError;
 
 use super::Runner;
-use crate::rules::branch::{Progress, RunStart};
+use crate::rules::branch::Progress;
 use crate::rules::ids::{Kind, Name};
 use crate::rules::timeline::FlowRecord;
 use crate::task::Retry;
@@ -44,13 +44,6 @@ impl Runner {
         account.inbox = shared.reader.get().map(|reader| Box::new(reader.facts()));
         let retry = account.retry.as_deref().cloned().or(retry);
         Some((account, retry))
-    }
-
-    /// Whether a run has lasted longer than its kind allows.
-    pub(crate) fn is_overdue(&self, kind: &Kind, start: RunStart) -> bool {
-        let limit = self.config.kinds.get(kind).and_then(|kind| kind.times.run);
-        let elapsed = start.elapsed(self.config.clock.wall_ms());
-        elapsed.zip(limit).is_some_and(|(elapsed, limit)| elapsed >= limit)
     }
 
     pub(crate) fn meters(&self) -> impl Iterator<Item = (&Kind, &KindMeter)> {

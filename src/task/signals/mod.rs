@@ -226,6 +226,7 @@ impl Cx {
         let (signals, reader) = (signal.into(), self.shared().signals());
         let names = signals.names()?;
         loop {
+            self.until_resumed().await?;
             let left = deadline.duration_since(self.now()).unwrap_or_default();
             let read = self.read_signal(&signals, &names, left.is_zero()).await?;
             if read.is_some() || left.is_zero() {

@@ -28,6 +28,9 @@ impl TaskLoop {
         // The task keeps its place at the gate through the rounds of this loop.
         let (mut has_entered, mut delay) = (is_in_flight, None);
         loop {
+            if let Some(sleep) = &mut asleep {
+                sleep.until = self.manners.timeouts.cap(sleep.due);
+            }
             let resume_at = asleep.map(|sleep| sleep.until);
             let (halt, ordered) = self.obey();
             self.confirm_signals();

@@ -138,6 +138,7 @@ impl TaskLoop {
         if self.spec.args.is_empty() {
             self.read_args(&hold).await?;
         }
+        self.read_pauses(&hold).await?;
         let Past { closely, proof, .. } = self.manners.past;
         if !proof.is_zero() {
             self.wires.send(Event::Granted { name: self.spec.name.clone() }).await;

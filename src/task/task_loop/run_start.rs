@@ -6,10 +6,13 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use async_trait::async_trait;
 
 use super::TaskLoop;
+use super::holding::{Unclaimed, must_go};
 use crate::planted::{Bug, planted};
 use crate::rules::claim::Spec;
 use crate::task::erased::Instance;
+use crate::task::hold::Hold;
 use crate::task::line::Line;
+use crate::task::orders::changed;
 
 /// The nodes' queue, as a retried run needs it.
 #[async_trait]
@@ -26,7 +29,7 @@ impl TaskLoop {
         if planted(Bug::TimeoutFromEnqueue) {
             start.unix_ms = self.spec.run.started_unix_ms().unwrap_or(wall_ms);
         }
-        self.manners.timeouts.start(self.wires.now(), start.elapsed(wall_ms));
+        self.manners.timeouts.start(self.cx.shared(), start, self.manners.past.paused);
         if start.retried
             && self.spec.key().is_some()
             && let Some(queue) = self.cx.shared().queue.clone()
@@ -38,6 +41,31 @@ impl TaskLoop {
             // Gossip forgets a retry when all nodes stop, and the next step may take days.
             self.line.record_retry();
         }
+    }
+
+    /// Asks the ledger how long the run was paused. Gossip forgets that when the task sleeps there.
+    pub(super) async fn read_pauses(&mut self, hold: &Hold) -> Result<(), Unclaimed> {
+        let has_begun = self.line.kept().is_some();
+        if !(has_begun && self.manners.timeouts.limits_run() && hold.client().versions_commands()) {
+            return Ok(());
+        }
+        let (mut sights, len) = (hold.client().sights(), self.line.kept_len());
+        let Spec { name, run, .. } = &self.spec;
+        let reading = async {
+            loop {
+                match hold.client().describe(name).await {
+                    Ok(row) => return row.filter(|row| row.run == run.uuid),
+                    Err(_) => changed(&mut sights).await,
+                }
+            }
+        };
+        let row = tokio::select! {
+            biased;
+            () = must_go(&mut self.wires, name, len) => return Err(Unclaimed::Stop),
+            row = reading => row,
+        };
+        self.manners.past.paused = row.map(|row| row.paused_for).unwrap_or_default();
+        Ok(())
     }
 
     /// Gives a task that has made no step a checkpoint, whose header a store can keep. Call it

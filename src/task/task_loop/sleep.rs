@@ -9,7 +9,10 @@ use crate::rules::time::Time;
 /// A delay before the next step: a `Step::Wait`, a backoff, or an `Error::retry_after`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sleep {
+    /// The end of the delay, or that of the run's time if it comes first.
     pub(super) until: Time,
+    /// The end of the delay itself.
+    pub(super) due: Time,
     /// A call in the task's mailbox ends the delay.
     pub(super) ends_on_call: bool,
     /// A signal that the last step has looked for ends the delay.
@@ -23,7 +26,14 @@ pub(super) struct Sleep {
 impl Sleep {
     /// A delay after an error, which no call ends.
     pub(super) const fn until(until: Time) -> Self {
-        Self { until, ends_on_call: false, ends_on_signal: false, is_backoff: true, store_at: None }
+        Self {
+            until,
+            due: until,
+            ends_on_call: false,
+            ends_on_signal: false,
+            is_backoff: true,
+            store_at: None,
+        }
     }
 }
 

@@ -1,13 +1,16 @@
 //! Commands from the store. Gossip carries a copy under the version that the row has (Rule 23).
 
+use std::time::Duration;
+
 use uuid::Uuid;
 
 use crate::claim::{Desired, Want};
-use crate::ids::Name;
+use crate::ids::{Name, RunId};
 use crate::io::Action;
 use crate::machine::task::Task;
 use crate::machine::{Env, Machine};
 use crate::message::Message;
+use crate::pauses::RunPauses;
 
 impl Task {
     /// Merges a command into the run's register. A run that no node has needs no copy, because its
@@ -22,6 +25,8 @@ impl Task {
             return;
         }
         let writer = env.config.me.clone();
+        // The row counts the pauses.
+        let pauses = RunPauses::default();
         let desired = Desired {
             name: self.name.clone(),
             run,
@@ -29,6 +34,7 @@ impl Task {
             writer,
             want,
             log: Default::default(),
+            pauses,
         };
         env.push(Action::PublishDesired(desired.clone()));
         let owner = holder.map(|it| it.session.clone());
@@ -41,6 +47,11 @@ impl Task {
 }
 
 impl Machine {
+    /// For how long commands have kept a run paused, as far as gossip knows.
+    pub fn paused_for(&self, name: &Name, run: RunId) -> Duration {
+        Duration::from_millis(self.tasks.get(name).map_or(0, |task| task.pauses_of(run).ended_ms))
+    }
+
     /// The last command that this node knows for a run, with its version.
     pub fn command_of(&self, name: &Name, run: Uuid) -> Option<(Want, u64)> {
         let desired = self.tasks.get(name)?.desired.as_deref()?;

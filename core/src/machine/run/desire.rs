@@ -8,6 +8,7 @@ use crate::machine::doing::{Doing, Why};
 use crate::machine::local::{Caller, Local, Resumed};
 use crate::machine::task::Task;
 use crate::message::Message;
+use crate::pauses::RunPauses;
 
 /// The number of commands whose repetition an owner recognises.
 const MAX_ANSWERED: usize = 8;
@@ -91,9 +92,10 @@ impl Task {
         let next = self.desired_of(run).map_or(0, |known| known.version).saturating_add(1);
         let version = next.max(lowest);
         let (name, writer) = (self.name.clone(), env.config.me.clone());
+        let pauses = self.pauses_of(run).after(want, env.now.wall_ms);
         let mut log = self.commands(env, run);
         log.push(logged, env.now.wall_ms);
-        let desired = Desired { name, run, version, writer, want, log };
+        let desired = Desired { name, run, version, writer, want, log, pauses };
         env.push(Action::PublishDesired(desired.clone()));
         self.learn_desired(env, desired.clone());
         desired
@@ -145,6 +147,10 @@ impl Task {
     /// The newest order, if it is about this run.
     pub(crate) fn desired_of(&self, run: RunId) -> Option<&Desired> {
         self.desired.as_deref().filter(|desired| desired.run == run)
+    }
+
+    pub(super) fn pauses_of(&self, run: RunId) -> RunPauses {
+        self.desired_of(run).map(|desired| desired.pauses).unwrap_or_default()
     }
 
     /// Joins a register value.

@@ -24,6 +24,7 @@ fn a_cancel_absorbs_whatever_comes_later() {
         writer: SessionId::new(NodeId::new(writer).unwrap(), Uuid::from_u128(1)),
         want,
         log: Default::default(),
+        pauses: Default::default(),
     };
     assert!(desired(2, "a", Want::Run).replaces(&desired(1, "b", Want::Pause)));
     assert!(desired(1, "b", Want::Run).replaces(&desired(1, "a", Want::Pause)), "the writer");
@@ -493,6 +494,7 @@ fn an_order_is_published_by_the_home_of_its_name() {
         writer: SessionId::new(NodeId::new("caller").unwrap(), Uuid::from_u128(1)),
         want: Want::Pause,
         log: Default::default(),
+        pauses: Default::default(),
     };
     let live: Vec<SessionId> = world.living();
     let home = placement::rendezvous(&name("a"), live.iter())[0].clone();

@@ -6,7 +6,9 @@ use futures_util::future::BoxFuture;
 
 use crate::inspect::{Happened, ScheduleInfo};
 use crate::node::{Node, RunError};
-use crate::rules::ids::Name;
+use crate::rules::ids::{Kind, Name};
+use crate::task::Task;
+use crate::task::erased::task_of;
 
 /// For `handover-schedule` only.
 pub trait ScheduleSource: std::fmt::Debug + Send + Sync {
@@ -58,6 +60,12 @@ impl Node {
     pub fn set_schedule_source(&self, source: Arc<dyn ScheduleSource>) {
         *self.local().board.schedules.lock().unwrap_or_else(PoisonError::into_inner) =
             Some(Box::new(source));
+    }
+
+    /// For `handover-schedule` only: the value that was passed to `NodeBuilder::task`.
+    #[doc(hidden)]
+    pub fn registered<T: Task>(&self) -> Option<Arc<T>> {
+        task_of(&*self.local().kinds.get(&Kind::new(T::KIND).ok()?)?.erased)
     }
 
     fn schedule_source(&self) -> Option<Arc<dyn ScheduleSource>> {

@@ -64,6 +64,8 @@ pub(super) struct Feeder {
     pub(super) board: Arc<Board>,
     pub(super) clock: SharedClock,
     pub(super) freed: Arc<Notify>,
+    /// Sessions that had certainly ended when this node started.
+    pub(super) predecessors: Arc<[String]>,
 }
 
 /// The runs that this session keeps and the cluster does not have yet.
@@ -140,6 +142,7 @@ impl Feeder {
         let (mut placing, mut beats) = (Placing::default(), Beats::default());
         let (mut wakes, mut views) = (self.client.wakes(), self.board.views());
         let (mut poll, mut next_beat, mut next_work) = (Poll::default(), Instant::now(), None);
+        poll.evict = self.predecessors.to_vec();
         // The store may have work that this node had no room for.
         let mut has_more = true;
         // The store may have a command for this node, and when the node may ask next.
@@ -340,7 +343,11 @@ impl Feeder {
             self.read(view).await?;
         (state.may_seem_dead, state.has_tasks) = (known_dead && heard.len() > 1, has_tasks);
         let patience = u32::try_from(silence_floor.as_secs()).unwrap_or(u32::MAX).max(2);
-        let of = |session: &str| heard.get(session).copied().unwrap_or(Heard::Missed);
+        // An eviction skips locked rows, so the first one may have left some.
+        let of = |session: &str| match self.predecessors.iter().any(|it| it == session) {
+            true => Heard::Ended,
+            false => heard.get(session).copied().unwrap_or(Heard::Missed),
+        };
         let roll = state.absences.look(beats, patience, of);
         for session in &roll.evict {
             tracing::info!(target: "handover::store", session = crate::error::one_line(session), "a session is gone, so other nodes may take over its tasks");

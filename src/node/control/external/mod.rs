@@ -6,6 +6,7 @@ mod paused;
 mod stale_claims;
 
 use std::collections::BTreeSet;
+use std::fs::File;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -47,15 +48,20 @@ pub(crate) struct Stored {
     feeder: AbortOnDropHandle<()>,
     _writer: AbortOnDropHandle<()>,
     _reader: AbortOnDropHandle<()>,
+    /// The lock of `NodeBuilder::single_process`.
+    _lock: Option<File>,
 }
 
 impl Stored {
-    /// Begins to talk to the store, on the control loop's runtime.
+    /// Begins to talk to the store, on the control loop's runtime. `single` is the lock of
+    /// `NodeBuilder::single_process`, with the sessions that held it before.
     pub(crate) fn start(
         client: Arc<Client>,
         commands: mpsc::WeakSender<Command>,
         (board, clock): (Arc<Board>, SharedClock),
+        single: Option<(File, Vec<String>)>,
     ) -> Self {
+        let (lock, ended) = single.unzip();
         let freed = Arc::new(Notify::new());
         let writer = write_all(client.clone(), board.clone());
         let reader = client.clone();
@@ -65,6 +71,7 @@ impl Stored {
             board,
             clock,
             freed: freed.clone(),
+            predecessors: ended.unwrap_or_default().into(),
         };
         Self {
             client,
@@ -74,6 +81,7 @@ impl Stored {
             commands,
             feeder: AbortOnDropHandle::new(tokio::spawn(feeder.run())),
             _reader: AbortOnDropHandle::new(tokio::spawn(async move { reader.read_all().await })),
+            _lock: lock,
             _writer: AbortOnDropHandle::new(tokio::spawn(writer)),
         }
     }

@@ -146,10 +146,6 @@ impl Control {
             me: &self.me.node,
             cut_off: self.inspection.symptoms.missed().contains(&entry.node),
             drain_budget: self.shutdown.drain_budget,
-            is_overdue: self.machine.own(name).is_some_and(|own| {
-                let start = own.run_start().filter(|_| !own.is_retried());
-                start.is_some_and(|start| self.runner.is_overdue(own.kind(), start))
-            }),
         };
         let activity = is_own.then(|| {
             let progress = self.progress_of(name, entry.run).filter(|p| *p != Default::default());

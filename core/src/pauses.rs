@@ -1,0 +1,106 @@
+//! How long a run was paused, which `Task::run_timeout` leaves out.
+//!
+//! A task that sleeps in a store never sees its pause. So the pause's own record keeps the time.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::claim::Want;
+use crate::controls::Target;
+
+/// The pauses of one run, by commands to that run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RunPauses {
+    /// The length of the pauses that have ended.
+    #[serde(rename = "e")]
+    pub ended_ms: u64,
+    /// When the present pause began, in Unix milliseconds.
+    #[serde(rename = "s", skip_serializing_if = "Option::is_none")]
+    since_ms: Option<u64>,
+}
+
+impl RunPauses {
+    /// The record after a command at this time.
+    #[must_use]
+    pub fn after(self, want: Want, unix_ms: u64) -> Self {
+        let last = self.since_ms.map_or(0, |since| unix_ms.saturating_sub(since));
+        let since_ms = (want == Want::Pause).then_some(unix_ms);
+        Self { ended_ms: self.ended_ms.saturating_add(last), since_ms }
+    }
+
+    /// Whether the run was never paused.
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// The first and the last moment of a pause, in Unix milliseconds.
+pub(crate) type Span = (u64, u64);
+
+/// The last pauses of kinds and keys that have ended.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct EndedPauses(Arc<VecDeque<(Target, Span)>>);
+
+impl EndedPauses {
+    const MAX: usize = 1000;
+
+    pub(crate) fn push(&mut self, target: Target, span: Span) {
+        let all = Arc::make_mut(&mut self.0);
+        all.push_back((target, span));
+        all.drain(..all.len().saturating_sub(Self::MAX));
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &(Target, Span)> {
+        self.0.iter()
+    }
+}
+
+/// Controls are equal if they have the same effect from now on, whatever came before.
+impl PartialEq for EndedPauses {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for EndedPauses {}
+
+/// The milliseconds within `window` that at least one of the spans covers.
+pub(crate) fn covered(mut spans: Vec<Span>, (mut from, until): Span) -> u64 {
+    spans.sort_unstable();
+    let mut total = 0;
+    for (first, last) in spans {
+        let last = last.min(until);
+        total += last.saturating_sub(first.max(from));
+        from = from.max(last);
+    }
+    total
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn each_covered_millisecond_counts_once(
+            spans in prop::collection::vec((0..40u64, 0..40u64), 0..6),
+            window in (0..40u64, 0..40u64),
+        ) {
+            let is_covered = |ms: &u64| spans.iter().any(|(first, last)| (first..last).contains(&ms));
+            let expected = (window.0..window.1).filter(is_covered).count() as u64;
+            prop_assert_eq!(covered(spans.clone(), window), expected);
+        }
+    }
+
+    #[test]
+    fn repeated_commands_count_each_pause_once() {
+        let commands = [(Want::Pause, 10), (Want::Pause, 15), (Want::Run, 30), (Want::Run, 50)];
+        let after = |it: RunPauses, (want, at)| it.after(want, at);
+        assert_eq!(commands.into_iter().fold(RunPauses::default(), after).ended_ms, 20);
+    }
+}
