@@ -54,6 +54,28 @@ async function move({ name, node: from }, tell) {
   return `The task has moved to ${moved.node}.`;
 }
 
+/**
+ * Asks for a step, and retries a failed flow from there.
+ * @param {{name: string, activity?: {steps?: {name: string}[]}}} task
+ */
+async function retryFrom({ name, activity }) {
+  const steps = activity?.steps ?? [];
+  const answer = await ask({
+    question: ['Retry ', h('bdi', name), ' from a step'],
+    text: h('p', 'The flow forgets this step and all later ones. They run again with the same keys, even those that run at most once.'),
+    fields: [
+      h('label', 'Step', h('input', { name: 'from', list: 'stored-steps', required: 'required' })),
+      h('datalist', { id: 'stored-steps' }, [...new Set(steps.map((step) => step.name))].map((value) => h('option', { value }))),
+    ],
+    no: 'Leave it',
+    yes: 'Run the steps again',
+    danger: true,
+  });
+  if (!answer) return null;
+  await post('task/retry', { name, from: answer.from });
+  return `The flow continues from the step ${answer.from}.`;
+}
+
 async function order(verb, name) {
   await post(`task/${verb}`, { name });
   return `The ${verb} command was sent.`;
@@ -70,6 +92,7 @@ function buttons(task) {
     { label: 'Pause', run: () => order('pause', name), unless: ended || (task.state === 'paused' && 'The task is already paused.') },
     { label: 'Resume', run: () => order('resume', name), unless: ended || (!halted && 'The task is not paused, parked or quarantined.') },
     { label: 'Retry', run: () => order('retry', name), unless: task.state !== 'failed' && 'Only a run that has failed can be retried.' },
+    ...(task.state === 'failed' && task.timeline ? [{ label: 'Retry from step…', run: () => retryFrom(task) }] : []),
     { label: 'Dismiss', run: () => order('dismiss', name), unless: settled },
     { label: 'Move…', run: (tell) => move(task, tell), unless: ended },
     { label: 'Cancel…', run: () => cancel(task), unless: ended, danger: true },

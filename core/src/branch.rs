@@ -7,6 +7,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
+use super::family::Handled;
 use super::ids::{Kind, Name, RunId, SessionId};
 use super::inbox::Marks;
 use super::lease::Epoch;
@@ -244,6 +245,9 @@ pub struct Header {
     /// A flow's last steps. A node of 466079c or older drops them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trail: Option<Arc<Trail>>,
+    /// Set once the run has started a child. A node of 0.2.0 or older drops it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub children: Option<Arc<Handled>>,
 }
 
 /// Ignores the fields that an older node drops, because its copy is still the same checkpoint.
@@ -266,6 +270,7 @@ impl PartialEq for Header {
             wait: _,
             signals: _,
             trail: _,
+            children: _,
         } = self;
         (position, hash, writer, run) == (&other.position, &other.hash, &other.writer, &other.run)
             && (name, kind, lineage, revision)

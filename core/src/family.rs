@@ -1,7 +1,10 @@
 //! The names of children: `PARENT~RUN/KEY`. The name alone says whose child a task is, so the relation needs no field in
 //! gossip or on disk, and nodes of the first release pass it on.
 
+use serde::{Deserialize, Serialize};
+
 use super::ids::{InvalidName, Name, RunId};
+use super::limits;
 
 /// Whether a child is cancelled with its parent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,6 +22,34 @@ pub struct Parent {
     pub name: Name,
     /// See [`tag`].
     pub run: u32,
+}
+
+/// The children whose failures a task has handled, and which a retry of that task leaves alone.
+/// Each item is a child's key, or the key of a fan-out with a closing slash.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Handled(#[serde(deserialize_with = "limits::list::<_, _, { Handled::MAX }>")] Vec<Name>);
+
+impl Handled {
+    /// The most keys. A full list counts as having every key.
+    pub const MAX: usize = 16;
+
+    /// Whether the failure of the child with this key may have been handled.
+    pub fn covers(&self, key: &str) -> bool {
+        let covers = |it: &str| it == key || (it.ends_with('/') && key.starts_with(it));
+        self.0.len() >= Self::MAX || self.0.iter().any(|it| covers(it.as_str()))
+    }
+
+    /// Adds a key.
+    pub fn add(&mut self, key: &str) {
+        if !self.covers(key) {
+            self.0.extend(Name::new(key).ok());
+        }
+    }
+
+    /// Adds all keys of another list.
+    pub fn add_all(&mut self, other: &Self) {
+        other.0.iter().for_each(|key| self.add(key.as_str()));
+    }
 }
 
 /// Hexadecimal digits of a [`tag`].
@@ -55,6 +86,12 @@ pub fn parent_of(name: &Name) -> Option<(Parent, Bond)> {
     })
 }
 
+/// The key of a child of this run, attached or detached.
+pub fn key_of<'a>(child: &'a Name, parent: &Name, run: RunId) -> Option<&'a str> {
+    parent_of(child).filter(|(found, _)| found.name == *parent && found.run == tag(run))?;
+    child.as_str().get(parent.as_str().len() + DIGITS + 2..)
+}
+
 /// The parent of a name, then that parent's parent, and so on. Each bond is that of the
 /// ancestor's own child.
 pub fn ancestors(name: &Name) -> impl Iterator<Item = (Parent, Bond)> + use<> {
@@ -80,7 +117,10 @@ mod tests {
             let (name, run) = (Name::new(parent).unwrap(), RunId { number: 1, uuid: Uuid::from_u128(uuid) });
             let bond = if attached { Bond::Attached } else { Bond::Detached };
             match child(&name, run, bond, &key).unwrap() {
-                Some(child) => prop_assert_eq!(parent_of(&child), Some((Parent { name, run: tag(run) }, bond))),
+                Some(child) => {
+                    prop_assert_eq!(key_of(&child, &name, run), Some(key.as_str()));
+                    prop_assert_eq!(parent_of(&child), Some((Parent { name, run: tag(run) }, bond)));
+                }
                 None => prop_assert!(key.contains("0badf00d/")),
             }
         }

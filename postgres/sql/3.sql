@@ -265,6 +265,28 @@ begin
     insert into handover.freed (limit_key) select a_name where a_topic <> 'paused_kind';
 end $$;
 
+-- Retries the failure that ended at this time, from a state that follows its last one.
+create or replace function handover.retry_from(
+    a_name text, a_run uuid, a_ended_ms bigint, a_seq bigint, a_state bytea, seen bigint, out changed integer, out locked integer
+) language plpgsql set lock_timeout = '2s' set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
+begin
+    perform handover.begin_command(seen);
+    changed := 0;
+    locked := 0;
+    perform from handover.tasks where name = a_name and run = a_run for no key update skip locked;
+    if not found then
+        select count(*) into locked from handover.tasks where name = a_name and run = a_run;
+        return;
+    end if;
+    update handover.tasks set seq = a_seq, state = a_state
+    where name = a_name and stage = 'failed' and ended_ms is not distinct from a_ended_ms and seq = a_seq - 1
+        and not handover.has_cancelled_parent(a_name);
+    if found then
+        changed := 1;
+        perform handover.retry_runs(array[a_name]);
+    end if;
+end $$;
+
 -- Ends the pause of runs that the caller has locked.
 create or replace function handover.resume_runs(names text[]) returns void language plpgsql as $$
 begin

@@ -494,6 +494,25 @@ impl Ledger for Postgres {
         listing::applied(&rows).map(Some).map_err(unreadable)
     }
 
+    async fn retry_from(
+        &self,
+        failure: &Summary,
+        checkpoint: &Checkpoint,
+    ) -> Result<Option<Applied>, StoreError> {
+        let params: [Param<'_>; 6] = [
+            (&failure.name.as_str(), Type::TEXT),
+            (&failure.run, Type::UUID),
+            (&failure.ended_ms.map(writes::signed), Type::INT8),
+            (&writes::signed(checkpoint.seq), Type::INT8),
+            (&&checkpoint.bytes[..], Type::BYTEA),
+            (&self.dialer.newest.get(), Type::INT8),
+        ];
+        let sql = "select *, null::text as last from handover.retry_from($1, $2, $3, $4, $5, $6)";
+        let rows = self.query(&self.commands, sql, &params).await?;
+        self.slow_listings.clear();
+        listing::applied(&rows).map(Some).map_err(unreadable)
+    }
+
     async fn controls(&self) -> Result<(u64, Controls), StoreError> {
         controls::controls(&self.query(&self.reads, controls::READ, &[]).await?).map_err(unreadable)
     }

@@ -378,6 +378,16 @@ impl Ledger for Connection {
         self.call(async move { records.dismiss(&failures).await }).await
     }
 
+    async fn retry_from(
+        &self,
+        failure: &Summary,
+        checkpoint: &Checkpoint,
+    ) -> Result<Option<Applied>, StoreError> {
+        let (records, failure, checkpoint) =
+            (self.database.records.clone(), failure.clone(), checkpoint.clone());
+        self.call(async move { records.retry_from(&failure, &checkpoint).await }).await
+    }
+
     async fn controls(&self) -> Result<(u64, Controls), StoreError> {
         self.database.count(&format!("the controls of {}", self.host));
         let records = self.database.records.clone();

@@ -50,6 +50,7 @@ pub(crate) fn header(task: &str, epoch: u64, seq: u64, writer: &str, state: &[u8
         wait: None,
         signals: None,
         trail: None,
+        children: None,
     }
 }
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use tokio::sync::{mpsc, oneshot};
 
-use super::call::Options;
+use super::call::{Options, Repetition};
 use super::journal::{EntryKind, Journal, Misfit, Stage};
 use super::{StepError, StepErrorKind, Storable};
 use crate::codec;
@@ -126,7 +126,15 @@ impl State {
         if of.has_undo && path == of.path {
             self.journal.mark_undo(path);
         }
+        if path == of.path {
+            self.describe(of);
+        }
         self.has_changed = true;
+    }
+
+    fn describe(&mut self, call: &Options) {
+        let is_once = call.repetition == Repetition::Never;
+        self.has_changed |= self.journal.describe(&call.path, &call.label, is_once);
     }
 
     /// Removes the entries whose work has not begun. Returns whether there were any.
@@ -235,7 +243,8 @@ impl Engine {
                 true => state.journal.stage(path),
                 false => state.journal.ask(path, kind)?,
             };
-            // A deploy may have added the undo.
+            // A deploy may have renamed the step, or added the undo.
+            state.describe(options);
             if options.has_undo && state.journal.mark_undo(path) {
                 (state.has_changed, state.needs_ack) = (true, true);
             }
@@ -279,12 +288,16 @@ impl Engine {
             return false;
         }
         {
-            let mut state = self.lock();
+            let (mut state, mut calls) = (self.lock(), Vec::new());
             for &(path, kind, options) in steps {
                 if state.journal.get(path).is_none() {
+                    calls.extend((path == options.path).then_some(path));
                     state.create(path, (kind, Stage::Begun(None)), options);
                     state.unstarted.extend(options.is_guarded().then(|| path.to_owned()));
                 }
+            }
+            if calls.len() > 1 {
+                state.journal.mark_joined(&calls);
             }
             if state.unstarted.is_empty() {
                 return true;

@@ -52,6 +52,10 @@ impl<F: Flow> AnyKind for FlowKind<F> {
         Flow::lazy_encoding(&*self.0)
     }
 
+    fn is_flow(&self) -> bool {
+        true
+    }
+
     fn pin(&self) -> bool {
         false
     }

@@ -1,5 +1,7 @@
 //! A flow's state, and the rules by which a build's calls are matched with it. No I/O and no clock.
 
+mod earlier;
+mod rewind;
 mod undo;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,6 +27,9 @@ pub(super) struct Journal {
     /// Once this is set, only undos run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     undoing: Option<UndoCause>,
+    /// The entries from before each retry that has forgotten a step with an undo.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    earlier: Vec<earlier::Entries>,
     /// The stored entries that the function has not asked for since it was called.
     #[serde(skip)]
     unasked: BTreeSet<String>,
@@ -55,6 +60,15 @@ pub(super) struct Entry {
     /// Only for concurrent steps. The task loop counts the failures of any other step.
     #[serde(rename = "f", default, skip_serializing_if = "Option::is_none")]
     pub(super) failures: Option<Box<Failures>>,
+    /// The path that operators see, if the step was renamed.
+    #[serde(rename = "a", default, skip_serializing_if = "Option::is_none")]
+    label: Option<String>,
+    /// The step runs at most once.
+    #[serde(rename = "m", default, skip_serializing_if = "std::ops::Not::not")]
+    is_once: bool,
+    /// The number of the first entry of the step's join.
+    #[serde(rename = "j", default, skip_serializing_if = "Option::is_none")]
+    join: Option<u64>,
 }
 
 /// The failed attempts in a row of an item, or of a step of a join.
@@ -191,6 +205,9 @@ impl Journal {
             undo: None,
             is_past: false,
             failures: None,
+            label: None,
+            is_once: false,
+            join: None,
         };
         let replaced = self.entries.insert(path.to_owned(), entry);
         debug_assert!(replaced.is_none(), "{path} is created twice");

@@ -42,6 +42,7 @@ macro_rules! flow {
 }
 
 mod concurrent;
+mod retry;
 mod undo;
 
 fn trial(build: Build) -> Trial<Script> {

@@ -73,7 +73,7 @@ pub(crate) fn failed(name: &Name, note: &str, expired: bool, child: Option<&Entr
         true => why.advise("the task's last state has expired; start the task again"),
         false => {
             let why = why.advise(advice).with_command("retry", name.as_str()).urgent_if(true);
-            after_child(why, (name, TaskState::Failed), child, "then retry this task")
+            after_child(why, (name, TaskState::Failed), child)
         }
     }
 }
@@ -86,17 +86,14 @@ pub(crate) fn dismissed(name: &Name, note: &str) -> Why {
 }
 
 /// Corrects the advice for a task that fails because a child has ended: each attempt finds the same end.
-fn after_child(
-    why: Why,
-    (name, state): (&Name, TaskState),
-    child: Option<&Entry>,
-    then: &str,
-) -> Why {
+fn after_child(why: Why, (name, state): (&Name, TaskState), child: Option<&Entry>) -> Why {
     let Some(child) = child else { return why };
     let of_child = Why { reason: "child_failed".to_owned(), ..why.clone() };
     match child.state {
+        TaskState::Failed if !child.expired && state == TaskState::Failed => of_child
+            .advise("fix the cause, then retry this task, which retries its failed children"),
         TaskState::Failed if !child.expired => of_child
-            .advise(format!("fix the cause and retry the child; {then}"))
+            .advise("fix the cause and retry the child; this task then continues automatically")
             .with_command("retry", child.name.as_str()),
         TaskState::Failed | TaskState::Cancelled => {
             let advice = "the child cannot be retried; cancel this task, and start it again";
@@ -106,6 +103,8 @@ fn after_child(
                 _ => of_child.advise(advice).with_command("cancel", name.as_str()),
             }
         }
+        _ if state == TaskState::Failed => why
+            .advise("the child has been retried since; retry this task too, so that it continues"),
         _ => why,
     }
 }
@@ -284,7 +283,6 @@ impl Facts<'_> {
                 failing(name, &activity, is_inherited),
                 (&self.entry.name, self.entry.state),
                 self.child.as_ref(),
-                "this task then continues automatically",
             );
         }
         if let Some(why) = self.of_signals(account) {

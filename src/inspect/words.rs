@@ -5,6 +5,7 @@ use std::fmt::Display;
 use super::Why;
 pub(crate) use crate::clock::ms;
 use crate::error::one_line;
+use crate::rules::ids::Name;
 
 /// How many items a sentence names.
 const NAMED: usize = 3;
@@ -38,11 +39,23 @@ pub(crate) fn list(items: &[impl Display]) -> String {
 
 /// A command of the program, with an argument that a shell and the program both take as text.
 pub(crate) fn command(verb: &str, argument: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-+~:@,".contains(c);
     let dashes = if argument.starts_with('-') { "-- " } else { "" };
-    match argument.chars().all(is_plain) && !argument.starts_with('~') {
-        true => format!("handover {verb} {dashes}{argument}"),
-        false => format!("handover {verb} {dashes}'{}'", argument.replace('\'', r"'\''")),
+    format!("handover {verb} {dashes}{}", quoted(argument))
+}
+
+/// The command that retries a task from a step.
+pub(crate) fn retry_command(task: &Name, step: &str) -> String {
+    match task.as_str().starts_with('-') || step.starts_with('-') {
+        true => command(&format!("retry --from={}", quoted(step)), task.as_str()),
+        false => format!("{} --from {}", command("retry", task.as_str()), quoted(step)),
+    }
+}
+
+fn quoted(argument: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-+~:@,".contains(c);
+    match argument.chars().all(is_plain) && !argument.starts_with('~') && !argument.is_empty() {
+        true => argument.to_owned(),
+        false => format!("'{}'", argument.replace('\'', r"'\''")),
     }
 }
 

@@ -25,6 +25,8 @@ pub use self::api::names::locks::LockError;
 pub use self::api::names::processes::Process;
 pub use self::api::names::{Held, Names, RegisterNameError, Registration};
 pub use self::api::node::{Node, WeakNode};
+#[cfg(any(test, feature = "testing"))]
+pub(crate) use self::backend::retry::plan::RetryRequest;
 pub use self::shared::drain::DrainReport;
 pub use self::shared::error::{
     ControlError, HandleError, LeaveError, NodeClosed, NodeError, OutputError, RunError,

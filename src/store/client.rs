@@ -389,6 +389,14 @@ impl Client {
         patiently(PATIENCE, self.ledger()?.dismiss(runs)).await
     }
 
+    pub(crate) async fn retry_from(
+        &self,
+        failure: &Summary,
+        checkpoint: &Checkpoint,
+    ) -> Result<Option<Applied>, StoreError> {
+        patiently(PATIENCE, self.ledger()?.retry_from(failure, checkpoint)).await
+    }
+
     pub(crate) async fn add_samples(&self, samples: &[Sample]) -> Result<(), StoreError> {
         patiently(PATIENCE, self.ledger()?.add_samples(samples)).await
     }

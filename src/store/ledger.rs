@@ -200,6 +200,24 @@ pub trait Ledger: Send + Sync {
         Ok(None)
     }
 
+    /// Replaces the checkpoint of a failed run and applies [`Action::Retry`], atomically and durably.
+    /// Skips the run unless it is still failed, with the id and the [end](Summary::ended_ms) of the
+    /// summary, and with a checkpoint whose [number](Checkpoint::seq) is one below the new one. Also
+    /// skips an attached child of a cancelled run. [`Applied::last`] is ignored.
+    ///
+    /// The default returns `None`, and nodes then refuse [a retry from a step](crate::Handle::retry_from).
+    ///
+    /// # Errors
+    /// After an error, the run may have been retried.
+    async fn retry_from(
+        &self,
+        failure: &Summary,
+        checkpoint: &Checkpoint,
+    ) -> Result<Option<Applied>, StoreError> {
+        let _ = (failure, checkpoint);
+        Ok(None)
+    }
+
     /// Returns the cluster's pauses and rates, with their [version](Assigned::controls_version).
     ///
     /// # Errors

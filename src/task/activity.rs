@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::Retry;
 use super::capacity::Limit;
 use super::cx::Shared;
+use super::failed_children::FailedChildren;
 use super::meter::usual_after;
 use super::signals::SignalFacts;
 use crate::rules::branch::Trail;
@@ -54,6 +55,8 @@ pub(crate) struct Account {
     pub(crate) children: Vec<ChildWait>,
     /// The task has started or joined a child on this node.
     pub(crate) has_children: bool,
+    /// None until the task is given the failure of a child.
+    pub(crate) failed_children: Option<Box<FailedChildren>>,
     /// None until the task first waits for a rate.
     throttled: Option<Box<Throttled>>,
     /// The signals that its step waits for.

@@ -78,6 +78,10 @@ pub(crate) trait AnyKind: std::any::Any + Send + Sync {
     fn pin(&self) -> bool;
     fn lazy_encoding(&self) -> bool;
 
+    fn is_flow(&self) -> bool {
+        false
+    }
+
     /// Makes a task ready to run from a state (of a version), or from the initial one.
     fn open(
         &self,

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::overdue::Depositor;
 use crate::rules::branch::{Ancestor, Header, Position, Progress, RunStart, Trail, Wait};
 use crate::rules::claim::Spec;
+use crate::rules::family::Handled;
 use crate::rules::inbox::Marks;
 use crate::rules::io::Origin;
 use crate::rules::lease::Lease;
@@ -171,6 +172,7 @@ impl Line {
             wait: self.wait.map(|(wait, _)| wait),
             signals: None,
             trail: None,
+            children: None,
         };
         self.kept = Some((header, state));
         self.kept_seq = self.seq;
@@ -194,6 +196,13 @@ impl Line {
     pub(crate) fn annotate(&mut self, signals: Option<Arc<Marks>>, trail: Option<Arc<Trail>>) {
         if let Some((header, _)) = &mut self.kept {
             (header.signals, header.trail) = (signals, trail);
+        }
+    }
+
+    /// The same, for what the task has done about its children.
+    pub(crate) fn annotate_children(&mut self, children: Option<Arc<Handled>>) {
+        if let Some((header, _)) = &mut self.kept {
+            header.children = children;
         }
     }
 

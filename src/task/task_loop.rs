@@ -2,6 +2,7 @@
 
 mod backoff;
 mod boundary;
+mod children;
 mod ending;
 mod failing;
 mod holding;
@@ -220,6 +221,7 @@ impl TaskLoop {
         }
         self.start_run();
         self.inherit_annotations();
+        self.restore_children();
         let mut asleep = match self.resume_wait() {
             Ok(asleep) => asleep,
             Err(why) => return Box::pin(self.stuck(Stuck::Unreadable(why))).await,
@@ -500,6 +502,7 @@ impl TaskLoop {
             }
             self.line.keep(state, self.cx.reported(), self.wires.clock.wall_ms());
             self.annotate();
+            self.annotate_children();
             self.unkept = Duration::ZERO;
         }
         Ok(())
@@ -525,6 +528,7 @@ impl TaskLoop {
         let kept = self.line.kept();
         self.cx.report(kept.and_then(|(header, _)| header.progress.clone()));
         self.restore_annotations();
+        self.restore_children();
     }
 
     /// Sends the newest state out, once permitted. If the task is told to stop before that, what it

@@ -61,7 +61,7 @@ pub(super) struct Commit {
 }
 
 pub(super) struct BenchTask {
-    spec: Spec,
+    pub(super) spec: Spec,
     pub(super) epoch: Epoch,
     /// The build and the runner of the newest copy, until that has stopped.
     pub(super) copy: Option<(Build, Runner)>,

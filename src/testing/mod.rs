@@ -44,6 +44,7 @@ mod effects;
 mod fault;
 mod inboxes;
 mod probe;
+mod retry;
 mod run;
 mod sweep;
 #[cfg(test)]

@@ -13,8 +13,8 @@ use super::bench::{Bench, Build, runtime};
 use super::{Trial, required};
 use crate::codec;
 use crate::inspect::FlowStep;
-use crate::node::MailError;
 use crate::node::detached::Cluster;
+use crate::node::{HandleError, MailError};
 use crate::post::Message;
 use crate::registry::TaskState;
 use crate::task::signals::Signal;
@@ -155,9 +155,24 @@ impl<J: Job> TestRun<J> {
         self.bench.crash(&self.bench.setup.root.name.clone(), 0);
     }
 
-    /// Continues a run that has failed, as [`Handle::retry`](crate::Handle::retry) does.
+    /// Continues a run that has failed, with its failed children, as
+    /// [`Handle::retry`](crate::Handle::retry) does. A run whose retry a node would refuse fails again.
     pub fn retry(&mut self) {
-        self.restart_if(TaskState::Failed, Past { retried: true, ..Past::default() });
+        let (entered, name) = (self.runtime.enter(), self.bench.setup.root.name.clone());
+        let is_refused = self.bench.retry(&name, None).is_err();
+        drop(entered);
+        if is_refused {
+            self.restart_if(TaskState::Failed, Past { retried: true, ..Past::default() });
+        }
+    }
+
+    /// Continues a failed flow from a step, as [`Handle::retry_from`](crate::Handle::retry_from) does.
+    ///
+    /// # Errors
+    /// The same as for `Handle::retry_from`.
+    pub fn retry_from(&mut self, step: &str) -> Result<(), HandleError> {
+        let (_entered, name) = (self.runtime.enter(), self.bench.setup.root.name.clone());
+        self.bench.retry(&name, Some(step))
     }
 
     /// Continues a task that is parked, as [`Handle::resume`](crate::Handle::resume) does.

@@ -118,6 +118,8 @@ async fn overview(State(shared): Asked) -> Result<Response, ApiError> {
 struct OfTask {
     name: Name,
     to: Option<NodeId>,
+    /// The step of a retry.
+    from: Option<String>,
 }
 
 async fn task(State(shared): Asked, Params(asked): Params<OfTask>) -> Answer<TaskInfo> {
@@ -130,11 +132,17 @@ async fn order_task(
     Params(asked): Params<OfTask>,
 ) -> Answer<TaskInfo> {
     let (_turn, task) = (shared.load.change()?, shared.node()?.task(asked.name.as_str()));
+    if asked.from.is_some() && order != "retry" {
+        return Err(ApiError::bad_request("`from` is allowed only for a retry"));
+    }
     match (order.as_str(), &asked.to) {
         ("pause", None) => task.pause().await?,
         ("resume", None) => task.resume().await?,
         ("cancel", None) => task.cancel().await?,
-        ("retry", None) => task.retry().await?,
+        ("retry", None) => match &asked.from {
+            Some(step) => task.retry_from(step).await?,
+            None => task.retry().await?,
+        },
         ("dismiss", None) => task.dismiss().await?,
         ("move", Some(to)) => task.move_to(to.as_str()).await?,
         ("pause" | "resume" | "cancel" | "retry" | "dismiss" | "move", _) => {

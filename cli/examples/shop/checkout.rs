@@ -7,7 +7,7 @@ use handover::prelude::*;
 
 const APPROVED: Signal<bool> = Signal::new("approved");
 
-/// Charges at its third attempt, and then waits for an approval.
+/// Charges at its third attempt, waits for an approval, and ships.
 pub(crate) struct Checkout;
 
 impl Flow for Checkout {
@@ -22,6 +22,12 @@ impl Flow for Checkout {
             _ => Ok(()),
         });
         charge.await?;
-        f.signal("approval", APPROVED).within(Duration::from_secs(3 * 24 * 3600)).await
+        let approval = f.signal("approval", APPROVED).within(Duration::from_secs(3 * 24 * 3600));
+        let is_approved = approval.await?;
+        let ship = f.step("ship", async |_| match is_approved {
+            true => Ok(true),
+            false => Err(Error::fatal("the order was rejected")),
+        });
+        ship.at_most_once().await
     }
 }

@@ -223,11 +223,19 @@ Examples:
   handover cancel import/8812
   handover cancel --key customer/7 --state waiting --dry-run")]
     Cancel(Selection),
-    /// Retry failed tasks from their last state
+    /// Retry failed tasks and their failed children from their last state
     #[command(after_help = "Examples:
   handover retry import/8812
+  handover retry order/42 --from ship
   handover retry --kind import --since 'yesterday 22:00' --yes")]
-    Retry(Selection),
+    Retry {
+        #[command(flatten)]
+        tasks: Selection,
+        /// Forget this step of a flow and all later ones, so that they run again
+        #[arg(long, value_name = "STEP", requires = "names", conflicts_with_all = BY_FILTER,
+            value_parser = NonEmptyStringValueParser::new())]
+        from: Option<String>,
+    },
     /// Give up on failed tasks, so that they no longer need you
     #[command(after_help = "\
 A dismissed task keeps its error and its last state, and can still be retried.

@@ -50,7 +50,10 @@ pub(crate) fn run(command: Command, common: &Common, out: &mut Out) -> Outcome {
         Command::Resume { all_parked: true, .. } => orders::resume_parked(&remote()?, out),
         Command::Resume { tasks, .. } => bulk::run(&remote()?, out, BulkCommand::Resume, &tasks),
         Command::Cancel(tasks) => bulk::run(&remote()?, out, BulkCommand::Cancel, &tasks),
-        Command::Retry(tasks) => bulk::run(&remote()?, out, BulkCommand::Retry, &tasks),
+        Command::Retry { tasks, from: Some(step) } => {
+            Ok(orders::give(&remote()?, out, "retry", &tasks.names, Some(("from", step))))
+        }
+        Command::Retry { tasks, .. } => bulk::run(&remote()?, out, BulkCommand::Retry, &tasks),
         Command::Dismiss(tasks) => bulk::run(&remote()?, out, BulkCommand::Dismiss, &tasks),
         Command::PauseKind { kind, reason } => {
             controls::pause(&remote()?, out, Group::Kind, kind.as_str(), reason)
@@ -72,7 +75,7 @@ pub(crate) fn run(command: Command, common: &Common, out: &mut Out) -> Outcome {
             signal::send(&remote()?, out, (&name, &signal), &value, key)
         }
         Command::Move { names, to } => {
-            Ok(orders::give(&remote()?, out, "move", &names.names, Some(&to)))
+            Ok(orders::give(&remote()?, out, "move", &names.names, Some(("to", to.to_string()))))
         }
         Command::Explain(settings) => explain::run(common, out, settings),
         Command::Dir { path } => directory::run(out, &path),

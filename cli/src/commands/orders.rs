@@ -18,7 +18,7 @@ pub(super) fn give(
     out: &mut Out,
     order: &str,
     names: &[Name],
-    to: Option<&NodeId>,
+    parameter: Option<(&'static str, String)>,
 ) -> Code {
     let mut first = None;
     // A fault of the token or of all addresses would only be met again, and waited for again.
@@ -32,7 +32,7 @@ pub(super) fn give(
             break;
         }
         let mut query = vec![("name", name.to_string())];
-        query.extend(to.map(|to| ("to", to.to_string())));
+        query.extend(parameter.clone());
         let answer = match hopeless {
             Some(code) => Err(Failure::new(
                 code,

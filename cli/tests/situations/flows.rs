@@ -24,3 +24,21 @@ fn operator_sees_the_steps_of_a_flow_and_sends_its_signal() {
     let late = a.post("/api/task/signal", &[("name", TASK), ("signal", "approved")]);
     assert!(late.unwrap_err().contains("has ended"));
 }
+
+#[test]
+fn operator_retries_a_flow_from_the_step_that_why_names() {
+    let site = Site::new();
+    let a = site.node("a", None, &[]);
+    a.post("/checkout", &[("name", TASK)]).unwrap();
+    a.why(&["waits for the signal \"approved\""]);
+    a.order(&["signal", TASK, "approved", "false"]);
+    let said = a.why(&["the order was rejected", "retry from the step \"ship\""]);
+    let refused = a.post("/api/task/retry", &[("name", TASK)]).unwrap_err();
+    assert!(refused.contains("--from ship"), "{refused}");
+    said.obey(&a);
+    a.why(&["has failed"]);
+    a.order(&["retry", TASK, "--from", "approval"]);
+    a.why(&["waits for the signal \"approved\""]);
+    a.order(&["signal", TASK, "approved", "true"]);
+    a.why(&["has finished"]);
+}

@@ -30,6 +30,7 @@ fn first(epoch: u64, by: u8, seq: u64) -> Header {
         wait: None,
         signals: None,
         trail: None,
+        children: None,
     }
 }
 

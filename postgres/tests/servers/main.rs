@@ -17,6 +17,7 @@ mod migration;
 mod onboarding;
 mod operator;
 mod proxy;
+mod retries;
 mod rights;
 mod searches;
 mod set_trace;

@@ -22,7 +22,8 @@ impl Entry {
 
 impl Journal {
     pub(in crate::flow) fn undo_state(&self) -> UndoState {
-        match (self.undoing.clone(), self.entries.values().any(Entry::is_undo_due)) {
+        let is_due = !self.earlier.is_empty() || self.entries.values().any(Entry::is_undo_due);
+        match (self.undoing.clone(), is_due) {
             (None, false) => UndoState::Nothing,
             (None, true) => UndoState::Pending,
             (Some(cause), true) => UndoState::Begun(cause),
@@ -35,7 +36,11 @@ impl Journal {
     }
 
     pub(in crate::flow) fn begin_undo(&mut self, cause: UndoCause) {
-        self.undoing.get_or_insert(cause);
+        if self.undoing.is_none() {
+            self.undoing = Some(cause);
+            self.drop_repeated_undos();
+            self.turn_to_next_undo();
+        }
     }
 
     /// Notes that an entry has an undo. Returns whether that is new.
@@ -57,6 +62,7 @@ impl Journal {
             entry.undo = Some(UndoMark::Done);
         }
         self.entries.retain(|other, _| !other.ends_with(UNDO));
+        self.turn_to_next_undo();
     }
 
     /// The earlier round of a loop that contains the entry `inner`.

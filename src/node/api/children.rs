@@ -151,6 +151,9 @@ impl Cx {
             output = self.unless_cancelled(child.output()) => output,
         };
         self.until_resumed().await?;
+        if matches!(output, Err(OutputError::Failed(_))) {
+            self.note_failed_child(&name);
+        }
         output.map_err(|why| ChildError { name, why }.into())
     }
 

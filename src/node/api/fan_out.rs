@@ -70,7 +70,9 @@ impl Cx {
     }
 
     /// Like [`Cx::fan_out`], but continues after a child has failed or was cancelled. Returns each
-    /// child's output or error, in the order of the inputs.
+    /// child's output or error, in the order of the inputs. Once the call has returned, a
+    /// [retry](crate::Handle::retry) of this task leaves the failed children alone, unless the task
+    /// has failed with the [`ChildError`] of one.
     ///
     /// # Errors
     /// The same as for [`Cx::child`] and [`Cx::wait`], except for a child that failed or was
@@ -89,7 +91,12 @@ impl Cx {
             }
             Err(error) => Err(error),
         };
-        self.in_window::<T, _>(key.as_ref(), at_once, inputs.into_iter(), keep).await
+        let key = key.as_ref();
+        let results = self.in_window::<T, _>(key, at_once, inputs.into_iter(), keep).await?;
+        if results.iter().any(Result::is_err) {
+            self.note_failed_fan_out(key);
+        }
+        Ok(results)
     }
 
     /// Stops at the first result that `keep` refuses.

@@ -204,11 +204,40 @@ impl<T> Handle<T> {
     /// With a store, the state is kept for as long as the run's record, by default seven days.
     /// An enqueued run waits for the limit and the rate of its key again.
     ///
+    /// The run's failed [children](crate::Cx::child) are retried first, with their own failed
+    /// children, except those whose failure the run has handled. If you drop the future, only some
+    /// of these tasks may have been retried, and you can repeat the call.
+    ///
     /// # Errors
     /// The same as for [`Handle::pause`]. A run that finished successfully cannot be retried, nor
-    /// can a run whose last state is [gone](HandleError::Gone).
+    /// can a run whose last state is [gone](HandleError::Gone). Returns
+    /// [`HandleError::NothingToRetry`] if a flow would fail again without running a step, or if that
+    /// holds for the child that has failed this run.
     pub async fn retry(&self) -> Result<(), HandleError> {
-        self.node.backend().retry(self.task()?).await
+        self.node.backend().retry(self.task()?, None).await
+    }
+
+    /// Like [`Handle::retry`], but a [flow](crate::flow::Flow) first forgets the step with this name
+    /// and all later ones. They run again with the same [keys](crate::flow::StepCx::key), also if
+    /// they run [at most once](crate::flow::Call::at_most_once). After `Ok`, the steps are forgotten
+    /// exactly once, whatever crashes.
+    ///
+    /// - A step of a loop's present round is `pages#3/copy`, or just `copy`. The name of the loop
+    ///   starts the loop again. A renamed step has both of its names.
+    /// - In a join, the other calls keep their results, and run again only if they have none.
+    /// - A forgotten sleep or wait begins again, with a new deadline, and needs a new signal.
+    /// - A child keeps its name, so a finished child returns its output again. A failed one is retried.
+    /// - A forgotten step is still [undone](crate::flow::Call::undo) after a cancel.
+    ///
+    /// # Errors
+    /// The same as for [`Handle::retry`]. Returns [`HandleError::UnknownStep`] unless the run has
+    /// stored the step, and [`HandleError::NothingToRetry`] if the run has undone its work. Returns
+    /// [`HandleError::Refused`] if the run has not failed, or if its store does not implement
+    /// [`Ledger::retry_from`](crate::store::Ledger::retry_from). After [`HandleError::TimedOut`],
+    /// look at the run before you repeat the call: if it has failed again, the steps would run a
+    /// third time.
+    pub async fn retry_from(&self, step: impl AsRef<str>) -> Result<(), HandleError> {
+        self.node.backend().retry(self.task()?, Some(step.as_ref())).await
     }
 
     /// Gives up on a failed run: it no longer counts as a problem that needs an operator.

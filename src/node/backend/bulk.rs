@@ -3,6 +3,7 @@
 use futures_util::{StreamExt, stream};
 
 use super::Backend;
+use super::retry::Retries;
 use super::task::TaskRef;
 use crate::inspect::bulk::Pass;
 use crate::inspect::{BulkCommand, BulkProgress};
@@ -25,8 +26,9 @@ impl dyn Backend {
         progress: &mut BulkProgress,
     ) -> Option<Name> {
         let last = rows.get(AT_ONCE - 1).map(|(name, _)| name.clone());
-        let commands: Vec<_> =
-            rows.into_iter().map(|row| Box::pin(self.command_one(command, row))).collect();
+        let retries = Retries::new(self);
+        let one = |row| Box::pin(self.command_one(command, row, &retries));
+        let commands: Vec<_> = rows.into_iter().map(one).collect();
         let mut results = stream::iter(commands).buffered(AT_ONCE);
         while let Some((name, result)) = results.next().await {
             match result {
@@ -44,12 +46,13 @@ impl dyn Backend {
         &self,
         command: BulkCommand,
         (name, inactive): (Name, Option<Summary>),
+        retries: &Retries<'_>,
     ) -> (Name, Result<(), HandleError>) {
         let task = TaskRef::named(self.node(), name);
         let result = match (command, inactive) {
             (BulkCommand::Cancel, Some(summary)) => self.cancel_inactive(summary).await,
             (BulkCommand::Cancel, None) => self.cancel_active(&task).await,
-            (BulkCommand::Retry, _) => self.retry(&task).await,
+            (BulkCommand::Retry, _) => retries.retry(&task).await,
             (BulkCommand::Dismiss, _) => self.dismiss(&task).await,
             (BulkCommand::Pause, _) => self.command(&task, Want::Pause).await,
             (BulkCommand::Resume, _) => self.command(&task, Want::Run).await,

@@ -20,6 +20,7 @@ mod ledger;
 pub(super) mod messages;
 mod output;
 pub(super) mod queue;
+pub(super) mod retry;
 mod signals;
 pub(super) mod starts;
 mod store;
@@ -39,6 +40,7 @@ use self::cluster::ClusterBackend;
 use self::ledger::LedgerBackend;
 use self::messages::Wake;
 use self::queue::QueueBackend;
+use self::retry::{Failure, Found};
 use self::starts::NewRun;
 use self::store::StoreAccess;
 use self::task::TaskRef;
@@ -160,9 +162,24 @@ pub(crate) trait Backend: AsBackend + Send + Sync + 'static {
         Err(HandleError::Unknown)
     }
 
-    /// Continues a failed run.
-    async fn retry(&self, task: &TaskRef) -> Result<(), HandleError> {
-        cluster::commands::retry(self.as_dyn(), task).await
+    /// Finds the failure that a retry would continue from. Changes nothing.
+    async fn failure(&self, task: &TaskRef) -> Result<Found, HandleError> {
+        cluster::retry::failure(self.as_dyn(), task).await
+    }
+
+    /// Continues one failed run, from its last state or else from `rewound`.
+    async fn continue_run(
+        &self,
+        task: &TaskRef,
+        failure: Failure,
+        rewound: Option<(Header, Bytes)>,
+    ) -> Result<(), HandleError> {
+        retry::continue_in_gossip(task, failure, rewound).await
+    }
+
+    /// Lists the failed tasks with a prefix. `None` if the nodes have to be searched instead.
+    async fn failed_under(&self, _prefix: &str) -> Result<Option<Vec<Name>>, HandleError> {
+        Ok(None)
     }
 
     /// Marks a run's failure as one that needs no operator.

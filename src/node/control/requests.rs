@@ -23,7 +23,7 @@ use crate::registry::{Entry, TaskState};
 use crate::rules::archive::Body;
 use crate::rules::branch::{Header, Progress};
 use crate::rules::ids::{Kind, Name, RunId, SessionId};
-use crate::rules::io::{Action, Event};
+use crate::rules::io::{Action, CallError, Event};
 use crate::rules::machine::Own;
 use crate::rules::record::Versions;
 use crate::signal::Signal;
@@ -43,7 +43,12 @@ impl Control {
                 let call = self.calls.add(reply);
                 self.feed(Event::Want { call, name, run, want });
             }
-            Command::Retry { name, run, last, reply } => {
+            Command::Retry { name, run, failure, last, reply } => {
+                let now = self.board.registry.get(&name).map(|it| (it.state, it.epoch));
+                if now != Some((TaskState::Failed, failure)) {
+                    let _ = reply.send(Err(CallError::Superseded));
+                    return;
+                }
                 let (call, last) = (self.calls.add(reply), last.map(|last| *last));
                 self.feed(Event::Retry { call, name, run, last });
             }

@@ -14,6 +14,7 @@ use crate::rules::branch::Header;
 use crate::rules::claim::{Spec, Want};
 use crate::rules::ids::{Name, NodeId, RunId};
 use crate::rules::io::CallError;
+use crate::rules::lease::Epoch;
 use crate::rules::names::Scope;
 use crate::rules::placement::Rebalancing;
 use crate::signal::Signal;
@@ -36,6 +37,8 @@ pub(crate) enum Command {
     Retry {
         name: Name,
         run: RunId,
+        /// The epoch of the failure. The reply is `Superseded` if the run has changed since.
+        failure: Epoch,
         last: Option<Box<(Header, Bytes)>>,
         reply: oneshot::Sender<Result<RunId, CallError>>,
     },

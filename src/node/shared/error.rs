@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use crate::checkpoint::directory::DirectoryError;
 use crate::gossip::OwnRecordTooLarge;
 use crate::inspect::Unanswered;
-use crate::inspect::words::list;
+use crate::inspect::words::{list, retry_command};
 use crate::net::InvalidLimit;
 use crate::registry::TaskState;
 use crate::rules::controls::Controls;
@@ -330,6 +330,28 @@ pub enum HandleError {
          with `rerun`; to keep states longer, raise `retention`"
     )]
     Gone,
+    /// A retry would run nothing, and the task would fail again. The task was not retried.
+    #[error("a retry would run nothing, because {cause}: {}", retry_advice(task, step.as_deref()))]
+    #[non_exhaustive]
+    NothingToRetry {
+        /// The task to act on: the one that was to be retried, or a descendant that it waits for.
+        task: Name,
+        /// The step to pass to [`retry_from`](crate::Handle::retry_from) for that task. `None` if only a
+        /// new run helps.
+        step: Option<String>,
+        /// The reason, in words.
+        cause: String,
+    },
+    /// [`retry_from`](crate::Handle::retry_from) was given a step that the run has not stored, or a
+    /// name that several steps have. Nothing was changed.
+    #[error("{step:?} does not name one of the run's stored steps: {}", stored_steps(stored))]
+    #[non_exhaustive]
+    UnknownStep {
+        /// The name that was given.
+        step: String,
+        /// The names of the stored steps, the oldest first.
+        stored: Vec<String>,
+    },
     /// This node has not joined its cluster yet, or cannot reach it.
     #[error("this node has not joined its cluster yet, or cannot reach it: wait with `wait_ready`")]
     NotReady,
@@ -345,6 +367,24 @@ pub enum HandleError {
     /// [`AnyTask::move_to`](crate::AnyTask::move_to) was given a node that is not in the cluster.
     #[error(transparent)]
     Node(NodeError),
+}
+
+fn retry_advice(task: &Name, step: Option<&str>) -> String {
+    match step {
+        Some(step) => format!("retry from the step {step:?}, with `{}`", retry_command(task, step)),
+        None => format!("start a new run of {task}, or give up with `handover dismiss`"),
+    }
+}
+
+fn stored_steps(stored: &[String]) -> String {
+    const SHOWN: usize = 40;
+    let (earlier, last) = stored.split_at(stored.len().saturating_sub(SHOWN));
+    let last = Vec::from_iter(last.iter().map(|step| format!("{step:?}"))).join(", ");
+    match earlier.len() {
+        _ if stored.is_empty() => "it has none, so retry it without a step".to_owned(),
+        0 => format!("it has {last}"),
+        earlier => format!("it has {earlier} earlier steps, and {last}"),
+    }
 }
 
 impl HandleError {

@@ -59,6 +59,7 @@ mod reborn;
 mod released;
 mod releases;
 mod retired;
+mod retries;
 mod run_lifetime;
 mod seeds;
 mod signals;

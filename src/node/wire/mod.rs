@@ -387,6 +387,7 @@ mod tests {
             wait: None,
             signals: None,
             trail: None,
+            children: None,
         };
         let plain = || header(32, 1024, 1024, 0);
         let sessions = |count| vec![session("a"); count];

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use uuid::Uuid;
 
-use super::laws::{Checked, checkpoint, expect};
+use super::laws::{Checked, checkpoint, expect, keep};
 use super::ledger_laws::{CANCEL, Case, HOUR, failure};
 use crate::clock::{Clock, SystemClock};
 use crate::rules::controls::{ControlChange, Controls, Target};
@@ -23,6 +23,7 @@ pub(super) async fn check(store: &dyn Store, ledger: &dyn Ledger) -> Checked {
     turns_are_an_interval_apart(&case("turns")?).await?;
     bulk_cancellation_is_a_whole_cancellation(&case("bulk")?).await?;
     dismissal_lasts_until_the_next_end(&case("dismiss")?).await?;
+    retry_from_replaces_the_checkpoint_once(&case("rewind")?).await?;
     time_of_a_run_is_its_end(&case("time")?).await?;
     samples_are_summed_and_expire(&case("samples")?).await?;
     expect("removed controls are gone", ledger.controls().await?.1, Controls::default())
@@ -157,6 +158,29 @@ async fn dismissal_lasts_until_the_next_end(case: &Case<'_>) -> Checked {
     expect("a dismissed run can be retried", retried, Some((Status::Ready, false)))?;
     case.bench.write("a", "1", failure(case.claim("1").await?)).await?;
     expect("a new failure is not dismissed", dismissed().await?, 1)
+}
+
+async fn retry_from_replaces_the_checkpoint_once(case: &Case<'_>) -> Checked {
+    let (ledger, name, held) = (case.ledger, case.bench.name("1")?, case.claim("1").await?);
+    case.bench.write("a", "1", keep(held, 3)).await?;
+    case.bench.write("a", "1", failure(held)).await?;
+    let Some(failed) = ledger.describe(&name).await? else {
+        return expect("a failed run is described", false, true);
+    };
+    let retry = async |failure: &Summary, seq| -> Checked<_> {
+        Ok(ledger.retry_from(failure, &checkpoint(seq)).await?.map(|it| it.changed))
+    };
+    let Some(changed) = retry(&failed, 3).await? else { return Ok(()) };
+    expect("the new checkpoint must follow the last one", changed, 0)?;
+    let earlier = Summary { ended_ms: Some(1), ..failed.clone() };
+    for other in [earlier, Summary { run: Uuid::max(), ..failed.clone() }] {
+        expect("only the described failure is retried", retry(&other, 4).await?, Some(0))?;
+    }
+    expect("a failure is retried from a new checkpoint", retry(&failed, 4).await?, Some(1))?;
+    expect("the retried run waits", case.status("1").await?, Some(Status::Ready))?;
+    expect("a run that has not failed is skipped", retry(&failed, 5).await?, Some(0))?;
+    let stored = ledger.checkpoint(&name, failed.run).await?;
+    expect("the retried run has the new checkpoint", stored, Some(checkpoint(4)))
 }
 
 async fn time_of_a_run_is_its_end(case: &Case<'_>) -> Checked {

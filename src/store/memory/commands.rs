@@ -10,7 +10,9 @@ use crate::rules::claim::Want;
 use crate::rules::family::{self, Bond, Parent};
 use crate::rules::ids::Name;
 use crate::store::versions::{next_version, want_of};
-use crate::store::{Action, Answer, Applied, Command, End, Filter, INBOX_FULL, Sleep};
+use crate::store::{
+    Action, Answer, Applied, Checkpoint, Command, End, Filter, INBOX_FULL, Sleep, Summary,
+};
 
 impl Tables {
     pub(super) fn apply(&mut self, me: &str, command: &Command) -> Answer {
@@ -89,6 +91,22 @@ impl Tables {
             }
         }
         answer
+    }
+
+    /// Returns whether the run was retried.
+    pub(super) fn retry_from(&mut self, failure: &Summary, checkpoint: &Checkpoint) -> bool {
+        let is_orphan = self.has_cancelled_parent(&failure.name);
+        let Some(row) = self.rows.get_mut(&failure.name) else { return false };
+        let seq = row.checkpoint.as_ref().map_or(0, |it| it.seq);
+        let is_meant = matches!(row.end, Some((End::Failed(_), _)))
+            && (row.run, row.ended_ms()) == (failure.run, failure.ended_ms)
+            && seq.checked_add(1) == Some(checkpoint.seq);
+        if is_orphan || !is_meant {
+            return false;
+        }
+        row.checkpoint = Some(checkpoint.clone());
+        self.apply("", &Command::new(failure.name.clone(), failure.run, Action::Retry));
+        true
     }
 
     pub(super) fn apply_all(&mut self, filter: &Filter, action: &Action) -> Applied {

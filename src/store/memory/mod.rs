@@ -294,6 +294,16 @@ impl Ledger for MemoryStore {
         Ok(Some(Applied { changed: failures.iter().filter(dismiss).count(), ..Applied::default() }))
     }
 
+    async fn retry_from(
+        &self,
+        failure: &Summary,
+        checkpoint: &Checkpoint,
+    ) -> Result<Option<Applied>, StoreError> {
+        let changed = usize::from(self.begin().retry_from(failure, checkpoint));
+        self.wakes.send_replace(());
+        Ok(Some(Applied { changed, ..Applied::default() }))
+    }
+
     async fn controls(&self) -> Result<(u64, Controls), StoreError> {
         let tables = self.lock();
         Ok((tables.controls_version, tables.controls.clone()))

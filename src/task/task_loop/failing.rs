@@ -52,6 +52,9 @@ impl TaskLoop {
                 Ok(delay)
             }
             None => {
+                if !error.is_stuck() {
+                    self.keep_children();
+                }
                 let then = match error.is_stuck() {
                     true => "it is parked with its last state: fix the cause, then `resume`",
                     false => {

@@ -71,6 +71,7 @@ fn header() -> impl Strategy<Value = Header> {
             wait: None,
             signals: None,
             trail: None,
+            children: None,
         },
     )
 }

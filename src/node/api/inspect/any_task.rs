@@ -101,6 +101,7 @@ impl AnyTask {
                 info.why = paused.why;
             }
         }
+        self.advise_on_retry(&mut info).await;
         Ok(info)
     }
 
@@ -216,6 +217,17 @@ impl AnyTask {
         }
         self.handle().retry().await?;
         self.note("retry", None).await
+    }
+
+    /// Retries a failed flow from a step. This node need not register the flow's kind. See
+    /// [`Handle::retry_from`].
+    ///
+    /// # Errors
+    /// The same as for [`Handle::retry_from`].
+    pub async fn retry_from(&self, step: impl AsRef<str>) -> Result<(), HandleError> {
+        let step = step.as_ref();
+        self.handle().retry_from(step).await?;
+        self.note(&format!("retry from {step:?}"), None).await
     }
 
     /// Gives up on a failed run. See [`Handle::dismiss`].

@@ -8,6 +8,7 @@ pub(super) mod inactive;
 mod kinds;
 mod listing;
 mod overview;
+mod retry_advice;
 mod schedules;
 mod selection;
 mod stopping;

@@ -4,6 +4,7 @@ pub(super) mod commands;
 pub(super) mod dismiss;
 pub(super) mod inspect;
 pub(super) mod pauses;
+pub(super) mod retry;
 
 use std::sync::Arc;
 

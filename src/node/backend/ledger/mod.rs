@@ -19,6 +19,7 @@ use tokio::time::{Instant, timeout};
 use uuid::Uuid;
 
 use super::messages::Wake;
+use super::retry::{Failure, FailureRecord, Found, continue_in_gossip};
 use super::signals::signal_in_gossip;
 use super::starts::NewRun;
 use super::store::{self, StoreAccess, StoreBackend};
@@ -116,11 +117,27 @@ impl Backend for LedgerBackend {
         }
     }
 
-    async fn retry(&self, task: &TaskRef) -> Result<(), HandleError> {
-        match self.retry_in_ledger(task).await? {
-            true => Ok(()),
-            false => cluster::commands::retry(self, task).await,
+    async fn failure(&self, task: &TaskRef) -> Result<Found, HandleError> {
+        match self.failure_in_ledger(task).await? {
+            Some(found) => Ok(found),
+            None => cluster::retry::failure(self, task).await,
         }
+    }
+
+    async fn continue_run(
+        &self,
+        task: &TaskRef,
+        failure: Failure,
+        rewound: Option<(Header, Bytes)>,
+    ) -> Result<(), HandleError> {
+        match &failure.record {
+            FailureRecord::Row(summary) => self.retry_row(summary, rewound).await,
+            FailureRecord::Gossip(_) => continue_in_gossip(task, failure, rewound).await,
+        }
+    }
+
+    async fn failed_under(&self, prefix: &str) -> Result<Option<Vec<Name>>, HandleError> {
+        self.failed_rows(prefix).await.map(Some)
     }
 
     async fn dismiss(&self, task: &TaskRef) -> Result<(), HandleError> {
@@ -225,6 +242,11 @@ impl Backend for LedgerBackend {
         pass: Pass,
         progress: &mut BulkProgress,
     ) -> Result<Option<Name>, RunError> {
+        if command == BulkCommand::Retry
+            && let Some(rows) = self.rows_to_retry_singly(&filter).await?
+        {
+            return Ok(self.as_dyn().command_each(command, rows, pass, progress).await);
+        }
         let action = match command {
             BulkCommand::Dismiss => return self.dismiss_all(filter, pass, progress).await,
             BulkCommand::Retry => Action::Retry,

@@ -119,6 +119,14 @@ impl Ledger for Connection {
         self.reach()?.command_all(filter, action).await
     }
 
+    async fn retry_from(
+        &self,
+        failure: &Summary,
+        checkpoint: &Checkpoint,
+    ) -> Result<Option<Applied>, StoreError> {
+        self.reach()?.retry_from(failure, checkpoint).await
+    }
+
     async fn controls(&self) -> Result<(u64, Controls), StoreError> {
         self.reach()?.controls().await
     }

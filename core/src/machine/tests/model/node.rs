@@ -296,6 +296,7 @@ impl Cluster {
             wait: None,
             signals: None,
             trail: None,
+            children: None,
         };
         Some((header, state))
     }

@@ -197,6 +197,7 @@ impl World {
             wait: None,
             signals: None,
             trail: None,
+            children: None,
         };
         let commits = match self.throttle {
             Some(interval) => task.is_due(now, interval),

@@ -1,0 +1,66 @@
+//! Corrects the advice for a failed flow, which only its last state can justify.
+
+use tokio::time::timeout;
+
+use super::AnyTask;
+use crate::inspect::why::child_in;
+use crate::inspect::words::retry_command;
+use crate::inspect::{TaskInfo, Why};
+use crate::node::HandleError;
+use crate::node::backend::retry::is_flow;
+use crate::node::shared::inquiry::PATIENCE;
+use crate::registry::TaskState;
+use crate::rules::ids::Name;
+use crate::task::rewind::{Obstacle, ObstacleKind};
+
+impl AnyTask {
+    pub(super) async fn advise_on_retry(&self, info: &mut TaskInfo) {
+        // Only these runs can be refused, and the state of another task may be huge.
+        let is_flow = info.kind.as_ref().and_then(|kind| is_flow(self.node.local(), kind));
+        let may_be_refused = is_flow.unwrap_or_else(|| info.why.text.contains("step \""))
+            || child_in(&info.why.text).is_some();
+        let Ok(task) = self.task() else { return };
+        if info.state != TaskState::Failed || !may_be_refused {
+            return;
+        }
+        let why = info.why.clone();
+        info.why = match timeout(PATIENCE, self.node.backend().check_retry(&task)).await {
+            Ok(Err(HandleError::NothingToRetry { task, step, cause })) => {
+                refused(why, &info.name, (&task, step), &cause)
+            }
+            Ok(Ok(Some(doubt))) => doubtful(why, &info.name, &doubt),
+            _ => why,
+        };
+    }
+}
+
+fn refused(why: Why, name: &Name, (task, step): (&Name, Option<String>), cause: &str) -> Why {
+    let then = if task == name { "" } else { "; then retry this task" };
+    let (advice, command) = match step {
+        Some(step) => (
+            format!("fix the cause, and retry from the step {step:?}{then}"),
+            Some(retry_command(task, &step)),
+        ),
+        None => ("start a new run, or give up with `handover dismiss`".to_owned(), None),
+    };
+    let advice = match why.needs_you {
+        true => format!("{advice}; a plain retry would run nothing, because {cause}"),
+        false => {
+            format!("nothing needs to be done; a plain retry would run nothing, because {cause}")
+        }
+    };
+    Why { command, ..why }.advise(advice)
+}
+
+fn doubtful(why: Why, name: &Name, Obstacle { step, kind }: &Obstacle) -> Why {
+    let plain = match kind {
+        ObstacleKind::MissedDeadline => "if you send the signal first",
+        ObstacleKind::EarlierError => "if a deploy has changed what the flow does after that step",
+        _ => "if the flow handles the unknown outcome of that step",
+    };
+    let advice = format!("retry from the step {step:?}; a plain retry helps only {plain}");
+    match why.needs_you {
+        true => Why { command: Some(retry_command(name, step)), ..why }.advise(advice),
+        false => why,
+    }
+}
