@@ -56,6 +56,47 @@ async fn first_of_two(f: &mut FlowCx) -> Result<bool> {
     Ok(payment.is_ok())
 }
 
+const EVENT: Signal<u64> = Signal::new("event");
+const QUIET: Duration = Duration::from_secs(600);
+
+struct Digest;
+
+impl Flow for Digest {
+    const KIND: &'static str = "digest";
+    type Args = ();
+    type Output = ();
+
+    async fn run(&self, f: &mut FlowCx, (): &()) -> Result<()> {
+        let first = f.signal("first", EVENT).await?;
+        let mut rounds = f.repeat("more", vec![first]);
+        loop {
+            let (f, events) = rounds.round().await;
+            match f.signal("next", EVENT).within(QUIET).or_none().await? {
+                Some(event) => events.push(event),
+                None => break,
+            }
+        }
+        let events = rounds.into_value();
+        f.step("mail", |s| mail(&events, s.key())).await
+    }
+}
+
+async fn mail(_events: &[u64], _key: String) -> Result<()> {
+    Ok(())
+}
+
+async fn send_event(node: &Node, event_id: &str) -> Result<()> {
+    node.get::<Digest>("digest/ann").signal(EVENT, 7).key(event_id).or_follow_up(()).await?;
+    Ok(())
+}
+
+async fn cart(f: &mut FlowCx) -> Result<Option<u64>> {
+    const ADD: Signal<u64> = Signal::new("add");
+    const CHECKOUT: Signal<()> = Signal::new("checkout");
+    let change = f.signal("next", ADD.map(Some).or(CHECKOUT.map(|()| None))).await?;
+    Ok(change)
+}
+
 async fn step(cx: &mut Cx, deadline: &mut Option<SystemTime>) -> Result<Step<bool>> {
     let deadline = *deadline.get_or_insert(cx.now() + DAY); // part of the task's state
     Ok(match (cx.try_signal(APPROVED).await?, deadline.duration_since(cx.now())) {

@@ -114,6 +114,7 @@ function factsOf(task) {
     ['Step', known.step && [known.steps ? h('bdi', known.steps.at(-1).name) : number(known.step), timed(known.step_ms, ', running for ')]],
     ['Usual step', timed(known.usual_step_ms)],
     ['Waits for', known.waits_for && sentence(known.waits_for)],
+    ['Unread signals', task.unread_signals > 0 && number(task.unread_signals)],
     ['Failed attempts', known.attempts > 0 &&
       [number(known.attempts), known.max_attempts && ` of ${number(known.max_attempts)}`, timed(known.failing_ms, ', for ')]],
     [known.attempts ? 'Next attempt' : 'Next step', timed(known.next_try_ms, 'in ')],

@@ -106,6 +106,7 @@ export interface TaskInfo {
   ended_unix_ms?: number;
   why: { reason: string; text: string; needs_you: boolean };
   children_prefix?: string;
+  unread_signals?: number;
   unanswered?: string | null;
 }
 

@@ -18,6 +18,8 @@ pub enum Feature {
     Witnesses,
     /// Delivers signals to its tasks (Rule 33).
     Signals,
+    /// Reports the signals that a run's last step has read, and forwards the others (Rule 33).
+    Forwarding,
     /// Obeys and exchanges pauses and rates (Rule 34).
     Controls,
     /// Starts the follow-up of a run.
@@ -41,7 +43,8 @@ impl NodeRecord {
     pub const fn supports(&self, feature: Feature) -> bool {
         match feature {
             Feature::Inspection => self.inspects,
-            Feature::StoreCommands => self.reads_commands,
+            // Both came with 0.3.0.
+            Feature::StoreCommands | Feature::Forwarding => self.reads_commands,
             Feature::Dismissals => self.dismisses,
             Feature::Deltas => self.applies_deltas,
             // 0.2.0 announces all of these with one flag.

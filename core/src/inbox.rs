@@ -18,6 +18,8 @@ pub const MAX_INBOX_BYTES: usize = 4 << 20;
 /// The maximum number of signal names that one wait can have.
 pub const MAX_AWAITED: usize = 64;
 
+/// The number and the size of the signals that a full inbox still takes. See [`has_room`].
+const RESERVE: (usize, usize) = (64, 1 << 20);
 /// The number of read signals whose values stay, for a branch of the task that has not read them.
 const RETAINED: usize = 32;
 /// The number of consumed signals that a checkpoint still lists. It exceeds [`RETAINED`], so that
@@ -64,10 +66,21 @@ impl Inbox {
         if self.ids().any(|id| id == signal.id) {
             return true;
         }
-        let bytes: usize = self.unread.iter().chain([&signal]).map(|it| it.value.len()).sum();
-        let fits = self.unread.len() < MAX_SIGNALS && bytes <= MAX_INBOX_BYTES;
+        let fits = has_room(&self.unread, &signal);
         self.unread.extend(fits.then_some(signal));
         fits
+    }
+
+    /// The signals that are not consumed, the oldest first.
+    pub fn unread(&self) -> &[StoredSignal] {
+        &self.unread
+    }
+
+    /// The inbox of a next run, with the unread signals that go on to that run.
+    #[must_use]
+    pub fn carry(&self, goes_on: impl Fn(&StoredSignal) -> bool) -> Self {
+        let unread = self.unread.iter().filter(|it| goes_on(it)).cloned().collect();
+        Self { unread, ..Self::default() }
     }
 
     /// The ids for which a further signal is ignored.
@@ -113,6 +126,20 @@ impl Inbox {
         self.retained.drain(..self.retained.len().saturating_sub(RETAINED));
         self.consumed.drain(..self.consumed.len().saturating_sub(MAX_SIGNALS));
     }
+}
+
+/// Whether a signal fits beside the unread ones. The first signal of a name may use a reserve, so
+/// that signals which nobody reads do not keep out the one that the run waits for.
+pub fn has_room<'a>(
+    unread: impl IntoIterator<Item = &'a StoredSignal>,
+    new: &StoredSignal,
+) -> bool {
+    let (mut count, mut bytes, mut reserve) = (0, new.value.len(), RESERVE);
+    for signal in unread {
+        (count, bytes) = (count + 1, bytes + signal.value.len());
+        reserve = if signal.name == new.name { (0, 0) } else { reserve };
+    }
+    count < MAX_SIGNALS + reserve.0 && bytes <= MAX_INBOX_BYTES + reserve.1
 }
 
 /// Selects the signals that a reader fetches.
@@ -227,6 +254,18 @@ mod tests {
         assert!(!inbox.push(signal(-1, MAX_INBOX_BYTES)));
         assert!(inbox.push(signal(7, 1)) && inbox.push(signal(-1, 1)));
         assert!(inbox.news(&Wanted::default()).all(|signal| signal.id != 7));
+    }
+
+    #[test]
+    fn full_inbox_takes_the_first_signal_of_a_bounded_number_of_other_names() {
+        let mut inbox = Inbox::default();
+        assert!((0..MAX_SIGNALS as i64).all(|id| inbox.push(signal(id, 1))));
+        let named = |id, name: i64| StoredSignal {
+            name: Name::new(name.to_string()).unwrap(),
+            ..signal(id, 1)
+        };
+        assert!(inbox.push(named(-1, 0)) && !inbox.push(named(-2, 0)));
+        assert_eq!((2000..3000).filter(|id| inbox.push(named(*id, *id))).count(), RESERVE.0 - 1);
     }
 
     #[test]

@@ -4,7 +4,8 @@
 do $$
 declare
     patience text := current_setting('lock_timeout');
-    tables constant regclass[] := array['handover.meta', 'handover.sessions', 'handover.tasks', 'handover.notices'];
+    tables constant regclass[] := array['handover.meta', 'handover.sessions', 'handover.tasks', 'handover.notices',
+        'handover.signalled', 'handover.signals'];
     -- A statement that waits behind an attempt for longer could be aborted as part of a deadlock.
     longest interval := current_setting('deadlock_timeout')::interval * 0.7;
     deadline timestamptz;
@@ -52,6 +53,23 @@ end $$;
 
 -- The sessions on which callers wait for the end of the run or of its follow-up.
 alter table handover.tasks add column waiters text[];
+
+-- See functions/forwarding.sql.
+alter table handover.signals
+    -- The run that a forwarded signal starts.
+    add next_kind text,
+    add next_args bytea,
+    add next_json jsonb,
+    add for_run uuid,
+    add has_started boolean not null default false,
+    -- The session and lease of a holder whose last step has read the signal. That holder's end consumes it.
+    add read_by text,
+    -- A poll has counted the signal as unread.
+    add is_reported boolean not null default false;
+-- Set if the row reports the end of a run of this kind, and no new signal.
+alter table handover.signalled add ended_kind text;
+-- Its result changes. Only handover.poll_2 calls it.
+drop function handover.deliver_signals(text, text[]);
 
 alter table handover.tasks
     -- The last command: 'pause', 'cancel', or a 'resume' that no claim has followed yet.
@@ -361,7 +379,7 @@ begin
         return (r.at, t.stage, null, t.error, null, null, null, t.output)::handover.reply;
     elsif r.more ? 'version' then
         return (r.at, handover.versioned_command(generation, r), null, t.kind, t.run, null, null, null)::handover.reply;
-    elsif r.op = 'wake' and t.wake_at > clock_timestamp() and t.listens and not t.paused then
+    elsif r.op = 'wake' and t.wake_at > clock_timestamp() and (t.listens or r.more ? 'always') and not t.paused then
         update handover.tasks set wake_at = now() where name = r.name;
         perform handover.notify();
     elsif r.op = 'mark_paused' and t.stage = 'started' and r.more ? 'quarantine' then
@@ -609,7 +627,8 @@ begin
             -- A poll deletes the signals of a run that is gone.
             insert into handover.signalled (name, run) values (run_.name, replaced);
         elsif found then
-            delete from handover.signals where name = run_.name and run = replaced;
+            -- The poll that reports the other signals deletes them.
+            delete from handover.signals where name = run_.name and run = replaced and (is_consumed or is_reported);
         end if;
     end if;
     insert into handover.tasks (
@@ -745,9 +764,7 @@ create or replace function handover.start_checked(
     again boolean, follows boolean
 ) returns uuid language plpgsql set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
 declare
-    -- Version 7: the time in milliseconds, then random bits.
-    id uuid := overlay(overlay(replace(gen_random_uuid()::text, '-', '')
-        placing lpad(to_hex((extract(epoch from clock_timestamp()) * 1000)::bigint), 12, '0') from 1) placing '7' from 13);
+    id uuid := handover.new_run_id();
     made record;
 begin
     perform handover.check_name('name', name, 255), handover.check_name('kind', kind, 64);
@@ -1434,7 +1451,6 @@ declare
     commanded text[];
     has_signals boolean;
     has_ends boolean;
-    delivered record;
     first_later timestamptz;
     has_more boolean := false;
     next_ms bigint := handover.until_skipped_work();
@@ -1509,11 +1525,12 @@ begin
         end loop;
     end if;
     if has_signals then
-        what := 'signalled';
-        delivered := handover.deliver_signals(me, kinds);
-        next_ms := least(next_ms, delivered.next_ms);
-        foreach text_ in array coalesce(delivered.names, '{}') loop
-            return next;
+        for what, text_, number_, kind_ in select * from handover.deliver_signals(me, kinds) loop
+            if what = 'next' then
+                next_ms := least(next_ms, number_);
+            else
+                return next;
+            end if;
         end loop;
     end if;
 
@@ -1799,7 +1816,7 @@ begin
         end if;
     end if;
     select count(*), coalesce(sum(size), 0) + a_size as bytes, coalesce(sum(greatest(size, least_size)), 0) + greatest(a_size, least_size) as tally
-    into unread from handover.signals where name = a_name and run = a_run and not is_consumed;
+    into unread from handover.signals where name = a_name and run in (a_run, handover.any_run()) and not is_consumed;
     if tally > unread.tally then
         perform handover.add_to_tally(a_name, (unread.tally - tally)::integer, most);
     end if;
@@ -1811,11 +1828,14 @@ create or replace function handover.store_signal(a_name text, a_run uuid, a_stag
 returns text language plpgsql set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
 declare
     the_size integer := coalesce(octet_length(a_value), octet_length(a_json::text));
-    refusal text := case when a_stage in ('finished', 'cancelled') then 'ended' when handover.is_inbox_full(a_name, a_run, the_size) then 'full' end;
+    refusal text := case when a_stage in ('finished', 'cancelled') then 'ended'
+        when not handover.is_inbox_full(a_name, a_run, the_size) then null
+        when not handover.has_reserve(a_name, a_run, a_signal, the_size) then 'full' end;
 begin
     -- A serializable transaction learns of a repeat from the insert.
     if refusal is not null or not handover.is_serializable() then
-        if exists (select from handover.signals where name = a_name and run = a_run and id = a_id) then
+        if exists (select from handover.signals
+            where name = a_name and run in (a_run, handover.any_run()) and id = a_id and a_run in (run, for_run)) then
             return 'repeated';
         elsif refusal is not null then
             return refusal;
@@ -1829,6 +1849,358 @@ begin
     insert into handover.signalled (name, run) values (a_name, a_run);
     return 'stored';
 end $$;
+
+-- Version 7: the time in milliseconds, then random bits.
+create or replace function handover.new_run_id() returns uuid language sql as $$
+    select overlay(overlay(replace(gen_random_uuid()::text, '-', '')
+        placing lpad(to_hex((extract(epoch from clock_timestamp()) * 1000)::bigint), 12, '0') from 1) placing '7' from 13)::uuid
+$$;
+
+create or replace function handover.any_run() returns uuid language sql immutable as $$
+    select 'ffffffff-ffff-ffff-ffff-ffffffffffff'::uuid
+$$;
+
+-- Whether a full inbox still takes a signal, because no unread signal has its name: see Inbox::push.
+create or replace function handover.has_reserve(a_name text, a_run uuid, a_signal text, a_size integer) returns boolean language plpgsql as $$
+begin
+    return (select count(*) < 1064 and coalesce(sum(size), 0) + a_size <= 5 << 20 and bool_or(signal = a_signal) is not true
+        from handover.signals where name = a_name and run in (a_run, handover.any_run()) and not is_consumed);
+end $$;
+
+create or replace function handover.has_signal(a_name text, a_run uuid, awaited text[]) returns boolean language plpgsql as $$
+begin
+    return awaited is not null and exists (
+        select from handover.signals where name = a_name and run in (a_run, handover.any_run()) and not is_consumed and signal = any (awaited));
+end $$;
+
+-- Wakes the sleepers that have their signal, and settles the signals of ended runs. `kinds` are those
+-- that this poll can start. The rows are those of handover.poll_2.
+create or replace function handover.deliver_signals(me text, kinds text[]) returns table (what text, name_ text, number_ bigint, kind_ text)
+language plpgsql as $$
+declare
+    s handover.signalled;
+    t record;
+    is_locked boolean;
+    unread integer;
+    told text[] := '{}';
+    settled text[] := '{}';
+    delivered bigint[];
+    next_ms bigint;
+begin
+    for s in
+        select * from handover.signalled it where coalesce((select keeper from handover.tasks where name = it.name), me) = me
+        order by id limit 500 for update skip locked
+    loop
+        -- The lock orders this signal before or after the run's sleep, and its end.
+        select run, kind, keeper, paused, wake_at, awaits, delete_after into t from handover.tasks where name = s.name for no key update skip locked;
+        is_locked := not found and exists (select from handover.tasks where name = s.name);
+        unread := 0;
+        if not is_locked and (t.run is distinct from s.run or t.delete_after is not null) and s.run || s.name <> all (settled) then
+            unread := handover.settle_signals(s.name, s.run);
+            settled := case when unread is null then settled else settled || (s.run || s.name) end;
+        end if;
+        if is_locked or unread is null then
+            next_ms := least(next_ms, 1 + date_part('epoch', clock_timestamp() - s.made_at) * 250);
+            continue;
+        elsif unread > 0 and handover.older_session() is null then
+            return query values ('unread', s.name::text collate "default", unread::bigint, coalesce(s.ended_kind, t.kind) collate "default");
+        end if;
+        if s.ended_kind is not null then
+            -- No signal has arrived.
+        elsif t.keeper <> me then
+            continue;
+        elsif t.keeper = me then
+            what := 'signalled';
+        elsif (t.wake_at > now() and t.wake_at <> handover.never() and not t.paused) is not true then
+            -- The run fetches its signals when it next comes to a node.
+        elsif handover.has_signal(s.name, t.run, t.awaits) then
+            update handover.tasks set wake_at = now() where name = s.name;
+            perform handover.notify() where t.kind <> all (kinds);
+        elsif t.kind = any (kinds) then
+            what := 'unawaited';
+        elsif s.made_at > clock_timestamp() - interval '2 seconds' then
+            -- Only a node with the kind can tell whether its build waits for the signal.
+            continue;
+        end if;
+        if what is not null and s.name <> all (told) then
+            told := told || s.name::text;
+            name_ := s.name;
+            return next;
+        end if;
+        what := null;
+        delivered := delivered || s.id;
+    end loop;
+    delete from handover.signalled where id = any (delivered);
+    return query values ('next', null, case when cardinality(delivered) >= 250 then 0 else next_ms end, null);
+end $$;
+
+-- Marks signals as read by a run, and forgets the oldest keys.
+create or replace function handover.consume_signals(a_name text, a_run uuid, ids bigint[]) returns void language plpgsql as $$
+declare
+    inboxes uuid[];
+    inbox uuid;
+begin
+    with consumed as (
+        update handover.signals
+        set is_consumed = true, value = null, value_json = null, trace = null, number = default, next_args = null, next_json = null, for_run = a_run
+        where name = a_name and run in (a_run, handover.any_run()) and id = any (ids) and not is_consumed returning run
+    )
+    select array_agg(distinct run) into inboxes from consumed;
+    foreach inbox in array coalesce(inboxes, '{}') loop
+        delete from handover.signals where name = a_name and run = inbox and id = any (array(
+            select id from handover.signals where name = a_name and run = inbox and is_consumed order by number desc offset 1000));
+    end loop;
+end $$;
+
+-- Serves 'signal', which is forwarded if it has a kind, and 'consume', which waits for the end if it has a lease.
+create or replace function handover.change_inbox(r handover.request, a_value bytea) returns handover.reply language plpgsql set lock_timeout = '1ms' as $$
+declare
+    t record;
+    older text;
+    outcome text;
+begin
+    if r.op = 'signal' and r.more ? 'kind' then
+        older := handover.older_session();
+        if older is not null then
+            return (r.at, 'held', null, older, null, null, null, null)::handover.reply;
+        end if;
+        t := handover.forward_signal(handover.requested_run(r, decode(r.more->>'args', 'base64'), null), true,
+            (r.more->>'id')::bigint, r.more->>'signal', a_value, null, r.more->>'trace');
+        return (r.at, case when t.outcome = 'full' then 'full' else 'run' end, null, t.the_kind, r.run, null, null, null)::handover.reply;
+    end if;
+    select kind, stage, output, owner, lease into t from handover.tasks where name = r.name and run = r.run;
+    if not found then
+        outcome := 'other';
+    elsif r.op = 'signal' then
+        outcome := handover.store_signal(r.name, r.run, t.stage, (r.more->>'id')::bigint, r.more->>'signal', a_value, null, r.more->>'trace');
+    elsif r.lease is null then
+        perform handover.consume_signals(r.name, r.run, handover.texts(r.more)::bigint[]);
+    elsif (t.owner, t.lease) = (r.more->>'by', r.lease) then
+        update handover.signals set read_by = t.owner || '/' || t.lease
+        where name = r.name and run in (r.run, handover.any_run()) and id = any (handover.texts(r.more->'ids')::bigint[]) and not is_consumed;
+    end if;
+    return case when outcome = 'ended' then (r.at, t.stage, null, null, null, null, null, t.output)::handover.reply
+        when outcome in ('other', 'full') then (r.at, outcome, null, null, null, null, null, null)::handover.reply
+        else (r.at, 'run', null, t.kind, r.run, null, null, null)::handover.reply end;
+exception when lock_not_available then
+    -- An open transaction has sent the same key.
+    return (r.at, 'busy', null, null, null, null, null, null)::handover.reply;
+end $$;
+
+-- Stores a forwarded signal, and starts `next` if the name has no run. An ended run is replaced at once
+-- with `again`, and otherwise by a poll. The outcome is 'stored', 'repeated', 'full', or 'kind' if the
+-- name has a live run of another kind.
+create or replace function handover.forward_signal(
+    next handover.follow_ups, again boolean, a_id bigint, a_signal text, a_value bytea, a_json jsonb, a_trace text,
+    out outcome text, out the_kind text
+) language plpgsql set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
+declare
+    t handover.found_task := handover.find_task(next.name);
+    is_live boolean := coalesce(not t.has_ended and not t.is_cancelling, false);
+    starts boolean := t.run is null or (t.has_ended and again);
+    the_size integer := coalesce(octet_length(a_value), octet_length(a_json::text))
+        + coalesce(octet_length(next.args), octet_length(next.args_json::text));
+    -- The signals of an ended run take no room from the next run.
+    inbox uuid := case when is_live then t.run end;
+begin
+    the_kind := case when is_live then t.kind else next.kind end;
+    next.run := handover.run_after(t.run, next.run);
+    next.nodes := handover.traced_nodes(a_trace);
+    if the_kind <> next.kind then
+        outcome := 'kind';
+        return;
+    elsif handover.is_inbox_full(next.name, inbox, the_size) and not handover.has_reserve(next.name, inbox, a_signal, the_size) then
+        outcome := 'full';
+    end if;
+    -- A serializable transaction learns of a repeat from the insert.
+    if outcome is not null or not handover.is_serializable() then
+        if exists (select from handover.signals where name = next.name and run in (t.run, handover.any_run()) and id = a_id) then
+            outcome := 'repeated';
+        end if;
+        if outcome is not null then
+            return;
+        end if;
+    end if;
+    insert into handover.signals (name, run, id, signal, value, value_json, size, trace, next_kind, next_args, next_json, for_run, has_started)
+    values (next.name, handover.any_run(), a_id, a_signal, a_value, a_json, the_size, a_trace, next.kind, next.args, next.args_json,
+        case when starts then next.run else inbox end, starts)
+    on conflict do nothing;
+    outcome := case when found then 'stored' else 'repeated' end;
+    if found then
+        insert into handover.signalled (name, run) values (next.name, coalesce(t.run, next.run));
+        perform handover.create_run(next, null, again, false) where starts;
+    end if;
+end $$;
+
+-- Forwards a signal for a user's transaction. Returns the outcome, and for 'kind' on a second line that kind.
+create or replace function handover.forward_signal_3(
+    a_name text, a_run uuid, a_kind text, a_args bytea, a_args_json jsonb, a_id bigint, a_signal text, a_value bytea, a_json jsonb, a_trace text
+) returns text language plpgsql as $$
+declare
+    older text := handover.older_session();
+    sent record;
+begin
+    if older is not null then
+        raise exception 'handover: signal_or_follow_up needs version 3 of the schema on every node, and the session % does not know it: finish the deploy first',
+            older using errcode = 'feature_not_supported';
+    end if;
+    sent := handover.forward_signal((a_name, a_run, a_kind, a_args, a_args_json, null, null, null, null, null),
+        false, a_id, a_signal, a_value, a_json, handover.trace(a_trace));
+    return sent.outcome || case when sent.outcome = 'kind' then chr(10) || sent.the_kind else '' end;
+end $$;
+
+-- Makes the forwarded signals of a cancelled run ordinary ones, which are deleted with the run.
+create or replace function handover.drop_forwarded(a_name text, a_run uuid) returns void language plpgsql as $$
+begin
+    with dropped as (
+        delete from handover.signals where name = a_name and run = handover.any_run() and for_run = a_run and not is_consumed
+        returning id, signal, value, value_json, size, number
+    )
+    insert into handover.signals (name, run, id, signal, value, value_json, size)
+    select a_name, a_run, id, signal, value, value_json, size from dropped order by number on conflict do nothing;
+end $$;
+
+-- Runs when a run ends, by whichever route. The role that cancels may have no right to signals.
+create or replace function handover.close_inbox() returns trigger
+language plpgsql security definer set search_path = pg_catalog, pg_temp
+set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
+declare
+    both_ constant uuid[] := array[new.run, handover.any_run()];
+begin
+    -- A user's older snapshot may lack signals, so a poll always looks.
+    if new.stage <> 'cancelled' or current_setting('transaction_isolation') = 'read committed' then
+        if not exists (select from handover.signals where name = new.name and run = any (both_) and not is_consumed) then
+            return null;
+        end if;
+        perform handover.consume_signals(new.name, new.run, array(
+            select id from handover.signals
+            where name = new.name and run = any (both_) and not is_consumed and read_by = new.owner || '/' || new.lease));
+        if new.stage = 'cancelled' then
+            perform handover.drop_forwarded(new.name, new.run);
+        elsif exists (select from handover.signals where name = new.name and run = handover.any_run() and for_run = new.run and is_consumed) then
+            -- A run that reads forwarded signals is worth starting again for the rest.
+            update handover.signals set has_started = false where name = new.name and run = handover.any_run() and not is_consumed;
+        end if;
+        if not exists (select from handover.signals where name = new.name and run = any (both_) and not is_consumed) then
+            return null;
+        end if;
+    end if;
+    insert into handover.signalled (name, run, ended_kind) values (new.name, new.run, new.kind);
+    return null;
+end $$;
+
+-- Deals with the signals of a run that has ended or is gone, and starts the next run if a forwarded
+-- signal asks for that. The caller has locked the name's row. Returns the number of signals that are
+-- newly known to stay unread, or null if another transaction is in the way.
+create or replace function handover.settle_signals(a_name text, a_run uuid) returns integer language plpgsql set lock_timeout = '1ms' as $$
+declare
+    t record;
+    next uuid;
+    unread integer;
+    stranded integer := 0;
+begin
+    select run, stage, delete_after is not null as has_ended, previous_run, previous_stage into t from handover.tasks where name = a_name;
+    if (t.run = a_run and t.stage = 'cancelled') or (t.previous_run = a_run and t.previous_stage = 'cancelled') then
+        perform handover.drop_forwarded(a_name, a_run);
+    elsif t.previous_run = a_run then
+        update handover.signals set for_run = t.run where name = a_name and run = handover.any_run() and for_run = a_run and not is_consumed;
+    end if;
+    update handover.signals set is_reported = true where name = a_name and run = a_run and not is_consumed and not is_reported;
+    get diagnostics unread = row_count;
+    if t.run is distinct from a_run then
+        delete from handover.signals where name = a_name and run = a_run;
+    end if;
+    if not t.has_ended then
+        return unread;
+    elsif exists (select from handover.signals where name = a_name and run = handover.any_run() and not is_consumed
+        and (has_started and for_run = coalesce(t.run, a_run)) is not true) then
+        next := handover.new_run_id();
+        insert into handover.follow_ups (name, run, kind, args, args_json, nodes)
+        select a_name, handover.run_after(t.run, next), next_kind, next_args, next_json, handover.traced_nodes(trace)
+        from handover.signals where name = a_name and run = handover.any_run() and not is_consumed
+        order by (has_started and for_run = coalesce(t.run, a_run)) is true, number limit 1
+        on conflict do nothing;
+        select handover.run_after(t.run, run) into next from handover.follow_ups where name = a_name;
+        update handover.signals set for_run = next, has_started = true, is_reported = false, read_by = null
+        where name = a_name and run = handover.any_run() and not is_consumed;
+        if not handover.promote(a_name) then
+            raise lock_not_available;
+        end if;
+        -- The child of a cancelled parent is created as cancelled.
+        if exists (select from handover.tasks where name = a_name and run = next and stage = 'cancelled') then
+            insert into handover.signalled (name, run) values (a_name, next);
+        end if;
+    else
+        update handover.signals set is_reported = true where name = a_name and run = handover.any_run() and not is_consumed and not is_reported;
+        get diagnostics stranded = row_count;
+        delete from handover.signals where name = a_name and run = handover.any_run() and is_reported and t.run is null;
+    end if;
+    return unread + stranded;
+exception when lock_not_available then
+    return null;
+end $$;
+
+-- For users: sends a signal that the name's run reads, or else its next run, which is started with
+-- this kind and these args. Returns false if the key repeats. Waits for a transaction that has sent
+-- the same key, or is creating the name's first run.
+create or replace function handover.signal_or_follow_up(
+    name text, signal text, value jsonb default 'null', key text default null, kind text default null, args jsonb default 'null'
+) returns boolean language plpgsql as $$
+declare
+    hash bytea := sha256(convert_to(signal || chr(10) || coalesce(key, gen_random_uuid()::text), 'UTF8'));
+    outcome text;
+begin
+    perform handover.check_name('name', name, 255), handover.check_name('signal', signal, 255), handover.check_name('kind', kind, 64);
+    if key = '' then
+        raise exception 'handover: the key is empty: pass the id of the event, or no key' using errcode = 'invalid_parameter_value';
+    elsif handover.exceeds(null, value, 49152) or handover.exceeds(null, args, 4096) then
+        raise exception 'handover: a signal takes 49152 bytes at most and its args 4096, as text and encoded: put the data into a table, and pass its key'
+            using errcode = 'invalid_parameter_value';
+    end if;
+    outcome := handover.forward_signal_3(name, handover.new_run_id(), kind, null, coalesce(args, 'null'),
+        ('x' || encode(substr(hash, 1, 8), 'hex'))::bit(64)::bigint, signal, null, coalesce(value, 'null'), null);
+    if outcome like 'kind%' then
+        raise exception 'handover: the name % has a run of kind %: choose another name', name, substr(outcome, 6) using errcode = 'unique_violation';
+    elsif outcome = 'full' then
+        raise exception 'handover: the inbox of % is full, at 1000 unread signals or 4 MiB: try again later, and check that the task reads its signals', name
+            using errcode = 'HO006';
+    end if;
+    return outcome = 'stored';
+end $$;
+
+-- Deletes rows whose retention has expired. A child that its parent may still ask for is checked
+-- again after a quarter of the parent's age, between a minute and a day.
+create or replace function handover.delete_expired() returns void language plpgsql as $$
+declare
+    names text[] := array(
+        select name from handover.tasks where delete_after <= now() order by delete_after limit 10000 for update skip locked);
+    needed text[];
+    delays interval[];
+begin
+    delete from handover.notices where made_at < now() - interval '10 minutes' and ctid = any (array(
+        select ctid from handover.notices where made_at < now() - interval '10 minutes' limit 10000 for update skip locked));
+    if names = '{}' then
+        return;
+    end if;
+    select array_agg(child), array_agg(greatest(interval '1 minute', least(interval '1 day',
+        (now() - to_timestamp(('x' || left(replace(parent.run::text, '-', ''), 12))::bit(48)::bigint / 1000)) / 4)))
+    into needed, delays
+    from unnest(names) child, handover.parent_of(child) family,
+        lateral (select run, stage from handover.tasks where name = family[1] collate "C" limit 1) parent
+    where handover.tag(parent.run) = family[3] and parent.stage not in ('finished', 'cancelled');
+    for at in 1 .. coalesce(cardinality(needed), 0) loop
+        update handover.tasks set delete_after = now() + delays[at] where name = needed[at];
+    end loop;
+    names := array(select unnest(names) except select unnest(needed));
+    delete from handover.tasks where name = any (names);
+    delete from handover.signals where name = any (names) and (is_consumed or name not in (select name from handover.signalled));
+end $$;
+
+-- `run`, moved to the millisecond after `earlier` unless it is greater already, or there is no earlier run.
+create or replace function handover.run_after(earlier uuid, run uuid) returns uuid language sql immutable as $$
+    select case when earlier is null or run > earlier then run else overlay(replace(run::text, '-', '') placing lpad(to_hex(least(
+        ('x' || left(replace(earlier::text, '-', ''), 12))::bit(48)::bigint + 1, (1::bigint << 48) - 1)), 12, '0') from 1)::uuid end
+$$;
 
 -- Stores a signal for a user's transaction. Returns null for an unknown task.
 create or replace function handover.signal_2(a_name text, a_id bigint, a_signal text, a_value bytea, a_json jsonb, a_trace text)
@@ -2425,6 +2797,9 @@ create trigger drop_deleted_deltas after delete on handover.tasks for each row
     when (octet_length(old.state) = 0) execute function handover.drop_deltas();
 create trigger drop_all_deltas after truncate on handover.tasks execute function handover.drop_deltas();
 
+create trigger close_inbox after update of delete_after on handover.tasks
+    for each row when (old.delete_after is null and new.delete_after is not null) execute function handover.close_inbox();
+
 ---------------------------------------------------------------------------------------------------
 -- Rights. A role that could make a call with version 1 or 2 can still make it.
 
@@ -2514,7 +2889,7 @@ begin
         where not exists (select from aclexplode(f.acl) has where has.grantee in (0, roles.grantee))
             and prorettype <> 'trigger'::regtype
             and proname not in ('start', 'cancel', 'fence', 'restored', 'make_1', 'end_1', 'write_1', 'write_one_1', 'take_1', 'poll_1')
-            and (runs_nodes or proname not in ('follow_up', 'signal', 'set_trace', 'ignore_timeline', 'rename_cluster'))
+            and (runs_nodes or proname not in ('follow_up', 'signal', 'signal_or_follow_up', 'set_trace', 'ignore_timeline', 'rename_cluster'))
         group by grantee
     loop
         execute format('grant execute on function %s to %s', right_.functions, right_.role);

@@ -4,9 +4,9 @@ use std::borrow::{Borrow, Cow};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use handover::errors::{HandleError, SignalError};
-use handover::store::Work;
-use handover::tasks::Signal;
+use handover::errors::{EncodeError, HandleError, SignalError};
+use handover::store::{MAX_INLINE_ARGS, Work};
+use handover::tasks::{Signal, Value};
 use handover::{Cx, Enqueue, Job, Kind, Name};
 use serde::Serialize;
 use serde_json::json;
@@ -48,6 +48,7 @@ pub struct Call {
 enum Action {
     Enqueue(Kind),
     Signal,
+    Forward(Name, Kind),
     Cancel,
     Fence,
 }
@@ -117,6 +118,31 @@ impl Call {
         Ok(Self::new(Action::Signal, request.to_string()))
     }
 
+    /// Sends a signal that the name's run reads, or else its next run, as
+    /// [`Sending::or_follow_up`](handover::tasks::Sending::or_follow_up) does. An ended run is replaced
+    /// a moment after the commit. The database refuses the call while a node of 0.2.0 is running.
+    ///
+    /// # Errors
+    /// The same as for [`Call::signal`], or the arguments cannot be encoded or exceed 4 KiB.
+    pub fn signal_or_follow_up<T: Job, V: Serialize>(
+        name: &str,
+        signal: Signal<V>,
+        value: &V,
+        key: Option<&str>,
+        args: &T::Args,
+    ) -> Result<Self, Error> {
+        let (name, kind) = (Name::new(name)?, Kind::new(T::kind())?);
+        let signal = signal.encode(value, key).map_err(SignalError::Invalid)?;
+        let args = Work::encode_args::<T>(args)?;
+        if args.len() > MAX_INLINE_ARGS {
+            return Err(EncodeError::TooLarge { what: Value::Args, limit: MAX_INLINE_ARGS }.into());
+        }
+        let (run, args) = (Uuid::now_v7().to_string(), STANDARD.encode(args));
+        let value = STANDARD.encode(signal.value);
+        let request = json!([name, run, kind, args, signal.id, signal.name, value, signal.trace]);
+        Ok(Self::new(Action::Forward(name, kind), request.to_string()))
+    }
+
     /// See [`cancel`](crate::cancel).
     ///
     /// # Errors
@@ -167,8 +193,13 @@ impl Call {
                 running: running.to_owned(),
                 asked: asked.clone(),
             }),
+            (Action::Forward(name, asked), Some((_, running))) => Err(Error::OtherKind {
+                name: name.clone(),
+                running: running.to_owned(),
+                asked: asked.clone(),
+            }),
             (Action::Cancel, _) => Ok(outcome == Some("true")),
-            (Action::Signal, _) => match outcome {
+            (Action::Signal | Action::Forward(..), _) => match outcome {
                 Some("stored") => Ok(true),
                 Some("repeated") => Ok(false),
                 Some("full") => Err(SignalError::Full.into()),
@@ -217,6 +248,11 @@ impl Action {
             Self::Enqueue(_) => "select handover.enqueue_many_2($1::text::jsonb) as outcome",
             Self::Signal => {
                 "select handover.signal_2(it->>0, (it->>1)::bigint, it->>2, decode(it->>3, 'base64'), null, it->>4) as outcome
+                from (select $1::text::jsonb as it) given"
+            }
+            Self::Forward(..) => {
+                "select handover.forward_signal_3(it->>0, (it->>1)::uuid, it->>2, decode(it->>3, 'base64'), null,
+                    (it->>4)::bigint, it->>5, decode(it->>6, 'base64'), null, it->>7) as outcome
                 from (select $1::text::jsonb as it) given"
             }
             Self::Cancel => "select handover.cancel($1::text)::text as outcome",

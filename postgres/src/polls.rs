@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use handover::store::{
     Action, Admitted, Assigned, Command, Limit, MAX_INLINE_ARGS, Record, Stage, StoredSignal,
-    Waits, Work,
+    Unread, Waits, Work,
 };
 use handover::{Kind, Name};
 use tokio_postgres::Row;
@@ -44,6 +44,16 @@ pub(crate) fn assigned(
             "ended" => assigned.ended.extend(Name::new(row.try_get::<_, &str>("text_")?).ok()),
             "signalled" => {
                 assigned.signalled.extend(Name::new(row.try_get::<_, &str>("text_")?).ok());
+            }
+            "unawaited" => {
+                assigned.unawaited.extend(Name::new(row.try_get::<_, &str>("text_")?).ok());
+            }
+            "unread" => {
+                let kind =
+                    row.try_get::<_, Option<&str>>("kind_")?.and_then(|it| Kind::new(it).ok());
+                if let Ok(name) = Name::new(row.try_get::<_, &str>("text_")?) {
+                    assigned.unread.push(Unread::new(name, kind, number()?.try_into()?));
+                }
             }
             "cancelled" => {
                 if let Ok(name) = Name::new(row.try_get::<_, &str>("text_")?) {

@@ -55,7 +55,10 @@ pub(crate) fn checkpoint_prefix(rows: &[Row]) -> Result<Option<Bytes>, Unreadabl
 
 /// `$1` has the names, `$2` the runs, and `$3` the text of each array of known ids.
 pub(crate) fn signals() -> String {
-    let unread = "handover.signals where name = q.name and run = q.run and not is_consumed and id <> all (q.known)";
+    // A forwarded signal that was sent after a cancel is not for the cancelled run.
+    let unread = "handover.signals s where name = q.name and run in (q.run, handover.any_run()) and not is_consumed and id <> all (q.known)
+        and (select q.run in (s.run, s.for_run) or (cancelling is null and stage <> 'cancelled')
+            from handover.tasks t where t.name = q.name collate \"C\" and t.run = q.run)";
     format!(
         "select at, id is not null as is_found, id, signal, value, value_json::text, trace from (
             select q.*, sum(size) over earlier as bytes

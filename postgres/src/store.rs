@@ -324,7 +324,7 @@ impl Store for Postgres {
 #[async_trait]
 impl Ledger for Postgres {
     async fn apply(&self, session: &str, commands: &[Command]) -> Result<Vec<Answer>, StoreError> {
-        let batch = Batch::of_commands(commands).ok_or_else(unknown_command)?;
+        let batch = Batch::of_commands(commands, session).ok_or_else(unknown_command)?;
         answers(&self.send(session, &batch).await?)
     }
 
@@ -467,6 +467,10 @@ impl Ledger for Postgres {
 
     async fn apply_all(&self, filter: &Filter, action: &Action) -> Result<Applied, StoreError> {
         self.change_matches(filter, action, Search::apply_sql).await
+    }
+
+    fn passes_signals_on(&self) -> bool {
+        true
     }
 
     fn versions_commands(&self) -> bool {

@@ -2,8 +2,11 @@
 
 use std::time::Duration;
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use handover::store::{
-    Action, Answer, Change, Checkpoint, Command, End, INBOX_FULL, MAX_DEATHS, Work, Write,
+    Action, Answer, Change, Checkpoint, Command, End, INBOX_FULL, MAX_DEATHS, StoredSignal, Work,
+    Write,
 };
 use handover::trace::TraceContext;
 use handover::{Epoch, Kind, Name};
@@ -59,10 +62,10 @@ impl<'a> Batch<'a> {
     }
 
     /// Returns `None` if a later release of the library has added one of the actions.
-    pub(crate) fn of_commands(commands: &'a [Command]) -> Option<Self> {
+    pub(crate) fn of_commands(commands: &'a [Command], session: &str) -> Option<Self> {
         let mut batch = Self::default();
         for Command { name, run, action, version, .. } in commands {
-            let mut fields = Fields::of_action(action)?;
+            let mut fields = Fields::of_action(action, session)?;
             if let (Some(version), Action::Pause | Action::Resume | Action::Cancel { .. }) =
                 (version, action)
             {
@@ -197,7 +200,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    fn of_action(action: &'a Action) -> Option<Self> {
+    fn of_action(action: &'a Action, session: &str) -> Option<Self> {
         let with = |op, more| Self { op, more, ..Self::default() };
         Some(match action {
             Action::Sleep(sleep) => {
@@ -229,18 +232,30 @@ impl<'a> Fields<'a> {
                 with("cancel", Some(json!({ "retention_s": seconds(*retention) })))
             }
             Action::Retry => with("retry", None),
-            Action::Signal(signal) => {
-                // A context from a peer is not validated, and a NUL would fail the whole batch.
-                let trace = signal
-                    .trace
-                    .as_ref()
-                    .and_then(|it| TraceContext::new(it.traceparent(), it.tracestate()));
-                let more = json!({ "id": signal.id, "signal": signal.name, "trace": trace });
-                Self { output: Some(&signal.value), ..with("signal", Some(more)) }
+            Action::Signal(signal) => Self::of_signal(signal),
+            Action::Forward { signal, next } => {
+                let mut fields = Self::of_signal(signal);
+                let more = fields.more.get_or_insert_default();
+                more["kind"] = json!(next.kind);
+                more["args"] = json!(STANDARD.encode(&next.args));
+                fields
             }
+            Action::LastReads { held, ids } => Self {
+                lease: Some(held.lease),
+                ..with("consume", Some(json!({ "by": session, "ids": ids })))
+            },
+            Action::Recheck => with("wake", Some(json!({ "always": true }))),
             Action::Consume(ids) => with("consume", Some(json!(ids))),
             _ => return None,
         })
+    }
+
+    fn of_signal(signal: &'a StoredSignal) -> Self {
+        // A context from a peer is not validated, and a NUL would fail the whole batch.
+        let trace = signal.trace.as_ref();
+        let trace = trace.and_then(|it| TraceContext::new(it.traceparent(), it.tracestate()));
+        let more = Some(json!({ "id": signal.id, "signal": signal.name, "trace": trace }));
+        Self { op: "signal", output: Some(&signal.value), more, ..Self::default() }
     }
 }
 

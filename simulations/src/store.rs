@@ -363,6 +363,10 @@ impl Ledger for Connection {
         self.call(async move { records.apply_all(&filter, &action).await }).await
     }
 
+    fn passes_signals_on(&self) -> bool {
+        self.database.records.passes_signals_on()
+    }
+
     fn versions_commands(&self) -> bool {
         self.database.records.versions_commands()
     }

@@ -59,6 +59,8 @@ pub(super) struct State {
     pub(super) unstarted: Vec<String>,
     /// The number of concurrent steps that are running.
     pub(super) in_flight: usize,
+    /// Set if the function is called only to find out where it would wait.
+    pub(super) probed: Option<crate::task::probe::Probed>,
     /// The function must continue as soon as its commit is acknowledged.
     pub(super) is_urgent: bool,
     /// The entry that this call of the function is to reach and undo.
@@ -167,6 +169,7 @@ impl Engine {
             failures: Vec::new(),
             unstarted: Vec::new(),
             in_flight: 0,
+            probed: None,
             is_urgent: false,
         };
         Self { state: Mutex::new(state), yields, retry, timeout }
@@ -268,6 +271,9 @@ impl Engine {
             if !options.is_undo {
                 state.check_replayed(|| format!("reaches \"{}\"", options.path))?;
             }
+            if state.probed.is_some() {
+                return Ok(());
+            }
             state.show_begun(options, new.as_ref().map(|(kind, _)| *kind));
             state.open_call = Some(options.path.clone());
             if let Some(new) = new {
@@ -277,6 +283,7 @@ impl Engine {
             Ok(())
         })
         .await;
+        self.stop_probe().await;
     }
 
     /// Creates the missing entries of steps that are about to begin, and commits them if one is

@@ -17,6 +17,7 @@ use crate::rules::mode::Mode;
 use crate::rules::record::Versions;
 use crate::task::codec::{Limits, Value};
 use crate::task::erased::{AnyKind, Instance, Times, Unreadable, Writing, decode, encode, loss_of};
+use crate::task::probe::Probed;
 use crate::task::undo::{UndoCause, UndoState};
 use crate::task::{Cx, Retry, Step};
 
@@ -79,6 +80,29 @@ impl<F: Flow> AnyKind for FlowKind<F> {
 
     fn forgets(&self, _: &Bytes, _: &Limits) -> Vec<String> {
         Vec::new()
+    }
+
+    fn probe(
+        &self,
+        args: &[u8],
+        state: (u32, &Bytes),
+        limits: Limits,
+        cx: &Cx,
+    ) -> BoxFuture<'static, Probed> {
+        let upgrade = |_, bytes: &[u8]| crate::task::decode(bytes);
+        let Ok((args, journal)) = decode(args, Some(state), &limits, self.versions(), upgrade)
+        else {
+            return Box::pin(async { Probed::Misfit });
+        };
+        let mut called = Called::new((Arc::clone(&self.0), Arc::new(args)), journal, cx, limits);
+        called.engine.begin_probe();
+        Box::pin(async move {
+            tokio::select! {
+                biased;
+                _ = &mut called.function => Probed::Continues,
+                Some((reason, _)) = called.yields.recv() => called.engine.end_probe(&reason),
+            }
+        })
     }
 
     fn state_type(&self) -> &'static str {

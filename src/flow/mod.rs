@@ -64,6 +64,7 @@ mod error;
 mod instance;
 mod join;
 mod journal;
+mod probe;
 #[cfg(test)]
 mod released;
 mod repeat;

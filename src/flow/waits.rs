@@ -51,6 +51,9 @@ impl FlowCx {
 impl Engine {
     async fn sleep(&self, options: Options) -> Result<()> {
         if let Found::Open(stage) = self.find(&options, EntryKind::Sleep).await? {
+            if stage.is_some() {
+                self.note_wait(Vec::new);
+            }
             let until = self.begin_wait(&options, EntryKind::Sleep, stage).await;
             while let Some(left) = self.time_until(until) {
                 self.yield_with(Yield::Wait(left)).await;
@@ -72,6 +75,9 @@ impl Engine {
                     .await);
             }
         };
+        if stage.is_some() {
+            self.note_wait(|| signals.names().unwrap_or_default());
+        }
         let until = self.begin_wait(&options, EntryKind::Signal, stage).await;
         // The inbox may be slow to answer, and the last step's result must not wait for that.
         if !self.cx().shared().signals().is_loaded() {

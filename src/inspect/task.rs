@@ -58,6 +58,10 @@ pub struct TaskInfo {
     /// What a [flow](crate::flow) has done, also after its end. Listings may omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeline: Option<Box<Timeline>>,
+    /// The number of signals that the run has not read, also after its end. Only
+    /// [`AnyTask::info`](crate::AnyTask::info) counts them; listings have 0.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub unread_signals: usize,
 }
 
 /// Whether a task has work that it may do now.
@@ -92,6 +96,10 @@ impl Rest {
     const fn is_awake(&self) -> bool {
         matches!(self, Self::Awake)
     }
+}
+
+const fn is_zero(number: &usize) -> bool {
+    *number == 0
 }
 
 fn unanswered<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Unanswered>, D::Error> {
@@ -169,6 +177,18 @@ impl FlowStep {
 }
 
 impl TaskInfo {
+    /// Adds the unread signals, and mentions them if the run has ended or waits for other signals.
+    pub(crate) fn add_unread_signals(&mut self, unread: usize, is_full: bool) {
+        self.unread_signals = unread;
+        let signals = super::words::count(unread, "signal", "signals");
+        let waits = self.why.reason == "waits_for_signal";
+        if waits && is_full {
+            self.why = super::why::inbox_full(&self.why.text);
+        } else if unread > 0 && (waits || self.state.is_ended()) {
+            self.why.text += &format!("; it has not read {signals}");
+        }
+    }
+
     /// Adds a flow's steps, after this many failed attempts of the current step.
     pub(crate) fn add_steps(&mut self, trail: &Trail, failed_attempts: u32) {
         let steps = &mut self.activity.get_or_insert_default().steps;

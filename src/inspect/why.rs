@@ -320,6 +320,9 @@ impl Facts<'_> {
             ));
         }
         let mut why = waits_for_signal(names, account.next.map(|next| ms(next.since(self.now))));
+        if inbox.is_full {
+            why = inbox_full(&why.text);
+        }
         why.text.extend(inbox.trouble.iter().map(|it| format!("; its inbox is unavailable: {it}")));
         Some(why)
     }
@@ -611,6 +614,15 @@ pub(crate) fn signals(names: &[Name]) -> String {
 /// Hides the time that is left of a wait without a deadline.
 pub(crate) fn finite(left_ms: u64) -> Option<u64> {
     (left_ms < ms(Wait::ENDLESS) / 2).then_some(left_ms)
+}
+
+/// `waits` is the sentence of [`waits_for_signal`].
+pub(crate) fn inbox_full(waits: &str) -> Why {
+    Why::urgent(
+        "inbox_full",
+        format!("{waits}, but other signals have filled its inbox, which refuses further ones"),
+        "stop sending the signals that the task does not read, or deploy a build that reads them",
+    )
 }
 
 pub(crate) fn waits_for_signal(names: &[Name], left_ms: Option<u64>) -> Why {

@@ -3,6 +3,7 @@
 mod batcher;
 mod ends;
 mod reads;
+mod sleepers;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
@@ -62,6 +63,7 @@ pub(crate) struct Client {
     pub(crate) session: String,
     revision: String,
     pub(crate) heartbeats: Heartbeats,
+    pub(crate) sleeper_news: sleepers::SleeperNews,
     clock: SharedClock,
     store_clock: StoreClock,
     /// Tasks run on for so long without the store.
@@ -147,6 +149,7 @@ impl Client {
             session: session_text(me),
             revision,
             heartbeats,
+            sleeper_news: sleepers::SleeperNews::default(),
             clock,
             store_clock,
             grace,
@@ -331,6 +334,7 @@ impl Client {
         };
         if let Ok(assigned) = &polled {
             self.store_clock.record(assigned.clock_us, sent, self.clock.boot());
+            self.sleeper_news.report(assigned);
         }
         self.note(0, polled.as_ref().err());
         self.ends.report(polled.as_ref().ok());
@@ -359,6 +363,10 @@ impl Client {
         action: &Action,
     ) -> Result<Applied, StoreError> {
         patiently(PATIENCE, self.ledger()?.apply_all(filter, action)).await
+    }
+
+    pub(crate) fn passes_signals_on(&self) -> bool {
+        self.store.ledger().is_some_and(Ledger::passes_signals_on)
     }
 
     /// Whether the task's row is the authority for commands: `Ledger::versions_commands`.
@@ -600,6 +608,9 @@ impl Request {
                 sleep.checkpoint.bytes.len()
             }
             Self::Command(Command { action: Action::Signal(signal), .. }) => signal.value.len(),
+            Self::Command(Command { action: Action::Forward { signal, next }, .. }) => {
+                signal.value.len() + next.args.len()
+            }
             Self::Command(_) => 0,
         }
     }

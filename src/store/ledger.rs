@@ -8,7 +8,7 @@ use uuid::Uuid;
 
 use super::sessions::{ActiveRuns, Session};
 use super::{
-    Answer, Checkpoint, Held, Limit, Poll, Polled, Sample, StoreError, StoredSignal, singly,
+    Answer, Checkpoint, Held, Limit, Poll, Polled, Sample, StoreError, StoredSignal, Work, singly,
 };
 use crate::rules::controls::{ControlChange, Controls};
 use crate::rules::ids::{Kind, Name};
@@ -82,6 +82,14 @@ pub trait Ledger: Send + Sync {
         run: Uuid,
         known: &[i64],
     ) -> Result<Vec<StoredSignal>, StoreError>;
+
+    /// Returns whether the ledger obeys [`Action::Forward`], [`Action::LastReads`] and
+    /// [`Action::Recheck`], and fills in [`Assigned::unread`] and [`Assigned::unawaited`]. By default it
+    /// does not: signals then end with their run, and a sleeper meets a new build only when it wakes.
+    /// A ledger that wraps another should forward this method.
+    fn passes_signals_on(&self) -> bool {
+        false
+    }
 
     /// Returns a run's checkpoint, if it has one of at most [`MAX_PAYLOAD`] bytes. Nodes show a
     /// flow's steps from it.
@@ -412,10 +420,37 @@ pub enum Action {
     /// A signal is ignored if its id is unconsumed, or among the last
     /// [`MAX_SIGNALS`](super::MAX_SIGNALS) consumed ids. The answer is then [`Answer::Run`], even
     /// after the run's end. The answer is [`INBOX_FULL`] if the unconsumed signals would exceed
-    /// that number or [`MAX_INBOX_BYTES`](super::MAX_INBOX_BYTES).
+    /// that number or [`MAX_INBOX_BYTES`](super::MAX_INBOX_BYTES). A signal whose name no unconsumed
+    /// signal has may exceed these limits by 64 signals and 1 MiB.
     Signal(StoredSignal),
     /// Marks the signals with these ids as consumed. Answers [`Answer::Run`] also after the end.
     Consume(Vec<i64>),
+    /// Adds a signal that belongs to the name, and not to one run. It keeps its place and its id from
+    /// run to run, until a run consumes it. If the name has no run or an ended one, the command
+    /// enqueues a run with its own [id](Command::run).
+    ///
+    /// When a run has ended and such signals are unconsumed, a poll enqueues the work of the oldest.
+    /// It does not if the run was started for all of them and has consumed none. A cancellation turns
+    /// the earlier ones into ordinary signals of the cancelled run, and hides later ones from that run.
+    ///
+    /// Answers [`Answer::Run`], with the kind of the name's live run if that differs and the signal is
+    /// refused; [`INBOX_FULL`]; or [`Answer::HeldBy`] with a live session that cannot read the signal.
+    Forward {
+        /// The signal.
+        signal: StoredSignal,
+        /// The run that the signal starts. Its arguments have at most 4 KiB.
+        next: Work,
+    },
+    /// Names signals that are consumed if and when this holder ends the run, atomically with that
+    /// end. Changes nothing for another session or lease. Answers as [`Action::Consume`] does.
+    LastReads {
+        /// The right that the session got from its claim.
+        held: Held,
+        /// The signals that the run's last state has read.
+        ids: Vec<i64>,
+    },
+    /// Like [`Action::Wake`], but also for a run that does not listen.
+    Recheck,
 }
 
 /// The details of [`Action::Sleep`].
@@ -463,6 +498,10 @@ pub struct Assigned {
     pub clock_us: u64,
     /// Runs that this session keeps, and that have received a signal since they were last reported.
     pub signalled: Vec<Name>,
+    /// Sleeping runs of the poll's kinds that have received a signal which does not end their sleep.
+    pub unawaited: Vec<Name>,
+    /// Signals that ended runs have left unread, and that start no next run. One poll reports each.
+    pub unread: Vec<Unread>,
     /// The names of runs that this session [watches](Ledger::watch), and that may have ended since
     /// they were last reported.
     pub ended: Vec<Name>,
@@ -471,6 +510,25 @@ pub struct Assigned {
     /// A number that differs after each change of the [controls](Ledger::controls), also if a
     /// failover has lost changes.
     pub controls_version: u64,
+}
+
+/// The signals that an ended run has not read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Unread {
+    /// The task's name.
+    pub name: Name,
+    /// The task's kind, unless its record is gone.
+    pub kind: Option<Kind>,
+    /// The number of signals.
+    pub signals: usize,
+}
+
+impl Unread {
+    /// Creates a report.
+    pub const fn new(name: Name, kind: Option<Kind>, signals: usize) -> Self {
+        Self { name, kind, signals }
+    }
 }
 
 /// The details of a run that a poll has assigned.

@@ -31,7 +31,7 @@ use tokio::sync::watch;
 pub use self::enqueue::{Enqueue, Limit};
 pub use self::ledger::{
     Action, Admitted, Applied, Assigned, Command, Count, Filter, INBOX_FULL, Ledger, Listing,
-    MAX_INLINE_ARGS, MAX_PAYLOAD, MAX_WOKEN, Order, Sleep, State, Status, Summary, Watched,
+    MAX_INLINE_ARGS, MAX_PAYLOAD, MAX_WOKEN, Order, Sleep, State, Status, Summary, Unread, Watched,
 };
 pub use self::memory::MemoryStore;
 pub use self::requests::{

@@ -96,6 +96,17 @@ pub(crate) trait AnyKind: std::any::Any + Send + Sync {
     /// Fields of a state of the newest version that this build writes, and does not find again when it reads it.
     fn forgets(&self, state: &Bytes, limits: &Limits) -> Vec<String>;
 
+    /// Calls a flow's function with its stored results, and stops before anything new begins.
+    fn probe(
+        &self,
+        _args: &[u8],
+        _state: (u32, &Bytes),
+        _: Limits,
+        _: &Cx,
+    ) -> BoxFuture<'static, super::probe::Probed> {
+        Box::pin(async { super::probe::Probed::Continues })
+    }
+
     /// What the code calls its state.
     fn state_type(&self) -> &'static str;
 

@@ -183,6 +183,15 @@ impl Hold {
         is_expected.then(|| self.released.clone().cancelled_owned())
     }
 
+    /// Names the signals that the end of the run consumes.
+    pub(super) async fn note_last_reads(&self, ids: Vec<i64>) {
+        if !ids.is_empty() && self.client().passes_signals_on() {
+            let action = Action::LastReads { held: self.held(), ids };
+            let command = Command::new(self.spec.name.clone(), self.spec.run.uuid, action);
+            self.client().ask(command).await;
+        }
+    }
+
     /// Ends the run. A failed run keeps its last state, and a finished run its [`Ending`]. False
     /// if the store has refused this copy.
     pub(super) async fn end(

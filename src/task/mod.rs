@@ -25,6 +25,7 @@ mod orders;
 mod overdue;
 mod paused;
 mod polls;
+pub(crate) mod probe;
 mod pulse;
 pub(crate) mod rate_waits;
 mod reconcile;

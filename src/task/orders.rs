@@ -38,6 +38,11 @@ pub(crate) struct Orders {
 }
 
 impl Orders {
+    /// The orders with which a loop begins.
+    pub(crate) const fn new(lease: Lease, is_blamed: bool) -> Self {
+        Self { lease, halt: None, commits: 0, acknowledged: None, token: None, wakes: 0, is_blamed }
+    }
+
     /// Adds an order to stop: a boundary overrides a slot, the earlier deadline the later.
     pub(crate) fn stop(&mut self, halt: Halt) {
         self.halt = Some(match (self.halt, halt) {

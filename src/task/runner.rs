@@ -207,15 +207,7 @@ impl Runner {
         };
         let past = self.expected.take().filter(|(of, _)| *of == name).map(|(_, past)| past);
         let past = past.unwrap_or_default();
-        let (orders, ordered) = watch::channel(Orders {
-            lease: lease.clone(),
-            halt: None,
-            commits: 0,
-            acknowledged: None,
-            token: None,
-            wakes: 0,
-            is_blamed: !past.proof.is_zero(),
-        });
+        let (orders, ordered) = watch::channel(Orders::new(lease.clone(), !past.proof.is_zero()));
         let reported = match &from {
             Origin::Initial => None,
             Origin::Checkpoint { header, .. } => header.progress.clone(),
@@ -384,9 +376,12 @@ impl Runner {
         }
     }
 
-    /// The tasks with a signal that they cannot decode.
-    pub(crate) fn with_unreadable_signals(&self) -> impl Iterator<Item = &Name> {
-        let has_one = |reader: &Reader| !reader.facts().unreadable.is_empty();
+    /// The tasks with a signal that they cannot decode, or with a full inbox.
+    pub(crate) fn with_signal_trouble(&self) -> impl Iterator<Item = &Name> {
+        let has_one = |reader: &Reader| {
+            let facts = reader.facts();
+            facts.is_full || !facts.unreadable.is_empty()
+        };
         let tasks =
             self.tasks.iter().filter(move |(_, it)| it.shared.reader.get().is_some_and(has_one));
         tasks.map(|(name, _)| name)

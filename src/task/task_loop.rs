@@ -223,7 +223,8 @@ impl TaskLoop {
         self.inherit_annotations();
         self.restore_children();
         let mut asleep = match self.resume_wait() {
-            Ok(asleep) => asleep,
+            Ok(Some(sleep)) => Box::pin(self.check_wait(sleep)).await,
+            Ok(None) => None,
             Err(why) => return Box::pin(self.stuck(Stuck::Unreadable(why))).await,
         };
         loop {

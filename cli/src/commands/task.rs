@@ -136,7 +136,7 @@ fn flow_steps(page: &mut Page, steps: &[FlowStep]) {
     page.blank();
 }
 
-fn facts(task: &TaskInfo) -> [(&'static str, Option<String>); 15] {
+fn facts(task: &TaskInfo) -> [(&'static str, Option<String>); 16] {
     let unknown = Activity::default();
     let of = task.activity.as_ref().unwrap_or(&unknown);
     let timed = |before: &str, ms: Option<u64>| {
@@ -177,5 +177,6 @@ fn facts(task: &TaskInfo) -> [(&'static str, Option<String>); 15] {
         ("last error", of.last_error.clone()),
         ("next try", of.next_try_ms.map(|ms| format!("in {}", span(ms)))),
         ("waits for", of.waits_for.clone()),
+        ("unread signals", (task.unread_signals > 0).then(|| task.unread_signals.to_string())),
     ]
 }

@@ -82,7 +82,7 @@ begin
         return (r.at, t.stage, null, t.error, null, null, null, t.output)::handover.reply;
     elsif r.more ? 'version' then
         return (r.at, handover.versioned_command(generation, r), null, t.kind, t.run, null, null, null)::handover.reply;
-    elsif r.op = 'wake' and t.wake_at > clock_timestamp() and t.listens and not t.paused then
+    elsif r.op = 'wake' and t.wake_at > clock_timestamp() and (t.listens or r.more ? 'always') and not t.paused then
         update handover.tasks set wake_at = now() where name = r.name;
         perform handover.notify();
     elsif r.op = 'mark_paused' and t.stage = 'started' and r.more ? 'quarantine' then

@@ -60,9 +60,15 @@ create or replace function handover.waiting_stage(not_before timestamptz, limit_
     select case when not_before > clock_timestamp() then 'later' when limit_key is not null then 'blocked' else 'ready' end
 $$;
 
--- `run`, moved to the millisecond after `earlier` unless it is greater already.
+-- Version 7: the time in milliseconds, then random bits.
+create or replace function handover.new_run_id() returns uuid language sql as $$
+    select overlay(overlay(replace(gen_random_uuid()::text, '-', '')
+        placing lpad(to_hex((extract(epoch from clock_timestamp()) * 1000)::bigint), 12, '0') from 1) placing '7' from 13)::uuid
+$$;
+
+-- `run`, moved to the millisecond after `earlier` unless it is greater already, or there is no earlier run.
 create or replace function handover.run_after(earlier uuid, run uuid) returns uuid language sql immutable as $$
-    select case when run > earlier then run else overlay(replace(run::text, '-', '') placing lpad(to_hex(least(
+    select case when earlier is null or run > earlier then run else overlay(replace(run::text, '-', '') placing lpad(to_hex(least(
         ('x' || left(replace(earlier::text, '-', ''), 12))::bit(48)::bigint + 1, (1::bigint << 48) - 1)), 12, '0') from 1)::uuid end
 $$;
 
@@ -102,7 +108,8 @@ begin
             -- A poll deletes the signals of a run that is gone.
             insert into handover.signalled (name, run) values (run_.name, replaced);
         elsif found then
-            delete from handover.signals where name = run_.name and run = replaced;
+            -- The poll that reports the other signals deletes them.
+            delete from handover.signals where name = run_.name and run = replaced and (is_consumed or is_reported);
         end if;
     end if;
     insert into handover.tasks (
@@ -262,9 +269,7 @@ create or replace function handover.start_checked(
     again boolean, follows boolean
 ) returns uuid language plpgsql set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
 declare
-    -- Version 7: the time in milliseconds, then random bits.
-    id uuid := overlay(overlay(replace(gen_random_uuid()::text, '-', '')
-        placing lpad(to_hex((extract(epoch from clock_timestamp()) * 1000)::bigint), 12, '0') from 1) placing '7' from 13);
+    id uuid := handover.new_run_id();
     made record;
 begin
     perform handover.check_name('name', name, 255), handover.check_name('kind', kind, 64);

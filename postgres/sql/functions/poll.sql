@@ -185,7 +185,7 @@ begin
     end loop;
     names := array(select unnest(names) except select unnest(needed));
     delete from handover.tasks where name = any (names);
-    delete from handover.signals where name = any (names);
+    delete from handover.signals where name = any (names) and (is_consumed or name not in (select name from handover.signalled));
 end $$;
 
 -- Serves a poll of a node that knows this version of the schema. The rows, by `what`:
@@ -197,6 +197,8 @@ end $$;
 --   'clock'       number_ is the Unix time in microseconds
 --   'ended'       text_ is a name that this node watches
 --   'signalled'   text_ is the name
+--   'unawaited'   text_ is a sleeper that has received a signal for which it did not wait
+--   'unread'      text_ is a name whose run, of kind_, has ended with number_ unread signals
 --   'next'        number_ is the milliseconds until the next poll
 --   'skipped'     number_ is the dead index entries that the search for ready runs has read
 --   'run'         text_ is the name, number_ its place in the queue, with all other columns
@@ -225,7 +227,6 @@ declare
     commanded text[];
     has_signals boolean;
     has_ends boolean;
-    delivered record;
     first_later timestamptz;
     has_more boolean := false;
     next_ms bigint := handover.until_skipped_work();
@@ -300,11 +301,12 @@ begin
         end loop;
     end if;
     if has_signals then
-        what := 'signalled';
-        delivered := handover.deliver_signals(me, kinds);
-        next_ms := least(next_ms, delivered.next_ms);
-        foreach text_ in array coalesce(delivered.names, '{}') loop
-            return next;
+        for what, text_, number_, kind_ in select * from handover.deliver_signals(me, kinds) loop
+            if what = 'next' then
+                next_ms := least(next_ms, number_);
+            else
+                return next;
+            end if;
         end loop;
     end if;
 

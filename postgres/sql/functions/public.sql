@@ -104,6 +104,34 @@ begin
     return outcome = 'stored';
 end $$;
 
+-- For users: sends a signal that the name's run reads, or else its next run, which is started with
+-- this kind and these args. Returns false if the key repeats. Waits for a transaction that has sent
+-- the same key, or is creating the name's first run.
+create or replace function handover.signal_or_follow_up(
+    name text, signal text, value jsonb default 'null', key text default null, kind text default null, args jsonb default 'null'
+) returns boolean language plpgsql as $$
+declare
+    hash bytea := sha256(convert_to(signal || chr(10) || coalesce(key, gen_random_uuid()::text), 'UTF8'));
+    outcome text;
+begin
+    perform handover.check_name('name', name, 255), handover.check_name('signal', signal, 255), handover.check_name('kind', kind, 64);
+    if key = '' then
+        raise exception 'handover: the key is empty: pass the id of the event, or no key' using errcode = 'invalid_parameter_value';
+    elsif handover.exceeds(null, value, 49152) or handover.exceeds(null, args, 4096) then
+        raise exception 'handover: a signal takes 49152 bytes at most and its args 4096, as text and encoded: put the data into a table, and pass its key'
+            using errcode = 'invalid_parameter_value';
+    end if;
+    outcome := handover.forward_signal_3(name, handover.new_run_id(), kind, null, coalesce(args, 'null'),
+        ('x' || encode(substr(hash, 1, 8), 'hex'))::bit(64)::bigint, signal, null, coalesce(value, 'null'), null);
+    if outcome like 'kind%' then
+        raise exception 'handover: the name % has a run of kind %: choose another name', name, substr(outcome, 6) using errcode = 'unique_violation';
+    elsif outcome = 'full' then
+        raise exception 'handover: the inbox of % is full, at 1000 unread signals or 4 MiB: try again later, and check that the task reads its signals', name
+            using errcode = 'HO006';
+    end if;
+    return outcome = 'stored';
+end $$;
+
 -- For users: fails the caller's transaction unless the token is the task's newest, and keeps claims
 -- out until the transaction ends. The commit fails if handover.cancel has cancelled the task since.
 -- Waits for a transaction that was cancelling the task before, so call it before you lock any row.

@@ -10,6 +10,7 @@ mod copies;
 mod deltas;
 mod examples;
 mod faults;
+mod forwarding;
 mod functions;
 mod growth;
 mod ledger;

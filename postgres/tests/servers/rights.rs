@@ -149,7 +149,8 @@ async fn documented_web_role_only_starts_and_signals() {
     let large = "select handover.start('large', 'k', to_jsonb(repeat('x', 9000)))";
     let signal = "select handover.signal('held', 's', key => '1'), handover.signal('other', 's', kind => 'k')";
     for level in ["read committed", "serializable"] {
-        for call in [START, large, signal] {
+        let forward = "select handover.signal_or_follow_up(name, 's', kind => 'k') from unnest('{held,fresh}'::text[]) name";
+        for call in [START, large, signal, forward] {
             attempt(&server, "web", level, call).await.unwrap();
         }
         for call in [CANCEL, AGAIN] {

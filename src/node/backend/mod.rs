@@ -197,6 +197,26 @@ pub(crate) trait Backend: AsBackend + Send + Sync + 'static {
         signals::try_signal(self.as_dyn(), task, signal).await
     }
 
+    /// Stores a signal that the name's run reads, or else the run `next`, which has the given kind.
+    async fn forward(
+        &self,
+        next: (Spec, &'static str),
+        signal: &StoredSignal,
+    ) -> Result<(), SignalError> {
+        inbox::forward(self.as_dyn(), next, signal).await
+    }
+
+    /// The number of a run's unread signals, and whether they fill its inbox. `None` without an answer.
+    async fn unread_signals(&self, info: &TaskInfo) -> Option<(usize, bool)> {
+        inbox::unread_signals(self.as_dyn(), info).await
+    }
+
+    /// Checks the sleepers that no node has against this build, until the node ends. The future does
+    /// not keep the node alive.
+    fn check_sleepers(&self) -> BoxFuture<'static, ()> {
+        Box::pin(async {})
+    }
+
     /// Brings a sleeping task back for a message. `None` if tasks sleep only on nodes.
     async fn wake(&self, _task: &TaskRef) -> Option<Wake> {
         None

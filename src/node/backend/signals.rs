@@ -4,13 +4,45 @@ use tokio::time::{Instant, sleep};
 
 use super::Backend;
 use super::inbox::post_signal;
+use super::starts::NewRun;
 use super::task::{RETRY, TaskRef};
-use crate::node::shared::error::{HandleError, SignalError};
+use crate::node::shared::error::{HandleError, RunError, SignalError};
 use crate::registry::Entry;
+use crate::rules::claim::Spec;
+use crate::rules::compat::Feature;
 use crate::rules::inbox::StoredSignal;
+use crate::rules::limits;
 use crate::store::Status;
+use crate::task::{EncodeError, Value};
 
 impl dyn Backend {
+    /// The spec of the run that a forwarded signal starts. Each such signal carries the args.
+    pub(crate) fn next_run(&self, new: NewRun<'_>) -> Result<Spec, RunError> {
+        let spec = self.spec(new)?;
+        match spec.args.len() > limits::ARGS {
+            true => Err(EncodeError::TooLarge { what: Value::Args, limit: limits::ARGS }.into()),
+            false => Ok(spec),
+        }
+    }
+
+    /// Stores a signal that the name's run reads, or else the run `next`.
+    pub(crate) async fn signal_or_follow_up(
+        &self,
+        next: (Spec, &'static str),
+        signal: &StoredSignal,
+    ) -> Result<(), SignalError> {
+        #[cfg(any(test, feature = "testing"))]
+        if self.node().detached.is_some() {
+            let name = next.0.name.clone();
+            let run = self.submit(next.0, crate::store::Enqueue::default()).await?;
+            return post_signal(self, (&name, run), false, signal).await;
+        }
+        if let Some(older) = self.node().older_node(Feature::Forwarding).await? {
+            return Err(SignalError::OlderNode(older));
+        }
+        self.forward(next, signal).await
+    }
+
     /// Stores a signal. Waits for gossip to bring a run that this node does not know.
     pub(crate) async fn signal(
         &self,

@@ -7,8 +7,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::node::shared::INBOX;
 use crate::node::shared::status::PeerStatus;
+use crate::node::shared::{FORWARDER, INBOX};
 use crate::rules::ids::{NodeId, SessionId};
 use crate::rules::io::Gone;
 use crate::rules::members::{Members, Peer};
@@ -285,7 +285,7 @@ impl Peers {
                 .record
                 .iter()
                 .flat_map(|record| record.kinds.keys())
-                .filter(|kind| kind.as_str() != INBOX)
+                .filter(|kind| ![INBOX, FORWARDER].contains(&kind.as_str()))
                 .cloned()
                 .collect(),
         };

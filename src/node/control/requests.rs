@@ -17,7 +17,7 @@ use crate::node::shared::command::Command;
 use crate::node::shared::drain::DrainReport;
 use crate::node::shared::event::NodeEvent;
 use crate::node::shared::status::{KindStatus, RunningTask, Status};
-use crate::node::shared::{INBOX, metrics};
+use crate::node::shared::{FORWARDER, INBOX, metrics};
 use crate::node::wire::{Answer, Query, Wire};
 use crate::registry::{Entry, TaskState};
 use crate::rules::archive::Body;
@@ -378,8 +378,8 @@ impl Control {
                 kind.one_way += 1;
             }
         }
-        // The user has not registered this kind.
-        kinds.retain(|kind, _| kind.as_str() != INBOX);
+        // The user has not registered these kinds.
+        kinds.retain(|kind, _| ![INBOX, FORWARDER].contains(&kind.as_str()));
         kinds
     }
 }

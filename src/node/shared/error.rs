@@ -591,13 +591,13 @@ pub enum SignalError {
     /// No confirmation came within `call_timeout`. The signal may have been stored.
     #[error("the signal was not confirmed in time, and may be stored: repeat it with the same key")]
     TimedOut,
-    /// This live node runs a release of handover that has no signals.
+    /// This live node runs a release of handover that has no signals, or cannot forward them.
     #[error(
-        "signals cannot be used while the node {0} runs an older release of handover: finish the \
+        "this signal cannot be sent while the node {0} runs an older release of handover: finish the \
          deploy first"
     )]
     OlderNode(NodeId),
-    /// [`Sending::or_start`](crate::tasks::Sending::or_start) could not start the task.
+    /// [`Sending::or_start`](crate::tasks::Sending::or_start) or `or_follow_up` could not start the task.
     #[error(transparent)]
     Start(#[from] RunError),
     /// Without a store: the task that keeps the inbox could not be started.

@@ -42,6 +42,11 @@ pub(crate) fn describe() {
         "Runs that finished or failed on this node, by kind and outcome"
     );
     describe_counter!(
+        "handover_unread_signals_total",
+        Unit::Count,
+        "Signals that were unread when their run ended, and started no next run, by kind"
+    );
+    describe_counter!(
         "handover_failed_attempts_total",
         Unit::Count,
         "Attempts at a step that failed on this node, by kind"

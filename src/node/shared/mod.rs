@@ -31,6 +31,8 @@ use uuid::{NoContext, Timestamp, Uuid};
 pub(crate) const QUEUE: &str = "handover.queue";
 /// The kind of inboxes. An inbox is named `handover.inbox/RUN`.
 pub(crate) const INBOX: &str = "handover.inbox";
+/// The kind of the tasks that take signals from run to run.
+pub(crate) const FORWARDER: &str = "handover.forwarder";
 
 /// A version 7 uuid of that time, from the clock seam so that a simulation replays.
 pub(crate) fn fresh_uuid(wall_ms: u64) -> Uuid {

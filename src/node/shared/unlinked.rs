@@ -6,7 +6,7 @@ use crate::rules::ids::{Kind, NodeId};
 use crate::store::Session;
 
 /// A node polls every second. One that has not polled for this long may have died.
-const SILENT: Duration = Duration::from_secs(3);
+pub(crate) const SILENT: Duration = Duration::from_secs(3);
 
 /// The store's record of such a node.
 #[derive(Clone, Debug)]

@@ -79,6 +79,7 @@ async fn start_unboxed(mut config: Config) -> Result<Node, StartError> {
     let has_all_inboxes = has_ledger && settings.kinds.are_all_external(settings.mode());
     if !has_all_inboxes && !settings.kinds.is_empty() {
         settings.kinds.register(crate::node::backend::inbox::InboxTask)?;
+        settings.kinds.register(crate::node::backend::inbox::Forwarder)?;
     }
     let kinds = Arc::new(std::mem::take(&mut settings.kinds));
     let board = Arc::new(Board::new(settings.event_backlog));
@@ -141,6 +142,7 @@ async fn start_unboxed(mut config: Config) -> Result<Node, StartError> {
     let inner = Arc::new(Inner::new(local, up.store));
     let weak = Arc::downgrade(&inner);
     host.get_or_init(|| weak);
+    tokio::spawn(inner.backend.check_sleepers());
     let node = Node(inner);
     tokio::spawn(crate::node::api::gauge::gauge(node.downgrade()));
     Ok(node)

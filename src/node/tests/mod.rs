@@ -33,6 +33,7 @@ use crate::test_support::{MemoryNetwork, TokioClock};
 
 mod backoff;
 mod blocking;
+mod changed_waits;
 mod children;
 mod console;
 mod cut_steps;
@@ -42,6 +43,7 @@ mod deltas;
 mod failing;
 mod fan_out;
 mod fencing;
+mod forwarding;
 mod hostile;
 mod inspecting;
 mod large;

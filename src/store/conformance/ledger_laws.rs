@@ -30,6 +30,7 @@ pub(super) async fn check(store: &dyn Store, ledger: &dyn Ledger) -> Checked {
     repeated_claim_gets_the_same_answer(&case("repeat")?).await?;
     signal_reaches_its_keeper_or_wakes_its_sleeper(&case("signal")?).await?;
     inbox_is_bounded(&case("inbox")?).await?;
+    super::signal_laws::check(store, ledger).await?;
     large_arguments_are_read_separately(&case("large")?).await
 }
 

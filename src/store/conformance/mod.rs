@@ -19,6 +19,7 @@ mod ledger_laws;
 mod model;
 mod operator_laws;
 mod session_laws;
+mod signal_laws;
 mod version_laws;
 
 use std::ops::Range;

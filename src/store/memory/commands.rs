@@ -17,6 +17,9 @@ use crate::store::{
 impl Tables {
     pub(super) fn apply(&mut self, me: &str, command: &Command) -> Answer {
         let Command { name, run, action, version } = command;
+        if let Action::Forward { signal, next } = action {
+            return self.forward((name, *run), signal, next);
+        }
         let is_orphan = *action == Action::Retry && self.has_cancelled_parent(name);
         let Some(row) = self.rows.get_mut(name) else { return Answer::OtherRun };
         if row.run != *run {
@@ -40,7 +43,12 @@ impl Tables {
                 let after = row.version.max(self.now_ms.saturating_mul(1000));
                 row.version = next_version(after, Want::Run);
             }
-            (Action::Consume(ids), _) => row.inbox.consume(ids),
+            (Action::Consume(ids), _) => row.consume(ids),
+            (Action::LastReads { held, ids }, _) => {
+                if row.owner.as_ref().is_some_and(|(by, it)| by == me && it.lease == held.lease) {
+                    row.forwarding.last_reads = Some((me.to_owned(), held.lease, ids.clone()));
+                }
+            }
             (Action::Signal(signal), _) if row.inbox.ids().any(|id| id == signal.id) => {}
             (Action::Signal(signal), None | Some((End::Failed(_), _))) => {
                 if !row.inbox.push(signal.clone()) {
@@ -49,7 +57,7 @@ impl Tables {
                 row.is_signalled = true;
             }
             (_, Some((end, _))) => return Answer::Ended(end.clone(), None),
-            (Action::Retry, None) => {}
+            (Action::Retry | Action::Forward { .. }, None) => {}
             (Action::Sleep(sleep), None) => return self.sleep(me, name, sleep),
             (Action::Waiting { held, is_waiting }, None) => {
                 let confirmed = row.confirm(me, *held, &mut self.epochs);
@@ -58,8 +66,9 @@ impl Tables {
                 }
                 return confirmed.map_or_else(|refusal| refusal, Answer::Holds);
             }
-            (Action::Wake, None) => {
-                if let Some(alarm) = row.sleep.as_mut().filter(|it| it.listens && !row.paused) {
+            (Action::Wake | Action::Recheck, None) => {
+                let wakes = |it: &Alarm| it.listens || *action == Action::Recheck;
+                if let Some(alarm) = row.sleep.as_mut().filter(|it| wakes(it) && !row.paused) {
                     alarm.at_ms = alarm.at_ms.min(self.now_ms);
                 }
             }

@@ -2,6 +2,7 @@
 
 mod commands;
 mod crashes;
+mod forwarding;
 mod listing;
 mod polls;
 mod row;
@@ -225,7 +226,12 @@ impl Ledger for MemoryStore {
         let wanted = Wanted { known: known.iter().copied().collect(), ..Wanted::default() };
         let tables = self.lock();
         let row = tables.rows.get(name).filter(|row| row.run == run);
-        Ok(row.iter().flat_map(|row| row.inbox.news(&wanted)).cloned().collect())
+        let news = row.iter().flat_map(|row| row.inbox.news(&wanted).filter(|it| !row.hides(it)));
+        Ok(news.cloned().collect())
+    }
+
+    fn passes_signals_on(&self) -> bool {
+        true
     }
 
     async fn checkpoint(&self, name: &Name, run: Uuid) -> Result<Option<Checkpoint>, StoreError> {

@@ -23,6 +23,7 @@ impl Tables {
         assigned.polled.generation = self.epochs.generation;
         assigned.controls_version = self.controls_version;
         self.promote_follow_ups();
+        assigned.unread = self.settle_signals();
         self.note_session(session, poll);
         if poll.beat {
             *self.beats.entry(session.to_owned()).or_default() += 1;
@@ -48,7 +49,7 @@ impl Tables {
             }
         }
         assigned.ended = self.report_ends(session);
-        assigned.signalled = self.deliver_signals(session);
+        self.deliver_signals(session, poll, &mut assigned);
         if poll.room > 0 || uses_ledger {
             self.take(session, poll, uses_ledger, &mut assigned);
         }
@@ -63,21 +64,25 @@ impl Tables {
         assigned
     }
 
-    /// Wakes the sleepers that have their signal. Returns the signalled runs of this session.
-    fn deliver_signals(&mut self, session: &str) -> Vec<Name> {
-        let mut own = Vec::new();
+    /// Wakes the sleepers that have their signal. Reports the other signalled runs.
+    fn deliver_signals(&mut self, session: &str, poll: &Poll, assigned: &mut Assigned) {
         for (name, row) in self.rows.iter_mut().filter(|(_, row)| row.is_signalled) {
             match (&row.keeper, &mut row.sleep) {
                 (Some(keeper), _) if keeper != session => continue,
-                (Some(_), _) => own.push(name.clone()),
+                (Some(_), _) => assigned.signalled.push(name.clone()),
                 (None, Some(alarm)) if !row.paused && row.inbox.has_any(&row.awaited) => {
                     alarm.at_ms = alarm.at_ms.min(self.now_ms);
+                }
+                (None, Some(alarm)) if !row.paused && alarm.at_ms > self.now_ms => {
+                    if poll.kinds.iter().all(|(kind, _)| *kind != row.work.kind) {
+                        continue;
+                    }
+                    assigned.unawaited.push(name.clone());
                 }
                 (None, _) => {}
             }
             row.is_signalled = false;
         }
-        own
     }
 
     fn promote_follow_ups(&mut self) {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use super::crashes::Crashes;
+use super::forwarding::Forwarding;
 use crate::checkpoint::envelope;
 use crate::clock::ms;
 use crate::rules::ids::Name;
@@ -56,6 +57,7 @@ pub(super) struct Row {
     /// The signals that end the sleep.
     pub(super) awaited: Vec<Name>,
     pub(super) inbox: Inbox,
+    pub(super) forwarding: Forwarding,
     /// The run has received a signal that no poll has dealt with.
     pub(super) is_signalled: bool,
     /// The error before the run's sleep.
@@ -141,6 +143,7 @@ impl Row {
             sleep: None,
             awaited: Vec::new(),
             inbox: Inbox::default(),
+            forwarding: Forwarding::default(),
             is_signalled: false,
             last_error: None,
             retried: false,
@@ -203,6 +206,7 @@ impl Row {
     }
 
     pub(super) fn finish(&mut self, end: End, now_ms: u64, retention: Duration) {
+        self.close_inbox(&end);
         let until_ms = now_ms.saturating_add(ms(retention));
         (self.last_end_ms, self.command, self.dismissed) = (now_ms, None, false);
         if end == End::Cancelled {

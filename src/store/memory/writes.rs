@@ -130,6 +130,9 @@ impl Tables {
         self.made += 1;
         let mut row = Row::new(run, work.clone(), how.clone(), self.made, self.now_ms);
         (row.started, row.keeper) = (keeper.is_some(), keeper.map(str::to_owned));
+        if let Some(old) = self.rows.get_mut(name) {
+            row.inherit_signals(name, old);
+        }
         if let Some(Row { run, end: Some((end, _)), follow_up, .. }) = self.rows.remove(name) {
             row.previous = Some(Previous { run, end: discriminant(&end), owner: None });
             row.follow_up = follow_up;
@@ -169,7 +172,7 @@ pub(super) const fn tag(run: Uuid) -> u32 {
 }
 
 /// Returns `run`, moved to the millisecond after `earlier` unless it is greater already.
-fn after(earlier: Uuid, run: Uuid) -> Uuid {
+pub(super) fn after(earlier: Uuid, run: Uuid) -> Uuid {
     const RANDOM: u128 = (1 << 80) - 1;
     if run > earlier {
         return run;

@@ -1,6 +1,7 @@
 //! Durable signals, as a task's code sees them (Rule 33).
 
 mod reader;
+mod unread;
 
 use std::borrow::Cow;
 use std::fmt;
@@ -14,6 +15,7 @@ use sha2::{Digest, Sha256};
 use tokio::time::sleep;
 
 pub(crate) use self::reader::{Inboxes, Reader, SignalFacts};
+pub(crate) use self::unread::{is_full, report_unread};
 use super::{Cx, Wait};
 use crate::codec;
 use crate::error::{Classify, Error, Result};
@@ -155,7 +157,7 @@ impl<T> FirstOf<T> {
         Some(decode(&signal.value))
     }
 
-    fn names(&self) -> Result<Vec<Name>> {
+    pub(crate) fn names(&self) -> Result<Vec<Name>> {
         self.0
             .iter()
             .map(|(name, _)| Name::new(name).map_err(InvalidSignal::Name).fatal())

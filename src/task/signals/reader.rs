@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::FirstOf;
+use super::{FirstOf, is_full};
 use crate::error::{Error, Result, one_line};
 use crate::rules::claim::{Claim, Spec};
 use crate::rules::ids::Name;
@@ -29,6 +29,10 @@ pub(crate) trait Inboxes: Send + Sync {
     async fn fetch(&self, of: &Spec, wanted: Wanted) -> Result<Vec<StoredSignal>, String>;
 
     async fn consume(&self, of: &Spec, ids: &[i64]) -> Result<(), String>;
+
+    /// Names the unconsumed signals that count as read if the run ends now. Returns once the run may
+    /// end. A ledger learns of them through the task's `Hold` instead.
+    async fn note_last_reads(&self, _of: &Spec, _ids: Vec<i64>) {}
 
     /// Completes when a fetch may find a wanted signal. Cancel-safe.
     async fn changed(&self, of: &Spec, wanted: Wanted);
@@ -59,6 +63,8 @@ pub(crate) struct SignalFacts {
     pub(crate) awaited: Vec<Name>,
     /// The unread signals whose values the task could not decode, each with the reason.
     pub(crate) unreadable: Vec<(Name, String)>,
+    /// The inbox refuses signals, although the task waits for one.
+    pub(crate) is_full: bool,
     /// Why the last request to the inbox has failed.
     pub(crate) trouble: Option<String>,
 }
@@ -228,6 +234,13 @@ impl Reader {
         self.0.send_modify(|state| state.durable = marks.read.iter().copied().collect());
     }
 
+    /// The reads of a state that the inbox may not have consumed.
+    pub(crate) fn unconsumed(&self, marks: &Marks) -> Vec<i64> {
+        let state = self.0.borrow();
+        let is_open = |id: &i64| state.answered == 0 || state.fetched.iter().any(|it| it.id == *id);
+        marks.read.iter().copied().filter(is_open).collect()
+    }
+
     /// Whether the task may sleep in the store. A store would wake it at once for a signal that is
     /// unreadable, or that is read and not yet consumed.
     pub(crate) fn may_rest(&self, is_awaiting: bool) -> bool {
@@ -242,6 +255,7 @@ impl Reader {
         SignalFacts {
             awaited: state.marks.awaited.clone(),
             unreadable: state.unreadable.values().cloned().collect(),
+            is_full: !state.marks.awaited.is_empty() && is_full(state.unread()),
             trouble: state.trouble.clone(),
         }
     }

@@ -28,7 +28,7 @@ impl TaskLoop {
         if let Some(why) = self.refuses_output(&outcome) {
             return self.stuck(Stuck::Unkeepable(why)).await;
         }
-        if !self.store_end(&outcome).await {
+        if !self.note_last_reads(&outcome).await || !self.store_end(&outcome).await {
             return self.stopped(None).await;
         }
         self.last_event(outcome)

@@ -263,7 +263,7 @@ pub(super) async fn must_go(wires: &mut Wires, name: &Name, len: usize) {
 }
 
 /// Completes when the time that a task had to stop is over. Cancel-safe.
-async fn overdue(wires: &mut Wires) {
+pub(super) async fn overdue(wires: &mut Wires) {
     loop {
         let halt = wires.orders.borrow_and_update().halt;
         let wait = if let Some(Halt::By(time)) = halt { Some(wires.until(time)) } else { None };

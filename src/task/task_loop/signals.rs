@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use super::TaskLoop;
+use super::holding::overdue;
 use super::sleep::Sleep;
 use crate::rules::branch::Wait;
 use crate::rules::ids::Name;
 use crate::rules::io::Outcome;
 use crate::rules::timeline::FlowRecord;
 use crate::task::cx::Shared;
+use crate::task::probe::{self, Verdict};
 use crate::task::signals::Reader;
 
 impl TaskLoop {
@@ -84,6 +86,39 @@ impl TaskLoop {
             reader.invalidate();
         }
         reader.begin_step();
+    }
+
+    /// Tells the inbox which signals the run has read in the end, since no checkpoint follows.
+    /// Returns false if the time to stop is over first.
+    pub(super) async fn note_last_reads(&mut self, outcome: &Outcome) -> bool {
+        let marks = match outcome {
+            Outcome::Done(_) => self.reader().and_then(Reader::marks),
+            // The failed step has taken its reads back.
+            _ => self.line.kept().and_then(|(header, _)| header.signals.clone()),
+        };
+        let ids = self.reader().zip(marks).map(|(reader, marks)| reader.unconsumed(&marks));
+        let (ids, hold) = (ids.unwrap_or_default(), self.wires.hold.clone());
+        let (inboxes, spec) = (&self.cx.shared().inboxes, &self.spec);
+        let noting = async {
+            match hold.filter(|hold| hold.client().has_ledger()) {
+                Some(hold) => hold.note_last_reads(ids).await,
+                None => inboxes.note_last_reads(spec, ids).await,
+            }
+        };
+        tokio::select! {
+            biased;
+            () = noting => true,
+            () = overdue(&mut self.wires) => false,
+        }
+    }
+
+    /// Returns the wait with which this loop starts, unless this build of a flow would not wait so.
+    pub(super) async fn check_wait(&mut self, sleep: Sleep) -> Option<Sleep> {
+        let waits = !sleep.is_backoff && sleep.until > self.wires.now();
+        let Some((header, state)) = self.line.kept().filter(|_| waits) else { return Some(sleep) };
+        let args = (&*self.spec.args, self.manners.limits);
+        let verdict = probe::replay(&*self.kind, &self.cx, args, (header, state)).await;
+        (verdict == Verdict::Agrees).then_some(sleep)
     }
 
     pub(super) fn has_read_signal(&self) -> bool {

@@ -12,6 +12,7 @@ use crate::node::api::node::Node;
 use crate::node::backend::starts::NewRun;
 use crate::node::backend::task::TaskRef;
 use crate::node::shared::error::{HandleError, RunError, SignalError};
+use crate::rules::claim::Spec;
 use crate::rules::compat::Feature;
 use crate::rules::ids::InvalidName;
 use crate::rules::inbox::StoredSignal;
@@ -21,15 +22,22 @@ use crate::task::Job;
 use crate::task::signals::{InvalidSignal, Signal, with_key};
 use crate::task::yielding::yielding;
 
-/// Starts or joins the task that a signal is for.
-type Start = BoxFuture<'static, Result<TaskRef, RunError>>;
+/// The run that a signal is for.
+enum Target {
+    /// The run of the handle.
+    Run,
+    /// The run that this future starts or joins.
+    Started(BoxFuture<'static, Result<TaskRef, RunError>>),
+    /// The name's run, or else this one, of the given kind.
+    Next(Result<Spec, RunError>, &'static str),
+}
 
 /// A signal that is sent when you `await` it. See [`Handle::signal`].
 #[must_use = "a signal is sent only when you `await` it"]
 pub struct Sending<T> {
     to: Handle<T>,
     signal: Result<StoredSignal, InvalidSignal>,
-    start: Option<Start>,
+    target: Target,
 }
 
 impl<T> Sending<T> {
@@ -42,7 +50,8 @@ impl<T> Sending<T> {
 
     /// First starts the task if its name has no run, as [`Node::enqueue`](crate::Node::enqueue)
     /// does, or as [`Node::run`](crate::Node::run) does without a store or a queue. An ended run
-    /// is not replaced during its retention.
+    /// is not replaced during its retention, and a run in its last step leaves the signal unread:
+    /// see [`Sending::or_follow_up`].
     pub fn or_start(self, args: T::Args) -> Self
     where
         T: Job,
@@ -57,7 +66,28 @@ impl<T> Sending<T> {
             };
             Ok(started?.of_kind(T::kind()))
         };
-        Self { start: Some(Box::pin(start)), ..self }
+        Self { target: Target::Started(Box::pin(start)), ..self }
+    }
+
+    /// Makes sure that the name's run reads the signal, or else the next run, which is started with
+    /// these `args`. That holds whether the name has no run, a run in its last step, or an ended run.
+    /// Such signals are read once and in order, and their [keys](Sending::key) hold from run to run.
+    ///
+    /// - When a run finishes or fails with such signals unread, the next run replaces it, with the
+    ///   `args` of the oldest signal. A failed run can then no longer be retried.
+    /// - A run that was started for its signals and reads none of them starts no further run.
+    /// - A cancel drops the signals that were sent before it. Later ones start the next run.
+    ///
+    /// Signals that stay unread are [reported](crate::inspect::TaskInfo::unread_signals). The `args`
+    /// may have up to 4 KiB. The call fails with [`SignalError::OlderNode`] beside a node of 0.2.0.
+    pub fn or_follow_up(self, args: T::Args) -> Self
+    where
+        T: Job,
+    {
+        let next = self.to.name().map_err(RunError::from).and_then(|name| {
+            self.to.node.backend().next_run(NewRun::of::<T>(name.as_str(), &args))
+        });
+        Self { target: Target::Next(next, T::kind()), ..self }
     }
 }
 
@@ -66,7 +96,7 @@ impl<T: 'static> IntoFuture for Sending<T> {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        send(self.to.node, self.to.task, self.signal, self.start)
+        send(self.to.node, self.to.task, self.signal, self.target)
     }
 }
 
@@ -74,18 +104,28 @@ fn send(
     node: Node,
     task: Result<TaskRef, InvalidName>,
     signal: Result<StoredSignal, InvalidSignal>,
-    start: Option<Start>,
+    target: Target,
 ) -> BoxFuture<'static, Result<(), SignalError>> {
     Box::pin(async move {
-        let signal = signal?;
+        let signal = &signal?;
         if let Some(older) = node.local().older_node(Feature::Signals).await? {
             return Err(SignalError::OlderNode(older));
         }
-        let task = match start {
-            Some(start) => start.await?,
-            None => task.map_err(HandleError::from)?,
+        let backend = node.backend();
+        let sending: BoxFuture<'_, _> = match target {
+            Target::Run => {
+                let task = task.map_err(HandleError::from)?;
+                Box::pin(async move { backend.signal(&task, signal).await })
+            }
+            Target::Started(start) => {
+                let task = start.await?;
+                Box::pin(async move { backend.signal(&task, signal).await })
+            }
+            Target::Next(next, kind) => {
+                Box::pin(backend.signal_or_follow_up((next?, kind), signal))
+            }
         };
-        let sending = timeout(task.node.call_timeout, node.backend().signal(&task, &signal));
+        let sending = timeout(node.local().call_timeout, sending);
         yielding(pin!(sending)).await.unwrap_or(Err(SignalError::TimedOut))
     })
 }
@@ -116,6 +156,6 @@ impl<T> Handle<T> {
     /// }
     /// ```
     pub fn signal<V: Serialize>(&self, signal: Signal<V>, value: V) -> Sending<T> {
-        Sending { to: self.clone(), signal: signal.encode(&value, None), start: None }
+        Sending { to: self.clone(), signal: signal.encode(&value, None), target: Target::Run }
     }
 }

@@ -102,6 +102,10 @@ impl AnyTask {
             }
         }
         self.advise_on_retry(&mut info).await;
+        let counting = timeout(PATIENCE, self.node.backend().unread_signals(&info));
+        if let Ok(Some((unread, is_full))) = counting.await {
+            info.add_unread_signals(unread, is_full);
+        }
         Ok(info)
     }
 

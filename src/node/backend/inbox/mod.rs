@@ -4,30 +4,37 @@
 //! replicated, moves and is merged like any task, and accepts signals while its run is paused,
 //! queued or in a long step.
 
+mod forwarder;
+mod listed;
 mod task;
 
 use std::pin::pin;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
+pub(crate) use self::forwarder::Forwarder;
+pub(super) use self::forwarder::forward;
+use self::forwarder::forwarder_of;
+use self::listed::Listed;
 pub(crate) use self::task::InboxTask;
 use self::task::{InboxReply, InboxRequest};
 use super::Backend;
 use super::starts::NewRun;
 use super::task::TaskRef;
+use crate::inspect::TaskInfo;
 use crate::node::shared::INBOX;
 use crate::node::shared::board::Board;
-use crate::node::shared::error::{RunError, SignalError};
+use crate::node::shared::error::{OutputError, RunError, SignalError};
 use crate::node::shared::local::LocalNode;
 use crate::node::shared::mail::PATIENCE;
-use crate::post::Body;
+use crate::post::{Body, Message};
 use crate::registry::TaskState;
 use crate::rules::claim::Spec;
 use crate::rules::ids::{InvalidName, Name};
-use crate::rules::inbox::{StoredSignal, Wanted};
+use crate::rules::inbox::{MAX_SIGNALS, StoredSignal, Wanted};
 use crate::task::signals::Inboxes;
 use crate::task::yielding::yielding;
 
@@ -35,6 +42,8 @@ use crate::task::yielding::yielding;
 const RESEND: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(200)];
 /// The time after which a reader renews its request to be notified.
 const WATCH: Duration = Duration::from_secs(30);
+/// The time for which an inbox may delay the end of its run, if only a report depends on it.
+const REPORT: Duration = Duration::from_secs(1);
 
 fn inbox_of(run: Uuid) -> Result<Name, InvalidName> {
     Name::new(format!("{INBOX}/{run}"))
@@ -44,9 +53,19 @@ fn inbox_of(run: Uuid) -> Result<Name, InvalidName> {
 /// ended, only a repetition of an earlier signal succeeds.
 pub(super) async fn post_signal(
     backend: &dyn Backend,
+    to: (&Name, Uuid),
+    has_ended: bool,
+    signal: &StoredSignal,
+) -> Result<(), SignalError> {
+    post(backend, to, has_ended, signal, InboxRequest::Send).await
+}
+
+async fn post(
+    backend: &dyn Backend,
     (task, run): (&Name, Uuid),
     has_ended: bool,
     signal: &StoredSignal,
+    request: fn(StoredSignal) -> InboxRequest,
 ) -> Result<(), SignalError> {
     let node = backend.node();
     #[cfg(any(test, feature = "testing"))]
@@ -80,8 +99,7 @@ pub(super) async fn post_signal(
         }
         // The inbox of an ended run is about to finish, and its output has the answer.
         if !has_ended {
-            let request = InboxRequest::Send(signal.clone());
-            match node.board.ask_inbox(run, request, PATIENCE).await {
+            match node.board.ask_inbox(run, request(signal.clone()), PATIENCE).await {
                 Ok(Some(InboxReply { is_full: true, .. })) => return Err(SignalError::Full),
                 Ok(Some(_)) => return Ok(()),
                 Ok(None) | Err(_) => {}
@@ -91,6 +109,43 @@ pub(super) async fn post_signal(
         sleep(pause).await;
         pause = (pause * 2).min(RESEND[1]);
     }
+}
+
+/// The ids of a run's signals, or `None` if it has no inbox. `has_ended` counts the last reads as read.
+async fn list(backend: &dyn Backend, run: Uuid, has_ended: bool) -> Result<Option<Listed>, String> {
+    let (node, name) = (backend.node(), inbox_of(run).map_err(|error| error.to_string())?);
+    let (inbox, mut pause) = (TaskRef::named(node, name).of_kind(INBOX), RESEND[0]);
+    loop {
+        let asked = node.board.ask_inbox(run, InboxRequest::List { has_ended }, PATIENCE).await;
+        match (asked, inbox.state()) {
+            (Ok(Some(reply)), _) => return Ok(Some(Listed::decode(&reply.ids))),
+            (_, Some(TaskState::Finished)) => {
+                return match yielding(pin!(backend.output(&inbox))).await {
+                    Ok(ids) => Ok(node
+                        .kinds
+                        .decode_output(&ids)
+                        .ok()
+                        .map(|ids: Vec<_>| Listed::decode(&ids))),
+                    Err(OutputError::Gone) => Ok(None),
+                    Err(error) => Err(error.to_string()),
+                };
+            }
+            (Ok(None), _) => return Ok(None),
+            (Err(why), _) if pause >= RESEND[1] => return Err(why),
+            // The inbox may be starting, moving or finishing.
+            (Err(_), _) => sleep(pause).await,
+        }
+        pause *= 2;
+    }
+}
+
+/// See [`Backend::unread_signals`].
+pub(super) async fn unread_signals(
+    backend: &dyn Backend,
+    info: &TaskInfo,
+) -> Option<(usize, bool)> {
+    let unread = list(backend, info.run.uuid, info.state.is_ended()).await.ok()??.unread.len();
+    Some((unread, unread >= MAX_SIGNALS))
 }
 
 fn has_finished(node: &LocalNode, task: &Name, run: Uuid) -> bool {
@@ -106,7 +161,17 @@ impl Board {
         patience: Duration,
     ) -> Result<Option<InboxReply>, String> {
         let name = inbox_of(run).map_err(|error| error.to_string())?;
-        let Some(entry) = self.registry.get(&name).filter(|it| !it.state.is_ended()) else {
+        self.ask_task(&name, request, patience).await
+    }
+
+    /// Makes one attempt. Returns `None` if the task is unknown or has ended.
+    async fn ask_task<R: Message>(
+        &self,
+        name: &Name,
+        request: impl Message,
+        patience: Duration,
+    ) -> Result<Option<R>, String> {
+        let Some(entry) = self.registry.get(name).filter(|it| !it.state.is_ended()) else {
             return Ok(None);
         };
         if entry.state != TaskState::Running {
@@ -116,7 +181,7 @@ impl Board {
         if !self.tasks.reaches(&entry.session) {
             return Err(silent());
         }
-        match timeout(patience, self.tasks.call(&entry.session, &name, Body::new(request))).await {
+        match timeout(patience, self.tasks.call(&entry.session, name, Body::new(request))).await {
             Ok(Ok(reply)) => reply.open().map(Some).map_err(|_| silent()),
             _ => Err(silent()),
         }
@@ -140,6 +205,26 @@ impl Inboxes for Board {
 
     async fn consume(&self, of: &Spec, ids: &[i64]) -> Result<(), String> {
         self.ask_inbox(of.run.uuid, InboxRequest::Consume(ids.to_vec()), PATIENCE).await.map(drop)
+    }
+
+    async fn note_last_reads(&self, of: &Spec, ids: Vec<i64>) {
+        // An inbox or the queue has no signals, although it may share its run's id.
+        if of.kind.is_internal() {
+            return;
+        }
+        let forwarder = forwarder_of(&of.name).ok().and_then(|name| self.registry.get(&name));
+        // A forwarder would give these signals to the next run again.
+        let is_needed = !ids.is_empty() && forwarder.is_some_and(|it| !it.state.is_ended());
+        // Also without ids, which replace those of a copy that did not get to end the run.
+        let request = || InboxRequest::LastReads(ids.clone());
+        let (patience, mut pause) = (if is_needed { PATIENCE } else { REPORT }, RESEND[0]);
+        let gives_up = Instant::now() + if ids.is_empty() { Duration::ZERO } else { REPORT };
+        while self.ask_inbox(of.run.uuid, request(), patience).await.is_err()
+            && (is_needed || Instant::now() < gives_up)
+        {
+            sleep(pause).await;
+            pause = (pause * 2).min(RESEND[1]);
+        }
     }
 
     async fn changed(&self, of: &Spec, wanted: Wanted) {

@@ -3,21 +3,25 @@
 #[cfg(test)]
 mod released;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep_until};
 
+use super::forwarder::forwarder_of;
+use super::listed::Listed;
 use crate::error::Result;
 use crate::node::backend::Inner;
 use crate::node::shared::INBOX;
 use crate::post::Request;
-use crate::registry::TaskState;
+use crate::registry::{Entry, TaskState};
+use crate::rules::compat::Feature;
 use crate::rules::ids::Name;
 use crate::rules::inbox::{Inbox, MAX_SIGNAL_BYTES, StoredSignal, Wanted};
 use crate::store::{End, Stage};
+use crate::task::signals::report_unread;
 use crate::task::{Branch, Cx, Reconciled, Retry, Step, Task};
 
 /// The maximum number of messages that share a checkpoint.
@@ -38,6 +42,14 @@ pub(super) enum InboxRequest {
     Fetch(Wanted),
     /// Answered, without signals, once a fetch would find some.
     Watch(Wanted),
+    // An inbox of 0.2.0 refuses the following requests.
+    /// Sends a signal of which the name's forwarder keeps a copy.
+    Forward(StoredSignal),
+    /// The signals that count as read if the run ends now.
+    LastReads(Vec<i64>),
+    List {
+        has_ended: bool,
+    },
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -46,6 +58,9 @@ pub(super) struct InboxReply {
     pub(super) is_full: bool,
     pub(super) signals: Vec<StoredSignal>,
     pub(super) has_more: bool,
+    /// See [`Listed`].
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) ids: Vec<i64>,
 }
 
 pub(crate) struct InboxTask;
@@ -54,6 +69,12 @@ pub(crate) struct InboxTask;
 #[serde(default)]
 pub(crate) struct InboxState {
     inbox: Inbox,
+    /// See [`InboxRequest::LastReads`].
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    last_reads: Vec<i64>,
+    /// The unread signals that this task has reported, or that the forwarder answers for.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    accounted: BTreeSet<i64>,
     /// The requests that are answered once the state is durable.
     #[serde(skip)]
     unanswered: VecDeque<Request<InboxRequest>>,
@@ -66,7 +87,7 @@ impl Task for InboxTask {
     /// The name of the task. The inbox's run has the same id as that task's run.
     type Args = Name;
     type State = InboxState;
-    /// The ids of the last signals, so that a repetition is recognised after the end.
+    /// The [ids](Listed) of the last signals, so that a repetition is recognised after the end.
     type Output = Vec<i64>;
 
     async fn step(
@@ -81,14 +102,18 @@ impl Task for InboxTask {
         let mut audit = Instant::now() + AUDIT;
         loop {
             state.answer();
-            let entry = board.registry.get(task);
-            let mut is_over = entry.is_some_and(|it| it.run.uuid == cx.run().uuid && it.is_final());
+            let entry = board.registry.get(task).filter(|it| it.run.uuid == cx.run().uuid);
+            let mut is_over = entry.as_ref().is_some_and(|it| it.is_final());
             if Instant::now() >= audit {
                 is_over |= state.is_orphaned(cx, task).await?;
                 audit = Instant::now() + AUDIT;
             }
+            let has_failed = entry.is_some_and(|it| it.state == TaskState::Failed);
+            let has_reported = (is_over || has_failed) && state.report(cx, task).await?;
             if is_over {
-                return Ok(Step::Done(state.inbox.ids().collect()));
+                return Ok(Step::Done(Listed::of(&state.inbox, &state.last_reads).encode()));
+            } else if has_reported {
+                return Ok(Step::More);
             }
             let first = tokio::select! {
                 biased;
@@ -120,6 +145,10 @@ impl Task for InboxTask {
         theirs: Branch<InboxState>,
     ) -> Result<Reconciled<InboxState>> {
         mine.state.inbox.merge(theirs.state.inbox);
+        mine.state.accounted.extend(theirs.state.accounted);
+        if mine.state.last_reads.is_empty() {
+            mine.state.last_reads = theirs.state.last_reads;
+        }
         Ok(Reconciled::Merged(mine.state))
     }
 }
@@ -127,15 +156,27 @@ impl Task for InboxTask {
 impl InboxState {
     /// Returns whether the answer needs a checkpoint.
     fn apply(&mut self, request: Request<InboxRequest>) -> bool {
-        match &request.message {
-            InboxRequest::Send(signal) if !self.inbox.push(signal.clone()) => {
-                request.answer(InboxReply { is_full: true, ..InboxReply::default() });
-                return false;
+        let is_write = match &request.message {
+            InboxRequest::Send(signal) | InboxRequest::Forward(signal) => {
+                if !self.inbox.push(signal.clone()) {
+                    request.answer(InboxReply { is_full: true, ..InboxReply::default() });
+                    return false;
+                }
+                if matches!(request.message, InboxRequest::Forward(_)) {
+                    self.accounted.insert(signal.id);
+                }
+                true
             }
-            InboxRequest::Consume(ids) => self.inbox.consume(ids),
-            _ => {}
-        }
-        let is_write = matches!(request.message, InboxRequest::Send(_) | InboxRequest::Consume(_));
+            InboxRequest::Consume(ids) => {
+                self.inbox.consume(ids);
+                self.accounted.retain(|id| !ids.contains(id));
+                true
+            }
+            InboxRequest::LastReads(ids) => {
+                std::mem::replace(&mut self.last_reads, ids.clone()) != *ids
+            }
+            InboxRequest::Fetch(_) | InboxRequest::Watch(_) | InboxRequest::List { .. } => false,
+        };
         self.unanswered.push_back(request);
         is_write
     }
@@ -150,6 +191,11 @@ impl InboxState {
                 InboxRequest::Fetch(wanted) => {
                     let page = self.page(wanted);
                     request.answer(page);
+                }
+                InboxRequest::List { has_ended } => {
+                    let last_reads = if *has_ended { &self.last_reads[..] } else { &[] };
+                    let ids = Listed::of(&self.inbox, last_reads).encode();
+                    request.answer(InboxReply { ids, ..InboxReply::default() });
                 }
                 _ => request.answer(InboxReply::default()),
             }
@@ -172,6 +218,25 @@ impl InboxState {
         page
     }
 
+    /// Reports the signals that the ended run has not read. Returns whether there were new ones.
+    async fn report(&mut self, cx: &Cx, task: &Name) -> Result<bool> {
+        let mut unread = Listed::of(&self.inbox, &self.last_reads).unread;
+        unread.retain(|id| self.accounted.insert(*id));
+        let node = Inner::of(cx)?;
+        // A run on an older node does not name the reads of its last step.
+        if !unread.is_empty() && node.local.older_node(Feature::Forwarding).await?.is_none() {
+            let kind = match node.local.registry().get(task) {
+                Some(Entry { retired: None, name, run, .. }) => {
+                    node.local.read(move |it| it.machine().kind_of(&name, run).cloned()).await?
+                }
+                Some(entry) => entry.retired,
+                None => node.backend.describe(task, None).await.ok().flatten().map(|it| it.kind),
+            };
+            report_unread(task, kind.as_ref(), unread.len());
+        }
+        Ok(!unread.is_empty())
+    }
+
     /// Whether the run has ended in the queue, was replaced, or is lost.
     async fn is_orphaned(&mut self, cx: &Cx, task: &Name) -> Result<bool> {
         let (node, run) = (Inner::of(cx)?, cx.run().uuid);
@@ -181,10 +246,15 @@ impl InboxState {
         {
             return Ok(false);
         }
+        // A forwarder fills the inbox of the next run before it starts that run.
+        let forwarder = node.local.registry().get(&forwarder_of(task)?);
+        let may_start = forwarder.is_some_and(|it| !it.state.is_ended())
+            && entry.as_ref().is_none_or(|it| it.state.is_ended() && it.run.uuid < run);
         Ok(match node.backend.record(task, Some(run)).await {
             Ok(Some(record)) if record.run == run => {
                 matches!(record.stage, Stage::Ended(End::Finished(_) | End::Cancelled))
             }
+            Ok(_) if may_start => false,
             Ok(_) => {
                 self.missing_since = Some(since);
                 since.elapsed() >= if entry.is_some() { AUDIT } else { ORPHANED }

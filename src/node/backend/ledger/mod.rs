@@ -6,6 +6,7 @@ mod dismiss;
 mod ends;
 mod older;
 mod retry;
+mod sleepers;
 mod starts;
 mod unlinked;
 
@@ -18,13 +19,14 @@ use futures_util::future::BoxFuture;
 use tokio::time::{Instant, timeout};
 use uuid::Uuid;
 
+use self::sleepers::Sleepers;
 use super::messages::Wake;
 use super::retry::{Failure, FailureRecord, Found, continue_in_gossip};
 use super::signals::signal_in_gossip;
 use super::starts::NewRun;
 use super::store::{self, StoreAccess, StoreBackend};
 use super::task::TaskRef;
-use super::{AsBackend, Backend, Committed, Sampled, cluster};
+use super::{AsBackend, Backend, Committed, Sampled, cluster, inbox};
 use crate::checkpoint::envelope;
 use crate::inspect::bulk::Pass;
 use crate::inspect::summary::uncounted;
@@ -46,14 +48,15 @@ use crate::rules::inbox::StoredSignal;
 use crate::rules::nodes::Nodes;
 use crate::rules::rates::{Permits, Rate};
 use crate::rules::timeline::{CommandLog, FlowRecord};
-use crate::store::client::retention;
+use crate::store::client::{node_of, retention};
 use crate::store::{
     Action, ActiveRuns, Answer, Applied, Command, Count, Enqueue, Filter, INBOX_FULL, Listing,
-    MAX_PAYLOAD, Record, State, Status, Summary,
+    MAX_PAYLOAD, Record, State, Status, Summary, Work,
 };
 use crate::task::Cx;
 use crate::task::codec::Limits;
 use crate::task::last::Ending;
+use crate::task::signals::is_full;
 
 /// The number of runs that one statement changes in a ledger.
 const LEDGER_BATCH: usize = 2000;
@@ -174,6 +177,51 @@ impl Backend for LedgerBackend {
             Err(RunError::Closed(closed)) => Err(closed.into()),
             Err(_) => Err(SignalError::TimedOut),
         }
+    }
+
+    async fn forward(
+        &self,
+        (next, kind): (Spec, &'static str),
+        signal: &StoredSignal,
+    ) -> Result<(), SignalError> {
+        if !self.0.takes(&next.kind) {
+            return inbox::forward(self, (next, kind), signal).await;
+        }
+        if !self.0.client.passes_signals_on() {
+            let why = "`or_follow_up` needs a ledger that implements `Ledger::passes_signals_on`";
+            return Err(RunError::Refused(why.to_owned()).into());
+        }
+        let action = Action::Forward { signal: signal.clone(), next: Work::of(&next) };
+        let Spec { name, run, kind: asked, .. } = next;
+        match self.0.ask(Command::new(name.clone(), run.uuid, action)).await {
+            Ok(Answer::Run(_, running)) if running == asked => Ok(()),
+            Ok(Answer::Run(_, running)) => {
+                Err(HandleError::OtherKind { name, running, asked }.into())
+            }
+            Ok(Answer::HeldBy(older)) => {
+                Err(node_of(&older).map_or(SignalError::TimedOut, SignalError::OlderNode))
+            }
+            Ok(answer) if answer == INBOX_FULL => Err(SignalError::Full),
+            Err(RunError::Closed(closed)) => Err(closed.into()),
+            _ => Err(SignalError::TimedOut),
+        }
+    }
+
+    async fn unread_signals(&self, info: &TaskInfo) -> Option<(usize, bool)> {
+        let client = &self.0.client;
+        if info.kind.as_ref().is_some_and(|kind| !self.0.takes(kind)) {
+            return inbox::unread_signals(self, info).await;
+        }
+        // Another ledger takes the reads of a run's last step for unread.
+        if !client.passes_signals_on() || client.trouble().is_some() {
+            return None;
+        }
+        let unread = client.signals(&info.name, info.run.uuid, Vec::new()).await.ok()?;
+        Some((unread.len(), is_full(&unread)))
+    }
+
+    fn check_sleepers(&self) -> BoxFuture<'static, ()> {
+        Box::pin(Sleepers::new(self).run())
     }
 
     async fn wake(&self, task: &TaskRef) -> Option<Wake> {

@@ -229,7 +229,10 @@ fn unanswered(error: RunError) -> HandleError {
 }
 
 /// The live run of a name, if this node knows that it is being cancelled.
-async fn cancelled_run(node: &LocalNode, name: &Name) -> Result<Option<Uuid>, NodeClosed> {
+pub(super) async fn cancelled_run(
+    node: &LocalNode,
+    name: &Name,
+) -> Result<Option<Uuid>, NodeClosed> {
     let Some(live) = node.registry().get(name).filter(|it| !it.state.is_ended()) else {
         return Ok(None);
     };

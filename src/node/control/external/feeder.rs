@@ -32,6 +32,7 @@ use crate::store::client::{self, Client, session_text};
 use crate::store::heartbeats::QUICK_BEAT;
 use crate::store::{self, Admitted, Assigned, End, MAX_WOKEN, Poll, Work, Write};
 use crate::task::changed;
+use crate::task::signals::report_unread;
 
 /// Between two regular beats; also the longest that work waits if no notification tells of it.
 const BEAT: Duration = Duration::from_secs(1);
@@ -170,6 +171,8 @@ impl Feeder {
                         commands,
                         clock_us: _,
                         signalled,
+                        unawaited: _,
+                        unread,
                         admitted,
                         controls_version,
                         ended: _,
@@ -198,6 +201,9 @@ impl Feeder {
                         if signalled.as_ref().is_none_or(|names| !names.is_empty()) {
                             self.read(move |it| it.runner.refresh_signals(signalled.as_deref()))
                                 .await?;
+                        }
+                        for it in unread {
+                            report_unread(&it.name, it.kind.as_ref(), it.signals);
                         }
                         if !cancelled.is_empty() {
                             self.read(|control| control.drop_cancelled(cancelled)).await?;

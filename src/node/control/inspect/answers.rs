@@ -179,6 +179,7 @@ impl Control {
             },
             key: spec.and_then(Spec::key).cloned(),
             traceparent: spec.and_then(Spec::trace).map(|it| it.traceparent().to_owned()),
+            unread_signals: 0,
             children_prefix: account
                 .filter(|it| it.has_children)
                 .and_then(|_| children_prefix(name, entry.run)),
@@ -214,7 +215,7 @@ impl Control {
                 names.push(name.clone());
             }
         });
-        names.extend(self.runner.with_unreadable_signals().cloned());
+        names.extend(self.runner.with_signal_trouble().cloned());
         let is_well = |claim: &Claim| match claim.phase {
             Phase::Running | Phase::Finished | Phase::Cancelled => true,
             // The asking node lists these from the store.

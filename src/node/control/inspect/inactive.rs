@@ -153,6 +153,7 @@ impl Control {
                 .filter(|_| status.is_ended()),
             key,
             traceparent: trace.map(|it| it.traceparent().to_owned()),
+            unread_signals: 0,
             children_prefix: children_prefix(&name, run).filter(|_| has_children),
             parent: family::parent_of(&name).map(|(parent, _)| parent.name),
             name,

@@ -70,6 +70,10 @@ impl Store for Connection {
 
 #[async_trait]
 impl Ledger for Connection {
+    fn passes_signals_on(&self) -> bool {
+        self.has_versions
+    }
+
     fn versions_commands(&self) -> bool {
         self.has_versions
     }

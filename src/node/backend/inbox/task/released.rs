@@ -53,7 +53,8 @@ fn inbox_messages_of_the_third_release_keep_their_meaning() {
     assert!(matches!(watch, InboxRequest::Watch(it) if it.again == [2]));
 
     let [full, page] = round_trip("5d8bce0/inbox_replies", || {
-        let page = InboxReply { is_full: false, signals: vec![signal("read")], has_more: true };
+        let page =
+            InboxReply { signals: vec![signal("read")], has_more: true, ..InboxReply::default() };
         [("full", InboxReply { is_full: true, ..InboxReply::default() }), ("page", page)]
     });
     assert!(full.is_full && page.has_more);

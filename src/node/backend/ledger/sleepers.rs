@@ -1,0 +1,269 @@
+//! Checks the store's sleepers against this build, and wakes those that it would treat differently
+//! (Rule 33). A check only reads, so a deploy that changes no wait writes nothing.
+//!
+//! A sleeper that gets a signal for which it did not wait is checked at once. All others are checked
+//! in a review, which begins whenever a node has joined or left. So no revision has to be compared,
+//! and the last review of a rolling deploy comes after the last node of the old build has gone.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::LedgerBackend;
+use crate::checkpoint::envelope;
+use crate::node::shared::board::Board;
+use crate::node::shared::unlinked::SILENT;
+use crate::registry::TaskState;
+use crate::rules::ids::{Kind, Name};
+use crate::store::client::Client;
+use crate::store::{Action, Command, Filter, MAX_PAYLOAD, State, Status, StoreError, Summary};
+use crate::task::codec::Limits;
+use crate::task::probe::{Prober, Verdict};
+use crate::task::{Kinds, changed};
+
+/// The time for which a review waits after a change of the nodes, because more often follow.
+const SETTLE: Duration = Duration::from_secs(2);
+/// The pause after a request that has failed.
+const BACKOFF: Duration = Duration::from_secs(5);
+/// The sleepers of one kind that are checked before the next kind has its turn.
+const PAGE: usize = 100;
+/// The pause after a check, for each 16 KiB of the checkpoint, and after a wake.
+const CHECK: Duration = Duration::from_millis(2);
+const WAKE: Duration = Duration::from_millis(8);
+/// A parked task stays in memory. Beyond this number the misfits sleep on, and the log counts them.
+const MAX_PARKED: usize = 1000;
+/// A kind with more sleepers is reviewed from a random place, or frequent deploys would never reach
+/// the last names.
+const MANY: usize = 10_000;
+
+/// See the module. It does not keep the node alive.
+pub(super) struct Sleepers {
+    client: Arc<Client>,
+    board: Arc<Board>,
+    kinds: Arc<Kinds>,
+    own: Vec<Kind>,
+    prober: Prober,
+    /// A random number.
+    dice: usize,
+}
+
+/// One pass over a kind's sleepers: from `start` to the last name, and from the first name to `start`.
+#[derive(Default)]
+struct Lap {
+    start: Option<Name>,
+    after: Option<Name>,
+    has_wrapped: bool,
+    woken: usize,
+    misfits: usize,
+}
+
+impl Sleepers {
+    pub(super) fn new(LedgerBackend(store): &LedgerBackend) -> Self {
+        let (node, board) = (&store.node, Arc::clone(&store.node.board));
+        let own = node.kinds.versions().into_keys();
+        Self {
+            client: Arc::clone(&store.client),
+            kinds: Arc::clone(&node.kinds),
+            own: own.filter(|kind| !kind.is_internal() && store.takes(kind)).collect(),
+            prober: Prober {
+                clock: Arc::clone(&node.clock),
+                office: Arc::clone(&board.tasks),
+                inboxes: board.clone(),
+                limits: Limits { args: MAX_PAYLOAD, ..node.kinds.limits() },
+            },
+            board,
+            dice: node.session.nonce.as_u128() as usize,
+        }
+    }
+
+    /// Works until the node has ended.
+    pub(super) async fn run(self) {
+        if self.own.is_empty() || !self.client.passes_signals_on() {
+            return;
+        }
+        let mut views = self.board.views();
+        tokio::select! {
+            biased;
+            _ = views.wait_for(|view| view.closed) => {}
+            () = self.check_signalled() => {}
+            () = self.review_after_changes() => {}
+        }
+    }
+
+    async fn check_signalled(&self) {
+        let news = &self.client.sleeper_news.unawaited;
+        let mut changes = news.subscribe();
+        loop {
+            let mut next = None;
+            news.send_if_modified(|names| {
+                next = names.pop_first();
+                false
+            });
+            let Some(name) = next else {
+                changed(&mut changes).await;
+                continue;
+            };
+            while self.check_name(&name).await.is_err() {
+                sleep(BACKOFF).await;
+            }
+        }
+    }
+
+    async fn check_name(&self, name: &Name) -> Result<(), StoreError> {
+        let is_flow = |it: &Summary| self.kinds.get(&it.kind).is_some_and(|it| it.erased.is_flow());
+        if let Some(sleeper) = self.client.describe(name).await?.filter(is_flow)
+            && self.judge(&sleeper).await?.0 != Verdict::Agrees
+        {
+            self.wake(sleeper).await;
+        }
+        Ok(())
+    }
+
+    async fn review_after_changes(&self) {
+        let mut sessions = self.client.sleeper_news.sessions.subscribe();
+        sessions.mark_changed();
+        let (mut laps, mut parked) = (BTreeMap::<Kind, Lap>::new(), 0);
+        loop {
+            if laps.is_empty() || sessions.has_changed().unwrap_or(false) {
+                changed(&mut sessions).await;
+                sleep(SETTLE).await;
+                sessions.mark_unchanged();
+                while self.begin_laps(&mut laps).await.is_err() {
+                    sleep(BACKOFF).await;
+                }
+                parked = 0;
+                self.board.registry.scan(|it| parked += usize::from(it.state == TaskState::Parked));
+            }
+            for (kind, mut lap) in std::mem::take(&mut laps) {
+                match self.review_page(&kind, &mut lap, &mut parked).await {
+                    Ok(true) => {
+                        lap.report(&kind);
+                        continue;
+                    }
+                    Ok(false) => {}
+                    Err(_) => sleep(BACKOFF).await,
+                }
+                laps.insert(kind, lap);
+            }
+        }
+    }
+
+    /// Begins a lap for each kind of which this is the youngest node, and so most likely has the
+    /// build that stays. A lap that is under way begins anew where it stands.
+    async fn begin_laps(&self, laps: &mut BTreeMap<Kind, Lap>) -> Result<(), StoreError> {
+        // A session's name ends with a version 7 uuid.
+        let birth = |session: &str| session.rsplit('/').next().map(str::to_owned);
+        let mut younger = self.client.sessions().await?;
+        younger
+            .retain(|it| it.silent_for < SILENT && birth(&it.name) > birth(&self.client.session));
+        let theirs: BTreeSet<_> = younger.iter().flat_map(|it| &it.kinds).map(|it| &it.0).collect();
+        let mut before = std::mem::take(laps);
+        for kind in self.own.iter().filter(|kind| !theirs.contains(kind)) {
+            let start = match before.remove(kind) {
+                Some(lap) => lap.after,
+                None => self.random_start(kind).await,
+            };
+            laps.insert(kind.clone(), Lap { after: start.clone(), start, ..Lap::default() });
+        }
+        Ok(())
+    }
+
+    async fn random_start(&self, kind: &Kind) -> Option<Name> {
+        let name_at = async |offset| {
+            let listing = self.client.list(&Filter { offset, limit: 1, ..sleepers_of(kind) }).await;
+            Some(listing.ok()?.runs.pop()?.name)
+        };
+        name_at(MANY).await?;
+        let counts = self.client.counts().await.ok()?;
+        let all: usize = counts.iter().filter(|it| it.kind == *kind).map(|it| it.sleeping).sum();
+        name_at(self.dice.checked_rem(all)?).await
+    }
+
+    /// Returns whether the lap is complete.
+    async fn review_page(
+        &self,
+        kind: &Kind,
+        lap: &mut Lap,
+        parked: &mut usize,
+    ) -> Result<bool, StoreError> {
+        let filter = Filter { after: lap.after.clone(), limit: PAGE, ..sleepers_of(kind) };
+        let page = self.client.list(&filter).await?.runs;
+        let is_last = page.len() < PAGE;
+        for sleeper in page {
+            let is_past = |start: &Name| sleeper.name.as_str() > start.as_str();
+            if lap.has_wrapped && lap.start.as_ref().is_some_and(is_past) {
+                return Ok(true);
+            }
+            let (verdict, bytes) = self.judge(&sleeper).await?;
+            lap.after = Some(sleeper.name.clone());
+            lap.misfits += usize::from(verdict == Verdict::Misfit);
+            let mut pause = CHECK * bytes.div_ceil(16 << 10) as u32;
+            if verdict == Verdict::Differs || (verdict == Verdict::Misfit && *parked < MAX_PARKED) {
+                *parked += usize::from(verdict == Verdict::Misfit);
+                (lap.woken, pause) = (lap.woken + 1, pause + WAKE);
+                self.wake(sleeper).await;
+            }
+            sleep(pause).await;
+        }
+        if is_last && !lap.has_wrapped && lap.start.is_some() {
+            (lap.has_wrapped, lap.after) = (true, None);
+            return Ok(false);
+        }
+        Ok(is_last)
+    }
+
+    /// Also returns the bytes that the check has cost.
+    async fn judge(&self, sleeper: &Summary) -> Result<(Verdict, usize), StoreError> {
+        let Summary { name, run, kind, status, .. } = sleeper;
+        let (Status::Sleeping(_), Some(kind)) = (status, self.kinds.get(kind)) else {
+            return Ok((Verdict::Agrees, 0));
+        };
+        let Some(checkpoint) = self.client.checkpoint(name, *run).await? else {
+            // The state is too large for this request, so a task loop has to look at it.
+            return Ok((Verdict::Differs, 8 * MAX_PAYLOAD));
+        };
+        let Some(record) = self.client.read(name).await?.filter(|it| it.run == *run) else {
+            return Ok((Verdict::Agrees, checkpoint.bytes.len()));
+        };
+        let (args, mut work) = (record.work.args.clone(), record.work);
+        work.args.clear();
+        let bytes = checkpoint.bytes.len() + args.len();
+        let verdict =
+            match (work.into_spec(name.clone(), *run), envelope::decode(&checkpoint.bytes)) {
+                (Ok(mut spec), Ok((header, state))) => {
+                    spec.args = args;
+                    self.prober.judge(&kind, spec, (&header, &state)).await
+                }
+                _ => Verdict::Misfit,
+            };
+        Ok((verdict, bytes))
+    }
+
+    async fn wake(&self, Summary { name, run, .. }: Summary) {
+        self.client.ask(Command::new(name, run, Action::Recheck)).await;
+    }
+}
+
+impl Lap {
+    fn report(&self, kind: &Kind) {
+        let Self { woken, misfits, .. } = self;
+        if *misfits > 0 {
+            tracing::warn!(target: "handover::store", %kind, misfits, woken, "this build cannot continue some sleeping tasks: `handover tasks --failing` lists those that are parked");
+        } else if *woken > 0 {
+            tracing::info!(target: "handover::store", %kind, woken, "sleeping tasks were woken to check their waits against this build");
+        }
+    }
+}
+
+fn sleepers_of(kind: &Kind) -> Filter {
+    Filter {
+        kinds: vec![kind.clone()],
+        states: vec![State::Waiting],
+        sleeping: Some(true),
+        without_queued: true,
+        ignores_total: true,
+        ..Filter::default()
+    }
+}

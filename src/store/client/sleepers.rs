@@ -1,0 +1,34 @@
+//! The news in polls that call for a look at the store's sleepers.
+
+use std::collections::BTreeSet;
+
+use tokio::sync::watch;
+
+use crate::rules::ids::Name;
+use crate::store::Assigned;
+
+/// Further names are dropped. The next review of all sleepers finds their signals.
+const MAX_UNAWAITED: usize = 10_000;
+
+/// See the module.
+#[derive(Default)]
+pub(crate) struct SleeperNews {
+    /// The sessions of the last beat. A deploy changes them.
+    pub(crate) sessions: watch::Sender<BTreeSet<String>>,
+    /// See [`Assigned::unawaited`].
+    pub(crate) unawaited: watch::Sender<BTreeSet<Name>>,
+}
+
+impl SleeperNews {
+    pub(super) fn report(&self, assigned: &Assigned) {
+        if !assigned.polled.beats.is_empty() {
+            let now = BTreeSet::from_iter(assigned.polled.beats.iter().map(|(it, _)| it.clone()));
+            self.sessions.send_if_modified(|before| std::mem::replace(before, now) != *before);
+        }
+        self.unawaited.send_if_modified(|names| {
+            let room = MAX_UNAWAITED.saturating_sub(names.len());
+            names.extend(assigned.unawaited.iter().take(room).cloned());
+            !assigned.unawaited.is_empty()
+        });
+    }
+}

@@ -1,0 +1,140 @@
+//! Asks, without any effect, whether this build agrees with the wait in a sleeper's checkpoint.
+
+use std::panic::AssertUnwindSafe;
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use super::activity::{Account, SharedAccount};
+use super::capacity::Capacity;
+use super::codec::Limits;
+use super::cx::{Cx, Shared};
+use super::erased::{self, AnyKind, Writing};
+use super::kinds::Registered;
+use super::orders::Orders;
+use super::signals::Inboxes;
+use super::slots::Slots;
+use crate::clock::SharedClock;
+use crate::post::{Inbox, Office};
+use crate::rules::branch::Header;
+use crate::rules::claim::Spec;
+use crate::rules::ids::Name;
+use crate::rules::lease::Lease;
+
+/// A replay waits for nothing. One that takes longer is left to a real step, which has time limits.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+/// How far a flow's function gets with its stored results.
+#[derive(Clone, Debug, Default)]
+pub(crate) enum Probed {
+    /// It reaches a wait that has begun before, and which these signals end.
+    Waits(Vec<Name>),
+    /// It reaches something new, or its end.
+    #[default]
+    Continues,
+    /// This build cannot continue the flow.
+    Misfit,
+}
+
+/// This build's view of a sleeper.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Agrees,
+    /// The task would do something else than its checkpoint's wait.
+    Differs,
+    /// This build cannot continue the task.
+    Misfit,
+}
+
+/// Replays a flow from a checkpoint that carries a wait. Other tasks always agree.
+pub(super) async fn replay(
+    kind: &dyn AnyKind,
+    cx: &Cx,
+    (args, limits): (&[u8], Limits),
+    (header, state): (&Header, &Bytes),
+) -> Verdict {
+    if !kind.is_flow() || header.wait.is_none_or(|wait| wait.is_backoff || wait.failed > 0) {
+        return Verdict::Agrees;
+    }
+    let probing = async { kind.probe(args, (header.state_version, state), limits, cx).await };
+    let stored = header.signals.as_ref().map_or(&[][..], |marks| &marks.awaited);
+    let is_in = |some: &[Name], all: &[Name]| some.iter().all(|name| all.contains(name));
+    match AssertUnwindSafe(timeout(PATIENCE, probing)).catch_unwind().await {
+        Ok(Ok(Probed::Waits(now))) if is_in(&now, stored) && is_in(stored, &now) => Verdict::Agrees,
+        Ok(Ok(Probed::Misfit)) => Verdict::Misfit,
+        _ => Verdict::Differs,
+    }
+}
+
+/// Judges sleepers that no node has.
+pub(crate) struct Prober {
+    pub(crate) clock: SharedClock,
+    pub(crate) office: Arc<Office>,
+    pub(crate) inboxes: Arc<dyn Inboxes>,
+    pub(crate) limits: Limits,
+}
+
+impl Prober {
+    /// Runs the user's decoders, and a flow's code between its steps, on the present runtime.
+    pub(crate) async fn judge(
+        &self,
+        kind: &Registered,
+        spec: Spec,
+        (header, state): (&Header, &Bytes),
+    ) -> Verdict {
+        let (erased, limits, args) = (&*kind.erased, self.limits, spec.args.clone());
+        let writing = Writing { limits, version: Arc::clone(&kind.writes) };
+        let newest = (header.state_version == kind.versions.newest).then_some(state);
+        let fits = std::panic::catch_unwind(AssertUnwindSafe(|| {
+            erased::loses(erased, &args, newest, &limits).is_none()
+                && erased::open(erased, &args, Some((header.state_version, state)), writing).is_ok()
+        }));
+        match fits {
+            Ok(true) if !erased.is_flow() => Verdict::Agrees,
+            Ok(true) => {
+                replay(erased, &self.idle_cx(spec, header), (&args, limits), (header, state)).await
+            }
+            _ => Verdict::Misfit,
+        }
+    }
+
+    /// A context that is connected to no loop. A probe reads only its name, its run and its clock.
+    fn idle_cx(&self, spec: Spec, header: &Header) -> Cx {
+        let lease = Lease { epoch: header.position.epoch, session: header.writer.clone() };
+        let shared = Shared {
+            inbox: Inbox::new(Arc::clone(&self.office), spec.name.clone()),
+            spec,
+            gate: None,
+            handle: Handle::current(),
+            clock: Arc::clone(&self.clock),
+            drain: watch::channel(None).1,
+            orders: watch::channel(Orders::new(lease.clone(), false)).1,
+            progress: Mutex::default(),
+            stopping: CancellationToken::new(),
+            leaves: CancellationToken::new(),
+            slots: Slots::new(1, Handle::current()),
+            seat: Capacity::new(1).exempt(),
+            life: CancellationToken::new(),
+            tracker: TaskTracker::new(),
+            polls: Default::default(),
+            inboxes: Arc::clone(&self.inboxes),
+            queue: None,
+            reader: OnceLock::new(),
+            accepts_loss: false,
+            account: SharedAccount::new(Account::resumed(1, 0, self.clock.boot())),
+            host: Arc::default(),
+            controls: watch::channel(Arc::default()).1,
+            yielded: 0.into(),
+            has_forced: false.into(),
+            uses_step_number: false.into(),
+        };
+        Cx::new(Arc::new(shared), lease, header.position.seq)
+    }
+}
