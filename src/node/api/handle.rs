@@ -205,8 +205,9 @@ impl<T> Handle<T> {
     /// An enqueued run waits for the limit and the rate of its key again.
     ///
     /// The run's failed [children](crate::Cx::child) are retried first, with their own failed
-    /// children, except those whose failure the run has handled. If you drop the future, only some
-    /// of these tasks may have been retried, and you can repeat the call.
+    /// children, except those whose failure the run has handled. Without a store, each generation
+    /// then takes a few gossip rounds. If you drop the future, only some of these tasks may have been
+    /// retried, and you can repeat the call.
     ///
     /// # Errors
     /// The same as for [`Handle::pause`]. A run that finished successfully cannot be retried, nor

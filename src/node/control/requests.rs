@@ -43,9 +43,12 @@ impl Control {
                 let call = self.calls.add(reply);
                 self.feed(Event::Want { call, name, run, want });
             }
-            Command::Retry { name, run, failure, last, reply } => {
+            Command::Retry { name, run, failure, is_rewind, last, reply } => {
                 let now = self.board.registry.get(&name).map(|it| (it.state, it.epoch));
-                if now != Some((TaskState::Failed, failure)) {
+                // The registry does not show a claim that the previous command has made.
+                let is_claimed =
+                    self.machine.own(&name).is_some_and(|it| it.claim().epoch > failure);
+                if now != Some((TaskState::Failed, failure)) || (is_rewind && is_claimed) {
                     let _ = reply.send(Err(CallError::Superseded));
                     return;
                 }

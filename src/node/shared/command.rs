@@ -39,6 +39,8 @@ pub(crate) enum Command {
         run: RunId,
         /// The epoch of the failure. The reply is `Superseded` if the run has changed since.
         failure: Epoch,
+        /// `last` has forgotten steps, so another caller's retry cannot stand in for this one.
+        is_rewind: bool,
         last: Option<Box<(Header, Bytes)>>,
         reply: oneshot::Sender<Result<RunId, CallError>>,
     },

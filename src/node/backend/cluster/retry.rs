@@ -77,10 +77,11 @@ pub(crate) async fn continue_run(
     task: &TaskRef,
     entry: &Entry,
     last: Option<(Header, Bytes)>,
+    is_rewind: bool,
 ) -> Result<(), HandleError> {
     let (name, run, failure, last) =
         (task.name.clone(), entry.run, entry.epoch, last.map(Box::new));
-    let retry = |reply| Command::Retry { name, run, failure, last, reply };
+    let retry = |reply| Command::Retry { name, run, failure, is_rewind, last, reply };
     command_result(task.node.call(retry).await?)
 }
 

@@ -1,8 +1,7 @@
 //! The retry of a failed run and of its failed descendants.
 //!
-//! Children are retried before their parent. A child's retry returns once its row has changed, or
-//! the peers have its new claim. So the parent does not find the old failure, and a call that is
-//! interrupted can be repeated.
+//! Children are retried before their parent. So the parent does not find their old failures, and a
+//! call that is interrupted can be repeated.
 
 pub(crate) mod plan;
 
@@ -13,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use self::plan::{RetryPlan, RetryRequest};
 use super::task::TaskRef;
@@ -142,10 +141,17 @@ impl<'a> Retries<'a> {
                 if (plan.has_further_children() || from.is_some()) && self.is_orphan(task).await {
                     return Err(HandleError::Cancelled);
                 }
-                self.retry_children(task, failure.run, &plan).await?;
+                let has_children = self.retry_children(task, failure.run, &plan).await?;
+                // Until gossip has spread a child's retry, the parent's next node may show the failure.
+                if has_children && matches!(failure.record, FailureRecord::Gossip(_)) {
+                    sleep(task.node.convergence).await;
+                }
                 match self.backend.continue_run(task, *failure, plan.rewound).await {
                     // The run has changed since it was read. A second look says how.
                     Err(HandleError::Superseded) if std::mem::take(&mut is_first) => {}
+                    Err(HandleError::Superseded) if from.is_some() => {
+                        return Ok(Some(Found::Continues));
+                    }
                     result => return result.map(|()| None),
                 }
             }
@@ -161,20 +167,22 @@ impl<'a> Retries<'a> {
         })
     }
 
+    /// Returns whether a child may have been retried just now, also by another call.
     async fn retry_children(
         &self,
         parent: &TaskRef,
         run: RunId,
         plan: &RetryPlan,
-    ) -> Result<(), HandleError> {
+    ) -> Result<bool, HandleError> {
         // First, so that its refusal leaves everything as it was.
         if let Some(culprit) = plan.culprit.clone() {
             judge_culprit(plan, self.retry_child(culprit).await)?;
         }
         let prefix = children_prefix(&parent.name, run).filter(|_| plan.has_further_children());
-        let Some(prefix) = prefix else { return Ok(()) };
+        let Some(prefix) = prefix else { return Ok(plan.culprit.is_some()) };
         let mut children = self.failed_under(&prefix).await?;
         children.retain(|child| plan.retries(child) && plan.culprit.as_ref() != Some(child));
+        let has_children = plan.culprit.is_some() || !children.is_empty();
         let retry = |child: Name| async move {
             let is_needed = plan.is_beside_culprit(&child);
             match self.retry_child(child).await {
@@ -190,7 +198,7 @@ impl<'a> Retries<'a> {
         while let Some(result) = results.next().await {
             first_error = first_error.or(result.err());
         }
-        first_error.map_or(Ok(()), Err)
+        first_error.map_or(Ok(has_children), Err)
     }
 
     async fn retry_child(&self, name: Name) -> Result<(), HandleError> {
@@ -272,8 +280,9 @@ pub(super) async fn continue_in_gossip(
     match failure.record {
         // After a crash, a store would bring its own checkpoint back.
         FailureRecord::Gossip(entry) if rewound.is_none() || !entry.in_store => {
+            let is_rewind = rewound.is_some();
             let last = rewound.or(failure.header.zip(failure.state));
-            cluster::retry::continue_run(task, &entry, last).await
+            cluster::retry::continue_run(task, &entry, last, is_rewind).await
         }
         _ => Err(no_rewinds()),
     }
