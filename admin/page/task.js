@@ -28,12 +28,24 @@ const CAUSES = {
 async function cancel({ name }) {
   const sure = await ask({
     question: ['Cancel ', h('bdi', name), '?'],
-    text: h('p', 'The run ends and cannot be resumed. Its children are cancelled too, unless they are detached. To stop the task temporarily, pause it instead.'),
+    text: h('p', 'The run ends and cannot be resumed. A flow first undoes its steps. Its children are cancelled too, unless they are detached. To stop the task temporarily, pause it instead.'),
     no: 'Keep it',
     yes: 'Cancel the task',
     danger: true,
   });
   return sure && order('cancel', name);
+}
+
+/** @param {{name: string}} task */
+async function cancelWithoutUndo({ name }) {
+  const sure = await ask({
+    question: ['Cancel ', h('bdi', name), ' without undoing?'],
+    text: h('p', 'The run ends, and the steps that are not undone yet stay done. Its children still undo their own steps.'),
+    no: 'Keep it',
+    yes: 'Skip the undos',
+    danger: true,
+  });
+  return sure && order('cancel-without-undo', name);
 }
 
 async function move({ name, node: from }, tell) {
@@ -78,13 +90,14 @@ async function retryFrom({ name, activity }) {
 
 async function order(verb, name) {
   await post(`task/${verb}`, { name });
-  return `The ${verb} command was sent.`;
+  return `The ${verb.replaceAll('-', ' ')} command was sent.`;
 }
 
 function buttons(task) {
   const { name } = task;
   const ended = ENDED.includes(task.state) && 'The run has ended.';
   const halted = HALTED.includes(task.state) || task.why.reason === 'pausing';
+  const undoable = task.why.reason === 'undo_failed' || /^is cancelling|steps are not undone\)$/.test(task.why.text);
   const settled = task.state === 'failed'
     ? task.why.reason === 'dismissed' && 'The failure is already dismissed.'
     : 'Only a run that has failed can be dismissed.';
@@ -95,7 +108,8 @@ function buttons(task) {
     ...(task.state === 'failed' && task.timeline ? [{ label: 'Retry from step…', run: () => retryFrom(task) }] : []),
     { label: 'Dismiss', run: () => order('dismiss', name), unless: settled },
     { label: 'Move…', run: (tell) => move(task, tell), unless: ended },
-    { label: 'Cancel…', run: () => cancel(task), unless: ended, danger: true },
+    { label: 'Cancel…', run: () => cancel(task), unless: !undoable && ended, danger: true },
+    ...(undoable ? [{ label: 'Cancel without undo…', run: () => cancelWithoutUndo(task), danger: true }] : []),
   ];
 }
 

@@ -338,7 +338,9 @@ impl Header {
     /// reads this one. The last checkpoint of an older version stays beside a newer one, pinned, so
     /// that a rollback has something to go on from.
     pub fn replaces(&self, other: &Self) -> bool {
-        self.state_version <= other.state_version && self.descends_from(other)
+        // An older state lacks the undos, so no rollback may continue from it.
+        (self.state_version <= other.state_version || self.undo().is_some())
+            && self.descends_from(other)
             || planted(Bug::BranchDropped) && self.position.epoch > other.position.epoch
     }
 

@@ -588,12 +588,22 @@ pub enum Want {
     /// End it; absorbs everything else.
     #[serde(rename = "c")]
     Cancel,
+    /// Undo its work, and then end it. This and the next two travel in disguise: see [`crate::undo`].
+    #[serde(skip)]
+    Undo,
+    /// The same, after an operator has resumed it.
+    #[serde(skip)]
+    RetryUndo,
+    /// End it, whatever it has to undo.
+    #[serde(skip)]
+    CancelWithoutUndo,
 }
 
 grows!(Want, "r");
 
 /// The desired state of a run: a last-writer-wins register whose join lets `Cancel` absorb (Rule 23).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub struct Desired {
     /// The name.
     #[serde(rename = "n")]
@@ -622,7 +632,7 @@ impl Desired {
     /// Whether this register value replaces `other`: a newer run's does, then `Cancel`, then the
     /// higher version, then the writer.
     pub fn replaces(&self, other: &Self) -> bool {
-        let key = |desired: &Self| (desired.run, desired.want == Want::Cancel, desired.version);
+        let key = |desired: &Self| (desired.run, desired.want.rank(), desired.version);
         key(self)
             .cmp(&key(other))
             .then_with(|| self.writer.cmp(&other.writer))

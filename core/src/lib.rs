@@ -51,6 +51,7 @@ pub mod time;
 pub mod timeline;
 pub mod timing;
 pub mod trace;
+pub mod undo;
 #[cfg(test)]
 pub mod view;
 pub mod votes;

@@ -118,7 +118,8 @@ alter table handover.deltas alter bytes set storage external;
 
 -- The result of handover.find_task. `at` is the row's ctid.
 create type handover.found_task as (
-    at tid, run uuid, kind text, stage text, owner text, has_ended boolean, is_cancelling boolean, has_open_fence boolean
+    at tid, run uuid, kind text, stage text, owner text, has_ended boolean, is_cancelling boolean, has_open_fence boolean,
+    has_undo boolean
 );
 
 -- The count of crashes, and the quarantine.
@@ -137,6 +138,8 @@ alter table handover.sessions
     add free_kinds text[];
 -- An operator has dismissed the run's last failure. This counts only in the stage 'failed'.
 alter table handover.tasks add dismissed boolean not null default false;
+-- How far the run's checkpoint is with undoing its work: 'pending', 'begun' or 'done'. See undo.sql.
+alter table handover.tasks add undo text;
 -- The length of the run's ended pauses, which its time limit does not count.
 alter table handover.tasks add paused_ms bigint;
 
@@ -355,7 +358,7 @@ declare
     t record;
     is_held boolean;
 begin
-    select run, kind, stage, held, epoch, paused, listens, wake_at, output, error, delete_after, cancelling into t
+    select run, kind, stage, held, epoch, paused, listens, wake_at, output, error, delete_after, cancelling, undo into t
     from handover.tasks where name = r.name for no key update skip locked;
     if t.run is distinct from r.run then
         if r.op = 'cancel' and exists (select from handover.follow_ups where name = r.name and run = r.run) then
@@ -366,16 +369,24 @@ begin
         return (r.at, handover.refusal(r), null, null, null, null, null, null)::handover.reply;
     end if;
     is_held := t.held and t.epoch >> 40 = generation;
-    if r.op = 'pause' then
+    if r.op = 'cancel' and r.more ? 'without_undo' and (t.delete_after is null or t.undo is not null) then
+        perform from handover.tasks where name = r.name for update skip locked;
+        if not found then
+            return (r.at, 'busy', null, null, null, null, null, null)::handover.reply;
+        end if;
+        update handover.tasks set undo = null where name = r.name;
+        perform handover.cancel_run(r.name, r.run, handover.retention(r.more), null);
+        return (r.at, 'cancelled', null, null, null, null, null, null)::handover.reply;
+    elsif r.op = 'pause' then
         update handover.tasks set paused = true, stays_paused = true, command = nullif(command, 'pause')
-        where name = r.name and t.stage not in ('later', 'blocked', 'ready') and not is_held;
+        where name = r.name and t.stage not in ('later', 'blocked', 'ready') and not is_held and t.cancelling is null;
         return (r.at, 'paused', null, null, null, null, null, null)::handover.reply;
     elsif r.op = 'retry' and t.stage = 'failed' then
         if handover.has_cancelled_parent(r.name) then
             return (r.at, 'cancelled', null, null, null, null, null, null)::handover.reply;
         end if;
         perform handover.retry_runs(array[r.name]);
-    elsif t.delete_after is not null then
+    elsif t.delete_after is not null and not (r.op = 'cancel' and t.undo is not null) then
         return (r.at, t.stage, null, t.error, null, null, null, t.output)::handover.reply;
     elsif r.more ? 'version' then
         return (r.at, handover.versioned_command(generation, r), null, t.kind, t.run, null, null, null)::handover.reply;
@@ -387,7 +398,7 @@ begin
         set paused = true, stays_paused = paused and (quarantine is null or stays_paused), quarantine = r.more->>'quarantine',
             crashed_revisions = handover.with_revision(crashed_revisions, revision), command = nullif(command, 'resume')
         where name = r.name;
-    elsif r.op = 'mark_paused' and t.stage = 'started' then
+    elsif r.op = 'mark_paused' and t.stage = 'started' and (t.cancelling is null or t.undo is null) then
         update handover.tasks set paused = true, stays_paused = true, command = nullif(command, 'resume') where name = r.name;
     elsif r.op = 'resume' then
         perform handover.resume_runs(array[r.name]);
@@ -399,7 +410,8 @@ begin
             return (r.at, 'busy', null, null, null, null, null, null)::handover.reply;
         elsif not is_held then
             perform handover.cancel_run(r.name, r.run, handover.retention(r.more), null);
-            return (r.at, 'cancelled', null, null, null, null, null, null)::handover.reply;
+            return case when t.undo is null then (r.at, 'cancelled', null, null, null, null, null, null)::handover.reply
+                else (r.at, 'run', null, t.kind, t.run, null, null, null)::handover.reply end;
         elsif t.cancelling is null then
             perform handover.drop_follow_ups(array[r.name]);
         end if;
@@ -419,15 +431,16 @@ begin
     perform handover.begin_command(seen);
     select array_agg(s.name) filter (
             where t.run = s.run and keeper is null and handover.state_of(stage, paused, quarantine, keeper) = s.state and case op
-                when 'cancel' then delete_after is null
+                when 'cancel' then case when undo is null then delete_after is null else cancelling is null end
                 when 'retry' then stage = 'failed' and not handover.has_cancelled_parent(s.name)
-                when 'pause' then stage = 'started' and not paused
+                when 'pause' then stage = 'started' and not paused and cancelling is null
                 when 'resume' then stage = 'started' and paused
             end),
         count(*) filter (where t.run is null and s.run = (select run from handover.tasks where name = s.name))
     into names, locked
     from unnest(names, runs, states) s (name, run, state) left join lateral (
-        select run, stage, paused, quarantine, keeper, delete_after from handover.tasks where name = s.name for update skip locked
+        select run, stage, paused, quarantine, keeper, delete_after, cancelling, undo
+        from handover.tasks where name = s.name for update skip locked
     ) t on true;
     changed := coalesce(cardinality(names), 0);
     if changed = 0 then
@@ -581,11 +594,11 @@ create or replace function handover.dismiss_runs(
 begin
     perform handover.begin_command(seen);
     select array_agg(f.name) filter (
-            where t.run = f.run and t.stage = 'failed' and t.ended_ms is not distinct from f.ended_ms and not t.dismissed),
+            where t.run = f.run and t.stage = 'failed' and t.ended_ms is not distinct from f.ended_ms and not t.dismissed and t.undo is null),
         count(*) filter (where t.run is null and f.run = (select run from handover.tasks where name = f.name collate "C"))
     into names, locked
     from unnest(names, runs, ends) f (name, run, ended_ms) left join lateral (
-        select run, stage, ended_ms, dismissed from handover.tasks where name = f.name collate "C" for no key update skip locked
+        select run, stage, ended_ms, dismissed, undo from handover.tasks where name = f.name collate "C" for no key update skip locked
     ) t on true;
     update handover.tasks set dismissed = true where name = any (names);
     get diagnostics changed = row_count;
@@ -659,6 +672,7 @@ declare
     t handover.found_task;
     promised uuid;
     replaces boolean;
+    awaits_undo boolean;
     is_shared boolean := false;
 begin
     again := again or follows;
@@ -668,13 +682,16 @@ begin
         the_run := t.run;
         the_kind := t.kind;
         replaces := t.has_ended and case when a_keeper is null then again and t.run <> run_.run else t.run < run_.run end;
+        -- A failed run with undos is undone first: see handover.promote.
+        awaits_undo := replaces and t.has_undo and a_keeper is null;
+        replaces := replaces and not t.has_undo;
         -- Deleting a row would wait for its fenced transaction, or deadlock with another caller that
         -- shares its lock. So the new run becomes a follow-up.
         if t.run is null or (replaces and not ((t.has_open_fence or is_shared) and a_keeper is null)) then
             promised := null;
             if t.run is not null and a_keeper is null then
                 -- The task is locked before its follow-up, as in a cancel, and a retry may have come first.
-                perform from handover.tasks where ctid = t.at and run = t.run and delete_after is not null for update;
+                perform from handover.tasks where ctid = t.at and run = t.run and delete_after is not null and undo is null for update;
                 continue when not found;
                 -- Callers already wait for the id of a follow-up that no poll has promoted yet.
                 promised := handover.remove_follow_up(run_.name);
@@ -683,7 +700,7 @@ begin
             the_run := run_.run;
             the_kind := run_.kind;
             exit when handover.insert_run(run_, a_keeper, t.run, promised is not null);
-        elsif not replaces
+        elsif not replaces and not awaits_undo
             and (t.has_ended or t.run = run_.run or t.kind <> run_.kind or not (follows or (again and t.is_cancelling))) then
             exit;
         elsif not t.has_ended and t.stage <> 'started' and t.owner is null then
@@ -862,7 +879,8 @@ begin
         set stage = e.stage, output = e.output, error = e.error, dismissed = false, keeper = null, held = false,
             state = case when e.stage = 'failed' then t.state
                 when e.stage = 'cancelled' and t.state is not null then handover.remains(t.name, t.state) end,
-            delete_after = clock_timestamp() + e.retention,
+            undo = case when e.stage = 'failed' then nullif(t.undo, 'done') end,
+            delete_after = case when e.stage = 'failed' and t.undo <> 'done' then handover.never() else clock_timestamp() + e.retention end,
             wake_at = null, quarantine = null, cancelling = null, command = null, ended_ms = handover.unix_ms(clock_timestamp())
         from unnest(names, stages, outputs, errors, retentions) e (name, stage, output, error, retention)
         where t.name = any (names) and t.name = e.name collate "C"
@@ -891,9 +909,20 @@ begin
     end if;
 end $$;
 
--- Ends locked rows as cancelled, and leaves a notice for each keeper except `informed`.
+-- Ends locked rows as cancelled, and leaves a notice for each keeper except `informed`. A run with
+-- undos does not end yet.
 create or replace function handover.finish_cancelled(names text[], retention interval, informed text) returns void language plpgsql as $$
+declare
+    undoing tid[];
 begin
+    select array_agg(ctid) filter (where undo is not null), array_agg(name) filter (where undo is null)
+    into undoing, names from handover.tasks where name = any (names);
+    if undoing is not null then
+        perform handover.request_undo(undoing, retention);
+    end if;
+    if names is null then
+        return;
+    end if;
     insert into handover.notices (keeper, name, run)
     select keeper, name, run from handover.tasks where name = any (names) and coalesce(keeper <> informed, keeper is not null)
     union all
@@ -905,6 +934,180 @@ begin
     end if;
     perform handover.finish(names, array_fill('cancelled'::text, array[cardinality(names)]), null, null,
         array_fill(retention, array[cardinality(names)]));
+end $$;
+
+-- Has a locked run that is cancelling try its undo again. Its keeper gets the cancel with a new version.
+create or replace function handover.retry_undo(a_name text) returns void language plpgsql as $$
+begin
+    with commanded as (
+        update handover.tasks
+        set command = 'cancel', command_version = handover.next_version(command_version, 'cancel'),
+            commands = handover.with_command(commands, 'resume'), paused = false, quarantine = null, deaths = 0
+        where name = a_name returning keeper, name, run
+    )
+    insert into handover.notices (keeper, name, run, is_command) select keeper, name, run, true from commanded where keeper is not null;
+    perform handover.notify();
+end $$;
+
+-- Has locked runs with undos cancelled by a node. A run that no node has becomes a sleeper that is
+-- due since the epoch, which a poll assigns first, and also while its kind is paused.
+create or replace function handover.request_undo(rows_ tid[], retention interval) returns void language plpgsql as $$
+begin
+    with commanded as (
+        update handover.tasks
+        set cancelling = retention, command = 'cancel', command_version = handover.next_version(command_version, 'cancel'),
+            commands = handover.with_command(commands, 'cancel'),
+            wake_at = case when stage <> 'started' or wake_at is not null then timestamptz 'epoch' end,
+            retried = retried or stage = 'failed', lease = case when stage <> 'failed' then lease end,
+            stage = 'started', paused = false, quarantine = null, deaths = 0, error = null, delete_after = null, ended_ms = null
+        where ctid = any (rows_) and command is distinct from 'cancel' returning keeper, name, run
+    )
+    insert into handover.notices (keeper, name, run, is_command) select keeper, name, run, true from commanded where keeper is not null;
+    perform pg_notify('handover', '');
+end $$;
+
+create or replace function handover.cancel_by_name(name text, undoes boolean) returns boolean
+language plpgsql set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
+declare
+    retention constant interval := '7 days';
+    task handover.found_task;
+    is_fenced boolean;
+begin
+    -- Repeats only if another transaction changes the row meanwhile.
+    loop
+        task := handover.find_task(name);
+        task.has_ended := task.has_ended and not task.has_undo;
+        exit when task.has_ended is not false;
+        select t.ctid into task.at from handover.tasks t
+        where t.ctid = task.at and t.run = task.run and (t.delete_after is null or t.undo is not null) for no key update;
+        exit when found;
+    end loop;
+    if task.is_cancelling and not undoes then
+        -- The follow-up waits for this very end.
+        insert into handover.chores (what, name) values ('follow_up', cancel_by_name.name);
+    elsif not handover.is_serializable() then
+        perform handover.drop_follow_ups(array[name]);
+    elsif task.run is not null then
+        perform handover.remove_follow_up(name);
+    end if;
+    if task.has_ended is not false then
+        return false;
+    elsif task.has_undo and undoes then
+        perform handover.request_undo(array[task.at], retention);
+        -- A child that is being created now is cancelled before the first undo.
+        perform handover.cascade(name, task.run, retention, null);
+        return true;
+    end if;
+    -- The stronger lock conflicts with transactions that are fenced or create a child, and keeps them out.
+    perform from handover.tasks t where t.ctid = task.at for update skip locked;
+    is_fenced := not found;
+    if handover.is_serializable() then
+        perform handover.finish_cancelled_at(task.at, retention, is_fenced);
+    else
+        if task.has_undo then
+            update handover.tasks t set undo = null where t.ctid = task.at;
+        end if;
+        perform handover.finish_cancelled(array[name], retention, null);
+        update handover.tasks t set has_open_fence = true where t.name = cancel_by_name.name and is_fenced;
+    end if;
+    perform handover.cascade(name, task.run, retention, null);
+    if is_fenced then
+        perform handover.revoke_token(name, task.run);
+        insert into handover.chores (what, name, run, retention) values ('cancel', cancel_by_name.name, task.run, retention);
+    end if;
+    -- Never skipped, because the caller's transaction may commit much later.
+    perform pg_notify('handover', '');
+    return true;
+end $$;
+
+-- For users: as handover.cancel, but ends the run at once, whatever it has to undo. Its descendants
+-- still undo their work. Keeps a follow-up that was requested since an earlier cancel.
+create or replace function handover.cancel_without_undo(name text) returns boolean language plpgsql as $$
+begin
+    return handover.cancel_by_name(name, false);
+end $$;
+
+-- Enqueues a name's follow-up if its run has ended. Returns false if a row is locked.
+create or replace function handover.promote(a_name text) returns boolean language plpgsql set lock_timeout = '1ms' as $$
+declare
+    t record;
+    next handover.follow_ups;
+begin
+    -- An end that has not committed may have missed the follow-up, so it must be waited for.
+    select ctid as at, run, delete_after is not null as has_ended, undo into t
+    from handover.tasks where name = a_name for no key update skip locked;
+    if not found and exists (select from handover.tasks where name = a_name) then
+        return false;
+    elsif not t.has_ended then
+        return true;
+    end if;
+    select * into next from handover.follow_ups where name = a_name for update skip locked;
+    if not found then
+        return not exists (select from handover.follow_ups where name = a_name);
+    elsif t.undo is not null then
+        -- The failed run is undone first. Its end leaves another chore.
+        perform handover.request_undo(array[t.at], interval '7 days');
+        return true;
+    end if;
+    begin
+        next.run := coalesce(handover.run_after(t.run, next.run), next.run);
+        delete from handover.follow_ups where name = a_name and handover.insert_run(next, null, t.run, true);
+        return found;
+    exception when lock_not_available then
+        return false;
+    end;
+end $$;
+
+-- Cancels up to `most` attached descendants of a run. Returns their number, and whether all are cancelled.
+create or replace function handover.cancel_descendants(a_name text, a_run uuid, retention interval, most integer, out ended integer, out is_done boolean)
+language plpgsql as $$
+declare
+    -- '0' is the character after '/'.
+    low text collate "C" := a_name || '~' || handover.tag(a_run) || '/';
+    high text collate "C" := a_name || '~' || handover.tag(a_run) || '0';
+    detached constant text := '[+][0-9a-f]{8}/';
+    names text[];
+begin
+    names := array(
+        select name from handover.tasks
+        where name >= low and name < high and substr(name, length(low)) !~ detached
+            and case when undo is null then delete_after is null else command is distinct from 'cancel' end
+        order by name limit most for update skip locked);
+    ended := cardinality(names);
+    if ended > 0 then
+        perform handover.drop_follow_ups(names), handover.finish_cancelled(names, retention, null);
+    end if;
+    -- A new snapshot, which has the children that were created before their parents were locked.
+    perform from handover.tasks
+    where name >= low and name < high and substr(name, length(low)) !~ detached
+            and case when undo is null then delete_after is null else command is distinct from 'cancel' end
+    order by name limit 1;
+    is_done := not found;
+end $$;
+
+-- Does the work of handover.cancel_run for many locked runs.
+create or replace function handover.cancel_runs(names text[], retention interval) returns void language plpgsql as $$
+declare
+    parent record;
+    budget integer := 2000;
+begin
+    for parent in
+        select name, run from handover.tasks t where name = any (names) and (
+            select min(name) from handover.tasks
+            where name >= t.name || '~' || handover.tag(t.run) || '/' and name < t.name || '~' || handover.tag(t.run) || '0'
+        ) is not null
+    loop
+        perform handover.cascade(parent.name, parent.run, retention, least(budget, 50));
+        budget := greatest(0, budget - 50);
+    end loop;
+    -- Some of the runs may have ended as descendants.
+    if found then
+        names := array(select name from handover.tasks where name = any (names) and (delete_after is null or undo is not null));
+    end if;
+    perform handover.drop_follow_ups(array(
+        select name from handover.follow_ups f
+        where name = any (names) and (select cancelling is null from handover.tasks where name = f.name)));
+    perform handover.finish_cancelled(names, retention, null);
 end $$;
 
 -- Gives a cancel to the held descendants that `cancel_descendants` cannot lock. A task whose fenced
@@ -1238,7 +1441,7 @@ begin
                 select name, kind, limit_key, limit_max, dismissed,
                     a_stage in ('later', 'started') and handover.is_sleeping(stage, paused, not_before, wake_at) as sleeps,
                     case when is_queued then handover.due_ms(queued_ms, run, not_before)
-                        when a_stage = 'started' then handover.unix_ms(wake_at) end as due_ms
+                        when a_stage = 'started' then handover.unix_ms(nullif(wake_at, 'epoch')) end as due_ms
                 from handover.tasks where handover.listed_stage(stage, paused, quarantine, keeper) = a_stage limit most + 1
             ) t group by 1, 2
         ) c);
@@ -1423,6 +1626,8 @@ end $$;
 --   'clock'       number_ is the Unix time in microseconds
 --   'ended'       text_ is a name that this node watches
 --   'signalled'   text_ is the name
+--   'unawaited'   text_ is a sleeper that has received a signal for which it did not wait
+--   'unread'      text_ is a name whose run, of kind_, has ended with number_ unread signals
 --   'next'        number_ is the milliseconds until the next poll
 --   'skipped'     number_ is the dead index entries that the search for ready runs has read
 --   'run'         text_ is the name, number_ its place in the queue, with all other columns
@@ -1512,10 +1717,11 @@ begin
         -- An older node reads no commands, but stops a run that has ended.
         if version < 3 and commanded is not null then
             perform handover.obey_cancellations(null, array(
-                select name from handover.tasks where name = any (commanded) and command = 'cancel' for update skip locked));
+                select name from handover.tasks where name = any (commanded) and command = 'cancel' and undo is null for update skip locked));
             -- The next poll tries the locked rows again.
             insert into handover.notices (keeper, name, run, is_command)
-            select me, name, run, true from handover.tasks where name = any (commanded) and command = 'cancel' and keeper = me;
+            select me, name, run, true from handover.tasks where name = any (commanded) and command = 'cancel' and keeper = me
+                and undo is null;
         end if;
     end if;
     if has_ends or has_chores then
@@ -1539,9 +1745,11 @@ begin
         -- Sleepers wait for a slot on a full node, because its tasks may never end. 64 is MAX_WOKEN.
         for text_ in
             select c.name from unnest(kinds, rooms) k (kind, free), lateral (
-                select name from handover.tasks t where wake_at <= now() and t.kind = k.kind
+                select name from handover.tasks t
+                where wake_at <= case when k.kind = any (paused_kinds) then 'epoch' else now() end and t.kind = k.kind
+                    and (version > 2 or undo is null)
                 order by wake_at limit 64 for no key update skip locked
-            ) c where k.free = 0 and k.kind <> all (paused_kinds)
+            ) c where k.free = 0
         loop
             names := names || text_;
             return next;
@@ -1554,12 +1762,14 @@ begin
                 select * from (
                     select name, wake_at from handover.tasks t
                     where stage = 'started' and wake_at is null and keeper is null and t.kind = k.kind and (version > 1 or not is_large)
+                        and (version > 2 or undo is null)
                     limit least(k.free, room) for no key update skip locked
                 ) orphans
                 union all
                 select * from (
-                    select name, wake_at from handover.tasks t where wake_at <= now() and t.kind = k.kind and (version > 1 or not is_large)
-                        and k.kind <> all (paused_kinds)
+                    select name, wake_at from handover.tasks t
+                    where wake_at <= case when k.kind = any (paused_kinds) then 'epoch' else now() end and t.kind = k.kind
+                        and (version > 1 or not is_large) and (version > 2 or undo is null)
                     order by wake_at limit least(k.free, room) for no key update skip locked
                 ) sleepers
                 limit least(k.free, room)
@@ -1652,46 +1862,10 @@ end $$;
 -- is unknown or has ended. Never waits for a fenced transaction: see fences.sql. Waits for a
 -- transaction that has cancelled the task, or has joined it with handover.follow_up. At
 -- `repeatable read` and `serializable`, fails with 40001 if the row has changed since the snapshot.
-create or replace function handover.cancel(name text) returns boolean
-language plpgsql set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
-declare
-    retention constant interval := '7 days';
-    task handover.found_task;
-    is_fenced boolean;
+-- A run with undos stays cancelling until a node has undone its work, also if it has failed.
+create or replace function handover.cancel(name text) returns boolean language plpgsql as $$
 begin
-    -- Repeats only if another transaction changes the row meanwhile.
-    loop
-        task := handover.find_task(name);
-        exit when task.has_ended is not false;
-        select t.ctid into task.at from handover.tasks t
-        where t.ctid = task.at and t.run = task.run and t.delete_after is null for no key update;
-        exit when found;
-    end loop;
-    if not handover.is_serializable() then
-        perform handover.drop_follow_ups(array[name]);
-    elsif task.run is not null then
-        perform handover.remove_follow_up(name);
-    end if;
-    if task.has_ended is not false then
-        return false;
-    end if;
-    -- The stronger lock conflicts with transactions that are fenced or create a child, and keeps them out.
-    perform from handover.tasks t where t.ctid = task.at for update skip locked;
-    is_fenced := not found;
-    if handover.is_serializable() then
-        perform handover.finish_cancelled_at(task.at, retention, is_fenced);
-    else
-        perform handover.finish_cancelled(array[name], retention, null);
-        update handover.tasks t set has_open_fence = true where t.name = cancel.name and is_fenced;
-    end if;
-    perform handover.cascade(name, task.run, retention, null);
-    if is_fenced then
-        perform handover.revoke_token(name, task.run);
-        insert into handover.chores (what, name, run, retention) values ('cancel', cancel.name, task.run, retention);
-    end if;
-    -- Never skipped, because the caller's transaction may commit much later.
-    perform pg_notify('handover', '');
-    return true;
+    return handover.cancel_by_name(name, true);
 end $$;
 
 -- For users: fails the caller's transaction unless the token is the task's newest, and keeps claims
@@ -1733,7 +1907,7 @@ begin
             insert into handover.tasks as t (name, run, kind, stage) values (a_name, gen_random_uuid(), '', 'started')
             on conflict (name) do update set has_open_fence = true
             where set_config('handover_probe.task', row(t.ctid, t.run, t.kind, t.stage, t.owner,
-                t.delete_after is not null, t.cancelling is not null, t.has_open_fence)::text, true) is null;
+                t.delete_after is not null, t.cancelling is not null, t.has_open_fence, t.undo is not null)::text, true) is null;
             task := nullif(current_setting('handover_probe.task'), '')::handover.found_task;
             raise sqlstate 'HO999';
         exception when sqlstate 'HO999' then
@@ -1742,7 +1916,7 @@ begin
             -- Another transaction uses this very task, or the caller may only read.
         end;
     end if;
-    select ctid, run, kind, stage, owner, delete_after is not null, cancelling is not null, has_open_fence
+    select ctid, run, kind, stage, owner, delete_after is not null, cancelling is not null, has_open_fence, undo is not null
     into task from handover.tasks where name = a_name;
     return task;
 end $$;
@@ -1774,7 +1948,7 @@ begin
     update handover.tasks
     set stage = 'cancelled', output = null, error = null, keeper = null, held = false, state = handover.remains(name, state),
         delete_after = clock_timestamp() + retention, wake_at = null, quarantine = null, cancelling = null, command = null,
-        ended_ms = handover.unix_ms(clock_timestamp()), has_open_fence = is_fenced
+        ended_ms = handover.unix_ms(clock_timestamp()), has_open_fence = is_fenced, undo = null
     where ctid = at;
     insert into handover.notices (keeper, name, run) select t.keeper, t.name, t.run where t.keeper is not null;
     if t.keeper is null and t.is_kept then
@@ -2282,12 +2456,14 @@ declare
     version bigint := r.more->>'version';
     t record;
 begin
-    select keeper, paused, quarantine, cancelling, command, command_version into t from handover.tasks where name = r.name;
+    select keeper, paused, quarantine, cancelling, command, command_version, undo into t from handover.tasks where name = r.name;
     if the_command = 'cancel' then
         if handover.record_commands(the_command, array[r.name], greatest(version, t.command_version), handover.retention(r.more), generation) > 0 then
             return 'busy';
         end if;
         return (select case when delete_after is null then 'run' else stage end from handover.tasks where name = r.name);
+    elsif the_command = 'resume' and t.cancelling is not null and t.undo is not null then
+        perform handover.retry_undo(r.name) where version > coalesce(t.command_version, 0);
     elsif t.cancelling is not null then
         return 'cancelled';
     elsif version > coalesce(t.command_version, 0) then
@@ -2323,7 +2499,7 @@ begin
             op = 'resume' and command is distinct from 'pause' and quarantine is null as is_unversioned,
             t.run = s.run and left(kind, 9) <> 'handover' || '.' and case op
                 when 'retry' then stage = 'failed' and not handover.has_cancelled_parent(s.name)
-                when 'cancel' then delete_after is null
+                when 'cancel' then (delete_after is null or undo is not null)
                     and (cancelling is null or exists (select from handover.follow_ups where name = s.name))
                 else delete_after is null and cancelling is null and case op
                     when 'pause' then not paused
@@ -2332,7 +2508,7 @@ begin
                 end
             end as changes
         from unnest(names, runs, states) s (name, run, state) left join lateral (
-            select run, kind, stage, paused, quarantine, keeper, delete_after, cancelling, command
+            select run, kind, stage, paused, quarantine, keeper, delete_after, cancelling, command, undo
             from handover.tasks where name = s.name for no key update skip locked
         ) t on true
     ) judged;
@@ -2452,7 +2628,7 @@ begin
             (r.more->>'offer_lease')::bigint as offer_lease
         from unnest(requests) r left join lateral (
             select run, stage, owner, lease, epoch, held, paused, deaths, seq, state, output, error, delete_after, cancelling,
-                offer_epoch, command, quarantine, revision, crashed_revisions, stays_paused, is_waiting
+                offer_epoch, command, quarantine, revision, crashed_revisions, stays_paused, is_waiting, undo
             from handover.tasks where name = r.name for update skip locked
         ) row_ on true
     loop
@@ -2471,7 +2647,7 @@ begin
             else t.held and t.owner is distinct from t.more->>'over' end) then
             reply.answer := 'held';
             reply.text_ := t.owner;
-        elsif t.cancelling is not null then
+        elsif t.cancelling is not null and t.undo is null then
             cancelled := cancelled || t.name::text;
             reply.answer := 'cancelled';
         else
@@ -2579,16 +2755,17 @@ declare
     cancelled handover.request[];
     obeyed text[];
     sleeps_briefly boolean := false;
+    has_begun_undo boolean := false;
 begin
     -- Only an end conflicts with fenced transactions, and keeps them out.
     for t in
         select q as request, row_.* from unnest(requests) q left join lateral (
-            select run, stage, owner, lease, epoch, held, seq, output, error, delete_after, cancelling, command
+            select run, stage, owner, lease, epoch, held, seq, output, error, delete_after, cancelling, command, undo
             from handover.tasks where name = q.name for no key update skip locked
         ) row_ on true where q.op in ('keep', 'release', 'sleep')
         union all
         select q, row_.* from unnest(requests) q left join lateral (
-            select run, stage, owner, lease, epoch, held, seq, output, error, delete_after, cancelling, command
+            select run, stage, owner, lease, epoch, held, seq, output, error, delete_after, cancelling, command, undo
             from handover.tasks where name = q.name for update skip locked
         ) row_ on true where q.op not in ('keep', 'release', 'sleep')
     loop
@@ -2633,6 +2810,11 @@ begin
                         continue;
                     end if;
                 end if;
+                -- An older node does not name the stage of the state that it writes back.
+                if r.seq is not null and r.more ? 'undo' then
+                    t.undo := r.more->>'undo';
+                    has_begun_undo := has_begun_undo or (t.undo <> 'pending' and t.cancelling is null);
+                end if;
                 if r.op = 'sleep' and r.more->'signals' <> '[]' and handover.has_signal(r.name, r.run, handover.texts(r.more->'signals')) then
                     r.more := r.more || '{"delay_s": 0}';
                 end if;
@@ -2645,16 +2827,16 @@ begin
                 cancelled := cancelled || r;
                 reply.answer := 'cancelled';
             -- A failure must not undo a cancel: a retry would continue the run.
-            elsif r.op = 'finished' or (is_end and t.cancelling is null) then
+            elsif r.op = 'finished' or (is_end and (t.cancelling is null or t.undo = 'done')) then
                 ended := ended || r;
                 reply := (r.at, r.op, null, r.more->>'error', null, null, null, data[r.at]);
-            elsif r.op <> 'keep' and t.cancelling is not null then
+            elsif r.op <> 'keep' and t.cancelling is not null and t.undo is null then
                 obeyed := obeyed || r.name::text;
                 reply.answer := 'cancelled';
             else
                 -- A command in the answer makes the node poll at once.
                 reply := (r.at, 'holds', r.epoch, case when r.op = 'keep' then nullif(t.command, 'resume') end, null, null, null, null);
-                sleeps_briefly := sleeps_briefly or (r.op = 'sleep' and (r.more->>'delay_s')::float8 < 2);
+                sleeps_briefly := sleeps_briefly or (r.op = 'sleep' and (t.cancelling is not null or (r.more->>'delay_s')::float8 < 2));
             end if;
         end if;
         return next reply;
@@ -2664,7 +2846,9 @@ begin
         set stage = 'started', owner = me, epoch = k.epoch, held = k.op not in ('release', 'sleep'), retried = false,
             keeper = case when k.op <> 'sleep' then me end,
             lease = case when k.op <> 'sleep' then k.lease end,
-            wake_at = case when k.op = 'sleep' then clock_timestamp() + (k.more->>'delay_s')::float8 * interval '1 second' end,
+            wake_at = case when k.op <> 'sleep' then null when row_.cancelling is not null then 'epoch'
+                else clock_timestamp() + (k.more->>'delay_s')::float8 * interval '1 second' end,
+            undo = coalesce(case when k.seq is not null then k.more->>'undo' end, row_.undo),
             listens = k.op = 'sleep' and (k.more->>'listens')::boolean,
             awaits = case when k.op = 'sleep' and k.more->'signals' <> '[]' then handover.texts(k.more->'signals') end,
             error = case when k.op = 'sleep' then k.more->>'error' end,
@@ -2674,6 +2858,11 @@ begin
             seq = coalesce(k.seq, row_.seq), state = case when k.seq is null then row_.state else states[k.at] end
         from unnest(kept) k
         where row_.name = any (array(select name from unnest(kept))) and row_.name = k.name;
+        -- A run that has begun to undo by itself keeps its follow-up, and its end names the retention.
+        if has_begun_undo then
+            update handover.tasks set cancelling = interval '7 days', paused = false, command = null
+            where name = any (array(select name from unnest(kept))) and undo <> 'pending' and cancelling is null;
+        end if;
     end if;
     if ended is not null then
         perform handover.finish(array_agg(name), array_agg(op), array_agg(data[at]), array_agg(more->>'error'),
@@ -2691,6 +2880,10 @@ begin
     end if;
     foreach r in array coalesce(cancelled, '{}') loop
         if (select delete_after is null from handover.tasks where name = r.name) then
+            -- Only the holder ends a run with undos. If another node has ended it in gossip, it starts again.
+            update handover.tasks
+            set undo = case when r.lease is null then undo end, retried = true, keeper = case when held then keeper end
+            where name = r.name and undo is not null;
             perform handover.cancel_run(r.name, r.run, handover.retention(r.more), case when r.lease is not null then me end);
         end if;
     end loop;

@@ -20,7 +20,8 @@ pub(crate) const STATE: &str = "handover.state_of(stage, paused, quarantine, kee
 /// The columns of a summary, from the row `t`.
 pub(crate) const SUMMARY: &str = "
     name, run, kind, stage, handover.state_of(stage, paused, quarantine, keeper) as state,
-    cancelling is not null as is_cancelling, limit_key, limit_max, nodes, ended_ms, command_version,
+    cancelling is not null as is_cancelling, cancelling is not null and undo is not null as is_undoing,
+    limit_key, limit_max, nodes, ended_ms, command_version,
     coalesce(keeper, owner) as session, paused_ms,
     handover.has_children(name, run) as has_children, dismissed and stage = 'failed' as is_dismissed,
     coalesce(case when wake_at is not null then awaits end, '{}') as awaits,
@@ -71,6 +72,7 @@ pub(crate) fn summary(row: &Row) -> Result<Summary, Unreadable> {
     summary.session = row.try_get("session")?;
     summary.dismissed = row.try_get("is_dismissed")?;
     summary.paused_for = Duration::from_millis(unsigned(row, "paused_ms")?.unwrap_or(0));
+    summary.is_undoing = row.try_get("is_undoing")?;
     Ok(summary)
 }
 

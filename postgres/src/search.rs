@@ -324,6 +324,9 @@ impl<'a> Search<'a> {
             self.after_condition(),
             with_note.then(|| note.to_owned()),
             without_dismissed.then(|| "not (dismissed and stage = 'failed')".to_owned()),
+            self.filter
+                .failed_only_with_undos
+                .then(|| "(stage <> 'failed' or undo is not null)".to_owned()),
             sleeping.map(|it| {
                 format!("handover.is_sleeping(stage, paused, not_before, wake_at) = {it}")
             }),

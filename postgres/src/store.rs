@@ -473,6 +473,10 @@ impl Ledger for Postgres {
         true
     }
 
+    fn keeps_undos(&self) -> bool {
+        true
+    }
+
     fn versions_commands(&self) -> bool {
         true
     }

@@ -5,8 +5,8 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use handover::store::{
-    Action, Answer, Change, Checkpoint, Command, End, INBOX_FULL, MAX_DEATHS, StoredSignal, Work,
-    Write,
+    Action, Answer, Change, Checkpoint, Command, End, INBOX_FULL, MAX_DEATHS, StoredSignal,
+    UndoStage, Work, Write,
 };
 use handover::trace::TraceContext;
 use handover::{Epoch, Kind, Name};
@@ -77,7 +77,14 @@ impl<'a> Batch<'a> {
     }
 
     fn push(&mut self, name: &'a Name, run: Uuid, fields: Fields<'a>) {
-        let Fields { op, lease, epoch, checkpoint, work, output, more } = fields;
+        let Fields { op, lease, epoch, checkpoint, work, output, mut more } = fields;
+        if let Some(stage) = checkpoint.and_then(Checkpoint::undo) {
+            more.get_or_insert_default()["undo"] = json!(match stage {
+                UndoStage::Begun => "begun",
+                UndoStage::Done => "done",
+                _ => "pending",
+            });
+        }
         self.ops.push(op);
         self.names.push(name.as_str());
         self.runs.push(run);
@@ -231,6 +238,10 @@ impl<'a> Fields<'a> {
             Action::Cancel { retention } => {
                 with("cancel", Some(json!({ "retention_s": seconds(*retention) })))
             }
+            Action::CancelWithoutUndo { retention } => with(
+                "cancel",
+                Some(json!({ "retention_s": seconds(*retention), "without_undo": true })),
+            ),
             Action::Retry => with("retry", None),
             Action::Signal(signal) => Self::of_signal(signal),
             Action::Forward { signal, next } => {

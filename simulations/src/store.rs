@@ -367,6 +367,10 @@ impl Ledger for Connection {
         self.database.records.passes_signals_on()
     }
 
+    fn keeps_undos(&self) -> bool {
+        self.database.records.keeps_undos()
+    }
+
     fn versions_commands(&self) -> bool {
         self.database.records.versions_commands()
     }

@@ -77,6 +77,15 @@ pub(crate) fn remains(checkpoint: &Bytes) -> Option<Bytes> {
     })
 }
 
+/// The version of a checkpoint's state. Cheaper than [`peek`], and not verified either.
+pub(crate) fn state_version(prefix: &[u8]) -> Option<u32> {
+    #[derive(serde::Deserialize)]
+    struct Outline {
+        state_version: u32,
+    }
+    rmp_serde::from_slice(FORMAT.peek(prefix)?).ok().map(|it: Outline| it.state_version)
+}
+
 fn parse(header: &[u8]) -> Result<Header, FrameError> {
     rmp_serde::from_slice(header).map_err(|_| FrameError::Corrupt("its header is unreadable"))
 }

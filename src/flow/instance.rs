@@ -15,21 +15,18 @@ use super::{Flow, FlowCx};
 use crate::error::{Error, Result};
 use crate::rules::mode::Mode;
 use crate::rules::record::Versions;
-use crate::task::codec::{Limits, Value};
+use crate::rules::undo::UndoStage;
+use crate::task::codec::{self, Limits, Value};
 use crate::task::erased::{AnyKind, Instance, Times, Unreadable, Writing, decode, encode, loss_of};
 use crate::task::probe::Probed;
 use crate::task::undo::{UndoCause, UndoState};
 use crate::task::{Cx, Retry, Step};
 
-/// The versions of the journal's format. Only a journal with an undo has the second, so that no
-/// build runs it that would end the run without undoing it.
-const VERSIONS: Versions = Versions { oldest: 1, newest: 2 };
-
 pub(super) struct FlowKind<F>(pub(super) Arc<F>);
 
 impl<F: Flow> AnyKind for FlowKind<F> {
     fn versions(&self) -> Versions {
-        VERSIONS
+        Versions::UNDOING
     }
 
     fn retry(&self) -> Retry {
@@ -67,10 +64,17 @@ impl<F: Flow> AnyKind for FlowKind<F> {
         state: Option<(u32, &Bytes)>,
         Writing { limits, .. }: Writing,
     ) -> Result<Box<dyn Instance>, Unreadable> {
-        let upgrade = |_, bytes: &[u8]| crate::task::decode(bytes);
+        let upgrade = |_, bytes: &[u8]| Ok(codec::decode(bytes, Value::State, &limits)?);
         let (args, journal) = decode(args, state, &limits, self.versions(), upgrade)?;
         let (flow, args) = (Arc::clone(&self.0), Arc::new(args));
-        Ok(Box::new(FlowInstance { flow, args, journal, called: None, limits }))
+        Ok(Box::new(FlowInstance {
+            flow,
+            args,
+            journal,
+            called: None,
+            has_stopped_children: false,
+            limits,
+        }))
     }
 
     /// Results are checked when the function asks for them, because only then is their type known.
@@ -116,6 +120,8 @@ struct FlowInstance<F: Flow> {
     /// Empty while `called` has the journal.
     journal: Journal,
     called: Option<Called>,
+    /// The run's descendants have ended, so that its undos may begin.
+    has_stopped_children: bool,
     limits: Limits,
 }
 
@@ -212,6 +218,10 @@ impl<F: Flow> FlowInstance<F> {
 impl<F: Flow> Instance for FlowInstance<F> {
     fn step<'a>(&'a mut self, cx: &'a mut Cx) -> BoxFuture<'a, Result<Step<Bytes>>> {
         Box::pin(async move {
+            if cx.shared().is_undoing() && !self.has_stopped_children {
+                cx.stop_children().await?;
+                self.has_stopped_children = true;
+            }
             let called = self.called.get_or_insert_with(|| {
                 let flow = (Arc::clone(&self.flow), Arc::clone(&self.args));
                 Called::new(flow, std::mem::take(&mut self.journal), cx, self.limits)
@@ -227,8 +237,10 @@ impl<F: Flow> Instance for FlowInstance<F> {
     fn encode(&mut self) -> Result<(u32, Bytes)> {
         self.read_journal(|journal| {
             let version = match journal.undo_state() {
-                UndoState::Nothing => VERSIONS.oldest,
-                _ => VERSIONS.newest,
+                UndoState::Nothing => Versions::UNDOING.oldest,
+                UndoState::Pending => UndoStage::Pending.version(),
+                UndoState::Begun(_) => UndoStage::Begun.version(),
+                UndoState::Done(_) => UndoStage::Done.version(),
             };
             Ok((version, encode(journal, Value::State, &self.limits)?))
         })

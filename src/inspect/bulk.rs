@@ -17,7 +17,7 @@ use crate::rules::ids::Name;
 pub enum BulkCommand {
     /// Retries failed tasks.
     Retry,
-    /// Cancels tasks that have not ended, with their children.
+    /// Cancels tasks that have not ended, or have failed with undos pending, with their children.
     Cancel,
     /// Pauses tasks that have started, and with Postgres also queued tasks. To hold future tasks back
     /// too, use [`Node::pause_all`](crate::Node::pause_all).

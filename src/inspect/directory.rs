@@ -190,7 +190,9 @@ fn kept(run: &StoredRun, is_replaced: bool, standing: Standing) -> KeptRun {
             _ => (AtStart::Ended, "has finished".into()),
         },
         _ if is_replaced => (AtStart::Replaced, "is superseded by a later run".into()),
-        (_, Want::Cancel, _) => (AtStart::Cancelled, "is cancelled, as requested".into()),
+        (_, want, _) if want.is_cancel() => {
+            (AtStart::Cancelled, "is cancelled, as requested".into())
+        }
         _ if run.damaged && best.is_none() => (
             AtStart::Lost,
             "has no usable checkpoint here, and needs a checkpoint from a replica".into(),
@@ -221,7 +223,7 @@ fn kept(run: &StoredRun, is_replaced: bool, standing: Standing) -> KeptRun {
         }),
         branches: run.checkpoints.len(),
         pause: want == Want::Pause,
-        cancel: want == Want::Cancel,
+        cancel: want.is_cancel(),
         ended: end.map(|end| TaskState::of(&end.claim.phase)),
         ended_unix_ms: end.map(|end| end.at.saturating_mul(1000)),
         at_start,

@@ -34,6 +34,7 @@ pub(crate) mod summary;
 mod task;
 mod telling;
 mod timeline;
+pub(crate) mod undoing;
 pub(crate) mod verdict;
 pub(crate) mod why;
 pub(crate) mod words;

@@ -13,6 +13,7 @@ use crate::rules::machine::{Bar, Holdup, Lack, Stopping};
 use crate::rules::message::Refusal;
 use crate::rules::mode::Mode;
 use crate::rules::time::Time;
+use crate::rules::undo::UndoStage;
 use crate::task::timeouts::{RUN, STEP};
 use crate::task::{Account, Held, Retry, SlotLimit};
 
@@ -68,6 +69,7 @@ pub(crate) fn failed(name: &Name, note: &str, expired: bool, child: Option<&Entr
             "fix the cause, then retry the task from its last state, or give up with `handover dismiss`",
         ),
     };
+    let advice = super::undoing::advice_after_failure(note).unwrap_or(advice);
     let why = Why::calm(reason, format!("has failed: {note}"));
     match expired {
         true => why.advise("the task's last state has expired; start the task again"),
@@ -683,6 +685,11 @@ pub(crate) fn lacking(lack: &Lack, other: &str) -> (&'static str, String, String
             "no_matching_node",
             format!("there is no {other}node{nodes} that runs {kind}"),
             format!("start a node{nodes}"),
+        ),
+        (Refusal::Incompatible, Some(version)) if UndoStage::of_version(*version).is_some() => (
+            "no_reader",
+            format!("no {other}node can undo the steps of {kind}"),
+            "deploy a build that has the flow's undos".to_owned(),
         ),
         (Refusal::Incompatible, Some(version)) => (
             "no_reader",

@@ -72,6 +72,16 @@ impl Entry {
         !self.state.is_ended() && self.state != TaskState::Waiting
     }
 
+    /// Whether the run has failed with work that a cancel would undo.
+    pub(crate) fn has_pending_undos(&self) -> bool {
+        self.state == TaskState::Failed && crate::rules::undo::is_pending(&self.note)
+    }
+
+    /// Whether the run is parked, because an undo has given up.
+    pub(crate) fn has_failed_undo(&self) -> bool {
+        self.state == TaskState::Parked && self.note.starts_with(crate::rules::undo::FAILED)
+    }
+
     /// What is known of a name that was found on this node's disk, and of nothing else.
     pub(crate) fn found(
         me: &SessionId,

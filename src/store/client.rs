@@ -369,6 +369,11 @@ impl Client {
         self.store.ledger().is_some_and(Ledger::passes_signals_on)
     }
 
+    /// Whether a cancel in the store leaves a run the time to undo its work: `Ledger::keeps_undos`.
+    pub(crate) fn keeps_undos(&self) -> bool {
+        self.store.ledger().is_some_and(Ledger::keeps_undos)
+    }
+
     /// Whether the task's row is the authority for commands: `Ledger::versions_commands`.
     pub(crate) fn versions_commands(&self) -> bool {
         self.store.ledger().is_some_and(Ledger::versions_commands)

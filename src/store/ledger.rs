@@ -182,6 +182,24 @@ pub trait Ledger: Send + Sync {
         false
     }
 
+    /// Returns whether the ledger lets a cancelled run undo its work. By default it does not: such
+    /// runs then sleep on their nodes, and only gossip carries their cancels. A ledger that wraps
+    /// another should forward this method.
+    ///
+    /// A run *has undos* from its first checkpoint with an [undo stage](Checkpoint::undo) until it
+    /// ends, and also after a failure in the stage `Pending`. For such a run:
+    ///
+    /// - A cancel, also that of an ancestor, only makes the run [cancelling](Summary::is_undoing). It
+    ///   ends the run's pause, sleep or failure, and the run is assigned even if its kind is paused.
+    ///   A checkpoint in a later stage than `Pending` makes the run cancelling too.
+    /// - A cancelling run can be claimed and released. A pause changes nothing, and a resume repeats
+    ///   its cancel with a higher version. The run ends by [`Action::CancelWithoutUndo`] or by its
+    ///   holder's write. The answer to a failure before the stage `Done` is [`Answer::Holds`].
+    /// - A failed run neither expires nor is dismissed. A later run cancels it, and follows it.
+    fn keeps_undos(&self) -> bool {
+        false
+    }
+
     /// As [`Ledger::apply_all`], but also for runs that have a keeper, and as
     /// [versioned commands](Command::version). Each run gets a version above its last one and above
     /// the [store's time](Assigned::clock_us), odd for a pause and otherwise even.
@@ -410,6 +428,12 @@ pub enum Action {
         /// The time after which the record may be deleted.
         retention: Duration,
     },
+    /// Ends the run as cancelled at once, even if it is held or has [undos](Ledger::keeps_undos).
+    /// Its descendants get an ordinary cancel. Only a ledger that keeps undos gets this command.
+    CancelWithoutUndo {
+        /// The time after which the record may be deleted.
+        retention: Duration,
+    },
     /// Makes a failed run wait for its limit and a node again, with its id and its checkpoint.
     /// Clears its pause and its count of crashes. Changes nothing in a run that has not ended.
     Retry,
@@ -576,6 +600,8 @@ pub struct Summary {
     /// [version](Command::version) of the pause to that of the next command. `Task::run_timeout`
     /// does not count this time. A ledger may leave it out.
     pub paused_for: Duration,
+    /// Whether the run is cancelling, and has [undos](Ledger::keeps_undos). It may wait for a node.
+    pub is_undoing: bool,
 }
 
 impl Summary {
@@ -596,6 +622,7 @@ impl Summary {
             session: None,
             dismissed: false,
             paused_for: Duration::ZERO,
+            is_undoing: false,
         }
     }
 }
@@ -715,6 +742,8 @@ pub struct Filter {
     pub with_parents: bool,
     /// Whether to omit the waiting runs that have not started.
     pub without_queued: bool,
+    /// Whether to omit the failed runs that have no [undos](Ledger::keeps_undos).
+    pub failed_only_with_undos: bool,
     /// Whether to omit the [dismissed](Summary::dismissed) runs.
     pub without_dismissed: bool,
     /// Whether to omit runs whose name has the mark of an attached child after the prefix. That

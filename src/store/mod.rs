@@ -49,6 +49,8 @@ pub use crate::rules::inbox::{MAX_INBOX_BYTES, MAX_SIGNALS, StoredSignal};
 #[doc(inline)]
 pub use crate::rules::timeline::{CommandLog, LoggedCommand};
 #[doc(inline)]
+pub use crate::rules::undo::UndoStage;
+#[doc(inline)]
 pub use crate::rules::{controls::ControlChange, rates::Permits};
 
 /// The position of the generation within an epoch: an epoch is `generation << GENERATION_SHIFT`,

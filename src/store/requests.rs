@@ -8,6 +8,7 @@ use uuid::Uuid;
 use super::{Enqueue, Limit};
 use crate::rules::ids::{Kind, Name};
 use crate::rules::lease::Epoch;
+use crate::rules::undo::UndoStage;
 
 /// The immutable part of a run: its kind, arguments and placement.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,6 +30,13 @@ pub struct Checkpoint {
     pub seq: u64,
     /// The encoded state with a checksum, opaque to the store. At most 64 MiB plus a header.
     pub bytes: Bytes,
+}
+
+impl Checkpoint {
+    /// Returns how far the state is with undoing its run's work, or `None` if it has no undos.
+    pub fn undo(&self) -> Option<UndoStage> {
+        UndoStage::of_version(crate::checkpoint::envelope::state_version(&self.bytes)?)
+    }
 }
 
 /// How a run ended.

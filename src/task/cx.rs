@@ -87,11 +87,21 @@ pub(crate) struct Shared {
     pub(super) has_forced: std::sync::atomic::AtomicBool,
     /// The task has called [`Cx::idempotency_key`], so each of its steps must count.
     pub(super) uses_step_number: std::sync::atomic::AtomicBool,
+    /// See [`Shared::is_undoing`].
+    pub(super) undoes: std::sync::atomic::AtomicBool,
 }
 
 impl Shared {
-    /// The paused kind or key that keeps the task from beginning a step.
+    /// Whether the run's steps undo its work.
+    pub(crate) fn is_undoing(&self) -> bool {
+        self.undoes.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
+    /// The paused kind or key that keeps the task from beginning a step. No pause holds an undo.
     pub(crate) fn paused_by(&self) -> Option<Target> {
+        if self.is_undoing() {
+            return None;
+        }
         self.controls.borrow().pause_of(&self.spec.kind, self.spec.key()).map(|(target, _)| target)
     }
 

@@ -213,7 +213,11 @@ impl Hold {
                 self.orders.send_modify(|orders| orders.token = None);
                 true
             }
-            refusal => self.heed(&refusal),
+            // A cancelled run with undos keeps its right, and stops for them.
+            refusal => {
+                self.heed(&refusal);
+                false
+            }
         }
     }
 

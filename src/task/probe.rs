@@ -134,6 +134,7 @@ impl Prober {
             yielded: 0.into(),
             has_forced: false.into(),
             uses_step_number: false.into(),
+            undoes: false.into(),
         };
         Cx::new(Arc::new(shared), lease, header.position.seq)
     }

@@ -260,6 +260,7 @@ impl Runner {
             yielded: 0.into(),
             has_forced: false.into(),
             uses_step_number: false.into(),
+            undoes: false.into(),
         });
         let hold = arrival.map(|arrival| {
             Hold::new(arrival, spec.clone(), orders.clone(), shared.stopping.clone())

@@ -12,6 +12,7 @@ mod resting;
 mod run_start;
 mod signals;
 mod sleep;
+mod undoing;
 mod users;
 mod waits;
 
@@ -81,6 +82,8 @@ pub(crate) struct Past {
     pub(crate) retried: bool,
     /// Commands have kept the run paused for this long, which its time limit does not count.
     pub(crate) paused: Duration,
+    /// The run is cancelled, and only undoes its work.
+    pub(crate) is_cancelled: bool,
     /// Its claim says that it mostly waits, so it was admitted without a free slot.
     pub(crate) waits: bool,
     /// No other build is left to try the task, if this build cannot read it.
@@ -222,6 +225,9 @@ impl TaskLoop {
         self.start_run();
         self.inherit_annotations();
         self.restore_children();
+        if let Err(exit) = self.resume_undo().await {
+            return Box::pin(self.exit(exit)).await;
+        }
         let mut asleep = match self.resume_wait() {
             Ok(Some(sleep)) => Box::pin(self.check_wait(sleep)).await,
             Ok(None) => None,
@@ -282,6 +288,14 @@ impl TaskLoop {
                     asleep = None;
                     continue;
                 }
+                match Box::pin(self.undoes_after(&error)).await {
+                    Ok(true) => {
+                        asleep = None;
+                        continue;
+                    }
+                    Ok(false) => {}
+                    Err(exit) => return Box::pin(self.exit(exit)).await,
+                }
                 let step = self.line.seq();
                 match self.failed(&error) {
                     Ok(delay) => {
@@ -292,7 +306,10 @@ impl TaskLoop {
                         let why = format!("after step {step}: {text}");
                         return Box::pin(self.stuck(Stuck::Unkeepable(why))).await;
                     }
-                    Err(text) => return Box::pin(self.ended(Outcome::Failed(text))).await,
+                    Err(text) => {
+                        let exit = self.give_up(text);
+                        return Box::pin(self.exit(exit)).await;
+                    }
                 }
             }
         }
@@ -460,6 +477,7 @@ impl TaskLoop {
             self.keep()?;
             self.line.deposit(self.wires.now());
         }
+        self.follow_undo();
         if self.failures.in_a_row > 0 && self.line.seq() > self.failures.at {
             self.failures.in_a_row = 0;
             self.cx.shared().account.lock().attempts = 0;

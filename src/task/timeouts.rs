@@ -87,6 +87,11 @@ impl Timeouts {
         });
     }
 
+    /// Lets the run continue for as long as its undos take.
+    pub(super) fn lift_run_limit(&mut self) {
+        self.run = None;
+    }
+
     /// The error that ends the run, if its time is over.
     pub(super) fn of_run(&self, now: Time) -> Option<Error> {
         let is_over = |run: &&RunClock| now >= run.end_after(Duration::ZERO) && now >= run.end();

@@ -139,13 +139,17 @@ async fn order_task(
         ("pause", None) => task.pause().await?,
         ("resume", None) => task.resume().await?,
         ("cancel", None) => task.cancel().await?,
+        ("cancel-without-undo", None) => task.cancel_without_undo().await?,
         ("retry", None) => match &asked.from {
             Some(step) => task.retry_from(step).await?,
             None => task.retry().await?,
         },
         ("dismiss", None) => task.dismiss().await?,
         ("move", Some(to)) => task.move_to(to.as_str()).await?,
-        ("pause" | "resume" | "cancel" | "retry" | "dismiss" | "move", _) => {
+        (
+            "pause" | "resume" | "cancel" | "cancel-without-undo" | "retry" | "dismiss" | "move",
+            _,
+        ) => {
             return Err(ApiError::bad_request(
                 "`to` is required for a move, and not allowed for other commands",
             ));

@@ -219,10 +219,20 @@ Examples:
         all_parked: bool,
     },
     /// Cancel tasks permanently
-    #[command(after_help = "Examples:
+    #[command(after_help = "\
+A flow with undos runs them first, and is cancelling until then.
+
+Examples:
   handover cancel import/8812
-  handover cancel --key customer/7 --state waiting --dry-run")]
-    Cancel(Selection),
+  handover cancel --key customer/7 --state waiting --dry-run
+  handover cancel trip/42 --without-undo")]
+    Cancel {
+        #[command(flatten)]
+        tasks: Selection,
+        /// End the named flows without their remaining undos
+        #[arg(long, requires = "names", conflicts_with_all = BY_FILTER)]
+        without_undo: bool,
+    },
     /// Retry failed tasks and their failed children from their last state
     #[command(after_help = "Examples:
   handover retry import/8812

@@ -49,7 +49,10 @@ pub(crate) fn run(command: Command, common: &Common, out: &mut Out) -> Outcome {
         Command::Pause(tasks) => bulk::run(&remote()?, out, BulkCommand::Pause, &tasks),
         Command::Resume { all_parked: true, .. } => orders::resume_parked(&remote()?, out),
         Command::Resume { tasks, .. } => bulk::run(&remote()?, out, BulkCommand::Resume, &tasks),
-        Command::Cancel(tasks) => bulk::run(&remote()?, out, BulkCommand::Cancel, &tasks),
+        Command::Cancel { tasks, without_undo: true } => {
+            Ok(orders::give(&remote()?, out, "cancel-without-undo", &tasks.names, None))
+        }
+        Command::Cancel { tasks, .. } => bulk::run(&remote()?, out, BulkCommand::Cancel, &tasks),
         Command::Retry { tasks, from: Some(step) } => {
             Ok(orders::give(&remote()?, out, "retry", &tasks.names, Some(("from", step))))
         }

@@ -405,6 +405,8 @@ pub enum Outcome {
     Done(Bytes),
     /// With an error, for people.
     Failed(String),
+    /// It was cancelled, and has undone its work.
+    Cancelled,
 }
 
 /// Why a task cannot go on.

@@ -261,6 +261,9 @@ pub enum CallError {
     /// This node is joining or fenced and cannot answer for the cluster. Nothing was started.
     #[error("this node has not joined its cluster yet: wait until it is ready")]
     NotReady,
+    /// The name's last run must undo its work first (Rule 39). Nothing was started.
+    #[error("the name's previous run is undoing its work: wait until it has ended")]
+    Undoing,
     /// Nothing runs that could move.
     #[error("the task is not running: it is waiting, paused or moving")]
     NotRunning,

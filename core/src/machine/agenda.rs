@@ -63,6 +63,7 @@ impl Task {
         self.look_takeover(env);
         self.look_end(env);
         self.look_failure(env);
+        self.look_cancelled_failure(env);
         self.look_copies(env);
         self.look_owed(env);
         self.look_cleanup(env);

@@ -100,6 +100,8 @@ pub(crate) struct Steps {
     pub noted: bool,
     /// See [`Task::is_untried`](super::task::Task::is_untried).
     pub untried: bool,
+    /// The loop undoes the run's work, so a cancel does not stop it (Rule 39).
+    pub undoes: bool,
     /// It did not stop in its grace (Rule 15).
     pub unstoppable: bool,
     /// In `quorum`, it was told to stop: the process ends if the loop still runs then (Rule 15).

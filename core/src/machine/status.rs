@@ -67,6 +67,11 @@ impl<'a> Own<'a> {
         self.task.claims.retried(self.claim.run).is_some()
     }
 
+    /// Whether the run is cancelled, so that its loop may only undo its work.
+    pub fn is_cancelled(self) -> bool {
+        self.task.is_cancelled(self.claim.run)
+    }
+
     /// Whether no other live node claims the name.
     pub fn is_sole(self) -> bool {
         self.task.has_sole_claim(self.env)
@@ -231,10 +236,10 @@ impl Machine {
         self.run_wanted(name, crate::claim::Want::Cancel)
     }
 
-    /// The run of a name whose last command is `want`.
+    /// The run of a name whose last command is `want`, or goes beyond it.
     pub fn run_wanted(&self, name: &Name, want: crate::claim::Want) -> Option<RunId> {
         let order = self.tasks.get(name)?.desired.as_deref()?;
-        (order.want == want).then_some(order.run)
+        order.want.fulfils(want).then_some(order.run)
     }
 
     /// The header of a checkpoint that is held here, by its [key](Header::key).

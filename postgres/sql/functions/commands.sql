@@ -58,7 +58,7 @@ declare
     t record;
     is_held boolean;
 begin
-    select run, kind, stage, held, epoch, paused, listens, wake_at, output, error, delete_after, cancelling into t
+    select run, kind, stage, held, epoch, paused, listens, wake_at, output, error, delete_after, cancelling, undo into t
     from handover.tasks where name = r.name for no key update skip locked;
     if t.run is distinct from r.run then
         if r.op = 'cancel' and exists (select from handover.follow_ups where name = r.name and run = r.run) then
@@ -69,16 +69,24 @@ begin
         return (r.at, handover.refusal(r), null, null, null, null, null, null)::handover.reply;
     end if;
     is_held := t.held and t.epoch >> 40 = generation;
-    if r.op = 'pause' then
+    if r.op = 'cancel' and r.more ? 'without_undo' and (t.delete_after is null or t.undo is not null) then
+        perform from handover.tasks where name = r.name for update skip locked;
+        if not found then
+            return (r.at, 'busy', null, null, null, null, null, null)::handover.reply;
+        end if;
+        update handover.tasks set undo = null where name = r.name;
+        perform handover.cancel_run(r.name, r.run, handover.retention(r.more), null);
+        return (r.at, 'cancelled', null, null, null, null, null, null)::handover.reply;
+    elsif r.op = 'pause' then
         update handover.tasks set paused = true, stays_paused = true, command = nullif(command, 'pause')
-        where name = r.name and t.stage not in ('later', 'blocked', 'ready') and not is_held;
+        where name = r.name and t.stage not in ('later', 'blocked', 'ready') and not is_held and t.cancelling is null;
         return (r.at, 'paused', null, null, null, null, null, null)::handover.reply;
     elsif r.op = 'retry' and t.stage = 'failed' then
         if handover.has_cancelled_parent(r.name) then
             return (r.at, 'cancelled', null, null, null, null, null, null)::handover.reply;
         end if;
         perform handover.retry_runs(array[r.name]);
-    elsif t.delete_after is not null then
+    elsif t.delete_after is not null and not (r.op = 'cancel' and t.undo is not null) then
         return (r.at, t.stage, null, t.error, null, null, null, t.output)::handover.reply;
     elsif r.more ? 'version' then
         return (r.at, handover.versioned_command(generation, r), null, t.kind, t.run, null, null, null)::handover.reply;
@@ -90,7 +98,7 @@ begin
         set paused = true, stays_paused = paused and (quarantine is null or stays_paused), quarantine = r.more->>'quarantine',
             crashed_revisions = handover.with_revision(crashed_revisions, revision), command = nullif(command, 'resume')
         where name = r.name;
-    elsif r.op = 'mark_paused' and t.stage = 'started' then
+    elsif r.op = 'mark_paused' and t.stage = 'started' and (t.cancelling is null or t.undo is null) then
         update handover.tasks set paused = true, stays_paused = true, command = nullif(command, 'resume') where name = r.name;
     elsif r.op = 'resume' then
         perform handover.resume_runs(array[r.name]);
@@ -102,7 +110,8 @@ begin
             return (r.at, 'busy', null, null, null, null, null, null)::handover.reply;
         elsif not is_held then
             perform handover.cancel_run(r.name, r.run, handover.retention(r.more), null);
-            return (r.at, 'cancelled', null, null, null, null, null, null)::handover.reply;
+            return case when t.undo is null then (r.at, 'cancelled', null, null, null, null, null, null)::handover.reply
+                else (r.at, 'run', null, t.kind, t.run, null, null, null)::handover.reply end;
         elsif t.cancelling is null then
             perform handover.drop_follow_ups(array[r.name]);
         end if;
@@ -138,7 +147,7 @@ begin
     end loop;
     -- Some of the runs may have ended as descendants.
     if found then
-        names := array(select name from handover.tasks where name = any (names) and delete_after is null);
+        names := array(select name from handover.tasks where name = any (names) and (delete_after is null or undo is not null));
     end if;
     perform handover.drop_follow_ups(array(
         select name from handover.follow_ups f
@@ -156,15 +165,16 @@ begin
     perform handover.begin_command(seen);
     select array_agg(s.name) filter (
             where t.run = s.run and keeper is null and handover.state_of(stage, paused, quarantine, keeper) = s.state and case op
-                when 'cancel' then delete_after is null
+                when 'cancel' then case when undo is null then delete_after is null else cancelling is null end
                 when 'retry' then stage = 'failed' and not handover.has_cancelled_parent(s.name)
-                when 'pause' then stage = 'started' and not paused
+                when 'pause' then stage = 'started' and not paused and cancelling is null
                 when 'resume' then stage = 'started' and paused
             end),
         count(*) filter (where t.run is null and s.run = (select run from handover.tasks where name = s.name))
     into names, locked
     from unnest(names, runs, states) s (name, run, state) left join lateral (
-        select run, stage, paused, quarantine, keeper, delete_after from handover.tasks where name = s.name for update skip locked
+        select run, stage, paused, quarantine, keeper, delete_after, cancelling, undo
+        from handover.tasks where name = s.name for update skip locked
     ) t on true;
     changed := coalesce(cardinality(names), 0);
     if changed = 0 then

@@ -7,11 +7,11 @@ create or replace function handover.dismiss_runs(
 begin
     perform handover.begin_command(seen);
     select array_agg(f.name) filter (
-            where t.run = f.run and t.stage = 'failed' and t.ended_ms is not distinct from f.ended_ms and not t.dismissed),
+            where t.run = f.run and t.stage = 'failed' and t.ended_ms is not distinct from f.ended_ms and not t.dismissed and t.undo is null),
         count(*) filter (where t.run is null and f.run = (select run from handover.tasks where name = f.name collate "C"))
     into names, locked
     from unnest(names, runs, ends) f (name, run, ended_ms) left join lateral (
-        select run, stage, ended_ms, dismissed from handover.tasks where name = f.name collate "C" for no key update skip locked
+        select run, stage, ended_ms, dismissed, undo from handover.tasks where name = f.name collate "C" for no key update skip locked
     ) t on true;
     update handover.tasks set dismissed = true where name = any (names);
     get diagnostics changed = row_count;

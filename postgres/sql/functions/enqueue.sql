@@ -140,6 +140,7 @@ declare
     t handover.found_task;
     promised uuid;
     replaces boolean;
+    awaits_undo boolean;
     is_shared boolean := false;
 begin
     again := again or follows;
@@ -149,13 +150,16 @@ begin
         the_run := t.run;
         the_kind := t.kind;
         replaces := t.has_ended and case when a_keeper is null then again and t.run <> run_.run else t.run < run_.run end;
+        -- A failed run with undos is undone first: see handover.promote.
+        awaits_undo := replaces and t.has_undo and a_keeper is null;
+        replaces := replaces and not t.has_undo;
         -- Deleting a row would wait for its fenced transaction, or deadlock with another caller that
         -- shares its lock. So the new run becomes a follow-up.
         if t.run is null or (replaces and not ((t.has_open_fence or is_shared) and a_keeper is null)) then
             promised := null;
             if t.run is not null and a_keeper is null then
                 -- The task is locked before its follow-up, as in a cancel, and a retry may have come first.
-                perform from handover.tasks where ctid = t.at and run = t.run and delete_after is not null for update;
+                perform from handover.tasks where ctid = t.at and run = t.run and delete_after is not null and undo is null for update;
                 continue when not found;
                 -- Callers already wait for the id of a follow-up that no poll has promoted yet.
                 promised := handover.remove_follow_up(run_.name);
@@ -164,7 +168,7 @@ begin
             the_run := run_.run;
             the_kind := run_.kind;
             exit when handover.insert_run(run_, a_keeper, t.run, promised is not null);
-        elsif not replaces
+        elsif not replaces and not awaits_undo
             and (t.has_ended or t.run = run_.run or t.kind <> run_.kind or not (follows or (again and t.is_cancelling))) then
             exit;
         elsif not t.has_ended and t.stage <> 'started' and t.owner is null then

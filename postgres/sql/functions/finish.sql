@@ -12,7 +12,8 @@ begin
         set stage = e.stage, output = e.output, error = e.error, dismissed = false, keeper = null, held = false,
             state = case when e.stage = 'failed' then t.state
                 when e.stage = 'cancelled' and t.state is not null then handover.remains(t.name, t.state) end,
-            delete_after = clock_timestamp() + e.retention,
+            undo = case when e.stage = 'failed' then nullif(t.undo, 'done') end,
+            delete_after = case when e.stage = 'failed' and t.undo <> 'done' then handover.never() else clock_timestamp() + e.retention end,
             wake_at = null, quarantine = null, cancelling = null, command = null, ended_ms = handover.unix_ms(clock_timestamp())
         from unnest(names, stages, outputs, errors, retentions) e (name, stage, output, error, retention)
         where t.name = any (names) and t.name = e.name collate "C"
@@ -41,9 +42,20 @@ begin
     end if;
 end $$;
 
--- Ends locked rows as cancelled, and leaves a notice for each keeper except `informed`.
+-- Ends locked rows as cancelled, and leaves a notice for each keeper except `informed`. A run with
+-- undos does not end yet.
 create or replace function handover.finish_cancelled(names text[], retention interval, informed text) returns void language plpgsql as $$
+declare
+    undoing tid[];
 begin
+    select array_agg(ctid) filter (where undo is not null), array_agg(name) filter (where undo is null)
+    into undoing, names from handover.tasks where name = any (names);
+    if undoing is not null then
+        perform handover.request_undo(undoing, retention);
+    end if;
+    if names is null then
+        return;
+    end if;
     insert into handover.notices (keeper, name, run)
     select keeper, name, run from handover.tasks where name = any (names) and coalesce(keeper <> informed, keeper is not null)
     union all
@@ -57,7 +69,7 @@ begin
         array_fill(retention, array[cardinality(names)]));
 end $$;
 
--- Cancels up to `most` attached descendants of a run. Returns their number, and whether all are ended.
+-- Cancels up to `most` attached descendants of a run. Returns their number, and whether all are cancelled.
 create or replace function handover.cancel_descendants(a_name text, a_run uuid, retention interval, most integer, out ended integer, out is_done boolean)
 language plpgsql as $$
 declare
@@ -69,7 +81,8 @@ declare
 begin
     names := array(
         select name from handover.tasks
-        where name >= low and name < high and delete_after is null and substr(name, length(low)) !~ detached
+        where name >= low and name < high and substr(name, length(low)) !~ detached
+            and case when undo is null then delete_after is null else command is distinct from 'cancel' end
         order by name limit most for update skip locked);
     ended := cardinality(names);
     if ended > 0 then
@@ -77,7 +90,8 @@ begin
     end if;
     -- A new snapshot, which has the children that were created before their parents were locked.
     perform from handover.tasks
-    where name >= low and name < high and delete_after is null and substr(name, length(low)) !~ detached
+    where name >= low and name < high and substr(name, length(low)) !~ detached
+            and case when undo is null then delete_after is null else command is distinct from 'cancel' end
     order by name limit 1;
     is_done := not found;
 end $$;

@@ -57,7 +57,7 @@ begin
                 select name, kind, limit_key, limit_max, dismissed,
                     a_stage in ('later', 'started') and handover.is_sleeping(stage, paused, not_before, wake_at) as sleeps,
                     case when is_queued then handover.due_ms(queued_ms, run, not_before)
-                        when a_stage = 'started' then handover.unix_ms(wake_at) end as due_ms
+                        when a_stage = 'started' then handover.unix_ms(nullif(wake_at, 'epoch')) end as due_ms
                 from handover.tasks where handover.listed_stage(stage, paused, quarantine, keeper) = a_stage limit most + 1
             ) t group by 1, 2
         ) c);

@@ -106,7 +106,8 @@ declare
     next handover.follow_ups;
 begin
     -- An end that has not committed may have missed the follow-up, so it must be waited for.
-    select run, delete_after is not null as has_ended into t from handover.tasks where name = a_name for no key update skip locked;
+    select ctid as at, run, delete_after is not null as has_ended, undo into t
+    from handover.tasks where name = a_name for no key update skip locked;
     if not found and exists (select from handover.tasks where name = a_name) then
         return false;
     elsif not t.has_ended then
@@ -115,6 +116,10 @@ begin
     select * into next from handover.follow_ups where name = a_name for update skip locked;
     if not found then
         return not exists (select from handover.follow_ups where name = a_name);
+    elsif t.undo is not null then
+        -- The failed run is undone first. Its end leaves another chore.
+        perform handover.request_undo(array[t.at], interval '7 days');
+        return true;
     end if;
     begin
         next.run := coalesce(handover.run_after(t.run, next.run), next.run);
@@ -288,10 +293,11 @@ begin
         -- An older node reads no commands, but stops a run that has ended.
         if version < 3 and commanded is not null then
             perform handover.obey_cancellations(null, array(
-                select name from handover.tasks where name = any (commanded) and command = 'cancel' for update skip locked));
+                select name from handover.tasks where name = any (commanded) and command = 'cancel' and undo is null for update skip locked));
             -- The next poll tries the locked rows again.
             insert into handover.notices (keeper, name, run, is_command)
-            select me, name, run, true from handover.tasks where name = any (commanded) and command = 'cancel' and keeper = me;
+            select me, name, run, true from handover.tasks where name = any (commanded) and command = 'cancel' and keeper = me
+                and undo is null;
         end if;
     end if;
     if has_ends or has_chores then
@@ -315,9 +321,11 @@ begin
         -- Sleepers wait for a slot on a full node, because its tasks may never end. 64 is MAX_WOKEN.
         for text_ in
             select c.name from unnest(kinds, rooms) k (kind, free), lateral (
-                select name from handover.tasks t where wake_at <= now() and t.kind = k.kind
+                select name from handover.tasks t
+                where wake_at <= case when k.kind = any (paused_kinds) then 'epoch' else now() end and t.kind = k.kind
+                    and (version > 2 or undo is null)
                 order by wake_at limit 64 for no key update skip locked
-            ) c where k.free = 0 and k.kind <> all (paused_kinds)
+            ) c where k.free = 0
         loop
             names := names || text_;
             return next;
@@ -330,12 +338,14 @@ begin
                 select * from (
                     select name, wake_at from handover.tasks t
                     where stage = 'started' and wake_at is null and keeper is null and t.kind = k.kind and (version > 1 or not is_large)
+                        and (version > 2 or undo is null)
                     limit least(k.free, room) for no key update skip locked
                 ) orphans
                 union all
                 select * from (
-                    select name, wake_at from handover.tasks t where wake_at <= now() and t.kind = k.kind and (version > 1 or not is_large)
-                        and k.kind <> all (paused_kinds)
+                    select name, wake_at from handover.tasks t
+                    where wake_at <= case when k.kind = any (paused_kinds) then 'epoch' else now() end and t.kind = k.kind
+                        and (version > 1 or not is_large) and (version > 2 or undo is null)
                     order by wake_at limit least(k.free, room) for no key update skip locked
                 ) sleepers
                 limit least(k.free, room)

@@ -31,7 +31,20 @@ end $$;
 -- is unknown or has ended. Never waits for a fenced transaction: see fences.sql. Waits for a
 -- transaction that has cancelled the task, or has joined it with handover.follow_up. At
 -- `repeatable read` and `serializable`, fails with 40001 if the row has changed since the snapshot.
-create or replace function handover.cancel(name text) returns boolean
+-- A run with undos stays cancelling until a node has undone its work, also if it has failed.
+create or replace function handover.cancel(name text) returns boolean language plpgsql as $$
+begin
+    return handover.cancel_by_name(name, true);
+end $$;
+
+-- For users: as handover.cancel, but ends the run at once, whatever it has to undo. Its descendants
+-- still undo their work. Keeps a follow-up that was requested since an earlier cancel.
+create or replace function handover.cancel_without_undo(name text) returns boolean language plpgsql as $$
+begin
+    return handover.cancel_by_name(name, false);
+end $$;
+
+create or replace function handover.cancel_by_name(name text, undoes boolean) returns boolean
 language plpgsql set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
 declare
     retention constant interval := '7 days';
@@ -41,18 +54,27 @@ begin
     -- Repeats only if another transaction changes the row meanwhile.
     loop
         task := handover.find_task(name);
+        task.has_ended := task.has_ended and not task.has_undo;
         exit when task.has_ended is not false;
         select t.ctid into task.at from handover.tasks t
-        where t.ctid = task.at and t.run = task.run and t.delete_after is null for no key update;
+        where t.ctid = task.at and t.run = task.run and (t.delete_after is null or t.undo is not null) for no key update;
         exit when found;
     end loop;
-    if not handover.is_serializable() then
+    if task.is_cancelling and not undoes then
+        -- The follow-up waits for this very end.
+        insert into handover.chores (what, name) values ('follow_up', cancel_by_name.name);
+    elsif not handover.is_serializable() then
         perform handover.drop_follow_ups(array[name]);
     elsif task.run is not null then
         perform handover.remove_follow_up(name);
     end if;
     if task.has_ended is not false then
         return false;
+    elsif task.has_undo and undoes then
+        perform handover.request_undo(array[task.at], retention);
+        -- A child that is being created now is cancelled before the first undo.
+        perform handover.cascade(name, task.run, retention, null);
+        return true;
     end if;
     -- The stronger lock conflicts with transactions that are fenced or create a child, and keeps them out.
     perform from handover.tasks t where t.ctid = task.at for update skip locked;
@@ -60,13 +82,16 @@ begin
     if handover.is_serializable() then
         perform handover.finish_cancelled_at(task.at, retention, is_fenced);
     else
+        if task.has_undo then
+            update handover.tasks t set undo = null where t.ctid = task.at;
+        end if;
         perform handover.finish_cancelled(array[name], retention, null);
-        update handover.tasks t set has_open_fence = true where t.name = cancel.name and is_fenced;
+        update handover.tasks t set has_open_fence = true where t.name = cancel_by_name.name and is_fenced;
     end if;
     perform handover.cascade(name, task.run, retention, null);
     if is_fenced then
         perform handover.revoke_token(name, task.run);
-        insert into handover.chores (what, name, run, retention) values ('cancel', cancel.name, task.run, retention);
+        insert into handover.chores (what, name, run, retention) values ('cancel', cancel_by_name.name, task.run, retention);
     end if;
     -- Never skipped, because the caller's transaction may commit much later.
     perform pg_notify('handover', '');

@@ -22,7 +22,7 @@ begin
             insert into handover.tasks as t (name, run, kind, stage) values (a_name, gen_random_uuid(), '', 'started')
             on conflict (name) do update set has_open_fence = true
             where set_config('handover_probe.task', row(t.ctid, t.run, t.kind, t.stage, t.owner,
-                t.delete_after is not null, t.cancelling is not null, t.has_open_fence)::text, true) is null;
+                t.delete_after is not null, t.cancelling is not null, t.has_open_fence, t.undo is not null)::text, true) is null;
             task := nullif(current_setting('handover_probe.task'), '')::handover.found_task;
             raise sqlstate 'HO999';
         exception when sqlstate 'HO999' then
@@ -31,7 +31,7 @@ begin
             -- Another transaction uses this very task, or the caller may only read.
         end;
     end if;
-    select ctid, run, kind, stage, owner, delete_after is not null, cancelling is not null, has_open_fence
+    select ctid, run, kind, stage, owner, delete_after is not null, cancelling is not null, has_open_fence, undo is not null
     into task from handover.tasks where name = a_name;
     return task;
 end $$;
@@ -63,7 +63,7 @@ begin
     update handover.tasks
     set stage = 'cancelled', output = null, error = null, keeper = null, held = false, state = handover.remains(name, state),
         delete_after = clock_timestamp() + retention, wake_at = null, quarantine = null, cancelling = null, command = null,
-        ended_ms = handover.unix_ms(clock_timestamp()), has_open_fence = is_fenced
+        ended_ms = handover.unix_ms(clock_timestamp()), has_open_fence = is_fenced, undo = null
     where ctid = at;
     insert into handover.notices (keeper, name, run) select t.keeper, t.name, t.run where t.keeper is not null;
     if t.keeper is null and t.is_kept then

@@ -78,12 +78,14 @@ declare
     version bigint := r.more->>'version';
     t record;
 begin
-    select keeper, paused, quarantine, cancelling, command, command_version into t from handover.tasks where name = r.name;
+    select keeper, paused, quarantine, cancelling, command, command_version, undo into t from handover.tasks where name = r.name;
     if the_command = 'cancel' then
         if handover.record_commands(the_command, array[r.name], greatest(version, t.command_version), handover.retention(r.more), generation) > 0 then
             return 'busy';
         end if;
         return (select case when delete_after is null then 'run' else stage end from handover.tasks where name = r.name);
+    elsif the_command = 'resume' and t.cancelling is not null and t.undo is not null then
+        perform handover.retry_undo(r.name) where version > coalesce(t.command_version, 0);
     elsif t.cancelling is not null then
         return 'cancelled';
     elsif version > coalesce(t.command_version, 0) then
@@ -119,7 +121,7 @@ begin
             op = 'resume' and command is distinct from 'pause' and quarantine is null as is_unversioned,
             t.run = s.run and left(kind, 9) <> 'handover' || '.' and case op
                 when 'retry' then stage = 'failed' and not handover.has_cancelled_parent(s.name)
-                when 'cancel' then delete_after is null
+                when 'cancel' then (delete_after is null or undo is not null)
                     and (cancelling is null or exists (select from handover.follow_ups where name = s.name))
                 else delete_after is null and cancelling is null and case op
                     when 'pause' then not paused
@@ -128,7 +130,7 @@ begin
                 end
             end as changes
         from unnest(names, runs, states) s (name, run, state) left join lateral (
-            select run, kind, stage, paused, quarantine, keeper, delete_after, cancelling, command
+            select run, kind, stage, paused, quarantine, keeper, delete_after, cancelling, command, undo
             from handover.tasks where name = s.name for no key update skip locked
         ) t on true
     ) judged;

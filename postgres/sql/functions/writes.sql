@@ -57,7 +57,7 @@ begin
             (r.more->>'offer_lease')::bigint as offer_lease
         from unnest(requests) r left join lateral (
             select run, stage, owner, lease, epoch, held, paused, deaths, seq, state, output, error, delete_after, cancelling,
-                offer_epoch, command, quarantine, revision, crashed_revisions, stays_paused, is_waiting
+                offer_epoch, command, quarantine, revision, crashed_revisions, stays_paused, is_waiting, undo
             from handover.tasks where name = r.name for update skip locked
         ) row_ on true
     loop
@@ -76,7 +76,7 @@ begin
             else t.held and t.owner is distinct from t.more->>'over' end) then
             reply.answer := 'held';
             reply.text_ := t.owner;
-        elsif t.cancelling is not null then
+        elsif t.cancelling is not null and t.undo is null then
             cancelled := cancelled || t.name::text;
             reply.answer := 'cancelled';
         else
@@ -199,16 +199,17 @@ declare
     cancelled handover.request[];
     obeyed text[];
     sleeps_briefly boolean := false;
+    has_begun_undo boolean := false;
 begin
     -- Only an end conflicts with fenced transactions, and keeps them out.
     for t in
         select q as request, row_.* from unnest(requests) q left join lateral (
-            select run, stage, owner, lease, epoch, held, seq, output, error, delete_after, cancelling, command
+            select run, stage, owner, lease, epoch, held, seq, output, error, delete_after, cancelling, command, undo
             from handover.tasks where name = q.name for no key update skip locked
         ) row_ on true where q.op in ('keep', 'release', 'sleep')
         union all
         select q, row_.* from unnest(requests) q left join lateral (
-            select run, stage, owner, lease, epoch, held, seq, output, error, delete_after, cancelling, command
+            select run, stage, owner, lease, epoch, held, seq, output, error, delete_after, cancelling, command, undo
             from handover.tasks where name = q.name for update skip locked
         ) row_ on true where q.op not in ('keep', 'release', 'sleep')
     loop
@@ -253,6 +254,11 @@ begin
                         continue;
                     end if;
                 end if;
+                -- An older node does not name the stage of the state that it writes back.
+                if r.seq is not null and r.more ? 'undo' then
+                    t.undo := r.more->>'undo';
+                    has_begun_undo := has_begun_undo or (t.undo <> 'pending' and t.cancelling is null);
+                end if;
                 if r.op = 'sleep' and r.more->'signals' <> '[]' and handover.has_signal(r.name, r.run, handover.texts(r.more->'signals')) then
                     r.more := r.more || '{"delay_s": 0}';
                 end if;
@@ -265,16 +271,16 @@ begin
                 cancelled := cancelled || r;
                 reply.answer := 'cancelled';
             -- A failure must not undo a cancel: a retry would continue the run.
-            elsif r.op = 'finished' or (is_end and t.cancelling is null) then
+            elsif r.op = 'finished' or (is_end and (t.cancelling is null or t.undo = 'done')) then
                 ended := ended || r;
                 reply := (r.at, r.op, null, r.more->>'error', null, null, null, data[r.at]);
-            elsif r.op <> 'keep' and t.cancelling is not null then
+            elsif r.op <> 'keep' and t.cancelling is not null and t.undo is null then
                 obeyed := obeyed || r.name::text;
                 reply.answer := 'cancelled';
             else
                 -- A command in the answer makes the node poll at once.
                 reply := (r.at, 'holds', r.epoch, case when r.op = 'keep' then nullif(t.command, 'resume') end, null, null, null, null);
-                sleeps_briefly := sleeps_briefly or (r.op = 'sleep' and (r.more->>'delay_s')::float8 < 2);
+                sleeps_briefly := sleeps_briefly or (r.op = 'sleep' and (t.cancelling is not null or (r.more->>'delay_s')::float8 < 2));
             end if;
         end if;
         return next reply;
@@ -284,7 +290,9 @@ begin
         set stage = 'started', owner = me, epoch = k.epoch, held = k.op not in ('release', 'sleep'), retried = false,
             keeper = case when k.op <> 'sleep' then me end,
             lease = case when k.op <> 'sleep' then k.lease end,
-            wake_at = case when k.op = 'sleep' then clock_timestamp() + (k.more->>'delay_s')::float8 * interval '1 second' end,
+            wake_at = case when k.op <> 'sleep' then null when row_.cancelling is not null then 'epoch'
+                else clock_timestamp() + (k.more->>'delay_s')::float8 * interval '1 second' end,
+            undo = coalesce(case when k.seq is not null then k.more->>'undo' end, row_.undo),
             listens = k.op = 'sleep' and (k.more->>'listens')::boolean,
             awaits = case when k.op = 'sleep' and k.more->'signals' <> '[]' then handover.texts(k.more->'signals') end,
             error = case when k.op = 'sleep' then k.more->>'error' end,
@@ -294,6 +302,11 @@ begin
             seq = coalesce(k.seq, row_.seq), state = case when k.seq is null then row_.state else states[k.at] end
         from unnest(kept) k
         where row_.name = any (array(select name from unnest(kept))) and row_.name = k.name;
+        -- A run that has begun to undo by itself keeps its follow-up, and its end names the retention.
+        if has_begun_undo then
+            update handover.tasks set cancelling = interval '7 days', paused = false, command = null
+            where name = any (array(select name from unnest(kept))) and undo <> 'pending' and cancelling is null;
+        end if;
     end if;
     if ended is not null then
         perform handover.finish(array_agg(name), array_agg(op), array_agg(data[at]), array_agg(more->>'error'),
@@ -311,6 +324,10 @@ begin
     end if;
     foreach r in array coalesce(cancelled, '{}') loop
         if (select delete_after is null from handover.tasks where name = r.name) then
+            -- Only the holder ends a run with undos. If another node has ended it in gossip, it starts again.
+            update handover.tasks
+            set undo = case when r.lease is null then undo end, retried = true, keeper = case when held then keeper end
+            where name = r.name and undo is not null;
             perform handover.cancel_run(r.name, r.run, handover.retention(r.more), case when r.lease is not null then me end);
         end if;
     end loop;

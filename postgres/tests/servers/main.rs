@@ -32,3 +32,4 @@ mod timelines;
 mod tls;
 mod tokens;
 mod transactions;
+mod undo;

@@ -61,7 +61,8 @@ impl Cx {
     /// retention. A repeated step therefore never starts a child twice.
     ///
     /// Cancelling this task cancels the child and its descendants. If this task ends in any other
-    /// way, the child keeps running. Cancel-safe, but the child may still start.
+    /// way, the child keeps running, unless this is a flow that undoes its work. A child that an
+    /// [undo](crate::flow::Call::undo) starts is detached. Cancel-safe, but the child may still start.
     ///
     /// With a store or a [queue](crate::NodeBuilder::queue), the child may still be queued when the
     /// call returns. It has this task's priority, and starts before tasks of that priority that
@@ -184,7 +185,10 @@ impl Cx {
         output: impl Future<Output = Result<O, OutputError>>,
     ) -> Result<O, OutputError> {
         let output = output.await;
-        if matches!(output, Err(OutputError::Cancelled)) && Box::pin(self.obey_cancel()).await {
+        if matches!(output, Err(OutputError::Cancelled))
+            && !self.shared().is_undoing()
+            && Box::pin(self.obey_cancel()).await
+        {
             pending::<()>().await;
         }
         output
@@ -211,6 +215,8 @@ impl Cx {
         key: &str,
         args: &T::Args,
     ) -> Result<Handle<T>> {
+        // The run is cancelled, and so would be an attached child that an undo starts.
+        let bond = if self.shared().is_undoing() { Bond::Detached } else { bond };
         let name = self.child_name(bond, key)?;
         let (node, task) = self.start_child(&name, NewRun::of::<T>(name.as_str(), args)).await?;
         Ok(Handle::new(&node, Ok(task)))

@@ -182,11 +182,25 @@ impl<T> Handle<T> {
     /// Ends the run permanently after its current step. From then on, `pause` and `resume` fail
     /// with [`HandleError::Cancelled`].
     ///
+    /// A flow with [undos](crate::flow::Call::undo) runs them first, also if it sleeps, is paused or
+    /// has failed. The call does not wait for them; [`Handle::output`] does. If an undo gives up, the
+    /// run is parked until [`Handle::resume`] or [`Handle::cancel_without_undo`].
+    ///
     /// # Errors
     /// The same as for [`Handle::pause`], except that cancelling a cancelled run succeeds. With
     /// Postgres, that also drops a run that was enqueued `again` since the first cancel.
     pub async fn cancel(&self) -> Result<(), HandleError> {
-        self.node.backend().command(self.task()?, Want::Cancel).await
+        self.node.backend().cancel(self.task()?, Want::Cancel).await
+    }
+
+    /// Like [`Handle::cancel`], but the run ends without its remaining [undos](crate::flow::Call::undo).
+    /// Use it if an undo cannot succeed, or if you have undone the work by hand. The run's children
+    /// still undo their own work. With Postgres, the current step is dropped.
+    ///
+    /// # Errors
+    /// The same as for [`Handle::cancel`].
+    pub async fn cancel_without_undo(&self) -> Result<(), HandleError> {
+        self.node.backend().cancel(self.task()?, Want::CancelWithoutUndo).await
     }
 
     /// Continues a failed run from its last saved state. A run fails on a fatal error, or when it
@@ -215,6 +229,9 @@ impl<T> Handle<T> {
     /// [`HandleError::NothingToRetry`] if a flow would fail again without running a step, or if that
     /// holds for the child that has failed this run.
     pub async fn retry(&self) -> Result<(), HandleError> {
+        if self.task()?.entry().is_some_and(|it| it.has_failed_undo()) {
+            return self.resume().await;
+        }
         self.node.backend().retry(self.task()?, None).await
     }
 
@@ -249,7 +266,7 @@ impl<T> Handle<T> {
     ///
     /// # Errors
     /// The same as for [`Handle::pause`]. Returns [`HandleError::Refused`] if the run has not ended,
-    /// if its store cannot record dismissals, or, without a store, while a node runs an older release.
+    /// if it has [undos](crate::flow::Call::undo) pending, if its store cannot record dismissals, or, without a store, while a node runs an older release.
     pub async fn dismiss(&self) -> Result<(), HandleError> {
         self.node.backend().dismiss(self.task()?).await
     }

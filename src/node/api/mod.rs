@@ -12,3 +12,4 @@ pub(super) mod node;
 mod pauses;
 mod starts;
 mod throttle;
+mod undo;

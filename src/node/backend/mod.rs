@@ -25,6 +25,7 @@ mod signals;
 pub(super) mod starts;
 mod store;
 pub(super) mod task;
+mod undo;
 
 use std::sync::Arc;
 use std::time::Duration;

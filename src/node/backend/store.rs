@@ -20,6 +20,7 @@ use crate::rules::claim::Spec;
 use crate::rules::ids::{Kind, Name, RunId};
 use crate::rules::limits;
 use crate::rules::mode::Mode;
+use crate::rules::undo::is_pending;
 use crate::store::client::{Client, Request};
 use crate::store::{Answer, Change, Enqueue, Record, Summary, Work, Write};
 use crate::task::yielding::yielding;
@@ -126,7 +127,17 @@ async fn start_stored(
 ) -> Result<TaskRef, RunError> {
     let (store, name) = (backend.store(), spec.name.clone());
     let node = &store.node;
+    let enqueue = async |spec| {
+        let run = backend.as_dyn().submit(spec, Enqueue { again, ..Enqueue::default() }).await?;
+        Ok(TaskRef::joined(node, name.clone(), run, None))
+    };
+    let awaits_undo = |it: &Summary| {
+        it.is_undoing
+            || (it.status.is_ended() && is_pending(&it.note) && store.client.keeps_undos())
+    };
     match backend.previous_run(&name, again).await? {
+        // The store makes the new run a follow-up.
+        Some(previous) if again && awaits_undo(&previous) => return enqueue(spec).await,
         Some(Summary { run, status, .. }) if again && status.is_ended() => {
             // The store knows the later run by its id, whatever the clocks say.
             let after = RunId { number: 0, uuid: run }.started_unix_ms().map_or(0, |ms| ms + 1);
@@ -135,10 +146,6 @@ async fn start_stored(
         Some(summary) => return backend.join(spec, summary).await,
         None => {}
     }
-    let enqueue = async |spec| {
-        let run = backend.as_dyn().submit(spec, Enqueue { again, ..Enqueue::default() }).await?;
-        Ok(TaskRef::joined(node, name.clone(), run, None))
-    };
     // The record has to exist first if gossip cannot carry the args, or does not reach a node that
     // may be starting the same name.
     if spec.args.len() > limits::ARGS
@@ -146,7 +153,7 @@ async fn start_stored(
     {
         return enqueue(spec).await;
     }
-    let run = match node.place(spec.clone(), again).await {
+    let run = match super::undo::place(node, spec.clone(), again).await {
         Err(RunError::UnknownKind(_)) if soon_runs_unlinked(backend, &spec).await => {
             return enqueue(spec).await;
         }

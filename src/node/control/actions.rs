@@ -67,6 +67,7 @@ impl Control {
                 self.telemetry.tally.begun(self.clock.boot(), &spec.name, spec.run, &from);
                 let retried = self.machine.own(&spec.name).is_some_and(Own::is_retried);
                 let waits = self.machine.own(&spec.name).is_some_and(|own| own.claim().waits);
+                let is_cancelled = self.machine.own(&spec.name).is_some_and(Own::is_cancelled);
                 let is_last_build = self.machine.is_last_build(&spec);
                 let attempts =
                     self.machine.own(&spec.name).and_then(|own| own.claim().failed.as_ref());
@@ -80,6 +81,7 @@ impl Control {
                     proof,
                     retried,
                     paused,
+                    is_cancelled,
                     waits,
                     is_last_build,
                 };

@@ -271,6 +271,12 @@ pub enum RunError {
          a `store`, which can queue millions of tasks"
     )]
     QueueFull,
+    /// The name's previous run must undo its work first, and waits for an operator or a node. Nothing
+    /// was started.
+    #[error(
+        "the name's previous run has not undone its work yet: see `handover why`, then try again"
+    )]
+    Undoing,
     /// The call needs a feature that a live node's release lacks. Nothing was started.
     #[error(
         "{feature} cannot be used while the node {node} runs an older release of handover: finish \

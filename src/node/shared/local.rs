@@ -136,6 +136,7 @@ impl LocalNode {
             Some(Err(CallError::OtherKind(running))) => {
                 Err(RunError::OtherKind { name, running, asked: kind })
             }
+            Some(Err(CallError::Undoing)) => Err(RunError::Undoing),
             Some(Err(CallError::NotReady)) => Err(RunError::NotReady),
             Some(Err(CallError::Superseded)) => Err(RunError::Superseded),
             Some(Err(other)) => Err(RunError::Refused(other.to_string())),

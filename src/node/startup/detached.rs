@@ -104,7 +104,7 @@ impl Detached {
 fn answer(command: Command, cluster: &mut dyn Cluster) {
     match command {
         Command::Run { spec, again, reply } => _ = reply.send(cluster.run(spec, again)),
-        Command::Want { name, want: Want::Cancel, reply, .. } => {
+        Command::Want { name, want: Want::Cancel | Want::CancelWithoutUndo, reply, .. } => {
             _ = reply.send(cluster.cancel(&name));
         }
         Command::Ask { query, reply, .. } => {

@@ -73,6 +73,7 @@ mod task_messages;
 mod third_release;
 mod timelines;
 mod tunnel;
+mod undo;
 mod unlinked;
 mod unstoppable;
 mod using;

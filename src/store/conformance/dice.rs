@@ -145,6 +145,7 @@ impl Dice {
             with_active: self.has_versions && self.below(2) == 0,
             with_parents: self.has_versions && self.below(2) == 0,
             without_dismissed: false,
+            failed_only_with_undos: false,
             without_queued: self.below(6) == 0,
             folded: self.below(4) == 0,
             after: self.rarely(Self::name).transpose()?,

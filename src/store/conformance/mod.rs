@@ -20,6 +20,7 @@ mod model;
 mod operator_laws;
 mod session_laws;
 mod signal_laws;
+mod undo_laws;
 mod version_laws;
 
 use std::ops::Range;
@@ -55,6 +56,9 @@ pub async fn check(store: &dyn Store, seeds: Range<u64>) -> Result<(), Violation
         operator_laws::check(store, ledger).await?;
         if ledger.versions_commands() {
             version_laws::check(store, ledger).await?;
+        }
+        if ledger.keeps_undos() {
+            undo_laws::check(store, ledger).await?;
         }
         session_laws::check(store, ledger).await?;
         batch_laws::check(store, ledger).await?;

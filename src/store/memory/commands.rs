@@ -27,6 +27,13 @@ impl Tables {
             let dropped = row.follow_up.take_if(|follow_up| is_cancel && follow_up.run == *run);
             return dropped.map_or(Answer::OtherRun, |_| Answer::Ended(End::Cancelled, None));
         }
+        if let (Action::CancelWithoutUndo { retention }, true) = (action, row.is_open()) {
+            row.undo = None;
+            return self.cancel(name, *retention, None);
+        }
+        if let (Action::Cancel { retention }, true) = (action, row.end.is_some() && row.is_open()) {
+            return self.cancel(name, *retention, None);
+        }
         if let Some(version) = version.filter(|_| row.end.is_none() && want_of(action).is_some()) {
             return self.versioned_command(name, action, version);
         }
@@ -57,7 +64,7 @@ impl Tables {
                 row.is_signalled = true;
             }
             (_, Some((end, _))) => return Answer::Ended(end.clone(), None),
-            (Action::Retry | Action::Forward { .. }, None) => {}
+            (Action::Retry | Action::CancelWithoutUndo { .. } | Action::Forward { .. }, None) => {}
             (Action::Sleep(sleep), None) => return self.sleep(me, name, sleep),
             (Action::Waiting { held, is_waiting }, None) => {
                 let confirmed = row.confirm(me, *held, &mut self.epochs);
@@ -72,7 +79,7 @@ impl Tables {
                     alarm.at_ms = alarm.at_ms.min(self.now_ms);
                 }
             }
-            (Action::Pause, None) if row.started => {
+            (Action::Pause, None) if row.started && !row.is_undoing() => {
                 row.pause();
                 row.forget(&Action::Resume);
             }
@@ -120,9 +127,11 @@ impl Tables {
 
     pub(super) fn apply_all(&mut self, filter: &Filter, action: &Action) -> Applied {
         let changes = |row: &Row| match action {
-            Action::Cancel { .. } => row.end.is_none(),
+            Action::Cancel { .. } => row.is_open() && !row.is_undoing(),
             Action::Retry => matches!(row.end, Some((End::Failed(_), _))),
-            Action::Pause => row.end.is_none() && row.started && !row.paused,
+            Action::Pause => {
+                row.end.is_none() && row.started && !row.paused && row.cancelling.is_none()
+            }
             Action::Resume => row.end.is_none() && row.paused,
             _ => false,
         };
@@ -171,14 +180,15 @@ impl Tables {
             Ok(epoch) => epoch,
             Err(refusal) => return refusal,
         };
-        if let Some(retention) = row.cancelling {
+        row.keep(Some(&sleep.checkpoint));
+        if let Some(retention) = row.due_cancel() {
             return self.cancel(name, retention, Some(me));
         }
-        row.keep(Some(&sleep.checkpoint));
         let delay = if row.inbox.has_any(&sleep.signals) { 0 } else { ms(sleep.delay) };
         let at_ms = self.now_ms.saturating_add(delay);
         row.awaited.clone_from(&sleep.signals);
-        row.sleep = Some(Alarm { at_ms, listens: sleep.listens });
+        row.sleep =
+            Some(row.cancelling.map_or(Alarm { at_ms, listens: sleep.listens }, |_| Alarm::UNDO));
         (row.keeper, row.held, row.lease_is_void, row.deaths) = (None, false, true, 0);
         row.last_error.clone_from(&sleep.error);
         Answer::Holds(epoch)
@@ -198,7 +208,10 @@ impl Tables {
         }
         self.end_as_cancelled(name, retention, informed);
         self.cancel_descendants(name, retention);
-        Answer::Ended(End::Cancelled, None)
+        match self.rows.get(name).filter(|row| row.is_undoing()) {
+            Some(row) => Answer::Run(row.run, row.work.kind.clone()),
+            None => Answer::Ended(End::Cancelled, None),
+        }
     }
 
     fn cancel_descendants(&mut self, name: &Name, retention: Duration) {
@@ -211,7 +224,8 @@ impl Tables {
         };
         let mut descendants = Vec::new();
         for (child, row) in &mut self.rows {
-            if row.end.is_none() && child.as_str().starts_with(name.as_str()) && descends(child) {
+            let is_due = row.is_open() && !(row.undo.is_some() && row.has_cancel_command());
+            if is_due && child.as_str().starts_with(name.as_str()) && descends(child) {
                 row.follow_up = None;
                 descendants.push(child.clone());
             }
@@ -221,6 +235,9 @@ impl Tables {
 
     fn end_as_cancelled(&mut self, name: &Name, retention: Duration, informed: Option<&str>) {
         let Some(row) = self.rows.get_mut(name) else { return };
+        if row.undo.is_some() {
+            return self.request_undo(name, retention);
+        }
         let (run, at_ms) = (row.run, self.now_ms);
         // A paused run has no keeper while all nodes are full, and any of them may have it in memory.
         let sessions = match row.keeper.take() {

@@ -26,6 +26,7 @@ impl Tables {
             session: row.keeper.clone().or_else(|| Some(row.owner.as_ref()?.0.clone())),
             dismissed: row.is_dismissed(),
             paused_for: row.paused_for,
+            is_undoing: row.is_undoing(),
             ..Summary::new(name.clone(), row.run, kind, status, note)
         }
     }
@@ -39,6 +40,7 @@ impl Tables {
         };
         let is_omitted = (filter.with_note && note(row).is_empty())
             || (filter.without_queued && state == Some(State::Waiting) && !row.started)
+            || (filter.failed_only_with_undos && state == Some(State::Failed) && !row.is_open())
             || (filter.without_dismissed && row.is_dismissed());
         !is_omitted
             && is_in_scope(filter, name, row)

@@ -8,6 +8,7 @@ mod polls;
 mod row;
 mod samples;
 mod sessions;
+mod undo;
 mod versions;
 mod watches;
 mod writes;
@@ -282,6 +283,10 @@ impl Ledger for MemoryStore {
         let applied = self.begin().apply_all(filter, action);
         self.wakes.send_replace(());
         Ok(applied)
+    }
+
+    fn keeps_undos(&self) -> bool {
+        true
     }
 
     fn versions_commands(&self) -> bool {

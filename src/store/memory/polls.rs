@@ -90,7 +90,10 @@ impl Tables {
         let due: Vec<_> =
             ended.filter_map(|(name, row)| Some((name.clone(), row.follow_up.clone()?))).collect();
         for (name, next) in due {
-            self.enqueue(&name, next.run, &next.work, &next.how);
+            match self.rows.get(&name).is_some_and(Row::is_open) {
+                true => self.request_undo(&name, super::undo::RETENTION),
+                false => drop(self.enqueue(&name, next.run, &next.work, &next.how)),
+            }
         }
     }
 
@@ -118,7 +121,11 @@ impl Tables {
         open.retain(|(_, row)| row.end.is_none() && row.keeper.is_none());
         open.retain(|(_, row)| uses_ledger || !is_large(row));
         open.retain(|(_, row)| match row.started {
-            true => row.sleep.is_none() || self.controls.pause_of(&row.work.kind, None).is_none(),
+            true => {
+                row.sleep.is_none()
+                    || row.is_undoing()
+                    || self.controls.pause_of(&row.work.kind, None).is_none()
+            }
             false => self.controls.pause_of(&row.work.kind, row.key()).is_none(),
         });
         open.sort_by_cached_key(|(name, row)| {

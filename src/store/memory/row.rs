@@ -11,6 +11,7 @@ use crate::clock::ms;
 use crate::rules::ids::Name;
 use crate::rules::inbox::Inbox;
 use crate::rules::lease::Epoch;
+use crate::rules::undo::UndoStage;
 use crate::store::{
     Action, Answer, Checkpoint, Claim, CommandLog, End, Enqueue, GENERATION_SHIFT, Held, Summary,
     Waits, Work,
@@ -73,6 +74,8 @@ pub(super) struct Row {
     pub(super) paused_for: Duration,
     pub(super) follow_up: Option<Box<FollowUp>>,
     pub(super) previous: Option<Previous>,
+    /// The stage of the checkpoint. Only a failure outlasts it, and only the stage `Pending`.
+    pub(super) undo: Option<UndoStage>,
 }
 
 /// The end of a sleep.
@@ -153,6 +156,7 @@ impl Row {
             commands: CommandLog::default(),
             follow_up: None,
             previous: None,
+            undo: None,
         }
     }
 
@@ -180,7 +184,7 @@ impl Row {
     /// Returns the time from which a queued or sleeping run is due.
     pub(super) fn due_ms(&self) -> Option<u64> {
         match self.started {
-            true => self.sleep.map(|alarm| alarm.at_ms),
+            true => self.sleep.filter(|it| *it != Alarm::UNDO).map(|alarm| alarm.at_ms),
             false => Some(self.queued_ms.max(self.how.not_before_ms.unwrap_or(0))),
         }
     }
@@ -197,6 +201,7 @@ impl Row {
     pub(super) fn dismiss(&mut self, failure: &Summary) -> bool {
         matches!(self.end, Some((End::Failed(_), _)))
             && (self.run, self.ended_ms()) == (failure.run, failure.ended_ms)
+            && self.undo.is_none()
             && !std::mem::replace(&mut self.dismissed, true)
     }
 
@@ -207,7 +212,8 @@ impl Row {
 
     pub(super) fn finish(&mut self, end: End, now_ms: u64, retention: Duration) {
         self.close_inbox(&end);
-        let until_ms = now_ms.saturating_add(ms(retention));
+        self.undo.take_if(|stage| *stage == UndoStage::Done || !matches!(end, End::Failed(_)));
+        let until_ms = self.undo.map_or(now_ms.saturating_add(ms(retention)), |_| u64::MAX);
         (self.last_end_ms, self.command, self.dismissed) = (now_ms, None, false);
         if end == End::Cancelled {
             let remains = |it: &Checkpoint| {
@@ -364,6 +370,7 @@ impl Row {
                 self.forget_crashes();
             }
             self.checkpoint = Some(new.clone());
+            self.note_undo(new.undo());
         }
     }
 }

@@ -23,6 +23,11 @@ impl Tables {
         let is_unversioned_pause = row.paused && row.command.is_none() && row.quarantine.is_none();
         match action {
             Action::Cancel { .. } => return self.record(name, action, version.max(row.version)),
+            Action::Resume if row.is_undoing() => {
+                if version > row.version {
+                    self.send_cancel(name, "resume");
+                }
+            }
             _ if row.cancelling.is_some() => return Answer::Ended(End::Cancelled, None),
             _ if version > row.version => drop(self.record(name, action, version)),
             _ if is_pause && is_unversioned_pause => drop(self.record(name, action, row.version)),
@@ -38,6 +43,7 @@ impl Tables {
         let changes = |row: &Row| match action {
             _ if row.work.kind.is_internal() => false,
             Action::Retry => matches!(row.end, Some((End::Failed(_), _))),
+            Action::Cancel { .. } if row.end.is_some() => row.is_open(),
             _ if row.end.is_some() => false,
             Action::Cancel { .. } => row.cancelling.is_none() || row.follow_up.is_some(),
             _ if row.cancelling.is_some() => false,
@@ -99,8 +105,11 @@ impl Tables {
         // A repeated write keeps a follow-up that was requested since.
         row.follow_up.take_if(|_| is_cancel && version > row.version);
         let unversioned = Command::new(name.clone(), row.run, action.clone());
+        // A run that no session holds gets a version of the store's own.
+        let is_requested = is_cancel && row.holder(&self.epochs).is_none();
         let answer = self.apply("", &unversioned);
-        if let Some(row) = self.rows.get_mut(name).filter(|row| row.end.is_none()) {
+        if let Some(row) = self.rows.get_mut(name).filter(|row| row.end.is_none() && !is_requested)
+        {
             (row.command, row.version) = (Some(action.clone()), version);
             row.paused &= !is_cancel;
             let logged = match action {
@@ -114,7 +123,7 @@ impl Tables {
         answer
     }
 
-    fn notify_keeper(&mut self, name: &Name) {
+    pub(super) fn notify_keeper(&mut self, name: &Name) {
         let Some(Row { keeper: Some(keeper), run, .. }) = self.rows.get(name) else { return };
         let (keeper, name, at_ms) = (keeper.clone(), name.clone(), self.now_ms);
         self.notices.push(Notice { keeper, name, run: *run, at_ms, is_command: true });

@@ -9,6 +9,7 @@ use super::Tables;
 use super::row::{FollowUp, Previous, Row};
 use crate::rules::family::{self, Bond};
 use crate::rules::ids::Name;
+use crate::rules::undo::UndoStage;
 use crate::store::{Action, Answer, Change, Claim, End, Enqueue, Work, Write};
 
 /// The retention of a child that is created after its parent was cancelled.
@@ -28,7 +29,7 @@ impl Tables {
         match change {
             Change::Enqueue(work, how) => return Ok(self.enqueue(name, *run, work, how)),
             Change::Start(work) | Change::Claim(Claim { work, .. }) => {
-                if self.rows.get(name).is_none_or(|old| old.end.is_some() && old.run < *run) {
+                if self.rows.get(name).is_none_or(|old| !old.is_open() && old.run < *run) {
                     self.insert(name, *run, work, &Enqueue::default(), Some(me));
                 }
             }
@@ -48,7 +49,7 @@ impl Tables {
             _ if row.run != *run => Err(Answer::OtherRun),
             Change::Claim(claim) => {
                 row.may_claim(me, claim, epochs)?;
-                Ok(match row.cancelling {
+                Ok(match row.due_cancel() {
                     Some(retention) => self.cancel(name, retention, Some(me)),
                     None => row.claim((me, revision), claim, epochs),
                 })
@@ -59,27 +60,37 @@ impl Tables {
                 if *release {
                     (row.held, row.deaths) = (false, 0);
                 }
-                Ok(match row.cancelling.filter(|_| *release) {
+                Ok(match row.due_cancel().filter(|_| *release) {
                     Some(retention) => self.cancel(name, retention, Some(me)),
                     None => Answer::Holds(epoch),
                 })
             }
             Change::End { held, end, checkpoint, retention } => {
                 row.may_end(me, *held, end, epochs)?;
+                row.keep(checkpoint.as_ref());
                 if *end == End::Cancelled {
-                    return Ok(self.cancel(name, *retention, held.map(|_| me)));
+                    // Only the holder ends a run with undos. If another node has ended it in gossip, it starts again.
+                    if row.undo.is_some() {
+                        row.undo.take_if(|_| held.is_some());
+                        (row.retried, _) = (true, row.keeper.take_if(|_| !row.held));
+                    }
+                    self.cancel(name, *retention, held.map(|_| me));
+                    return Ok(Answer::Ended(End::Cancelled, None));
                 }
                 // A failure must not undo a cancel: a retry would continue the run.
                 if let (End::Failed(_), Some(retention)) = (end, row.cancelling) {
-                    return Ok(self.cancel(name, retention, Some(me)));
+                    match (row.undo, &row.owner) {
+                        (Some(UndoStage::Done), _) => {}
+                        (Some(_), Some((_, held))) => return Ok(Answer::Holds(held.epoch)),
+                        _ => return Ok(self.cancel(name, retention, Some(me))),
+                    }
                 }
-                row.keep(checkpoint.as_ref());
                 row.remains = checkpoint.clone().filter(|_| matches!(end, End::Finished(_)));
                 row.finish(end.clone(), self.now_ms, *retention);
                 Ok(Answer::Ended(end.clone(), None))
             }
             Change::Pause => {
-                if row.started && row.holder(epochs).is_none() {
+                if row.started && row.holder(epochs).is_none() && row.cancelling.is_none() {
                     row.pause();
                     row.forget(&Action::Pause);
                 }
@@ -100,7 +111,7 @@ impl Tables {
         // Callers already wait for the id of an earlier follow-up.
         let promised = old.follow_up.as_ref().map(|follow_up| follow_up.run);
         let next = after(old.run, promised.unwrap_or(run));
-        if old.end.is_some() {
+        if !old.is_open() {
             let owner = old.follow_up.take().and(old.owner.clone()).map(|(by, _)| by);
             let run = promised.map_or(run, |_| next);
             if let Some(previous) = &mut self.insert(name, run, work, how, None).previous {
@@ -109,8 +120,9 @@ impl Tables {
             return Answer::Run(run, work.kind.clone());
         }
         let has_begun = old.started || old.owner.is_some();
-        if !has_begun || old.work.kind != work.kind || !(how.follow_up || old.cancelling.is_some())
-        {
+        let follows =
+            has_begun && old.work.kind == work.kind && (how.follow_up || old.cancelling.is_some());
+        if !follows && old.end.is_none() {
             return joined;
         }
         old.follow_up =

@@ -39,6 +39,7 @@ impl TaskLoop {
         let (name, epoch) = (self.spec.name, self.line.lease().epoch);
         let text = match outcome {
             Outcome::Failed(text) => text,
+            Outcome::Cancelled => return Event::Ended { name, epoch, outcome, last: None },
             Outcome::Done(mut output) => {
                 // Readers find an output that is too large for the links in the store.
                 if output.len() > limits::OUTPUT {
@@ -113,7 +114,8 @@ impl TaskLoop {
                     return self.stuck(Stuck::Unkeepable(error.to_string())).await;
                 }
                 Err(error) if error.is_fatal() => {
-                    return self.ended(Outcome::Failed(error.to_string())).await;
+                    let exit = self.give_up(error.to_string());
+                    return self.exit(exit).await;
                 }
                 Err(error) => {
                     tracing::warn!(

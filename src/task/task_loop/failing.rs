@@ -55,7 +55,7 @@ impl TaskLoop {
                 if !error.is_stuck() {
                     self.keep_children();
                 }
-                let then = match error.is_stuck() {
+                let then = match error.is_stuck() || self.cx.shared().is_undoing() {
                     true => "it is parked with its last state: fix the cause, then `resume`",
                     false => {
                         "the run has failed, and its last state is kept for the retention period: fix the cause, then call `Handle::retry`"

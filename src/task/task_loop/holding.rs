@@ -105,7 +105,7 @@ impl TaskLoop {
                 // Not `Event::Want`, which a node ignores if it has the run's tombstone beside this copy.
                 Answer::Ended(End::Cancelled, _) => {
                     let (name, run, want) =
-                        (self.spec.name.clone(), self.spec.run.uuid, Want::Cancel);
+                        (self.spec.name.clone(), self.spec.run.uuid, Want::CancelWithoutUndo);
                     self.wires.send(Event::Commanded { name, run, want, version: 1 }).await;
                 }
                 Answer::Ended(End::Finished(output), _) => {
@@ -139,6 +139,7 @@ impl TaskLoop {
             self.read_args(&hold).await?;
         }
         self.read_pauses(&hold).await?;
+        self.check_cancel(&hold).await?;
         let Past { closely, proof, .. } = self.manners.past;
         if !proof.is_zero() {
             self.wires.send(Event::Granted { name: self.spec.name.clone() }).await;
@@ -215,6 +216,7 @@ impl TaskLoop {
         let (end, last) = match outcome {
             Outcome::Done(output) => (End::Finished(output.clone()), None),
             Outcome::Failed(error) => (End::Failed(one_line(error)), self.line.kept()),
+            Outcome::Cancelled => (End::Cancelled, self.line.kept()),
         };
         // Only a retry continues from this state, and a retry lifts the run's time limit.
         let last = last.map(|(header, state)| {

@@ -18,7 +18,11 @@ const STAY: Duration = Duration::from_secs(2);
 impl TaskLoop {
     /// When the store is to take over a delay that begins now. None if the delay stays in memory.
     pub(super) fn store_at(&self, sleep: &Sleep) -> Option<Time> {
-        let hold = self.wires.hold.as_ref().filter(|hold| hold.client().has_ledger());
+        let hold = self
+            .wires
+            .hold
+            .as_ref()
+            .filter(|hold| hold.client().has_ledger() && self.may_sleep_in(hold));
         // The delay has just begun, so a length of exactly `Wait::LONG` is a moment shorter by now.
         let is_long = self.wires.until(sleep.until) >= Wait::LONG - Wait::LONG / 100;
         let stay = if sleep.ends_on_call || sleep.ends_on_signal { STAY } else { Duration::ZERO };

@@ -9,6 +9,7 @@ use super::TaskLoop;
 use super::holding::{Unclaimed, must_go};
 use crate::planted::{Bug, planted};
 use crate::rules::claim::Spec;
+use crate::store::Summary;
 use crate::task::erased::Instance;
 use crate::task::hold::Hold;
 use crate::task::line::Line;
@@ -49,6 +50,13 @@ impl TaskLoop {
         if !(has_begun && self.manners.timeouts.limits_run() && hold.client().versions_commands()) {
             return Ok(());
         }
+        self.manners.past.paused =
+            self.read_row(hold).await?.map(|row| row.paused_for).unwrap_or_default();
+        Ok(())
+    }
+
+    /// The ledger's summary of this run. Waits while the store is unavailable.
+    pub(super) async fn read_row(&mut self, hold: &Hold) -> Result<Option<Summary>, Unclaimed> {
         let (mut sights, len) = (hold.client().sights(), self.line.kept_len());
         let Spec { name, run, .. } = &self.spec;
         let reading = async {
@@ -59,13 +67,11 @@ impl TaskLoop {
                 }
             }
         };
-        let row = tokio::select! {
+        tokio::select! {
             biased;
-            () = must_go(&mut self.wires, name, len) => return Err(Unclaimed::Stop),
-            row = reading => row,
-        };
-        self.manners.past.paused = row.map(|row| row.paused_for).unwrap_or_default();
-        Ok(())
+            () = must_go(&mut self.wires, name, len) => Err(Unclaimed::Stop),
+            row = reading => Ok(row),
+        }
     }
 
     /// Gives a task that has made no step a checkpoint, whose header a store can keep. Call it

@@ -434,7 +434,7 @@ impl Task {
             have.for_each(|session| local.replicas.copies.acknowledge(session, header.position));
         }
         self.inherit_backoff(header.as_ref().map_or(0, |header| header.position.seq));
-        if self.keep_instead(env) {
+        if self.cancel_before_start(env) || self.keep_instead(env) {
             return;
         }
         if self.isolate_instead(env) {
@@ -445,8 +445,9 @@ impl Task {
         if !self.local.as_deref().is_some_and(may_run) {
             return self.ask_for_votes(env, from);
         }
-        let as_is = self.accepts_loss();
+        let (as_is, is_cancelled) = (self.accepts_loss(), self.wanted().is_cancel());
         let Some(local) = &mut self.local else { return };
+        local.steps.undoes = is_cancelled;
         (local.draft.resting, local.draft.lost) = (false, false);
         local.draft.note.clear();
         local.doing = Doing::Running;

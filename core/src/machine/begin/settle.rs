@@ -57,7 +57,10 @@ impl Task {
             checkpointed: prior.checkpointed,
             strikes,
             deaths: deaths.tried(purpose == Purpose::Trial),
-            note: String::new(),
+            note: top
+                .filter(|_| cause != Cause::Unparked)
+                .map(Claim::failed_undo)
+                .unwrap_or_default(),
             heeded: top.map_or(0, |top| top.heeded),
             expired: false,
             unkept: false,

@@ -65,6 +65,9 @@ impl Task {
         if env.said.state == NodeState::Joining || env.said.state.is_fenced() {
             return env.reply_to(caller, Err(CallError::NotReady));
         }
+        if again && self.delays_next_run(env) {
+            return env.reply_to(caller, Err(CallError::Undoing));
+        }
         let settling = self.local.as_deref_mut().filter(|local| local.is_settling());
         let placing = self.calls.as_mut().and_then(|calls| calls.placing.values_mut().next_back());
         let under_way = settling.map(|local| (&local.spec, &mut local.callers));

@@ -33,9 +33,11 @@ impl Env {
 }
 
 impl Task {
-    /// How long the output of a run is kept: while its parent lives (Rule 29), or as its kind says.
+    /// How long the output of a run is kept: while its parent lives (Rule 29), while it has undos (Rule 39), or as its kind says.
     pub(crate) fn retention(&self, env: &Env) -> Duration {
-        if env.has_living_parent(&self.name) {
+        if env.has_living_parent(&self.name)
+            || (self.is_failed_with_undos() && !self.is_in_ledger(env))
+        {
             return NodeRecord::MAX_RETENTION;
         }
         self.spec.as_ref().map_or(env.config.timing.retention, |it| env.retention_of(&it.kind))
@@ -239,6 +241,9 @@ impl Task {
 
     /// Keeps the last state of a revoked failure as a checkpoint, which the new owner can find.
     pub(crate) fn on_loaded_last_state(&mut self, env: &mut Env, header: Header, state: Bytes) {
+        if self.undo_failure(env, &header, &state) {
+            return;
+        }
         if let Some(spec) = self.spec_of(header.run).filter(|_| header.describes(&state)).cloned() {
             self.keep(env, &spec, header, state, None);
             self.keep_run(env);

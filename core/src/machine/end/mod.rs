@@ -114,7 +114,7 @@ impl Task {
                 self.publish_desired(env);
                 self.replicate_sealed(env);
             }
-            Why::Cancel => self.end(env, Phase::Cancelled, None, String::new()),
+            Why::Cancel => self.end_or_undo(env),
         }
     }
 
@@ -159,6 +159,7 @@ impl Task {
         let (phase, output, note) = match outcome {
             Outcome::Done(output) => (Phase::Finished, Some(output), String::new()),
             Outcome::Failed(error) => (Phase::Failed, last, error),
+            Outcome::Cancelled => (Phase::Cancelled, None, String::new()),
         };
         // Each build is to try the args again after a retry.
         self.edit(|local| drop(local.draft.unread.take_if(|unread| unread.only_args)));

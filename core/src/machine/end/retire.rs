@@ -57,8 +57,10 @@ impl Task {
     /// Counts the task among the ended ones, and among the ends that this node keeps whole.
     pub(crate) fn count_end(&mut self, env: &mut Env) {
         let has_end = self.claims.ended().is_some() || self.claims.is_empty() && self.end.is_some();
-        let is_whole =
-            self.end_copies().is_some() && self.retiring.is_none() && !self.is_in_ledger(env);
+        let is_whole = self.end_copies().is_some()
+            && self.retiring.is_none()
+            && !self.is_in_ledger(env)
+            && !self.is_failed_with_undos();
         let counted = Counted {
             is_ended: has_end && self.mine().is_none(),
             whole_since: self.published_end().filter(|_| is_whole),

@@ -43,7 +43,13 @@ impl Task {
         env.reply_to(caller, Err(refused));
     }
 
-    fn go_on(&mut self, env: &mut Env, caller: Caller, run: RunId, last: Option<(Header, Bytes)>) {
+    pub(crate) fn go_on(
+        &mut self,
+        env: &mut Env,
+        caller: Caller,
+        run: RunId,
+        last: Option<(Header, Bytes)>,
+    ) {
         let Some(spec) = self.spec_of(run).cloned() else {
             return env.reply_to(caller, Err(CallError::Unknown));
         };
@@ -67,7 +73,8 @@ impl Task {
             env.tombstone(&self.name).is_some_and(|it| it.run == run && !it.in_ledger);
         // A flow's record shows each retry.
         let is_logged = last.as_ref().is_some_and(|(header, _)| header.trail.is_some())
-            && !self.is_in_ledger(env);
+            && !self.is_in_ledger(env)
+            && !self.is_cancelled(run);
         if was_retired || is_logged {
             let lowest = if was_retired { env.now.unix() } else { 1 };
             self.write_command_from(env, run, (Want::Run, "retry"), lowest);

@@ -137,7 +137,7 @@ impl Task {
             epoch,
             terms: env.config.terms_of(&spec.kind),
             deaths: source.deaths.clone().tried(false),
-            note: String::new(),
+            note: source.failed_undo(),
             unkept: false,
             resting: false,
             waits: self.waits(spec.run),

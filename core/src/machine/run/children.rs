@@ -106,7 +106,7 @@ impl Task {
         let is_cancelled = self
             .desired
             .as_deref()
-            .is_some_and(|order| family::tag(order.run) == run && order.want == Want::Cancel);
+            .is_some_and(|order| family::tag(order.run) == run && order.want.is_cancel());
         match (claim.map(|claim| &claim.phase), before) {
             (Some(Phase::Cancelled), _) | (_, Fate::Cancelled) => Fate::Cancelled,
             (Some(Phase::Finished), _) => Fate::Over,
@@ -131,10 +131,11 @@ impl Task {
 
     /// The owner of a child cancels it once its parent is cancelled.
     pub(crate) fn look_parent(&mut self, env: &mut Env) {
-        let Some(run) = self.mine().map(|local| local.draft.run) else { return };
+        let own = self.mine().map(|local| local.draft.run);
+        let Some(run) = own.or_else(|| self.own_failure_with_undos(env)) else { return };
         let Some((parent, Bond::Attached)) = family::parent_of(&self.name) else { return };
         let follows = env.families.0.get(&parent).is_some_and(|of| of.fate == Fate::Cancelled);
-        if follows && self.wanted() != Want::Cancel {
+        if follows && !self.wanted().is_cancel() {
             self.write_command(env, run, Want::Cancel);
         }
     }

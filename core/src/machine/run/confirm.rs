@@ -100,7 +100,7 @@ impl Task {
             let owner = self.owner_for(env, &command.desired);
             return command.send(env, owner.as_ref());
         }
-        if command.desired.want != Want::Cancel {
+        if !command.desired.want.is_cancel() {
             self.announce_command(env, &command.desired);
         }
         match self.take_unconfirmed() {
@@ -129,10 +129,12 @@ impl Task {
         self.learn_desired(env, known.clone());
         let Some(mut command) = self.take_unconfirmed() else { return };
         let own = &command.desired;
-        let is_same = known.want == own.want;
+        let is_same = known.want.fulfils(own.want);
         // A different command counts only if the owner has put it after this one.
         if known.run.uuid == own.run.uuid
-            && (known.version >= own.version || known.want == Want::Cancel)
+            && (known.version >= own.version
+                || known.want.rank() > own.want.rank()
+                || known.want == Want::Cancel)
             && (is_same || command.is_obeyed)
         {
             if is_same && self.owner_for(env, own).as_ref() == Some(from) {
@@ -155,7 +157,7 @@ impl Task {
     }
 
     fn owner_for(&self, env: &Env, desired: &Desired) -> Option<SessionId> {
-        match self.addressee(env, Some(desired.run)) {
+        match self.addressee_of(env, Some(desired.run), desired.want) {
             Addressee::Live(_, owner) => owner,
             _ => None,
         }
@@ -188,14 +190,15 @@ impl Task {
         command: &mut Unconfirmed,
     ) -> Option<Result<(), CallError>> {
         let want = command.desired.want;
-        let refusal = match self.addressee(env, Some(command.desired.run)) {
-            Addressee::Live(run, _) if want != Want::Cancel && self.is_cancelled(run) => {
+        let refusal = match self.addressee_of(env, Some(command.desired.run), want) {
+            Addressee::Live(run, _) if !want.is_cancel() && self.is_cancelled(run) => {
                 CallError::Cancelled
             }
             Addressee::Live(run, owner) => {
                 let is_here = owner.as_ref() == Some(&env.config.me);
                 let is_round_over = env.now.at >= command.next_round;
-                let is_overruled = self.desired_of(run).is_none_or(|known| known.want != want);
+                let is_overruled =
+                    self.desired_of(run).is_none_or(|known| !known.want.fulfils(want));
                 if is_overruled && !command.is_obeyed && (is_here || is_round_over) {
                     // At first the other command is one that this node had not heard of. Later it
                     // may as well be a newer one, which must stand.
@@ -225,7 +228,7 @@ impl Task {
                 return None;
             }
             // The cancellation keeps a failed run from being retried.
-            Addressee::Ended(_, Phase::Cancelled | Phase::Failed) if want == Want::Cancel => {
+            Addressee::Ended(_, Phase::Cancelled | Phase::Failed) if want.is_cancel() => {
                 return Some(Ok(()));
             }
             Addressee::Ended(_, Phase::Cancelled) => CallError::Cancelled,

@@ -25,15 +25,19 @@ pub(super) enum Addressee {
 impl Task {
     /// A command that is given on this node. `confirm.rs` answers its caller.
     pub(crate) fn on_want(&mut self, env: &mut Env, call: u64, run: Option<RunId>, want: Want) {
-        let result = match self.addressee(env, run) {
-            Addressee::Live(run, _) if want != Want::Cancel && self.is_cancelled(run) => {
-                Err(CallError::Cancelled)
-            }
+        let result = match self.addressee_of(env, run, want) {
             Addressee::Live(run, _) => {
-                let desired = self.write_command(env, run, want);
-                return self.spread_command(env, call, desired);
+                let desired = match self.command_for(run, want) {
+                    Some(want) if !want.is_cancel() && self.is_cancelled(run) => None,
+                    Some(want) => Some(self.write_command(env, run, want)),
+                    None => self.desired_of(run).cloned(),
+                };
+                match desired {
+                    Some(desired) => return self.spread_command(env, call, desired),
+                    None => Err(CallError::Cancelled),
+                }
             }
-            Addressee::Ended(run, Phase::Cancelled) if want == Want::Cancel => Ok(run),
+            Addressee::Ended(run, Phase::Cancelled) if want.is_cancel() => Ok(run),
             Addressee::Ended(_, Phase::Cancelled) => Err(CallError::Cancelled),
             Addressee::Ended(..) => Err(CallError::Ended),
             Addressee::Superseded => Err(CallError::Superseded),
@@ -68,20 +72,21 @@ impl Task {
 
     /// Whether this node knows of a command to cancel the run.
     pub(crate) fn is_cancelled(&self, run: RunId) -> bool {
-        self.desired_of(run).is_some_and(|desired| desired.want == Want::Cancel)
+        self.desired_of(run).is_some_and(|desired| desired.want.is_cancel())
     }
 
     /// Writes a command above the newest that this node knows.
     pub(crate) fn write_command(&mut self, env: &mut Env, run: RunId, want: Want) -> Desired {
         let name = match want {
-            Want::Run => "resume",
+            Want::Run | Want::RetryUndo => "resume",
             Want::Pause => "pause",
-            Want::Cancel => "cancel",
+            Want::Cancel | Want::Undo => "cancel",
+            Want::CancelWithoutUndo => "cancel without undo",
         };
         self.write_command_from(env, run, (want, name), 1)
     }
 
-    /// The same, with a version of at least `lowest`, and with its name for the log.
+    /// The same, with a version of at least `lowest`, and with its name for the log, if it has one.
     pub(crate) fn write_command_from(
         &mut self,
         env: &mut Env,
@@ -94,7 +99,9 @@ impl Task {
         let (name, writer) = (self.name.clone(), env.config.me.clone());
         let pauses = self.pauses_of(run).after(want, env.now.wall_ms);
         let mut log = self.commands(env, run);
-        log.push(logged, env.now.wall_ms);
+        if !logged.is_empty() {
+            log.push(logged, env.now.wall_ms);
+        }
         let desired = Desired { name, run, version, writer, want, log, pauses };
         env.push(Action::PublishDesired(desired.clone()));
         self.learn_desired(env, desired.clone());
@@ -124,8 +131,9 @@ impl Task {
             known.run == run && known.version >= version && known.writer != *from
         };
         if let Some(known) = self.desired.as_deref().filter(stands).filter(|_| is_news)
-            && known.want != want
-            && known.want != Want::Cancel
+            && known.want.rank() <= want.rank()
+            && !known.want.fulfils(want)
+            && (want == Want::RetryUndo || !known.want.is_cancel())
         {
             self.write_command(env, run, want);
         }
@@ -205,22 +213,21 @@ impl Task {
 
     /// The owner obeys.
     pub(crate) fn look_desired(&mut self, env: &mut Env) {
+        self.take_on_undo(env);
         let Some(desired) = self.desired.as_deref() else { return };
         let Some(local) = &self.local else { return };
         if desired.run != local.draft.run {
             return;
         }
+        let want = match self.wanted() {
+            want if !want.is_cancel() => want,
+            _ if self.obey_cancel(env) => Want::Run,
+            _ => return,
+        };
+        let Some(local) = &self.local else { return };
         let grace = env.config.timing.stop_grace;
         let kept = matches!(local.doing, Doing::Kept(_));
-        let looking =
-            matches!(local.doing, Doing::Finding(_) | Doing::Fetching { .. } | Doing::Voting(_));
-        match desired.want {
-            Want::Cancel if local.runs() || kept || looking => {
-                if !matches!(local.doing, Doing::Stopping(Why::Cancel)) {
-                    self.withdraw_offer(env);
-                    self.stop_for(env, Why::Cancel, grace);
-                }
-            }
+        match want {
             // What is looked for is found first: it may be the last copy, and wants replicas.
             Want::Pause if matches!(local.doing, Doing::Running) => {
                 self.withdraw_offer(env);
@@ -257,6 +264,8 @@ impl Task {
             || self.desired.as_deref().is_some_and(|desired| desired.version > local.draft.heeded);
         let waits = match *local.phase() {
             Phase::Paused => true,
+            // A cancel is no consent to lose the undos with the state.
+            Phase::Parked { .. } if local.draft.lost && self.wanted() == Want::Undo => false,
             // Only an order given since then ends a quarantine, or makes lost state acceptable.
             Phase::Quarantined | Phase::Parked { until_resumed: true } => ordered(),
             // The build that could not read it is to try again, or to do without what it would drop; or somebody

@@ -17,5 +17,6 @@ pub(crate) mod keep;
 pub(crate) mod needs;
 pub(crate) mod parked;
 pub(crate) mod replicate;
+pub(crate) mod undo;
 pub(crate) mod unread;
 pub(crate) mod versions;

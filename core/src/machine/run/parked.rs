@@ -12,19 +12,21 @@ use crate::machine::phases::Still;
 use crate::machine::task::Task;
 use crate::machine::{Env, Machine};
 use crate::message::Message;
+use crate::undo::UndoStage;
 
 impl Task {
     /// Ends a name that is mine now, or keeps it instead of running it, where that is what is wanted of it. False if
     /// its state is to be looked for: it is to run, or may be left with one copy, which is not here.
     pub(crate) fn cancel_or_keep(&mut self, env: &mut Env) -> bool {
-        if self.wanted() == Want::Cancel {
-            self.end(env, Phase::Cancelled, None, String::new());
+        if self.cancel_on_arrival(env) {
             return true;
         }
         let Some(local) = &self.local else { return true };
         let held = self.held.get(&local.draft.run);
         let is_here = held.is_some_and(|held| held.best_from(local.prior.floor.as_ref()).is_some());
-        (is_here || !local.prior.checkpointed) && self.keep_instead(env)
+        // Only its newest state tells whether a cancelled run has undos.
+        let is_known = (is_here || !local.prior.checkpointed) && self.wanted() != Want::Cancel;
+        is_known && self.keep_instead(env)
     }
 
     /// Keeps a name that is mine, whose state is here or nowhere to be found, if it is not to run.
@@ -32,7 +34,11 @@ impl Task {
         let Some(local) = &self.local else { return true };
         let (phase, note) = match (self.wanted(), &local.arrival.keep) {
             (_, Some(keep)) if keep.waits_for_resume() => {
-                (keep.clone(), "it is parked until `resume` is called".to_owned())
+                let note = Some(local.draft.failed_undo()).filter(|note| !note.is_empty());
+                (
+                    keep.clone(),
+                    note.unwrap_or_else(|| "it is parked until `resume` is called".to_owned()),
+                )
             }
             (Want::Pause, _) => (Still::PAUSED, String::new()),
             (_, Some(keep)) => (keep.clone(), self.why_kept(env, local)),
@@ -189,6 +195,9 @@ impl Task {
         let patience = env.config.timing.silence_floor;
         let Some(local) = &self.local else { return };
         let Some(newest) = self.state_version(local) else { return };
+        if UndoStage::of_version(newest).is_some() {
+            return;
+        }
         let parking = local.parking.as_deref();
         let since = parking.and_then(|parking| parking.since);
         let due = since.unwrap_or(env.now.at) + patience;

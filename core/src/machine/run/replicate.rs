@@ -21,6 +21,7 @@ use crate::machine::task::Task;
 use crate::message::{Message, Rejection};
 use crate::mode::Mode;
 use crate::time::Time;
+use crate::undo::UndoStage;
 
 /// The number of failure timeouts after which a failed replica is tried again, if no other covers it.
 const RETRY_AFTER: u32 = 6;
@@ -110,6 +111,9 @@ impl Task {
         local.latest = Some(header.clone());
         local.steps.went_on = env.now.at;
         local.draft.failed.take_if(|it| it.backoff.is_none() || it.is_before(header.position.seq));
+        if header.undo() == Some(UndoStage::Begun) {
+            env.agenda.dirty.insert(self.name.clone());
+        }
         // The claim is published anyway when its first checkpoint is acknowledged.
         local.draft.waits |= !local.draft.checkpointed && header.wait.is_some_and(Wait::is_long);
         // An answer to it may come much later.

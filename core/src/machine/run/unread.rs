@@ -34,7 +34,8 @@ impl Task {
     /// Whether somebody has resumed a run after the order of this version.
     pub(crate) fn is_resumed(&self, spec: &Spec, heeded: u64) -> bool {
         self.desired.as_deref().is_some_and(|desired| {
-            desired.run == spec.run && desired.want == Want::Run && desired.version > heeded
+            let resumes = matches!(desired.want, Want::Run | Want::RetryUndo);
+            desired.run == spec.run && resumes && desired.version > heeded
         })
     }
 

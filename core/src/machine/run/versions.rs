@@ -165,7 +165,8 @@ impl Machine {
     /// The kinds this node runs, the versions of their states it reads, and the one it writes now.
     pub fn kinds(&self) -> impl Iterator<Item = (&Kind, Versions, u32)> {
         self.env.config.record.kinds.iter().map(|(kind, own)| {
-            (kind, *own, self.env.versions.readers.written.get(kind).copied().unwrap_or(own.newest))
+            let own = own.without_undo();
+            (kind, own, self.env.versions.readers.written.get(kind).copied().unwrap_or(own.newest))
         })
     }
 }
@@ -185,7 +186,8 @@ impl Env {
             !ranges.is_empty()
         });
         for (kind, own) in &self.config.record.kinds {
-            let version = self.versions.readers.common(kind, *own);
+            let own = own.without_undo();
+            let version = self.versions.readers.common(kind, own);
             let before = self.versions.readers.written.insert(kind.clone(), version);
             if before.unwrap_or(own.newest) != version {
                 self.out.actions.push_back(Action::WriteVersion { kind: kind.clone(), version });

@@ -8,7 +8,7 @@ pub(crate) mod reason;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::claim::{Claim, Phase, Want};
+use crate::claim::{Claim, Phase};
 use crate::ids::SessionId;
 use crate::io::{Cause, Gone, Notice};
 use crate::machine::local::Purpose;
@@ -265,9 +265,9 @@ impl Task {
         let able = self.candidates(env, spec, version, &BTreeSet::new());
         let mut eligible: Vec<&SessionId> =
             able.iter().map(|candidate| candidate.session).collect();
-        // Any node can end a task that is cancelled.
+        // Any node can end a task that is cancelled, unless that has undos.
         let cancelled =
-            self.desired_of(top.run).is_some_and(|desired| desired.want == Want::Cancel);
+            self.desired_of(top.run).is_some_and(|it| it.want.is_cancel() && !it.want.is_undo());
         if cancelled && !eligible.contains(&me) {
             eligible.push(me);
         }

@@ -43,6 +43,7 @@ mod rules_runs;
 mod rules_saturation;
 mod rules_settling;
 mod rules_trials;
+mod rules_undo;
 mod rules_unread;
 mod rules_versions;
 mod rules_votes;

@@ -185,6 +185,15 @@ impl AnyTask {
         self.note("cancel", None).await
     }
 
+    /// Cancels the task, and skips its undos. See [`Handle::cancel_without_undo`].
+    ///
+    /// # Errors
+    /// The same as for [`Handle::cancel`].
+    pub async fn cancel_without_undo(&self) -> Result<(), HandleError> {
+        self.handle().cancel_without_undo().await?;
+        self.note("cancel without undo", None).await
+    }
+
     /// Sends a signal with an optional [key](crate::tasks::Sending::key). The task reads the value
     /// as `serde_json` would. See [`Handle::signal`].
     ///

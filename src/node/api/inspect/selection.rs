@@ -86,6 +86,12 @@ impl Selection {
             && self.command.is_none_or(|it| it.applies_to(state, named.is_some()))
     }
 
+    /// Whether the selection has the failed runs that a cancel would undo.
+    fn has_pending_undos(&self) -> bool {
+        self.command == Some(BulkCommand::Cancel)
+            && self.query.state.is_none_or(|named| named == TaskState::Failed)
+    }
+
     fn omits_dismissed(&self) -> bool {
         self.query.failing || self.command == Some(BulkCommand::Dismiss)
     }
@@ -128,7 +134,9 @@ impl Selection {
             _ if query.failing => vec![Quarantined, Failed, Waiting],
             _ => vec![Paused, Quarantined, Finished, Failed, Cancelled, Waiting],
         };
-        states.retain(|state| self.has_state(task_state(*state)));
+        states.retain(|it| {
+            self.has_state(task_state(*it)) || (*it == Failed && self.has_pending_undos())
+        });
         Filter {
             prefix: query.prefix.clone(),
             kinds: query.kind.iter().cloned().collect(),
@@ -140,6 +148,7 @@ impl Selection {
             sleeping: query.rest.map(|rest| rest == Rest::Sleeping),
             without_queued: self.command == Some(BulkCommand::Pause) && !self.all_rows,
             without_dismissed: self.omits_dismissed(),
+            failed_only_with_undos: self.has_pending_undos(),
             folded: query.folded,
             after: self.after.clone(),
             order: match query.sort {
@@ -192,7 +201,8 @@ impl Node {
             let Entry { name, state, run, .. } = entry;
             parents.extend(scope.folded_under(name));
             if scope.has_name(name)
-                && selection.has_state(*state)
+                && (selection.has_state(*state)
+                    || (selection.has_pending_undos() && entry.has_pending_undos()))
                 && query.node.as_ref().is_none_or(|node| *node == entry.node)
                 && (!query.failing || troubled.contains(name))
                 && query

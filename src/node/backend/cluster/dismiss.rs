@@ -13,6 +13,7 @@ use crate::node::shared::records::task_state;
 use crate::node::wire::question::Question;
 use crate::registry::TaskState;
 use crate::rules::compat::Feature;
+use crate::rules::undo::is_pending;
 
 const DISK_POLL: Duration = Duration::from_millis(5);
 
@@ -31,6 +32,7 @@ pub(crate) async fn dismiss(backend: &dyn Backend, task: &TaskRef) -> Result<(),
         return Err(HandleError::Superseded);
     }
     check_failed(entry.state)?;
+    check_undone(&entry.note)?;
     // An older node would still report its own failures.
     if let Some(node) = node.older_node(Feature::Dismissals).await? {
         let older = RunError::OlderNode { feature: "`dismiss`", node };
@@ -69,6 +71,12 @@ pub(crate) fn check_failed(state: TaskState) -> Result<(), HandleError> {
             "only a failed task can be dismissed, and this one is {state}; to end it, use `cancel`"
         ))),
     }
+}
+
+/// Refuses to dismiss a failure with this error, if the run's work would stay done in silence.
+pub(crate) fn check_undone(error: &str) -> Result<(), HandleError> {
+    let why = "the run's steps are not undone: `cancel` undoes them, and `cancel --without-undo` leaves them";
+    if is_pending(error) { Err(HandleError::Refused(why.to_owned())) } else { Ok(()) }
 }
 
 pub(crate) const UNSUPPORTED: &str =

@@ -36,5 +36,5 @@ pub(super) async fn start(
         return Err(EncodeError::TooLarge { what: Value::Args, limit: limits::ARGS }.into());
     }
     let name = spec.name.clone();
-    Ok(TaskRef::placed(node, name, node.place(spec, again).await?))
+    Ok(TaskRef::placed(node, name, super::undo::place(node, spec, again).await?))
 }

@@ -31,7 +31,9 @@ impl LedgerBackend {
         task: &TaskRef,
         want: Want,
     ) -> Result<(), HandleError> {
-        if task.active().is_some_and(|entry| !entry.in_store) {
+        if task.active().is_some_and(|entry| !entry.in_store)
+            || self.resumes_undo(task, want).await?
+        {
             return command_in_gossip(task, want).await;
         }
         let described = tokio::select! {
@@ -48,7 +50,7 @@ impl LedgerBackend {
             }
             Err(error) => return Err(HandleError::Refused(error.to_string())),
         };
-        if want == Want::Cancel
+        if want.is_cancel()
             && let Some(result) = self.cancel_follow_up(task, &summary).await
         {
             return result;
@@ -67,16 +69,23 @@ impl LedgerBackend {
                 return result.map_err(|_| HandleError::TimedOut);
             }
         };
-        match end {
-            Some(End::Cancelled) if want != Want::Cancel => return Err(HandleError::Cancelled),
+        match &end {
+            Some(End::Cancelled) if !want.is_cancel() => return Err(HandleError::Cancelled),
             Some(End::Cancelled) | None => {}
             Some(_) => return Err(HandleError::Ended),
         }
         if was_active {
+            // The row of a run with undos would not have ended.
+            let want = if end.is_some() { Want::CancelWithoutUndo } else { want };
             // The command stands, even if this node has closed since.
             let _ = task.node.read(move |it| it.spread_command(name, run, want, version)).await;
         }
         Ok(())
+    }
+
+    /// Whether this is a resume of a run that undoes its work on a node. Only that node needs it.
+    async fn resumes_undo(&self, task: &TaskRef, want: Want) -> Result<bool, NodeClosed> {
+        Ok(want == Want::Run && is_undoing(task).await?)
     }
 
     /// Returns a version above that of the row and that in gossip.
@@ -90,7 +99,9 @@ impl LedgerBackend {
         let name = task.name.clone();
         let of_gossip = match task.node.read(move |it| it.machine().command_of(&name, run)).await? {
             // The row may lack a cancel that was given during an outage.
-            Some((Want::Cancel, _)) if want != Want::Cancel && task.active().is_some() => {
+            Some((known, _))
+                if known.is_cancel() && !want.is_cancel() && task.active().is_some() =>
+            {
                 return Err(HandleError::Cancelled);
             }
             known => known.map_or(0, |(_, version)| version),
@@ -213,8 +224,17 @@ pub(super) const fn action(want: Want, retention: Duration) -> Action {
     match want {
         Want::Run => Action::Resume,
         Want::Pause => Action::Pause,
-        Want::Cancel => Action::Cancel { retention },
+        Want::Cancel | Want::Undo | Want::RetryUndo => Action::Cancel { retention },
+        Want::CancelWithoutUndo => Action::CancelWithoutUndo { retention },
     }
+}
+
+/// Whether gossip shows that a node has the run, and undoes its work.
+pub(super) async fn is_undoing(task: &TaskRef) -> Result<bool, NodeClosed> {
+    let Some(entry) = task.active() else { return Ok(false) };
+    let known =
+        task.node.read(move |it| it.machine().command_of(&entry.name, entry.run.uuid)).await?;
+    Ok(known.is_some_and(|(want, _)| want.is_undo()))
 }
 
 /// The action for a task whose kind comes from gossip.

@@ -34,6 +34,7 @@ impl LedgerBackend {
                     Err(error) => return Err(error),
                 };
                 check_failed(summary.status.state().map_or(TaskState::Running, task_state))?;
+                dismiss::check_undone(&summary.note)?;
                 match self.0.client.dismiss(slice::from_ref(&summary)).await {
                     Ok(None) => return Err(unsupported()),
                     Ok(Some(applied)) if applied.changed > 0 || summary.dismissed => return Ok(()),
@@ -55,7 +56,13 @@ impl LedgerBackend {
         let filter = Filter { limit: BATCH, ignores_total: true, ..filter };
         let mut failures = self.0.client.list(&filter).await?.runs;
         let last = failures.get(BATCH - 1).map(|it| it.name.clone());
-        failures.retain(|it| !it.kind.is_internal());
+        failures.retain(|it| match dismiss::check_undone(&it.note) {
+            Err(error) if pass == Pass::BacklogAgain => {
+                progress.fail(1, [format!("{}: {error}", it.name)]);
+                false
+            }
+            checked => checked.is_ok() && !it.kind.is_internal(),
+        });
         if failures.is_empty() {
             return Ok(last);
         }

@@ -114,6 +114,14 @@ impl Backend for LedgerBackend {
     }
 
     async fn command(&self, task: &TaskRef, want: Want) -> Result<(), HandleError> {
+        if want == Want::CancelWithoutUndo && !self.0.client.keeps_undos() {
+            return match cluster::commands::command_in_gossip(task, want).await {
+                Err(HandleError::Unknown | HandleError::Ended) => {
+                    self.command(task, Want::Cancel).await
+                }
+                result => result,
+            };
+        }
         match self.has_versions().await? {
             true => self.versioned_command(task, want).await,
             false => self.command_through_gossip(task, want).await,
@@ -341,6 +349,14 @@ impl Backend for LedgerBackend {
 
     async fn list(&self, filter: &Filter) -> Result<Listing, RunError> {
         self.0.client.trouble().map_or(Ok(()), Err)?;
+        if filter.failed_only_with_undos && !self.0.client.keeps_undos() {
+            let states =
+                Vec::from_iter(filter.states.iter().copied().filter(|it| *it != State::Failed));
+            return match states.is_empty() {
+                true => Ok(Listing::default()),
+                false => Ok(self.0.client.list(&Filter { states, ..filter.clone() }).await?),
+            };
+        }
         Ok(self.0.client.list(filter).await?)
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::LedgerBackend;
-use super::commands::{action, action_of_active};
+use super::commands::{action, action_of_active, is_undoing};
 use crate::node::backend::cluster::commands::command_in_gossip;
 use crate::node::backend::task::TaskRef;
 use crate::node::shared::error::{HandleError, NodeClosed};
@@ -36,6 +36,8 @@ impl LedgerBackend {
         let (client, name) = (&self.0.client, &task.name);
         if let Some(entry) = task.active() {
             match command_in_gossip(task, want).await {
+                // Such a ledger would end the run before it has undone its work.
+                Ok(()) if !client.keeps_undos() && is_undoing(task).await? => return Ok(()),
                 // A record that stayed paused would pause the task again at its next claim.
                 Ok(()) if entry.in_store && (want == Want::Run || client.trouble().is_none()) => {
                     let action = action_of_active(task, want).await?;
@@ -49,7 +51,7 @@ impl LedgerBackend {
                 result => return result,
             }
         }
-        if want == Want::Cancel
+        if want.is_cancel()
             && task.stored.is_some()
             && let Ok(Some(summary)) = client.describe(name).await
             && let Some(result) = self.cancel_follow_up(task, &summary).await
@@ -59,12 +61,13 @@ impl LedgerBackend {
         let Some(summary) = self.summary(task).await? else {
             return command_in_gossip(task, want).await;
         };
-        if want != Want::Cancel && summary.status == Status::Cancelling {
+        let is_refused = if summary.is_undoing { want == Want::Pause } else { !want.is_cancel() };
+        if is_refused && (summary.is_undoing || summary.status == Status::Cancelling) {
             return Err(HandleError::Cancelled);
         }
         let action = action(want, task.node.retention_of(&summary.kind));
         match self.apply(Command::new(name.clone(), summary.run, action)).await? {
-            Some(End::Cancelled) if want == Want::Cancel => return Ok(()),
+            Some(End::Cancelled) if want.is_cancel() => return Ok(()),
             Some(End::Cancelled) => return Err(HandleError::Cancelled),
             Some(_) => return Err(HandleError::Ended),
             None => {}

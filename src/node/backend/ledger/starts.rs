@@ -33,7 +33,8 @@ impl StoreBackend for LedgerBackend {
             let active = self.0.active_run(name);
             let found = found.filter(|found| active.is_none_or(|run| run <= found.run));
             let is_stopping = |it: &Summary| {
-                it.status == Status::Cancelling || (it.status.is_ended() && active.is_some())
+                (it.status == Status::Cancelling && !it.is_undoing)
+                    || (it.status.is_ended() && active.is_some())
             };
             if !(again && found.as_ref().is_some_and(is_stopping)) {
                 return Ok(found);

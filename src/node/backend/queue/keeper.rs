@@ -230,6 +230,14 @@ impl Kept {
             if self.observe(node, &name) {
                 continue;
             }
+            // The start has the failed run undone. The task must wait for that run, and not join it.
+            if again
+                && !self.queue.is_follow_up(&name)
+                && node.registry().get(&name).is_some_and(|it| it.has_pending_undos())
+                && let Some(waiter) = self.queue.get(&name).cloned()
+            {
+                self.queue.follow_up(waiter, None);
+            }
             let placed = tokio::select! {
                 biased;
                 placed = node.place(spec, again) => placed,
@@ -284,8 +292,16 @@ async fn follows_cancelled_run(
         return Ok(false);
     }
     let of = name.clone();
-    let cancelled = node.read(move |control| control.machine().cancelled_run(&of)).await?;
-    Ok(cancelled.is_some_and(|run| queue.follow_up_of(name, run.uuid).is_some()))
+    // A run also undoes its work after a failure, and keeps its follow-up then.
+    let cancelled = node.read(move |control| {
+        let run = control.machine().cancelled_run(&of)?;
+        control
+            .machine()
+            .command_of(&of, run.uuid)
+            .filter(|(want, _)| !want.is_undo())
+            .and(Some(run))
+    });
+    Ok(cancelled.await?.is_some_and(|run| queue.follow_up_of(name, run.uuid).is_some()))
 }
 
 /// Whether a task is an attached descendant of a run that was cancelled. That run may still be in

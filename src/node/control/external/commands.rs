@@ -59,7 +59,7 @@ impl Control {
         let action = match want {
             Want::Pause => Action::Pause,
             Want::Run => Action::Resume,
-            Want::Cancel => return,
+            _ => return,
         };
         let command = Command { version: Some(version), ..Command::new(name.clone(), run, action) };
         let (name, commands) = (name.clone(), stored.commands.clone());
@@ -117,7 +117,7 @@ impl Control {
                 continue;
             };
             // No caller has the number 0.
-            let (run, want) = (Some(entry.run), Want::Cancel);
+            let (run, want) = (Some(entry.run), Want::CancelWithoutUndo);
             self.feed(Event::Want { call: 0, name: name.clone(), run, want });
             self.runner.stop(&name, Stop::Boundary { grace: Duration::ZERO });
         }

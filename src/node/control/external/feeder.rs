@@ -473,6 +473,11 @@ impl Feeder {
                 Some(entry) if entry.state == TaskState::Waiting => {}
                 Some(entry) if !entry.state.is_ended() => return Some(Placed::Taken),
                 Some(entry) if entry.state == TaskState::Failed && may_be_retried(&entry) => {}
+                // A node has ended the run without knowing of its undos.
+                Some(entry)
+                    if entry.state == TaskState::Cancelled
+                        && is_retried
+                        && self.is_undoing(&spec).await => {}
                 Some(entry) if self.store_end(&entry, &spec.kind).await? => {
                     return Some(Placed::Taken);
                 }
@@ -502,6 +507,11 @@ impl Feeder {
         }
     }
 
+    async fn is_undoing(&self, spec: &Spec) -> bool {
+        let row = self.client.describe(&spec.name).await;
+        row.is_ok_and(|row| row.is_some_and(|it| it.run == spec.run.uuid && it.is_undoing))
+    }
+
     async fn has_slot_for(&self, kind: Kind) -> Option<bool> {
         let (_, kinds) = self.read(|control| control.machine.room_in(Mode::External)).await?;
         Some(kinds.iter().any(|(of, slots)| *of == kind && *slots > 0))
@@ -512,7 +522,8 @@ impl Feeder {
         let stands =
             matches!(state, TaskState::Paused | TaskState::Parked | TaskState::Quarantined);
         if stands && run.uuid < next.run.uuid {
-            let cancel = |reply| Command::Want { name, run: Some(run), want: Want::Cancel, reply };
+            let want = Want::CancelWithoutUndo;
+            let cancel = |reply| Command::Want { name, run: Some(run), want, reply };
             let _ = timeout(PATIENCE, self.request(cancel)).await;
         }
     }

@@ -6,6 +6,7 @@ use tokio::sync::oneshot;
 
 use crate::inspect::scope::children_prefix;
 use crate::inspect::summary::grouped;
+use crate::inspect::undoing::{failed_undo, undoing};
 use crate::inspect::verdict::Prospect;
 use crate::inspect::why::{Facts, all_paused, child_in, dismissed, may_be_troubled};
 use crate::inspect::words::{list, ms};
@@ -166,10 +167,14 @@ impl Control {
         let is_paused = |key: &&Name| {
             facts.holdup.is_none() && self.board.controls.get().paused_keys.contains_key(*key)
         };
+        let command = self.machine.command_of(name, entry.run.uuid);
+        let is_undoing = entry.is_active() && command.is_some_and(|(want, _)| want.is_undo());
         let mut info = TaskInfo {
             why: match account.and_then(|it| it.throttled_by()).filter(is_paused) {
                 Some(key) => all_paused(&Target::Key(key.clone())),
                 None if self.board.registry.is_dismissed(&entry) => dismissed(name, &entry.note),
+                None if entry.has_failed_undo() => failed_undo(&entry),
+                None if is_undoing => undoing(name, facts.why(unanswered)),
                 None => facts.why(unanswered),
             },
             rest: account.map(Rest::of).unwrap_or_default(),

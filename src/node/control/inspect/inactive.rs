@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::inspect::scope::children_prefix;
+use crate::inspect::undoing::undoing;
 use crate::inspect::why::{self, child_in, failed};
 use crate::inspect::words::{ms, span};
 use crate::inspect::{Activity, Rest, TaskInfo, Unanswered, Why};
@@ -55,6 +56,7 @@ impl Control {
             has_children,
             session,
             dismissed,
+            is_undoing,
             ..
         } = summary;
         let entry = self.board.registry.get(&name).filter(|entry| entry.run.uuid == run);
@@ -79,7 +81,9 @@ impl Control {
         });
         let why = match &status {
             _ if status.state() == Some(State::Waiting) && admission.needs_you => admission.clone(),
-            Status::Ready => pause.or(rate).unwrap_or_else(|| admission.clone()),
+            Status::Ready => {
+                pause.or(rate).filter(|_| !is_undoing).unwrap_or_else(|| admission.clone())
+            }
             Status::Scheduled(at) => Why::calm(
                 "waits_for_time",
                 format!("waits for its start time, which is in {}", span(left(*at))),
@@ -136,6 +140,7 @@ impl Control {
                 failed(&name, &note, false, child.as_ref())
             }
         };
+        let why = if is_undoing { undoing(&name, why) } else { why };
         let activity = match status {
             Status::Sleeping(at) => Some(why::finite(left(at))),
             Status::Failed => Some(None),

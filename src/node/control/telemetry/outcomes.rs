@@ -10,7 +10,8 @@ use crate::store::Stats;
 impl Control {
     pub(in crate::node) fn count_end(&self, name: &Name, outcome: &Outcome) {
         let finished = u64::from(matches!(outcome, Outcome::Done(_)));
-        let stats = Stats { finished, failed: 1 - finished, ..Stats::default() };
+        let failed = u64::from(matches!(outcome, Outcome::Failed(_)));
+        let stats = Stats { finished, failed, ..Stats::default() };
         self.machine.own(name).inspect(|own| self.count(own.kind(), stats));
     }
 

@@ -1,0 +1,224 @@
+//! A cancelled run undoes its work before it ends (Rule 39).
+//!
+//! A cancel stops the task's loop as usual. If the last state has undos, a new loop runs them.
+
+use bytes::Bytes;
+
+use super::desire::Addressee;
+use crate::branch::Header;
+use crate::claim::{Claim, Phase, Want};
+use crate::ids::{Kind, RunId};
+use crate::io::{Action, Origin};
+use crate::machine::Env;
+use crate::machine::doing::{Doing, Why};
+use crate::machine::local::{Caller, Local};
+use crate::machine::phases::Still;
+use crate::machine::task::Task;
+use crate::mode::Mode;
+use crate::record::{NodeRecord, NodeState, Versions};
+use crate::undo::{self, UndoStage};
+
+impl Env {
+    /// Whether a node is known on which runs of this kind can undo their work.
+    fn may_undo(&self, kind: &Kind) -> bool {
+        let undoes = |record: &NodeRecord| record.kinds.get(kind) == Some(&Versions::UNDOING);
+        undoes(&self.config.record)
+            || self.members.iter().any(|(_, peer)| peer.record.as_ref().is_some_and(undoes))
+    }
+}
+
+impl Task {
+    /// The stage of the newest state of a run that is known here.
+    fn undo_stage(&self, run: RunId) -> Option<UndoStage> {
+        let own = self.mine().filter(|local| local.draft.run == run);
+        let latest = own.and_then(|local| local.latest.as_ref());
+        latest.into_iter().chain(self.checkpoints(run)).find_map(Header::undo)
+    }
+
+    /// Whether the run that is here is cancelled, and has nothing to undo. `is_state_known` is false
+    /// while a newer state may be elsewhere.
+    fn ends_at_once(&self, env: &Env, is_state_known: impl FnOnce(&Local) -> bool) -> bool {
+        let Some(local) = self.local.as_deref() else { return false };
+        match self.wanted() {
+            Want::Cancel => {
+                self.undo_stage(local.draft.run).is_none()
+                    && (is_state_known(local) || !env.may_undo(&local.spec.kind))
+            }
+            want => want == Want::CancelWithoutUndo,
+        }
+    }
+
+    /// Ends a cancelled run that has just become this node's, unless it may have undos.
+    pub(crate) fn cancel_on_arrival(&mut self, env: &mut Env) -> bool {
+        if self.ends_at_once(env, |_| false) {
+            self.end(env, Phase::Cancelled, None, String::new());
+            return true;
+        }
+        // Any node may take a cancelled run over.
+        let cannot_run = |local: &Local| !self.may_run_here(env, &local.spec, None);
+        if self.wanted().is_cancel() && self.mine().is_some_and(cannot_run) {
+            self.edit(|local| _ = local.arrival.keep.get_or_insert(Still::parked(false)));
+        }
+        false
+    }
+
+    /// Ends a cancelled run whose state is found, unless it has undos. With a store, only the
+    /// task's loop learns that.
+    pub(crate) fn cancel_before_start(&mut self, env: &mut Env) -> bool {
+        let ends = self.ends_at_once(env, |local| local.draft.terms.mode != Mode::External);
+        if ends {
+            self.end(env, Phase::Cancelled, None, String::new());
+        }
+        ends
+    }
+
+    /// Nothing of a cancelled run runs here any more: it ends, or a new loop undoes its work.
+    pub(crate) fn end_or_undo(&mut self, env: &mut Env) {
+        if self.ends_at_once(env, has_state) || !self.wanted().is_cancel() {
+            return self.end(env, Phase::Cancelled, None, String::new());
+        }
+        self.take_on_undo(env);
+        if env.drain.is_some() {
+            return self.part(env);
+        }
+        self.remint(env);
+        let Some(local) = self.local.as_deref() else { return };
+        match (local.latest.clone(), local.bytes.clone()) {
+            (Some(header), Some(state)) => self.start(env, Origin::Checkpoint { header, state }),
+            (Some(header), None) => self.fetch(env, header),
+            (None, _) => self.start(env, Origin::Initial),
+        }
+    }
+
+    /// Turns the cancel of a run with undos into the command to undo, which no older node obeys by
+    /// ending the run. A run that has begun to undo by itself gets that command too.
+    pub(super) fn take_on_undo(&mut self, env: &mut Env) {
+        let own = self.mine().map(|local| (local.draft.run, local.draft.heeded));
+        let Some((run, heeded)) = own.or(self.desired.as_deref().map(|it| (it.run, 0))) else {
+            return;
+        };
+        let want = self.desired_of(run).map_or(Want::Run, |it| it.want);
+        let is_due = match self.undo_stage(run) {
+            Some(UndoStage::Pending) => want == Want::Cancel,
+            Some(UndoStage::Begun | UndoStage::Done) if own.is_some() => {
+                self.edit(|local| local.steps.undoes = true);
+                !want.fulfils(Want::Undo)
+            }
+            _ => false,
+        };
+        if is_due && self.desired.as_deref().is_none_or(|known| known.run <= run) {
+            self.write_command_from(env, run, (Want::Undo, ""), heeded.saturating_add(1));
+        }
+    }
+
+    /// Stops a cancelled run, unless it is undoing its work. Returns true if the run is kept here,
+    /// and has to run again for its undos.
+    pub(super) fn obey_cancel(&mut self, env: &mut Env) -> bool {
+        let Some(local) = self.local.as_deref() else { return false };
+        let stops = match local.doing {
+            Doing::Stopping(Why::Cancel) => false,
+            // Another copy has the state to undo.
+            Doing::Stopping(Why::Lost | Why::Yield { .. }) => self.ends_at_once(env, has_state),
+            Doing::Running | Doing::Stopping(_) => {
+                !local.steps.undoes || self.wanted() == Want::CancelWithoutUndo
+            }
+            Doing::Kept(_) if !self.ends_at_once(env, has_state) => return true,
+            Doing::Kept(_) => true,
+            Doing::Finding(_) | Doing::Fetching { .. } | Doing::Voting(_) => {
+                self.ends_at_once(env, |_| false)
+            }
+            _ => false,
+        };
+        if stops {
+            self.withdraw_offer(env);
+            self.stop_for(env, Why::Cancel, env.config.timing.stop_grace);
+        }
+        false
+    }
+
+    /// The command that a caller's `want` stands for. `None` if the run has that command already,
+    /// so that a repeated cancel does not retry an undo.
+    pub(super) fn command_for(&self, run: RunId, want: Want) -> Option<Want> {
+        let known = self.desired_of(run).map_or(Want::Run, |it| it.want);
+        match want {
+            Want::Run if known.is_undo() => Some(Want::RetryUndo),
+            Want::Cancel if known.rank() > want.rank() => None,
+            Want::Cancel if self.undo_stage(run).is_some() || self.is_failed_with_undos() => {
+                Some(Want::Undo)
+            }
+            want => Some(want),
+        }
+    }
+
+    /// Whether the name's run has failed with work that is not undone. Such an end neither expires
+    /// nor leaves gossip, unless a ledger has it.
+    pub(crate) fn is_failed_with_undos(&self) -> bool {
+        self.claims.ended().or(self.end.as_deref().map(|end| &end.claim)).is_some_and(has_undos)
+    }
+
+    /// As [`Task::addressee`]. A failure with undos takes a cancel like a run that has not ended.
+    pub(super) fn addressee_of(&self, env: &Env, run: Option<RunId>, want: Want) -> Addressee {
+        match (self.addressee(env, run), self.claims.holder()) {
+            (Addressee::Ended(run, _), Some(end))
+                if want.is_cancel() && has_undos(end) && !self.is_in_ledger(env) =>
+            {
+                Addressee::Live(run, Some(end.session.clone()))
+            }
+            (addressee, _) => addressee,
+        }
+    }
+
+    /// The failure with undos that this node publishes.
+    pub(super) fn own_failure_with_undos(&self, env: &Env) -> Option<RunId> {
+        let run = self.published_end().and(self.local.as_deref())?.draft.run;
+        let stands = self.claims.owner().is_some_and(|end| end.run == run && has_undos(end));
+        (stands && !self.is_in_ledger(env)).then_some(run)
+    }
+
+    fn failure_to_undo(&self, env: &Env) -> Option<RunId> {
+        let is_up = matches!(env.said.state, NodeState::Up | NodeState::Cordoned);
+        self.own_failure_with_undos(env).filter(|run| is_up && self.is_cancelled(*run))
+    }
+
+    /// The publisher of a cancelled failure reads its last state.
+    pub(crate) fn look_cancelled_failure(&mut self, env: &mut Env) {
+        if let Some(run) = self.failure_to_undo(env) {
+            env.push(Action::LoadLastState { name: self.name.clone(), run });
+            env.alarm_in(&self.name, env.config.timing.convergence());
+        }
+    }
+
+    /// Continues a cancelled failure from its last state, as a retry does. False for any other run.
+    pub(crate) fn undo_failure(&mut self, env: &mut Env, header: &Header, state: &Bytes) -> bool {
+        let Some(run) = self.failure_to_undo(env) else { return false };
+        // No caller has the number 0.
+        self.go_on(env, Caller::Here(0), run, Some((header.clone(), state.clone())));
+        true
+    }
+
+    /// Whether the name's next run has to wait for the undos of this one. Cancels a failure with
+    /// undos. A ledger does both itself.
+    pub(crate) fn delays_next_run(&mut self, env: &mut Env) -> bool {
+        let Some(last) = self.claims.holder().filter(|_| !self.is_in_ledger(env)) else {
+            return false;
+        };
+        let (run, want) = (last.run, self.desired_of(last.run).map_or(Want::Run, |it| it.want));
+        if has_undos(last) {
+            if !want.is_cancel() {
+                self.on_want(env, 0, Some(run), Want::Cancel);
+            }
+            return true;
+        }
+        let may_undo = || self.spec_of(run).is_some_and(|spec| env.may_undo(&spec.kind));
+        !last.phase.is_terminal() && (want.is_undo() || (want == Want::Cancel && may_undo()))
+    }
+}
+
+fn has_undos(end: &Claim) -> bool {
+    end.phase == Phase::Failed && undo::is_pending(&end.note)
+}
+
+/// False if the loop has stopped before the store gave it the state.
+fn has_state(local: &Local) -> bool {
+    local.latest.is_some() || local.draft.terms.mode != Mode::External
+}

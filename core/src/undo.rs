@@ -1,0 +1,213 @@
+//! How a run's undo shows in its checkpoints, its error and its commands (Rule 39).
+//!
+//! Older releases drop new fields when they pass a record on. So each fact here is part of a field
+//! that they know.
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use uuid::Uuid;
+
+use crate::branch::Header;
+use crate::claim::{Claim, Desired, Want};
+use crate::limits;
+use crate::record::Versions;
+
+/// How far a run is with undoing its work. Each stage has a reserved state version, which no older
+/// build reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum UndoStage {
+    /// The run has begun work that a cancel must undo.
+    Pending,
+    /// The run is undoing its work.
+    Begun,
+    /// The run has undone all its work.
+    Done,
+}
+
+impl UndoStage {
+    /// The state version of a checkpoint in this stage.
+    #[doc(hidden)]
+    pub const fn version(self) -> u32 {
+        // They descend, because a checkpoint of a higher version would pin the one before.
+        match self {
+            Self::Pending => 1_000_003,
+            Self::Begun => 1_000_002,
+            Self::Done => 1_000_001,
+        }
+    }
+
+    /// The stage that a state version stands for.
+    #[doc(hidden)]
+    pub fn of_version(version: u32) -> Option<Self> {
+        [Self::Pending, Self::Begun, Self::Done].into_iter().find(|it| it.version() == version)
+    }
+}
+
+impl Header {
+    /// `None` if the run has never had anything to undo.
+    pub fn undo(&self) -> Option<UndoStage> {
+        UndoStage::of_version(self.state_version)
+    }
+}
+
+impl Versions {
+    /// The versions of a kind whose runs can undo their work. Its other states have version 1.
+    pub const UNDOING: Self = Self { oldest: 1, newest: UndoStage::Pending.version() };
+
+    /// The versions between which a deploy chooses.
+    #[must_use]
+    pub fn without_undo(self) -> Self {
+        if self == Self::UNDOING { Self { newest: self.oldest, ..self } } else { self }
+    }
+}
+
+/// The beginning of the note of a run that is parked, because an undo has given up.
+pub const FAILED: &str = "an undo has failed: ";
+
+impl<P> Claim<P> {
+    /// The note, if it tells of an undo that has given up, and else nothing. The next owner keeps it.
+    pub(crate) fn failed_undo(&self) -> String {
+        if self.note.starts_with(FAILED) { self.note.clone() } else { String::new() }
+    }
+}
+
+/// The end of the error of a run that has failed, and has work that is not undone.
+const PENDING: &str = " (the run's steps are not undone)";
+
+/// Adds to a failed run's error that its work is not undone.
+pub fn mark_pending(error: String) -> String {
+    let error = limits::clipped(without_mark(&error).to_owned(), Claim::MAX_NOTE - PENDING.len());
+    error + PENDING
+}
+
+/// Whether a run that has failed with this error has work that is not undone.
+pub fn is_pending(error: &str) -> bool {
+    error.ends_with(PENDING)
+}
+
+/// An error without that mark. A parent's error can end with its child's.
+pub fn without_mark(error: &str) -> &str {
+    error.trim_end_matches(PENDING)
+}
+
+impl Want {
+    /// Whether the run is to end, with or without undoing its work.
+    pub const fn is_cancel(self) -> bool {
+        self.rank() > 0
+    }
+
+    /// Whether the run is to undo its work first.
+    pub const fn is_undo(self) -> bool {
+        matches!(self, Self::Undo | Self::RetryUndo)
+    }
+
+    /// A command replaces all commands of a lower rank, whatever their versions.
+    pub(crate) const fn rank(self) -> u8 {
+        match self {
+            Self::Run | Self::Pause => 0,
+            Self::Cancel => 1,
+            Self::Undo | Self::RetryUndo => 2,
+            Self::CancelWithoutUndo => 3,
+        }
+    }
+
+    /// Whether this command does what `asked` asks for.
+    pub(crate) fn fulfils(self, asked: Self) -> bool {
+        self == asked || (matches!(asked, Self::Cancel | Self::Undo) && self.rank() >= asked.rank())
+    }
+}
+
+/// The bits of a version that count. In a record, the others name a command that older releases lack.
+const VERSION_BITS: u32 = 52;
+
+/// Each such command with its mark, and with the command that older releases read instead.
+///
+/// An older node ends any run whose cancel it sees. So an undo travels as "run", for the run with
+/// the next id. That replaces the cancel on an older node, and applies to no run there.
+const DISGUISES: [(Want, u64, Want); 3] = [
+    (Want::Undo, 0x7A1, Want::Run),
+    (Want::RetryUndo, 0x7A2, Want::Run),
+    (Want::CancelWithoutUndo, 0x7A3, Want::Cancel),
+];
+
+impl Desired {
+    /// The record that is sent and stored, if it differs.
+    fn disguised(&self) -> Option<Self> {
+        let (_, mark, want) = DISGUISES.into_iter().find(|it| it.0 == self.want)?;
+        let version = (mark << VERSION_BITS) | self.version.min((1 << VERSION_BITS) - 1);
+        let mut run = self.run;
+        run.uuid = Uuid::from_u128(run.uuid.as_u128().wrapping_add(self.want.is_undo().into()));
+        Some(Self { run, version, want, ..self.clone() })
+    }
+
+    fn undisguised(mut self) -> Self {
+        let read = (self.version >> VERSION_BITS, self.want);
+        if let Some((want, ..)) = DISGUISES.into_iter().find(|it| (it.1, it.2) == read) {
+            let uuid = self.run.uuid.as_u128().wrapping_sub(want.is_undo().into());
+            (self.want, self.run.uuid) = (want, Uuid::from_u128(uuid));
+            self.version &= (1 << VERSION_BITS) - 1;
+        }
+        self
+    }
+}
+
+impl Serialize for Desired {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        Self::serialize(self.disguised().as_ref().unwrap_or(self), serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Desired {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Self::deserialize(deserializer).map(Self::undisguised)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, clippy::expect_used)]
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::ids::{Name, NodeId, RunId, SessionId};
+
+    fn desired(uuid: u128, version: u64, want: Want) -> Desired {
+        let writer = SessionId::new(NodeId::new("a").unwrap(), Uuid::nil());
+        let run = RunId { number: 1, uuid: Uuid::from_u128(uuid) };
+        Desired {
+            name: Name::new("t").unwrap(),
+            run,
+            version,
+            writer,
+            want,
+            log: Default::default(),
+            pauses: Default::default(),
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn a_disguised_command_is_read_back(uuid: u128, version in 0..1u64 << 52, at in 0..3usize) {
+            let command = desired(uuid, version, DISGUISES[at].0);
+            prop_assert_eq!(command.disguised().unwrap().undisguised(), command);
+        }
+
+        #[test]
+        fn on_an_older_node_an_undo_replaces_every_cancel_of_its_run_and_none_of_the_next(
+            uuid in 0..u128::MAX, version: u64,
+        ) {
+            let undo = desired(uuid, 1, Want::Undo).disguised().unwrap();
+            let mut cancel = desired(uuid, version, Want::Cancel);
+            prop_assert!(undo.replaces(&cancel) && undo.run != cancel.run && undo.want == Want::Run);
+            cancel.run.number += 1;
+            prop_assert!(cancel.replaces(&undo));
+        }
+
+        #[test]
+        fn a_marked_error_fits_into_a_claim(error in ".{0,600}") {
+            let marked = mark_pending(error);
+            prop_assert!(is_pending(&marked) && marked.len() <= Claim::MAX_NOTE);
+            prop_assert!(!is_pending(without_mark(&marked)));
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! Runs with undos, which no cancel ends: see `Ledger::keeps_undos`.
+
+use std::time::Duration;
+
+use super::Tables;
+use super::row::{Alarm, Row};
+use crate::rules::claim::Want;
+use crate::rules::ids::Name;
+use crate::rules::undo::UndoStage;
+use crate::store::Action;
+
+/// The retention that a cancel notes if no caller has named one. The run's end names its own.
+pub(super) const RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
+
+impl Alarm {
+    /// Marks a cancelled run that waits for a node to undo its work.
+    pub(super) const UNDO: Self = Self { at_ms: 0, listens: false };
+}
+
+impl Row {
+    pub(super) const fn is_undoing(&self) -> bool {
+        self.undo.is_some() && self.cancelling.is_some()
+    }
+
+    /// Whether a cancel has work to do: the run has not ended, or has failed with undos.
+    pub(super) const fn is_open(&self) -> bool {
+        self.end.is_none() || self.undo.is_some()
+    }
+
+    /// The retention with which the run ends as cancelled, once no session holds it.
+    pub(super) fn due_cancel(&self) -> Option<Duration> {
+        self.cancelling.filter(|_| self.undo.is_none())
+    }
+
+    pub(super) const fn has_cancel_command(&self) -> bool {
+        matches!(self.command, Some(Action::Cancel { .. }))
+    }
+
+    /// Notes the stage of a new checkpoint. A run that begins to undo by itself keeps its follow-up.
+    pub(super) fn note_undo(&mut self, stage: Option<UndoStage>) {
+        self.undo = stage.or(self.undo);
+        if stage.is_some_and(|it| it != UndoStage::Pending) && self.cancelling.is_none() {
+            (self.cancelling, self.paused, self.command) = (Some(RETENTION), false, None);
+        }
+    }
+}
+
+impl Tables {
+    /// Has a run with undos cancelled by a node.
+    pub(super) fn request_undo(&mut self, name: &Name, retention: Duration) {
+        let Some(row) = self.rows.get_mut(name).filter(|row| !row.has_cancel_command()) else {
+            return;
+        };
+        let has_failed = row.end.take().is_some();
+        if has_failed || !row.started || row.sleep.is_some() {
+            row.sleep = Some(Alarm::UNDO);
+        }
+        (row.retried, row.lease_is_void) =
+            (row.retried || has_failed, row.lease_is_void || has_failed);
+        (row.started, row.cancelling, row.last_error) = (true, Some(retention), None);
+        self.send_cancel(name, "cancel");
+    }
+
+    /// Gives the keeper of a cancelling run its cancel, with a new version. `logged` is what the caller asked for.
+    pub(super) fn send_cancel(&mut self, name: &Name, logged: &str) {
+        let Some(version) = self.rows.get(name).map(|row| self.next_version(row, Want::Cancel))
+        else {
+            return;
+        };
+        if let Some(row) = self.rows.get_mut(name) {
+            let cancel = Action::Cancel { retention: row.cancelling.unwrap_or(RETENTION) };
+            (row.command, row.version) = (Some(cancel), version);
+            row.commands.push(logged, self.now_ms);
+            (row.paused, row.quarantine, row.deaths) = (false, None, 0);
+        }
+        self.notify_keeper(name);
+    }
+}
