@@ -11,6 +11,7 @@ use super::concurrent::{Item, OnFailure, Work};
 use super::engine::{Engine, Found, encode};
 use super::journal::{EntryKind, Misfit, Stage, item_path};
 use super::undo::Items;
+use super::watch::{Role, Watch};
 use super::{Call, FlowCx, StepCx, StepError, Storable, kind};
 use crate::error::Result;
 
@@ -48,7 +49,7 @@ impl FlowCx {
         T: Storable,
         Fut: Future<Output = Result<T>> + Send + 'a,
     {
-        let work = Arc::new(work);
+        let work = Arc::new(move |s, item| Watch::of(&s, Role::CONCURRENT).around(work(s, item)));
         let items = items.into_iter().map(|item| {
             let (id, work) = (item.to_string(), Arc::clone(&work));
             (id, Work::Once(Box::new(move |s| work(s, item).map(stored).boxed())))
@@ -73,7 +74,7 @@ impl FlowCx {
         T: Storable,
         Fut: Future<Output = Result<T>> + Send + 'a,
     {
-        let work = Arc::new(work);
+        let work = Arc::new(move |s, item| Watch::of(&s, Role::CONCURRENT).around(work(s, item)));
         let items = items.into_iter().map(|item| {
             let (id, work) = (item.to_string(), Arc::clone(&work));
             let attempt = move |s| work(s, item.clone()).map(|it| stored(it.map(Ok))).boxed();

@@ -11,6 +11,7 @@ use super::concurrent::{Attempt, Item, OnFailure, Work};
 use super::engine::{Engine, Found, Skipped, Unfinished, encode};
 use super::journal::{EntryKind, Misfit};
 use super::step::OUTCOME_UNKNOWN;
+use super::watch::{Role, Watch};
 use super::{Call, FlowCx, StepCx, StepErrorKind, Storable, kind};
 use crate::error::{Error, Result};
 use crate::task::Job;
@@ -85,7 +86,8 @@ impl<'a> JoinCx<'a> {
         let mut call =
             Call::new(self.0, name.as_ref(), |engine, it| engine.stored(it, EntryKind::Step));
         call.options.timeout = self.0.engine.timeout;
-        let work = Work::Repeatable(Box::new(move |s| encoded(work(s))));
+        let attempt = move |s| encoded(Watch::of(&s, Role::CONCURRENT).around(work(s)));
+        let work = Work::Repeatable(Box::new(attempt));
         call.joined = Some((EntryKind::Step, work));
         call
     }

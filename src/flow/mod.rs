@@ -75,6 +75,7 @@ mod tests;
 mod trail;
 mod undo;
 mod waits;
+pub(crate) mod watch;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -16,6 +16,7 @@ use tracing::{Instrument, Span};
 use super::call::{Options, Repetition};
 use super::engine::{Engine, Found, Yield, encode};
 use super::journal::{EntryKind, Stage, UNDO};
+use super::watch::{Role, Watch};
 use super::{Call, FlowCx, StepErrorKind, Storable, kind};
 use crate::error::{Error, Result};
 use crate::task::rate_waits::RateWaits;
@@ -58,8 +59,10 @@ impl FlowCx {
         T: Storable,
         Fut: Future<Output = Result<T>> + Send + 'a,
     {
-        let mut call =
-            Call::new(self, name.as_ref(), |engine, it| engine.step(it, EntryKind::Step, work));
+        let mut call = Call::new(self, name.as_ref(), |engine, options| {
+            let role = Role::Step { is_cheap: options.is_cheap() };
+            engine.step(options, EntryKind::Step, move |s| Watch::of(&s, role).around(work(s)))
+        });
         call.options.timeout = self.engine.timeout;
         call
     }

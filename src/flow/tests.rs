@@ -35,9 +35,10 @@ impl Flow for Script {
     }
 }
 
+/// The effects may stay, so the sweep of a flow with undos checks only that its undos end.
 macro_rules! flow {
     (|$f:ident, $world:pat_param| $body:expr) => {
-        |effects| Script(effects, |$f, $world| Box::pin(async move { $body }))
+        |effects: Effects| Script(effects.lasting(), |$f, $world| Box::pin(async move { $body }))
     };
 }
 

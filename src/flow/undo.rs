@@ -13,6 +13,7 @@ use super::call::Options;
 use super::concurrent::{Item, OnFailure, Work};
 use super::engine::{Engine, Found, MAX_MESSAGE, encode};
 use super::journal::{EntryKind, Misfit, Stage, UNDO, item_path};
+use super::watch::{Role, Watch};
 use super::{Call, StepCx, Storable, kind};
 use crate::error::{Error, Result};
 use crate::rules::limits;
@@ -56,7 +57,9 @@ impl<'a, T: Send + 'a, K> Call<'a, T, K> {
             }
             let of_undo = engine.undo_options(&options);
             let result = run(Options { is_peek: true, ..options }).await.ok();
-            let undone = engine.step(of_undo, EntryKind::Step, |s| undo(s, result)).await;
+            let role = Role::Undo { has_result: result.is_some() };
+            let undo = move |s| Watch::of(&s, role).around(undo(s, result));
+            let undone = engine.step(of_undo, EntryKind::Step, undo).await;
             engine.end_undo(undone).await
         })
     }
@@ -91,9 +94,9 @@ impl<'a, T: Storable, K: kind::Many> Call<'a, Vec<T>, K> {
                     Some(value) => Some(engine.decode(&options.path, &value).await),
                     None => None,
                 };
-                let item = id.clone();
-                let attempt =
-                    move |s| undo(s, item, result).map(|it| Ok((encode(&it?)?, ()))).boxed();
+                let (item, role) = (id.clone(), Role::Undo { has_result: result.is_some() });
+                let undo = move |s| Watch::of(&s, role).around(undo(s, item, result));
+                let attempt = move |s| undo(s).map(|it| Ok((encode(&it?)?, ()))).boxed();
                 work.push((id, Work::Once(Box::new(attempt))));
             }
             let undone = engine.undo_items(&options, work).await;

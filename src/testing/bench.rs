@@ -22,19 +22,19 @@ use crate::node::detached::{Cluster, Detached};
 use crate::registry::{Entry, TaskState};
 use crate::rules::branch::{Header, Progress};
 use crate::rules::claim::Spec;
-use crate::rules::family::{self, Bond};
 use crate::rules::ids::{Kind, Name, NodeId, RunId, SessionId};
 use crate::rules::inbox::StoredSignal;
 use crate::rules::io::{CallError, Event, Fences, Origin, Outcome, Stop, Stuck};
 use crate::rules::lease::{Epoch, Lease};
 use crate::rules::message::Refusal;
 use crate::rules::mode::Mode;
+use crate::rules::undo::is_pending;
 use crate::task::{Kinds, Past, Permit, Runner, RunnerConfig, Throttle};
 
 /// The wall clock at the start of every run: 2030-01-01T00:00:00Z.
 const START_MS: u64 = 1_893_456_000_000;
 /// The default of `Timing::stop_grace`.
-const STOP_GRACE: Duration = Duration::from_secs(10);
+pub(super) const STOP_GRACE: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Build {
@@ -70,7 +70,8 @@ pub(super) struct BenchTask {
     /// The output, or why there is none.
     pub(super) end: Option<(TaskState, Result<Bytes, String>)>,
     /// Keeps the step from continuing while it is being dropped.
-    dropping: Option<oneshot::Sender<()>>,
+    pub(super) dropping: Option<oneshot::Sender<()>>,
+    pub(super) is_cancelled: bool,
 }
 
 /// See the module.
@@ -84,7 +85,8 @@ pub(super) struct Bench {
     pub(super) problem: Option<String>,
     /// The number of commits of the new build until it is rolled back.
     pub(super) until_rollback: Option<usize>,
-    fault: Option<Fault>,
+    /// Each with the number of its point.
+    faults: Vec<(usize, Fault)>,
     old_copy: Option<Runner>,
     held: mpsc::UnboundedReceiver<Held>,
     events: (mpsc::Sender<Event>, mpsc::Receiver<Event>),
@@ -136,11 +138,11 @@ impl Bench {
     pub(super) fn new(
         setup: Arc<Setup>,
         build: Build,
-        case: Option<(usize, Fault)>,
+        faults: &[(usize, Fault)],
         max_points: usize,
     ) -> Self {
-        let (target, fault) = case.unzip();
-        let (probe, held) = Probe::new(setup.root.name.clone(), target, max_points);
+        let targets = faults.iter().map(|(point, _)| *point).collect();
+        let (probe, held) = Probe::new(Arc::clone(&setup), targets, max_points);
         let clock: SharedClock = Arc::new(VirtualClock(Instant::now(), Handle::current()));
         let session = SessionId::new(required(NodeId::new("test")), Uuid::nil());
         let mut bench = Self {
@@ -151,7 +153,7 @@ impl Bench {
             node: required(Detached::new(session, Arc::clone(&clock), Kinds::new(setup.limits()))),
             problem: None,
             until_rollback: None,
-            fault,
+            faults: faults.to_vec(),
             old_copy: None,
             held,
             events: mpsc::channel(1024),
@@ -235,6 +237,7 @@ impl Bench {
     pub(super) fn crash(&mut self, name: &Name, lost: usize) {
         if let Some(task) = self.tasks.get_mut(name).filter(|task| task.copy.is_some()) {
             task.commits.truncate(task.commits.len().saturating_sub(lost));
+            self.probe.lock().has_crashed = true;
             self.start_copy(name, Past::default());
         }
     }
@@ -248,7 +251,7 @@ impl Bench {
     pub(super) fn start_copy(&mut self, name: &Name, past: Past) {
         let Some(task) = self.tasks.get_mut(name) else { return };
         let (mut kinds, kind) = (Kinds::new(self.setup.limits()), &task.spec.kind);
-        let effects = Effects { probe: Arc::clone(&self.probe), fence: None };
+        let effects = Effects::new(Arc::clone(&self.probe));
         let Some(build) = self.setup.register(kind, self.build, &mut kinds, effects) else {
             return;
         };
@@ -303,7 +306,7 @@ impl Bench {
                 .narrate(format!("{name} resumes on node {} at step {step}", task.epoch.0));
         }
         let lease = Lease { epoch: task.epoch, session: self.node.node.session().clone() };
-        runner.expect(name, past);
+        runner.expect(name, Past { is_cancelled: task.is_cancelled, ..past });
         runner.start(task.spec.clone(), lease, from, lineage, seq);
         (task.copy, task.end, task.dropping) = (Some((build, runner)), None, None);
         self.publish(name);
@@ -311,8 +314,10 @@ impl Bench {
 
     fn on_held(&mut self, held: Held) {
         let points = self.probe.lock().points.len();
-        match self.fault.take().filter(|_| points <= self.probe.max_points) {
-            Some(fault) => self.strike(fault, held),
+        // Other tasks may have passed further points since this one was held.
+        let due = self.faults.iter().rfind(|(point, _)| *point <= points);
+        match due.filter(|_| points <= self.probe.max_points) {
+            Some(&(_, fault)) => self.strike(fault, held),
             None => {
                 self.problem =
                     Some(format!("the run has not ended after {} steps and awaits", points - 1));
@@ -347,7 +352,9 @@ impl Bench {
         };
         match event {
             Event::Committed { header, state, forced } => self.commit((header, state), forced),
-            Event::Stopped { lost: Some(_), .. } if task.dropping.is_none() => {
+            Event::Stopped { lost: Some(_), .. }
+                if task.dropping.is_none() && !task.is_cancelled =>
+            {
                 self.problem = Some(format!(
                     "a step of {name} outlasts the drain budget of {}, so each deploy would drop it",
                     span(ms(self.setup.drain_budget))
@@ -359,6 +366,12 @@ impl Bench {
                     .into_iter()
                     .filter(|it| Some(it.0.position) > last)
                     .for_each(|it| self.commit(it, true));
+                self.start_copy(&name, Past::default());
+            }
+            Event::Ended { outcome: Outcome::Cancelled, .. } => self.end_cancelled(&name),
+            Event::Ended { outcome: Outcome::Failed(why), .. }
+                if task.is_cancelled && is_pending(&why) =>
+            {
                 self.start_copy(&name, Past::default());
             }
             Event::Ended { outcome: Outcome::Done(output), .. } => {
@@ -424,7 +437,7 @@ impl Bench {
         }
     }
 
-    fn end(&mut self, name: &Name, state: TaskState, result: Result<Bytes, String>) {
+    pub(super) fn end(&mut self, name: &Name, state: TaskState, result: Result<Bytes, String>) {
         if let Some(task) = self.tasks.get_mut(name) {
             (task.copy, task.end) = (None, Some((state, result)));
             self.probe.lock().narrate(format!("{name} is {state}"));
@@ -469,6 +482,7 @@ impl Cluster for Bench {
             lazy_encoding: false,
             end: None,
             dropping: None,
+            is_cancelled: false,
         };
         self.tasks.insert(name.clone(), task);
         self.start_copy(&name, Past::default());
@@ -476,20 +490,7 @@ impl Cluster for Bench {
     }
 
     fn cancel(&mut self, name: &Name) -> Result<RunId, CallError> {
-        let task = self.tasks.get(name).ok_or(CallError::Unknown)?;
-        if matches!(task.end, Some((TaskState::Finished | TaskState::Failed, _))) {
-            return Err(CallError::Ended);
-        }
-        let run = task.spec.run;
-        self.end(name, TaskState::Cancelled, Err("the task was cancelled".to_owned()));
-        let is_child = |it: &&Name| {
-            family::parent_of(it)
-                .is_some_and(|(of, bond)| of.name == *name && bond == Bond::Attached)
-        };
-        for child in Vec::from_iter(self.tasks.keys().filter(is_child).cloned()) {
-            _ = self.cancel(&child);
-        }
-        Ok(run)
+        self.cancel_within(name, STOP_GRACE)
     }
 
     fn signal(&mut self, name: &Name, signal: StoredSignal) -> Result<(), SignalError> {

@@ -1,6 +1,5 @@
 //! The outside world of a test.
 
-use std::collections::BTreeMap;
 use std::fmt::{self, Display};
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,6 +7,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::probe::{Moment, Probe};
+use super::world::{Marks, Source, World};
 use crate::error::{Error, Result};
 use crate::rules::lease::Fence;
 
@@ -22,26 +22,20 @@ const LATENCY: Duration = Duration::from_millis(1);
 /// or if it is [fenced](Effects::fenced) out.
 #[derive(Clone)]
 pub struct Effects {
-    pub(super) probe: Arc<Probe>,
-    pub(super) fence: Option<(String, Fence)>,
-}
-
-/// The effects of one run.
-#[derive(Clone, Default)]
-pub(super) struct World {
-    pub(super) effects: Vec<String>,
-    pub(super) values: BTreeMap<String, String>,
-    /// The first key that came with two different effects.
-    pub(super) conflict: Option<String>,
-    keys: BTreeMap<String, String>,
-    fences: BTreeMap<String, Fence>,
+    probe: Arc<Probe>,
+    fence: Option<(String, Fence)>,
+    marks: Marks,
 }
 
 impl Effects {
+    pub(super) fn new(probe: Arc<Probe>) -> Self {
+        Self { probe, fence: None, marks: Marks::default() }
+    }
+
     /// An effect that happens with every call, such as an `INSERT` or a mail without a key.
     pub fn append<W: Display>(&self, what: W) -> impl Future<Output = Result<()>> + Send + use<W> {
         let what = what.to_string();
-        self.clone().request(what.clone(), |world| (world.effects.push(what), ""))
+        self.clone().request(what.clone(), |world, source| ((), world.append(what, source)))
     }
 
     /// An effect with an idempotency key, which happens only with the key's first call. If a later
@@ -52,18 +46,8 @@ impl Effects {
         what: W,
     ) -> impl Future<Output = Result<()>> + Send + use<K, W> {
         let (key, what) = (key.to_string(), what.to_string());
-        self.clone().request(format!("{what}, with the key {key}"), move |world| {
-            let Some(first) = world.keys.get(&key) else {
-                world.effects.push(what.clone());
-                world.keys.insert(key, what);
-                return ((), "");
-            };
-            if *first != what {
-                world
-                    .conflict
-                    .get_or_insert(format!("one key was used for {first:?} and for {what:?}"));
-            }
-            ((), " (ignored, the key is known)")
+        self.clone().request(format!("{what}, with the key {key}"), |world, source| {
+            ((), world.keyed(key, what, source))
         })
     }
 
@@ -74,8 +58,8 @@ impl Effects {
         value: V,
     ) -> impl Future<Output = Result<()>> + Send + use<K, V> {
         let (key, value) = (key.to_string(), value.to_string());
-        self.clone().request(format!("put {key} = {value}"), |world| {
-            (drop(world.values.insert(key, value)), "")
+        self.clone().request(format!("put {key} = {value}"), |world, source| {
+            ((), world.put(key, value, source))
         })
     }
 
@@ -86,21 +70,51 @@ impl Effects {
     ) -> impl Future<Output = Result<Option<String>>> + Send + use<K> {
         let key = key.to_string();
         self.clone()
-            .request(format!("get {key}"), move |world| (world.values.get(&key).cloned(), ""))
+            .request(format!("get {key}"), move |world, _| (world.values.get(&key).cloned(), ""))
     }
 
     /// Returns a receiver that checks a [fencing token](crate::Cx::fence). It refuses each call
     /// whose token is older than one that `resource` has seen.
     #[must_use]
     pub fn fenced(&self, resource: impl Display, fence: Fence) -> Self {
-        Self { probe: Arc::clone(&self.probe), fence: Some((resource.to_string(), fence)) }
+        Self { fence: Some((resource.to_string(), fence)), ..self.clone() }
+    }
+
+    /// Returns a receiver whose effects take back an earlier effect, for the fake of an
+    /// [undo](crate::flow::Call::undo). Call it again for each further effect that one request undoes.
+    ///
+    /// Name the effect by its key if the real receiver looks it up. A request that finds nothing
+    /// then has no effect. Otherwise name the effect by its text, and the trial fails if the effect
+    /// has not happened. It also fails if `append` or `keyed` undo an effect twice. A `put` is
+    /// harmless in both cases.
+    ///
+    /// ```
+    /// # use handover::{Result, testing::Effects};
+    /// async fn refund(bank: &Effects, key_of_charge: String, key: String) -> Result<()> {
+    ///     bank.undoing(key_of_charge).keyed(key, "refund").await
+    /// }
+    /// ```
+    #[must_use]
+    pub fn undoing(&self, effect: impl Display) -> Self {
+        let mut receiver = self.clone();
+        receiver.marks.undoes.push(effect.to_string());
+        receiver
+    }
+
+    /// Returns a receiver whose effects may stay when a flow undoes its work, such as a mail or a
+    /// line in a log. The effects of an undo itself may always stay.
+    #[must_use]
+    pub fn lasting(&self) -> Self {
+        let mut receiver = self.clone();
+        receiver.marks.is_lasting = true;
+        receiver
     }
 
     /// `apply` returns the answer, and a remark for the story.
     async fn request<T>(
         self,
         text: String,
-        apply: impl FnOnce(&mut World) -> (T, &'static str),
+        apply: impl FnOnce(&mut World, Source) -> (T, &'static str),
     ) -> Result<T> {
         sleep(LATENCY).await;
         let answer = {
@@ -112,7 +126,9 @@ impl Effects {
                 }
                 log.world.fences.insert(resource, fence);
             }
-            let (answer, remark) = apply(&mut log.world);
+            let (task, attempt) = (log.speaker.0.clone(), log.attempt);
+            let (answer, remark) =
+                apply(&mut log.world, Source { task, attempt, marks: self.marks });
             log.tell(text + remark);
             match log.pass(Moment::Effect) {
                 true => {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::bench::{Bench, Build, Timed};
+use super::bench::{Bench, Build, STOP_GRACE, Timed};
 use super::probe::Held;
 use crate::inspect::words::count;
 use crate::rules::ids::Name;
@@ -38,6 +38,24 @@ pub enum Fault {
     DeployInStep,
     /// Like `Deploy`, but the tasks return to the old build after this many checkpoints.
     Rollback(usize),
+    /// The trial's task is cancelled, and its present steps may finish. Like the next two faults,
+    /// this is tried only if the undisturbed run has a step with an [undo](crate::flow::Call::undo).
+    Cancel,
+    /// Like `Cancel`, but the present steps are dropped.
+    CancelInStep,
+    /// A step or an item of a flow fails for good, before or after its work. Unless the run still
+    /// finishes, or undoes its work by itself, it is then cancelled.
+    FailedStep,
+}
+
+impl Fault {
+    pub(super) const fn is_deploy(self) -> bool {
+        matches!(self, Self::Deploy | Self::DeployInStep | Self::Rollback(_))
+    }
+
+    pub(super) const fn causes_undo(self) -> bool {
+        matches!(self, Self::Cancel | Self::CancelInStep | Self::FailedStep)
+    }
 }
 
 impl Bench {
@@ -49,7 +67,9 @@ impl Bench {
             Fault::Crash(lost) => {
                 format!("the node crashes and loses {}", count(lost, "checkpoint", "checkpoints"))
             }
-            Fault::LostAnswer => return,
+            Fault::LostAnswer | Fault::FailedStep => return,
+            Fault::Cancel => "the run is cancelled".to_owned(),
+            Fault::CancelInStep => "the run is cancelled and the step is dropped".to_owned(),
             Fault::SecondCopy => "a partition starts a second copy".to_owned(),
             Fault::StalledCopy => "the process stalls for a minute".to_owned(),
             Fault::Deploy | Fault::Rollback(_) => "the new build is deployed".to_owned(),
@@ -75,7 +95,15 @@ impl Bench {
                 self.until_rollback = Some(after);
                 self.deploy(Build::New);
             }
-            Fault::LostAnswer => {}
+            // A run that has ended refuses the cancel.
+            Fault::Cancel => _ = self.cancel_within(&self.setup.root.name.clone(), STOP_GRACE),
+            Fault::CancelInStep => {
+                _ = self.cancel_within(&self.setup.root.name.clone(), Duration::ZERO);
+                if self.tasks[&task].is_cancelled {
+                    self.drop_step(&task, release);
+                }
+            }
+            Fault::LostAnswer | Fault::FailedStep => {}
         }
     }
 

@@ -3,7 +3,8 @@
 //!
 //! [`Trial::assert_survives`] interrupts a task at every step and `await` with every [`Fault`], and
 //! compares its effects and its output with those of an undisturbed run. Your fakes report to
-//! [`Effects`]. [`Trial::start`] runs the task step by step instead.
+//! [`Effects`]. A flow with undos is also cancelled at every point, and each of its steps fails for
+//! good; no effect may then be left. [`Trial::start`] runs the task step by step instead.
 //!
 //! ```
 //! use std::time::Duration;
@@ -40,16 +41,22 @@
 //! other calls of a node fail with `NodeClosed`.
 
 mod bench;
+mod cancel;
 mod effects;
 mod fault;
+mod ids;
 mod inboxes;
+mod played;
 mod probe;
 mod retry;
 mod run;
+mod steps;
 mod sweep;
 #[cfg(test)]
 mod tests;
 mod trial;
+mod undone;
+mod world;
 
 pub use self::effects::Effects;
 pub use self::fault::Fault;

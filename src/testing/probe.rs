@@ -1,5 +1,6 @@
 //! Counts the points at which a task can be interrupted, and holds the task at the chosen point.
 
+use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Poll;
@@ -10,8 +11,11 @@ use futures_util::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::effects::World;
+use super::steps::Attempt;
+use super::trial::Setup;
+use super::world::World;
 use crate::error::{Result, one_line};
+use crate::flow::watch::WATCHER;
 use crate::inspect::words::{count, ms, span};
 use crate::rules::ids::Name;
 use crate::rules::lease::Epoch;
@@ -31,6 +35,8 @@ pub(super) enum Moment {
     End,
     /// An effect has happened, and its answer is under way.
     Effect,
+    /// The user's code for a flow's step is about to begin, or has succeeded.
+    Work,
 }
 
 #[derive(Clone, Debug)]
@@ -38,6 +44,8 @@ pub(super) struct Point {
     pub(super) task: Name,
     pub(super) moment: Moment,
     pub(super) at: Duration,
+    /// The task's latest attempt at an undo.
+    pub(super) undo: Option<usize>,
 }
 
 /// A step that is held at the chosen point. It continues when `release` is sent or dropped.
@@ -53,19 +61,27 @@ pub(super) struct Log {
     pub(super) began: Instant,
     pub(super) points: Vec<Point>,
     pub(super) world: World,
-    /// The number of the point at which the fault strikes, from 1.
-    target: Option<usize>,
+    pub(super) attempts: Vec<Attempt>,
+    /// The attempt that is being polled.
+    pub(super) attempt: Option<usize>,
+    /// Each task's latest attempt at an undo.
+    pub(super) undoing: BTreeMap<Name, usize>,
+    pub(super) has_crashed: bool,
+    /// The numbers of the points at which faults strike, from 1.
+    targets: Vec<usize>,
     /// The copy that was polled last.
-    speaker: (Name, Epoch),
+    pub(super) speaker: (Name, Epoch),
     lines: Vec<(Duration, String)>,
-    fault_line: Option<usize>,
+    /// The lines of the first and of the last fault.
+    fault_lines: Option<(usize, usize)>,
 }
 
 impl Log {
     /// Records a point. Returns whether the fault strikes here.
     pub(super) fn pass(&mut self, moment: Moment) -> bool {
-        self.points.push(Point { task: self.speaker.0.clone(), moment, at: self.began.elapsed() });
-        self.target == Some(self.points.len())
+        let (task, undo) = (self.speaker.0.clone(), self.undoing.get(&self.speaker.0).copied());
+        self.points.push(Point { task, moment, at: self.began.elapsed(), undo });
+        self.targets.contains(&self.points.len())
     }
 
     /// Adds a line about the copy that is being polled.
@@ -74,7 +90,8 @@ impl Log {
     }
 
     pub(super) fn tell_fault(&mut self, text: String) {
-        self.fault_line.get_or_insert(self.lines.len());
+        let line = self.lines.len();
+        self.fault_lines.get_or_insert((line, line)).1 = line;
         self.narrate(format!("FAULT: {text}"));
     }
 
@@ -82,10 +99,11 @@ impl Log {
         self.lines.push((self.began.elapsed(), text));
     }
 
-    /// The lines around the fault, or else the last lines.
+    /// The lines around the faults, or else the last lines.
     pub(super) fn story(&self) -> String {
-        let middle = self.fault_line.unwrap_or(self.lines.len().saturating_sub(STORY.1));
-        let (from, to) = (middle.saturating_sub(STORY.0), self.lines.len().min(middle + STORY.1));
+        let near_end = self.lines.len().saturating_sub(STORY.1);
+        let (first, last) = self.fault_lines.unwrap_or((near_end, near_end));
+        let (from, to) = (first.saturating_sub(STORY.0), self.lines.len().min(last + STORY.1));
         let omitted = |lines: usize| {
             (lines > 0)
                 .then(|| (String::new(), format!("({})", count(lines, "more line", "more lines"))))
@@ -104,6 +122,7 @@ impl Log {
 
 /// See the module.
 pub(super) struct Probe {
+    pub(super) setup: Arc<Setup>,
     log: Mutex<Log>,
     held: mpsc::UnboundedSender<Held>,
     /// A run with more points than this is held, because it seems endless.
@@ -112,15 +131,25 @@ pub(super) struct Probe {
 
 impl Probe {
     pub(super) fn new(
-        root: Name,
-        target: Option<usize>,
+        setup: Arc<Setup>,
+        targets: Vec<usize>,
         max_points: usize,
     ) -> (Arc<Self>, mpsc::UnboundedReceiver<Held>) {
-        let (points, world, lines, fault_line) = Default::default();
-        let speaker = (root, Epoch(1));
-        let log = Log { began: Instant::now(), points, world, target, speaker, lines, fault_line };
+        let log = Log {
+            began: Instant::now(),
+            points: Vec::new(),
+            world: World::default(),
+            attempts: Vec::new(),
+            attempt: None,
+            undoing: BTreeMap::new(),
+            has_crashed: false,
+            targets,
+            speaker: (setup.root.name.clone(), Epoch(1)),
+            lines: Vec::new(),
+            fault_lines: None,
+        };
         let (held, receiver) = mpsc::unbounded_channel();
-        (Arc::new(Self { log: Mutex::new(log), held, max_points }), receiver)
+        (Arc::new(Self { setup, log: Mutex::new(log), held, max_points }), receiver)
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, Log> {
@@ -129,7 +158,7 @@ impl Probe {
 
     fn speak_as(&self, cx: &Cx) -> MutexGuard<'_, Log> {
         let mut log = self.lock();
-        log.speaker = (cx.task().clone(), cx.turn().lease.epoch);
+        (log.speaker, log.attempt) = ((cx.task().clone(), cx.turn().lease.epoch), None);
         log
     }
 
@@ -153,7 +182,7 @@ impl Instance for Probed {
     fn step<'a>(&'a mut self, cx: &'a mut Cx) -> BoxFuture<'a, Result<Step<Bytes>>> {
         let (own, probe, woken) = (cx.share(), &self.1, Arc::<Woken>::default());
         let name = own.shared().account.lock().step_name();
-        let mut step = self.0.step(cx);
+        let mut step = Box::pin(WATCHER.scope(Arc::<Probe>::clone(probe), self.0.step(cx)));
         Box::pin(async move {
             probe.pass(&own, Moment::Start, || format!("at the start of step {name}")).await;
             let result = loop {

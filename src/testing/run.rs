@@ -41,7 +41,7 @@ impl<J: Job> Trial<J> {
     pub fn start(&self) -> TestRun<J> {
         let runtime = runtime();
         let entered = runtime.enter();
-        let bench = Bench::new(Arc::new(self.setup.clone()), Build::Old, None, MAX_POINTS);
+        let bench = Bench::new(Arc::new(self.setup.clone()), Build::Old, &[], MAX_POINTS);
         drop(entered);
         TestRun { bench, runtime, task: PhantomData }
     }
@@ -91,7 +91,7 @@ impl<J: Job> TestRun<J> {
     /// Runs the task to its end, and returns its output.
     ///
     /// # Errors
-    /// Returns the reason why the task has failed or is parked.
+    /// Returns the reason why the task has failed, was cancelled or is parked.
     #[track_caller]
     pub fn finish(&mut self) -> Result<J::Output, String> {
         self.run_until(|_| false);
@@ -173,6 +173,17 @@ impl<J: Job> TestRun<J> {
     pub fn retry_from(&mut self, step: &str) -> Result<(), HandleError> {
         let (_entered, name) = (self.runtime.enter(), self.bench.setup.root.name.clone());
         self.bench.retry(&name, Some(step))
+    }
+
+    /// Cancels the task and its children, as [`Handle::cancel`](crate::Handle::cancel) does. A flow's
+    /// undos run with the next call, such as [`TestRun::finish`].
+    ///
+    /// # Panics
+    /// The run has finished, or has failed and has nothing to undo.
+    #[track_caller]
+    pub fn cancel(&mut self) {
+        let _entered = self.runtime.enter();
+        required(self.bench.cancel(&self.bench.setup.root.name.clone()));
     }
 
     /// Continues a task that is parked, as [`Handle::resume`](crate::Handle::resume) does.

@@ -5,25 +5,19 @@ use std::fmt::{self, Debug};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::bench::{Bench, BenchTask, Build, runtime};
-use super::effects::World;
-use super::probe::Moment;
+use super::bench::Build;
+use super::played::Played;
 use super::trial::Setup;
-use super::{Fault, Trial, required};
-use crate::codec;
-use crate::inspect::words::count;
-use crate::registry::TaskState;
-use crate::task::{Job, SMALL, Throttle};
+use super::undone::TriedUndos;
+use super::{Fault, Trial, ids, required};
+use crate::task::Job;
 
 /// An undisturbed run with more points than this counts as endless.
 const MAX_POINTS: usize = 100_000;
 /// The default number of points that all disturbed runs pass together, and the fewest runs.
 const BUDGET: (usize, usize) = (500_000, 20);
-/// The numbers of checkpoints after which a deploy is rolled back.
-const ROLLBACKS: [usize; 3] = [1, 2, 3];
 
 /// The result of one run.
 #[derive(Clone, Debug)]
@@ -55,11 +49,11 @@ pub struct Report<O> {
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct Failure {
-    /// The difference from the undisturbed run, in one sentence.
+    /// The difference from the undisturbed run, or the effect that is not undone.
     pub problem: String,
     /// The point and the fault for [`Trial::only`]. `None` if an undisturbed run has failed.
     pub case: Option<(usize, Fault)>,
-    story: String,
+    pub(super) story: String,
 }
 
 impl fmt::Display for Failure {
@@ -69,6 +63,9 @@ impl fmt::Display for Failure {
             Some((_, Fault::Rollback(_))) if problem.contains(" is parked") => {
                 "If a rollback may park the task, add: .may_park_in_rollback()\n"
             }
+            None if problem.starts_with("two runs differ") => {
+                "Let a flow generate a random value in a step of its own, and use that step's result.\n"
+            }
             _ => "",
         };
         match self.case {
@@ -76,7 +73,7 @@ impl fmt::Display for Failure {
                 f,
                 "after a fault, {problem}\n\n{story}\n{hint}To repeat only this case, add: .only({point}, Fault::{fault:?})"
             ),
-            None => write!(f, "without any fault, {problem}\n\n{story}"),
+            None => write!(f, "without any fault, {problem}\n\n{story}\n{hint}"),
         }
     }
 }
@@ -88,124 +85,6 @@ impl Debug for Failure {
 }
 
 impl std::error::Error for Failure {}
-
-/// A run that has ended.
-struct Played {
-    bench: Bench,
-    case: Option<(usize, Fault)>,
-    output: Result<Bytes, String>,
-    world: World,
-    took: Duration,
-}
-
-impl Played {
-    fn new(
-        setup: &Arc<Setup>,
-        build: Build,
-        case: Option<(usize, Fault)>,
-        (time_limit, max_points): (Duration, usize),
-    ) -> Result<Self, Failure> {
-        runtime().block_on(async {
-            let mut bench = Bench::new(Arc::clone(setup), build, case, max_points);
-            let has_ended = bench.run_until(time_limit, Bench::is_idle).await;
-            let ends = || bench.tasks.values().filter_map(|task| task.end.as_ref());
-            let parked = ends().find(|(state, _)| *state == TaskState::Parked);
-            let (world, took) = {
-                let mut log = bench.probe.lock();
-                (std::mem::take(&mut log.world), log.began.elapsed())
-            };
-            let problem = (bench.problem.clone())
-                .or_else(|| parked?.1.clone().err())
-                .or_else(|| world.conflict.clone())
-                .or_else(|| (!has_ended).then(|| bench.why_unfinished()));
-            let output = bench.root().end.clone().map_or(Err(String::new()), |(_, output)| output);
-            let played = Self { bench, case, output, world, took };
-            played.fails_with(problem)?;
-            Ok(played)
-        })
-    }
-
-    fn fails_with(&self, problem: Option<String>) -> Result<(), Failure> {
-        let story = || self.bench.probe.lock().story();
-        problem.map_or(Ok(()), |problem| Err(Failure { problem, case: self.case, story: story() }))
-    }
-
-    fn points(&self) -> usize {
-        self.bench.probe.lock().points.len()
-    }
-
-    fn outcome<O: serde::de::DeserializeOwned>(&self) -> Outcome<O> {
-        let (effects, values) = (self.world.effects.clone(), self.world.values.clone());
-        let output = self
-            .output
-            .clone()
-            .and_then(|it| codec::decode(&it).map_err(|error| error.to_string()));
-        Outcome { output, effects, values }
-    }
-
-    /// The faults that can strike at a point, except crashes, and the most checkpoints that a crash
-    /// can lose there.
-    fn faults_at(&self, number: usize) -> (Vec<Fault>, Option<usize>) {
-        let point = self.bench.probe.lock().points[number - 1].clone();
-        if point.moment == Moment::Effect {
-            return (vec![Fault::LostAnswer], None);
-        }
-        let mut faults =
-            vec![Fault::Handover, Fault::DroppedStep, Fault::SecondCopy, Fault::StalledCopy];
-        if self.bench.setup.has_new_build() {
-            faults.extend([Fault::Deploy, Fault::DeployInStep]);
-            faults.extend(ROLLBACKS.map(Fault::Rollback));
-        }
-        let BenchTask { commits, lazy_encoding, .. } = &self.bench.tasks[&point.task];
-        let commits = &commits[..commits.partition_point(|it| it.after_point < number)];
-        let len = commits.last().map_or(0, |it| it.checkpoint.1.len());
-        let mut last_chance = point.at;
-        if *lazy_encoding && len > SMALL {
-            // Such a state cannot be committed while a step runs.
-            let log = self.bench.probe.lock();
-            let start = log.points[..number]
-                .iter()
-                .rfind(|it| it.task == point.task && it.moment == Moment::Start);
-            last_chance = start.map_or(point.at, |start| start.at);
-        }
-        let interval = Throttle::default().interval_for(len);
-        let old = commits.partition_point(|it| it.at + interval < last_chance);
-        (faults, Some(commits.len() - old.max(commits.last().map_or(0, |it| it.forced))))
-    }
-
-    /// Compares the effects with those of undisturbed runs, of which each effect may follow any.
-    fn other_effects(&self, expected: &[Self]) -> Option<String> {
-        let mut counts = BTreeMap::<&str, Vec<usize>>::new();
-        let runs = || [self].into_iter().chain(expected);
-        for (at, run) in runs().enumerate() {
-            for effect in &run.world.effects {
-                counts.entry(effect).or_insert_with(|| vec![0; expected.len() + 1])[at] += 1;
-            }
-        }
-        let wrong_count = runs().flat_map(|run| &run.world.effects).find_map(|effect| {
-            let (found, right) = counts[effect.as_str()].split_first()?;
-            let (least, most) = (right.iter().min()?, right.iter().max()?);
-            let times = count(*found, "time", "times");
-            (found < least || found > most)
-                .then(|| format!("the effect {effect:?} happened {times} instead of {most}"))
-        });
-        wrong_count.or_else(|| {
-            runs().flat_map(|run| run.world.values.keys()).find_map(|key| {
-                let value = |run: &Self| {
-                    run.world.values.get(key).map_or("missing".to_owned(), |it| format!("{it:?}"))
-                };
-                let is_wrong = expected.iter().all(|run| value(run) != value(self));
-                is_wrong.then(|| {
-                    format!(
-                        "the value of {key:?} is {} instead of {}",
-                        value(self),
-                        value(&expected[0])
-                    )
-                })
-            })
-        })
-    }
-}
 
 impl<J: Job<Output: PartialEq + Debug>> Trial<J> {
     /// Like [`Trial::check`], but panics with the story of the earliest failure.
@@ -220,51 +99,99 @@ impl<J: Job<Output: PartialEq + Debug>> Trial<J> {
 
     /// Runs the task undisturbed, and then once for each point and each [`Fault`]. The points are
     /// the start and the end of each step, each `await` that waits, and each effect. One fault
-    /// strikes in each run. The order of effects is not compared.
+    /// strikes in each run. The order of effects is not compared. A step of a flow whose result
+    /// differs between two undisturbed runs, such as a random id, gets the first result in all runs.
+    ///
+    /// If the undisturbed run has a step with an [undo](crate::flow::Call::undo), the task is also
+    /// cancelled at each point, and each step fails for good. A second fault then strikes at each
+    /// point of each undo. Unless such a run finishes, each of its effects must be
+    /// [undone](super::Effects::undoing) once, or be [lasting](super::Effects::lasting).
     ///
     /// # Errors
     /// Two undisturbed runs differ. Or in any run: an effect is missing or doubled, a key has two
     /// contents, a value or the output differs, the run fails, is parked or does not end, or a step
-    /// outlasts the drain budget.
+    /// outlasts the drain budget. Or an effect is left, or an undo has its effect twice.
     ///
     /// # Panics
     /// The call is made inside a tokio runtime, or the case of [`Trial::only`] does not exist.
     pub fn check(&self) -> Result<Report<J::Output>, Failure> {
-        let setup = Arc::new(self.setup.clone());
-        let mut expected = vec![self.undisturbed(&setup, Build::Old)?];
-        if setup.has_new_build() {
-            expected.push(self.undisturbed(&setup, Build::New)?);
+        let mut expected = vec![self.undisturbed(&Arc::new(self.setup.clone()), Build::Old)?];
+        if self.setup.has_new_build() {
+            expected.push(self.undisturbed(&Arc::clone(&expected[0].bench.setup), Build::New)?);
         }
         let (mut time, mut points) = (Duration::from_secs(24 * 3600), 10_000);
         for run in &expected {
             (time, points) = (time + run.took * 2, points + run.points() * 4);
         }
-        let (chosen, cases) = self.choose_cases(&expected[0]);
+        let play = |faults: &[(usize, Fault)]| {
+            let fault = faults[0].1;
+            let expected = if fault.is_deploy() { &expected } else { &expected[..1] };
+            let setup = &expected[expected.len() - 1].bench.setup;
+            let played = Played::new(setup, Build::Old, faults, (time, points))?;
+            played.fails_with(match fault.causes_undo() {
+                true => self.flaw_of_undo(&played, fault, expected),
+                false => self.difference(&played, expected),
+            })?;
+            Ok(played)
+        };
+        let (chosen, mut cases) = self.choose_cases(&expected[0]);
+        let (mut tried, mut second_runs) = (TriedUndos::default(), 0);
         for case in &chosen {
-            let played = Played::new(&setup, Build::Old, Some(*case), (time, points))?;
-            let is_deploy =
-                matches!(case.1, Fault::Deploy | Fault::DeployInStep | Fault::Rollback(_));
-            played.fails_with(
-                self.difference(&played, if is_deploy { &expected } else { &expected[..1] }),
-            )?;
+            let played = play(&[*case])?;
+            if case.1.causes_undo() {
+                let mut seconds = tried.new_cases(&played, case.0);
+                seconds.retain(|(_, fault)| self.is_tried(*fault));
+                cases += seconds.len();
+                for second in seconds.into_iter().take(self.most_runs(&expected[0]) - second_runs) {
+                    play(&[*case, second])?;
+                    second_runs += 1;
+                }
+            }
         }
         let (undisturbed, points) = (expected[0].outcome(), expected[0].points());
-        Ok(Report { undisturbed, points, cases, runs: chosen.len() })
+        Ok(Report { undisturbed, points, cases, runs: chosen.len() + second_runs })
     }
 
+    /// Returns a run whose setup has what the disturbed runs need to know about the task.
     fn undisturbed(&self, setup: &Arc<Setup>, build: Build) -> Result<Played, Failure> {
-        let play = || Played::new(setup, build, None, (setup.time_limit, MAX_POINTS));
-        let first = play()?;
+        let play = |setup: &_| Played::new(setup, build, &[], (self.setup.time_limit, MAX_POINTS));
+        let first = play(setup)?;
+        if build == Build::Old && !setup.has_undos && first.has_undos() {
+            let mut setup = Setup::clone(setup);
+            setup.has_undos = true;
+            return self.undisturbed(&Arc::new(setup), build);
+        }
         first.fails_with(match (&first.output, self.must_fail) {
             (Err(error), false) => Some(format!("the run fails: {error}")),
             (Ok(_), true) => Some("the run finishes, although it is expected to fail".to_owned()),
             _ => None,
         })?;
-        let second = play()?;
+        let second = play(setup)?;
+        let second = ids::pin((&first, &second), |setup| play(setup).ok()).unwrap_or(second);
         let lead = if self.judge.is_some() { "" } else { "two runs differ: " };
         let difference = self.difference(&second, std::slice::from_ref(&first));
         second.fails_with(difference.map(|it| format!("{lead}{it}")))?;
-        Ok(first)
+        Ok(if Arc::ptr_eq(&second.bench.setup, setup) { first } else { second })
+    }
+
+    /// Judges a run after a cancel or a failed step.
+    fn flaw_of_undo(&self, played: &Played, fault: Fault, expected: &[Played]) -> Option<String> {
+        match (&played.output, fault, &self.judge) {
+            // The flow has handled the error, and only its author knows what is right.
+            (Ok(_), Fault::FailedStep, None) => None,
+            (Ok(_), ..) => self.difference(played, expected),
+            (Err(_), _, judge) => (played.left_behind())
+                .or_else(|| played.undone_in_vain(&expected[0]))
+                .or_else(|| played.repeated_by_undo().filter(|_| judge.is_none())),
+        }
+    }
+
+    fn is_tried(&self, fault: Fault) -> bool {
+        !self.skipped.iter().any(|is_skipped| is_skipped(fault))
+    }
+
+    fn most_runs(&self, undisturbed: &Played) -> usize {
+        self.max_runs.unwrap_or((BUDGET.0 / undisturbed.points().max(1)).max(BUDGET.1))
     }
 
     fn difference(&self, played: &Played, expected: &[Played]) -> Option<String> {
@@ -294,7 +221,7 @@ impl<J: Job<Output: PartialEq + Debug>> Trial<J> {
 
     /// Returns the cases to try, the earliest first, and the number of all cases.
     fn choose_cases(&self, run: &Played) -> (Vec<(usize, Fault)>, usize) {
-        let is_tried = |fault: &Fault| !self.skipped.iter().any(|is_skipped| is_skipped(*fault));
+        let is_tried = |fault: &Fault| self.is_tried(*fault);
         // Crashes are counted and not listed, because their number can be quadratic.
         let at = |point| {
             let (faults, lost) = run.faults_at(point);
@@ -314,17 +241,11 @@ impl<J: Job<Output: PartialEq + Debug>> Trial<J> {
         }
         let all: usize =
             (1..=run.points()).map(at).map(|(faults, crashes)| faults.len() + crashes).sum();
-        let runs = self.max_runs.unwrap_or((BUDGET.0 / run.points().max(1)).max(BUDGET.1)).min(all);
+        let runs = self.most_runs(run).min(all);
         let mut chosen = Vec::new();
         if runs == all {
             for point in 1..=run.points() {
-                let (faults, crashes) = at(point);
-                let (early, late) = faults.split_at(faults.len().min(2));
-                let faults = early
-                    .iter()
-                    .copied()
-                    .chain((0..crashes).map(Fault::Crash))
-                    .chain(late.iter().copied());
+                let faults = run.all_faults_at(point).into_iter();
                 chosen.extend(faults.filter(is_tried).map(|fault| (point, fault)));
             }
             let cases = chosen.len();

@@ -11,6 +11,9 @@ use super::*;
 use crate::prelude::*;
 use crate::tasks::{Job, Run, RunCx, Running};
 
+mod ids;
+mod undo;
+
 const HOUR: Duration = Duration::from_secs(3600);
 const GO: Signal<u64> = Signal::new("go");
 

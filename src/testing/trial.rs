@@ -8,6 +8,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use super::bench::{Build, run_id};
+use super::ids::Ids;
 use super::{Effects, Fault, Outcome, required};
 use crate::rules::claim::Spec;
 use crate::rules::family::{self, Bond};
@@ -34,6 +35,9 @@ pub(super) struct Setup {
     pub(super) time_limit: Duration,
     pub(super) has_store: bool,
     pub(super) may_park_in_rollback: bool,
+    /// The undisturbed run has begun a step with an undo.
+    pub(super) has_undos: bool,
+    pub(super) ids: Ids,
 }
 
 impl Setup {
@@ -126,6 +130,8 @@ impl<J: Job> Trial<J> {
             time_limit: Duration::from_secs(400 * 24 * 3600),
             has_store: false,
             may_park_in_rollback: false,
+            has_undos: false,
+            ids: Ids::default(),
         };
         Self {
             setup,
@@ -232,6 +238,9 @@ impl<J: Job> Trial<J> {
 
     /// Replaces the comparison with the undisturbed run by your own check of each run. Use it if
     /// the output has a timestamp, or if an effect may happen twice or not at all.
+    ///
+    /// It is not asked about a run that a [fault](Fault::Cancel) has undone. It is the only check of
+    /// a run that finishes after a [failed step](Fault::FailedStep).
     pub fn judge(mut self, is_correct: impl Fn(&Outcome<J::Output>) -> bool + 'static) -> Self {
         self.judge = Some(Box::new(is_correct));
         self
@@ -243,7 +252,8 @@ impl<J: Job> Trial<J> {
         self
     }
 
-    /// Tries only one fault at one point, to repeat a [`Failure`](super::Failure).
+    /// Tries only one fault at one point, to repeat a [`Failure`](super::Failure). After a cancel or
+    /// a failed step, that includes the second faults in the undos.
     pub const fn only(mut self, point: usize, fault: Fault) -> Self {
         self.only = Some((point, fault));
         self
@@ -251,6 +261,7 @@ impl<J: Job> Trial<J> {
 
     /// Sets the maximum number of disturbed runs. A task with more cases gets an even sample, which
     /// is the same each time. Default: 500,000 divided by the number of points, and at least 20.
+    /// Second faults in undos get as many runs again.
     pub const fn max_runs(mut self, runs: usize) -> Self {
         self.max_runs = Some(runs);
         self

@@ -16,7 +16,11 @@ fn give_up() -> Result<u64> {
 
 /// The effects of a flow that fails, which are the same after every fault.
 fn effects_of(trial: Trial<Script>) -> Vec<String> {
-    let run = trial.expect_failure().assert_survives().undisturbed;
+    // Cancels and failed steps at every point of such long flows would take minutes.
+    let trial = trial.expect_failure().max_runs(50);
+    trial.assert_survives();
+    let undoes = |it| matches!(it, Fault::Cancel | Fault::CancelInStep | Fault::FailedStep);
+    let run = trial.max_runs(usize::MAX).skip(undoes).assert_survives().undisturbed;
     assert!(run.output.as_ref().unwrap_err().ends_with("final"), "{:?}", run.output);
     run.effects.iter().map(|it| it.replace('"', "")).collect()
 }
@@ -153,7 +157,7 @@ fn finished_children_are_undone_with_their_outputs() {
         give_up()
     }));
     let undone = ["undo (1, None)", "undo (0, Some(9))", "undo Some(4)"];
-    assert_eq!(effects_of(trial.with(Square))[3..], undone);
+    assert_eq!(effects_of(trial.with(|it| Square(it.lasting())))[3..], undone);
 }
 
 #[test]

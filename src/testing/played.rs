@@ -1,0 +1,163 @@
+//! One run of a sweep, from its start to its end.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::bench::{Bench, BenchTask, Build, runtime};
+use super::probe::Moment;
+use super::trial::Setup;
+use super::world::World;
+use super::{Failure, Fault, Outcome};
+use crate::codec;
+use crate::inspect::words::count;
+use crate::registry::TaskState;
+use crate::task::{SMALL, Throttle};
+
+/// The numbers of checkpoints after which a deploy is rolled back.
+const ROLLBACKS: [usize; 3] = [1, 2, 3];
+
+/// A run that has ended.
+pub(super) struct Played {
+    pub(super) bench: Bench,
+    /// The first fault.
+    case: Option<(usize, Fault)>,
+    pub(super) output: Result<Bytes, String>,
+    pub(super) world: World,
+    pub(super) took: Duration,
+}
+
+impl Played {
+    pub(super) fn new(
+        setup: &Arc<Setup>,
+        build: Build,
+        faults: &[(usize, Fault)],
+        (time_limit, max_points): (Duration, usize),
+    ) -> Result<Self, Failure> {
+        runtime().block_on(async {
+            let mut bench = Bench::new(Arc::clone(setup), build, faults, max_points);
+            let mut has_ended = bench.run_until(time_limit, Bench::is_idle).await;
+            let case = faults.first().copied();
+            if matches!(case, Some((_, Fault::FailedStep))) && !bench.has_finished(&setup.root.name)
+            {
+                bench.give_up();
+                has_ended = bench.run_until(time_limit, Bench::is_idle).await;
+            }
+            let ends = || bench.tasks.values().filter_map(|task| task.end.as_ref());
+            let parked = ends().find(|(state, _)| *state == TaskState::Parked);
+            let (world, took) = {
+                let mut log = bench.probe.lock();
+                (std::mem::take(&mut log.world), log.began.elapsed())
+            };
+            let problem = (bench.problem.clone())
+                .or_else(|| parked?.1.clone().err())
+                .or_else(|| world.conflict.clone())
+                .or_else(|| (!has_ended).then(|| bench.why_unfinished()));
+            let output = bench.root().end.clone().map_or(Err(String::new()), |(_, output)| output);
+            let played = Self { bench, case, output, world, took };
+            played.fails_with(problem)?;
+            Ok(played)
+        })
+    }
+
+    pub(super) fn fails_with(&self, problem: Option<String>) -> Result<(), Failure> {
+        let story = || self.bench.probe.lock().story();
+        problem.map_or(Ok(()), |problem| Err(Failure { problem, case: self.case, story: story() }))
+    }
+
+    pub(super) fn points(&self) -> usize {
+        self.bench.probe.lock().points.len()
+    }
+
+    pub(super) fn has_undos(&self) -> bool {
+        let mut commits = self.bench.tasks.values().flat_map(|task| &task.commits);
+        commits.any(|it| it.checkpoint.0.undo().is_some())
+    }
+
+    pub(super) fn outcome<O: serde::de::DeserializeOwned>(&self) -> Outcome<O> {
+        let (effects, values) = (self.world.effects.clone(), self.world.values.clone());
+        let output = self
+            .output
+            .clone()
+            .and_then(|it| codec::decode(&it).map_err(|error| error.to_string()));
+        Outcome { output, effects, values }
+    }
+
+    /// The faults that can strike at a point, in the order in which they are tried.
+    pub(super) fn all_faults_at(&self, number: usize) -> Vec<Fault> {
+        let (mut faults, lost) = self.faults_at(number);
+        let at = faults.len().min(2);
+        faults.splice(at..at, (0..lost.map_or(0, |lost| lost + 1)).map(Fault::Crash));
+        faults
+    }
+
+    /// The faults that can strike at a point, except crashes, and the most checkpoints that a crash
+    /// can lose there.
+    pub(super) fn faults_at(&self, number: usize) -> (Vec<Fault>, Option<usize>) {
+        let point = self.bench.probe.lock().points[number - 1].clone();
+        match point.moment {
+            Moment::Effect => return (vec![Fault::LostAnswer], None),
+            Moment::Work => return (vec![Fault::FailedStep], None),
+            Moment::Start | Moment::Await | Moment::End => {}
+        }
+        let mut faults =
+            vec![Fault::Handover, Fault::DroppedStep, Fault::SecondCopy, Fault::StalledCopy];
+        if self.bench.setup.has_new_build() {
+            faults.extend([Fault::Deploy, Fault::DeployInStep]);
+            faults.extend(ROLLBACKS.map(Fault::Rollback));
+        }
+        if self.bench.setup.has_undos {
+            faults.extend([Fault::Cancel, Fault::CancelInStep]);
+        }
+        let BenchTask { commits, lazy_encoding, .. } = &self.bench.tasks[&point.task];
+        let commits = &commits[..commits.partition_point(|it| it.after_point < number)];
+        let len = commits.last().map_or(0, |it| it.checkpoint.1.len());
+        let mut last_chance = point.at;
+        if *lazy_encoding && len > SMALL {
+            // Such a state cannot be committed while a step runs.
+            let log = self.bench.probe.lock();
+            let start = log.points[..number]
+                .iter()
+                .rfind(|it| it.task == point.task && it.moment == Moment::Start);
+            last_chance = start.map_or(point.at, |start| start.at);
+        }
+        let interval = Throttle::default().interval_for(len);
+        let old = commits.partition_point(|it| it.at + interval < last_chance);
+        (faults, Some(commits.len() - old.max(commits.last().map_or(0, |it| it.forced))))
+    }
+
+    /// Compares the effects with those of undisturbed runs, of which each effect may follow any.
+    pub(super) fn other_effects(&self, expected: &[Self]) -> Option<String> {
+        let mut counts = BTreeMap::<&str, Vec<usize>>::new();
+        let runs = || [self].into_iter().chain(expected);
+        for (at, run) in runs().enumerate() {
+            for effect in &run.world.effects {
+                counts.entry(effect).or_insert_with(|| vec![0; expected.len() + 1])[at] += 1;
+            }
+        }
+        let wrong_count = runs().flat_map(|run| &run.world.effects).find_map(|effect| {
+            let (found, right) = counts[effect.as_str()].split_first()?;
+            let (least, most) = (right.iter().min()?, right.iter().max()?);
+            let times = count(*found, "time", "times");
+            (found < least || found > most)
+                .then(|| format!("the effect {effect:?} happened {times} instead of {most}"))
+        });
+        wrong_count.or_else(|| {
+            runs().flat_map(|run| run.world.values.keys()).find_map(|key| {
+                let value = |run: &Self| {
+                    run.world.values.get(key).map_or("missing".to_owned(), |it| format!("{it:?}"))
+                };
+                let is_wrong = expected.iter().all(|run| value(run) != value(self));
+                is_wrong.then(|| {
+                    format!(
+                        "the value of {key:?} is {} instead of {}",
+                        value(self),
+                        value(&expected[0])
+                    )
+                })
+            })
+        })
+    }
+}
