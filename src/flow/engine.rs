@@ -252,10 +252,13 @@ impl Engine {
                 (state.has_changed, state.needs_ack) = (true, true);
             }
             let is_over = options.is_peek || state.journal.is_undoing();
+            let may_skip = options.is_added && state.undo_target.as_ref() != Some(path);
             Ok(match stage {
                 Some(Stage::Done(value)) => Ok(Found::Done(value)),
                 Some(Stage::Failed(error)) => Err(error.into_fatal()),
-                Some(_) if options.is_peek => Err(Error::from(Unfinished).into_fatal()),
+                Some(_) if options.is_peek && !may_skip => {
+                    Err(Error::from(Unfinished).into_fatal())
+                }
                 _ if options.is_added && (is_over || state.journal.has_passed(path)) => {
                     Err(Skipped.into())
                 }

@@ -143,13 +143,22 @@ impl Engine {
             match self.find(options, work.0).await {
                 Ok(Found::Open(stage)) => open.push((options, work, stage.is_some())),
                 Ok(Found::Done(_)) => {}
-                Err(error) if error.downcast_ref::<Skipped>().is_some() => {}
+                Err(error) if error.downcast_ref::<Skipped>().is_some() => {
+                    let has_begun = self.lock().journal.get(&options.path).is_some();
+                    open.push((options, work, has_begun));
+                }
                 Err(error) => stored_error = stored_error.or(Some(error)),
             }
         }
         if let Some(error) = stored_error {
             return Err(error);
         }
+        // Only now is it known whether the flow has passed the join: its own calls do not count.
+        open.retain(|(options, ..)| {
+            let state = self.lock();
+            let is_over = || state.journal.is_undoing() || state.journal.has_passed(&options.path);
+            !(options.is_added && is_over())
+        });
         if open.is_empty() {
             return Ok(true);
         }

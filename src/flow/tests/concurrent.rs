@@ -144,6 +144,23 @@ fn deploy_can_put_consecutive_steps_into_a_join() {
 }
 
 #[test]
+fn added_step_of_a_join_continues_after_a_failed_attempt() {
+    let mut run = trial(flow!(|f, _| {
+        let both = f.join(|f| {
+            let new = f.step("new", async |s| match s.attempt() {
+                ..2 => Err(Error::retry("busy")),
+                _ => Ok(10_u64),
+            });
+            (new.added(), f.step("old", async |_| Ok(1_u64)))
+        });
+        let (new, old) = both.await?;
+        Ok(new.unwrap_or(0) + old)
+    }))
+    .start();
+    assert_eq!(run.finish(), Ok(11));
+}
+
+#[test]
 fn step_of_a_join_runs_at_most_once_and_a_handover_does_not_skip_it() {
     let trial = || {
         trial(flow!(|f, world| {
