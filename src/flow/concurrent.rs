@@ -120,8 +120,9 @@ impl Engine {
         }
         self.save().await;
         loop {
-            let (now_ms, is_paused) =
-                (self.cx().wall_ms(), self.cx().shared().paused_by().is_some());
+            let shared = Arc::clone(self.cx().shared());
+            let (now_ms, pause) = (self.cx().wall_ms(), shared.paused_by());
+            let is_paused = pause.is_some();
             let is_due = |item: &Item<'_, '_, T>| item.retry_at() <= now_ms;
             let is_leaving = has_moved || self.cx().is_leaving();
             let needs_restart = admitted.iter().any(|item| is_due(item) && item.work.is_none());
@@ -168,6 +169,7 @@ impl Engine {
                 biased;
                 Some(attempt) = running.next() => attempt,
                 () = sleep(Duration::from_millis(delay.unwrap_or(0))), if delay.is_some() => continue,
+                () = shared.pause_changed(pause.as_ref()), if is_paused && is_left => continue,
                 else => continue,
             };
             (working, has_news) = (working - usize::from(item.is_work()), true);

@@ -136,6 +136,25 @@ impl Flow for Pay {
     }
 }
 
+/// A flow whose items each take so many seconds, two at a time, and then make a call.
+struct Uneven(Import);
+
+impl Flow for Uneven {
+    const KIND: &'static str = "uneven";
+    type Args = ();
+    type Output = ();
+
+    async fn run(&self, f: &mut FlowCx, (): &()) -> Result<()> {
+        let work = |s: crate::flow::StepCx, seconds: u32| async move {
+            sleep(SECOND * seconds).await;
+            self.0.call(s.name());
+            Ok(())
+        };
+        f.all("work", 2, [3600_u32, 5, 1], work).await?;
+        Ok(())
+    }
+}
+
 /// Three nodes with four slots each.
 struct Cluster {
     nodes: Vec<Node>,
@@ -167,7 +186,7 @@ impl Cluster {
             Arc::new(true.into()),
         );
         let node = node.task(self.import.clone()).task(Invite(self.import.clone())).max_running(4);
-        let node = node.task(Pay(self.import.clone()));
+        let node = node.task(Pay(self.import.clone())).task(Uneven(self.import.clone()));
         // Gossip takes most of these tests' processor time.
         let mut timing = timing();
         timing.gossip_interval *= 3;

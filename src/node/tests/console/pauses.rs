@@ -106,6 +106,22 @@ async fn crash_during_a_pause_does_not_fail_a_step_that_runs_at_most_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn items_begin_after_a_resume_while_a_long_one_runs() {
+    with_both(async |it| {
+        let (begun, uneven) = (Instant::now(), Target::kind("uneven").unwrap());
+        it.node().run::<Uneven>("uneven", ()).await.unwrap();
+        sleep(SECOND * 2).await;
+        it.node().pause_all(uneven.clone(), "").await.unwrap();
+        sleep(SECOND * 10).await;
+        assert_eq!(it.calls_since("uneven", begun).len(), 1);
+        it.node().resume_all(uneven).await.unwrap();
+        sleep(SECOND * 10).await;
+        assert_eq!(it.calls_since("uneven", begun).len(), 2);
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn item_times_out_while_another_waits_for_a_rate() {
     with_both(async |it| {
         let closed = Target::key("closed").unwrap();
