@@ -175,6 +175,7 @@ impl Engine {
         let resumed = if let Some(Stage::Begun(partial)) = stage { partial } else { None };
         let (limit, rate_waits) = (options.timeout, Arc::<RateWaits>::default());
         let mut cx = self.cx().nested(number, Arc::clone(&rate_waits));
+        cx.must_finish = options.repetition == Repetition::Never;
         let moves = CancellationToken::new();
         let step = StepCx {
             cx: cx.share(),

@@ -47,6 +47,8 @@ pub struct Cx {
     force: bool,
     /// Only in an attempt of a flow's step.
     pub(crate) rate_waits: Option<Arc<RateWaits>>,
+    /// No pause holds this step. It runs at most once, so a move or a crash in the pause would fail it.
+    pub(crate) must_finish: bool,
 }
 
 /// What stays the same, or is shared, for as long as a task runs here.
@@ -436,6 +438,7 @@ impl Cx {
             turn: Turn { lease, token: None, seq, attempt: 1 },
             force: false,
             rate_waits: None,
+            must_finish: false,
             shared,
         }
     }
@@ -448,6 +451,7 @@ impl Cx {
             scope: self.scope.clone(),
             force: false,
             rate_waits: self.rate_waits.clone(),
+            must_finish: self.must_finish,
         }
     }
 

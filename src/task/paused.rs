@@ -14,12 +14,12 @@ use crate::error::{Error, Result};
 
 impl Cx {
     /// Returns once neither the task's kind nor its key is paused. The wait needs no slot, and
-    /// counts against no timeout. Cancel-safe.
+    /// counts against no timeout. A step that runs at most once never waits. Cancel-safe.
     ///
     /// # Errors
     /// [`Error::moved`], if the task must move or stop during the pause.
     pub(crate) async fn until_resumed(&self) -> Result<()> {
-        while let Some(target) = self.shared().paused_by() {
+        while let Some(target) = self.shared().paused_by().filter(|_| !self.must_finish) {
             // Boxed, so that the future of a step that is never paused stays small.
             let held = Box::pin(async move {
                 let _waiting = self.waiting(Wait::Resume(target.clone()));
@@ -42,8 +42,8 @@ impl Cx {
         mut work: Pin<&mut F>,
     ) -> impl Future<Output = Option<F::Output>> {
         poll_fn(move |cx| match self.shared().paused_by() {
-            Some(_) => Poll::Ready(None),
-            None => work.as_mut().poll(cx).map(Some),
+            Some(_) if !self.must_finish => Poll::Ready(None),
+            _ => work.as_mut().poll(cx).map(Some),
         })
     }
 }

@@ -150,7 +150,7 @@ impl Cx {
                 let is_idle = !needs_slot && !has_missed_turn;
                 let until = tokio::select! {
                     biased;
-                    () = shared.pause_changed(None) => continue,
+                    () = shared.pause_changed(None), if !self.must_finish => continue,
                     until = turn => until.map_err(|_| NodeClosed)?,
                     never = Box::pin(self.give_up_slot(&key, rate)), if is_idle => match never {},
                 };

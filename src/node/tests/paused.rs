@@ -139,6 +139,27 @@ impl Flow for Campaign {
     }
 }
 
+/// Has five effects in a step that runs at most once, and then another step.
+struct Transfer(Worker);
+
+impl Flow for Transfer {
+    const KIND: &'static str = "transfer";
+    type Args = ();
+    type Output = ();
+
+    async fn run(&self, f: &mut FlowCx, (): &()) -> Result<()> {
+        let wire = f.step("wire", |s| async move {
+            for _ in 0..5 {
+                s.throttle("bank", Rate::per_second(1)).await?;
+                self.0.effect();
+            }
+            Ok(())
+        });
+        wire.at_most_once().await?;
+        f.step("mail", |_| async { Ok(()) }).await
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum By {
     Task,
@@ -178,6 +199,7 @@ impl Case {
         timing.gossip_interval *= 5;
         let node = builder(id, seeds_of(seed), Arc::default()).timing(timing);
         let node = node.task(worker.clone()).task(Mail(worker.clone())).task(Campaign);
+        let node = node.task(Transfer(worker.clone()));
         let node = match store {
             Some(store) => node.store(store.clone()),
             None => node.queue(),
@@ -298,6 +320,21 @@ async fn a_fan_out_that_is_held_moves_in_a_deploy() {
         it.set_paused(Worker::KIND, false).await;
         timeout(LIMIT, it.node.get::<Worker>("t").output()).await.unwrap().unwrap();
         assert_eq!(it.worker.effects(), 20);
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deploy_in_a_pause_does_not_fail_a_step_that_runs_at_most_once() {
+    each_case(&[By::Kind, By::Key], async |it| {
+        it.start::<Transfer>(()).await;
+        until("the step begins", || it.worker.effects() >= 1).await;
+        it.set_paused(Transfer::KIND, true).await;
+        sleep(SECOND * 10).await;
+        it.deploy().await;
+        it.set_paused(Transfer::KIND, false).await;
+        timeout(LIMIT, it.node.get::<Transfer>("t").output()).await.unwrap().unwrap();
+        assert_eq!(it.worker.effects(), 5);
     })
     .await;
 }
