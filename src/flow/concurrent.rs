@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use tokio::time::sleep;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -19,6 +19,7 @@ use crate::clock::ms;
 use crate::error::{Error, Result, one_line};
 use crate::rules::claim::Claim;
 use crate::rules::limits;
+use crate::task::Wait;
 
 /// The shortest delay before an item is attempted again, so that no item fails in a busy loop.
 const MIN_DELAY: Duration = Duration::from_millis(1);
@@ -165,33 +166,37 @@ impl Engine {
             }
             let next_retry = admitted.iter().map(Item::retry_at).min().filter(|_| may_begin);
             let delay = next_retry.map(|at| at.saturating_sub(self.cx().wall_ms()));
-            let (mut item, result) = tokio::select! {
+            let first = tokio::select! {
                 biased;
                 Some(attempt) = running.next() => attempt,
                 () = sleep(Duration::from_millis(delay.unwrap_or(0))), if delay.is_some() => continue,
                 () = shared.pause_changed(pause.as_ref()), if is_paused && is_left => continue,
                 else => continue,
             };
-            (working, has_news) = (working - usize::from(item.is_work()), true);
-            match result {
-                Ok((stored, value)) => {
-                    self.store_result(&item, stored);
-                    ended.push((item.index, Ok(value)));
-                }
-                Err(error) if error.is_stuck() => return self.raise(error).await,
-                Err(error) if error.is_moved() => has_moved = true,
-                Err(error) => match self.count_failure(&mut item, &error) {
-                    None => admitted.push(item),
-                    Some(error) if on_failure == OnFailure::Continue => {
-                        let stored = self.or_raise(encode(&Err::<(), _>(&error))).await;
+            // Items that have ended together share the next commit.
+            let others = std::iter::from_fn(|| running.next().now_or_never().flatten());
+            for (mut item, result) in Vec::from_iter([first].into_iter().chain(others)) {
+                (working, has_news) = (working - usize::from(item.is_work()), true);
+                match result {
+                    Ok((stored, value)) => {
                         self.store_result(&item, stored);
-                        ended.push((item.index, Err(error)));
+                        ended.push((item.index, Ok(value)));
                     }
-                    Some(error) => {
-                        ended.push((item.index, Err(error)));
-                        failed.push(item);
-                    }
-                },
+                    Err(error) if error.is_stuck() => return self.raise(error).await,
+                    Err(error) if error.is_moved() => has_moved = true,
+                    Err(error) => match self.count_failure(&mut item, &error) {
+                        None => admitted.push(item),
+                        Some(error) if on_failure == OnFailure::Continue => {
+                            let stored = self.or_raise(encode(&Err::<(), _>(&error))).await;
+                            self.store_result(&item, stored);
+                            ended.push((item.index, Err(error)));
+                        }
+                        Some(error) => {
+                            ended.push((item.index, Err(error)));
+                            failed.push(item);
+                        }
+                    },
+                }
             }
         }
         drop(running);
@@ -212,6 +217,8 @@ impl Engine {
     ) -> (Item<'a, 'o, T>, Result<(Bytes, T)>) {
         let number = item.failures.as_ref().map_or(0, |it| it.count).saturating_add(1);
         let (options, path) = (item.options, item.path.clone());
+        let cx = self.cx();
+        let _joined = (path == options.path).then(|| cx.waiting(Wait::Joined));
         let result = self.attempt(options, &path, number, |s| item.start(s)).await;
         (item, result)
     }

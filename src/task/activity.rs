@@ -47,6 +47,8 @@ pub(crate) struct Account {
     long_calls: u32,
     /// How many of its futures wait for the answer to a message.
     answers: u32,
+    /// How many calls of a flow's join are under way. The flow is idle if all wait for children.
+    joined: usize,
     /// Since when the present step has waited for a slot, to continue after a wait.
     queued: Option<Time>,
     /// How many would end the step early for a drain.
@@ -150,6 +152,8 @@ pub(crate) enum Wait {
     /// Stands beside `Call`, once that has lasted for a second.
     LongCall,
     Answer,
+    /// A call of a join, whether it waits or works.
+    Joined,
     Leaving,
     Child(ChildWait),
     Signals(Vec<Name>),
@@ -197,7 +201,7 @@ impl Account {
         self.throttled.as_deref().is_some_and(is_throttled)
             || self.receives()
             || self.long_calls > 0
-            || !self.children.is_empty()
+            || self.children.len() >= self.joined.max(1)
     }
 
     /// The key of a rate for which the step waits.
@@ -330,6 +334,7 @@ impl<'a> Waiting<'a> {
             Wait::Call => account.calls += 1,
             Wait::LongCall => account.long_calls += 1,
             Wait::Answer => account.answers += 1,
+            Wait::Joined => account.joined += 1,
             Wait::Leaving => account.listeners += 1,
             Wait::Child(child) => account.children.push(child.clone()),
             Wait::Signals(names) => account.signals.extend_from_slice(names),
@@ -355,6 +360,7 @@ impl Drop for Waiting<'_> {
             Wait::Call => return account.calls -= 1,
             Wait::LongCall => return account.long_calls -= 1,
             Wait::Answer => return account.answers -= 1,
+            Wait::Joined => return account.joined -= 1,
             Wait::Leaving => return account.listeners -= 1,
             Wait::Message => account.receivers -= 1,
             Wait::Child(child) => remove_one(&mut account.children, child),
