@@ -249,6 +249,7 @@ impl TaskLoop {
             let settled = match attempt {
                 Attempt::Cut => {
                     let lost = self.unkept + self.pace.last;
+                    self.keep_cut_step();
                     return Box::pin(self.stop(Some(lost))).await;
                 }
                 Attempt::Unreadable(why) => return Box::pin(self.unreadable(why)).await,

@@ -353,7 +353,7 @@ pub enum Event {
         /// The state.
         state: Bytes,
     },
-    /// The record of a flow whose [`Event::Ended`] follows. No checkpoint has its last step.
+    /// The record of a flow whose [`Event::Ended`] or [`Event::Stopped`] follows. No checkpoint has its last step.
     Recorded {
         /// The task.
         name: Name,

@@ -283,7 +283,10 @@ impl Control {
                 self.note_progress(header);
                 self.telemetry.tally.committed(&header.name, header.wall_ms);
             }
-            Event::Stopped { name, sealed, lost, .. } => {
+            Event::Stopped { name, epoch, sealed, lost } => {
+                if let Some(record) = self.runner.take_record(name) {
+                    self.feed(Event::Recorded { name: name.clone(), epoch: *epoch, record });
+                }
                 let header = sealed.as_ref().map(|(header, _)| header);
                 if let Some(header) = header {
                     self.note_progress(header);

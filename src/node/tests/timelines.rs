@@ -23,6 +23,8 @@ enum Plot {
     Long,
     Declined,
     Undone,
+    SlowFirst,
+    SlowSecond,
 }
 
 #[derive(Clone, Default)]
@@ -44,6 +46,9 @@ impl Flow for Order {
     }
 
     async fn run(&self, f: &mut FlowCx, plot: &Plot) -> Result<()> {
+        if matches!(plot, Plot::SlowFirst) {
+            f.step("pack", |_| sleep(HOUR).map(Ok)).await?;
+        }
         let login = f.step("login", async |s| match s.attempt() {
             1 => Err(Error::retry("busy")),
             _ => Ok("secret token".to_owned()),
@@ -71,6 +76,8 @@ impl Flow for Order {
                     page.cheap().await.ok();
                 }
             }
+            Plot::SlowFirst => {}
+            Plot::SlowSecond => f.step("pack", |_| sleep(HOUR).map(Ok)).await?,
             Plot::Declined => return Err(Error::fatal("declined")),
             Plot::Undone => {
                 f.join(|f| {
@@ -234,6 +241,24 @@ async fn ended_flows_keep_their_steps_commands_and_results_for_the_retention() {
             sleep(SECOND * 200).await;
             assert_eq!(timeline(&it.nodes[0], "finished").await, None);
             assert_eq!(it.task("finished").data().await.ok().and_then(|it| it.state), None);
+        }
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cancel_shows_the_step_that_it_cuts_off() {
+    Cluster::each(async |it| {
+        for (name, plot, before) in
+            [("first", Plot::SlowFirst, vec![]), ("second", Plot::SlowSecond, vec![LOGIN])]
+        {
+            let (mut open, mut cut) = (before.clone(), before);
+            open.push("Step pack: Open x1");
+            cut.extend(["Step pack: Interrupted x1", "cancel"]);
+            it.start(name, plot).await;
+            it.shows(name, &open).await;
+            it.task(name).cancel().await.unwrap();
+            it.shows(name, &cut).await;
         }
     })
     .await;

@@ -52,6 +52,20 @@ impl TaskLoop {
         }
     }
 
+    /// Keeps the step in which a flow was cut off, for the timeline of a run that is cancelled.
+    pub(super) fn keep_cut_step(&mut self) {
+        let Some(trail) = self.cx.shared().account.lock().trail.clone() else { return };
+        if self.wires.hold.is_some() && !self.line.is_ahead() {
+            self.keep_initial_if_none();
+        }
+        self.keep_trail();
+        // Without a store to decide, an empty checkpoint could win against another copy's work.
+        if self.line.kept().is_none() {
+            let record = FlowRecord { trail, ..FlowRecord::default() };
+            self.cx.shared().account.lock().record = Some(Box::new(record));
+        }
+    }
+
     /// Leaves the record of a flow that ends. Call it before the instance is dropped.
     pub(super) fn record_flow(&mut self, outcome: &Outcome) {
         let Some(mut trail) = self.cx.shared().account.lock().trail.clone() else { return };
