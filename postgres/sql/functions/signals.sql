@@ -67,10 +67,22 @@ begin
         from handover.find_task(a_name) where run is not null);
 end $$;
 
+-- Whether a locked run has a signal that it waits for. A node of 0.2.0 sees no forwarded signal, and
+-- would be woken for it without end. So beside such a node, that signal becomes the run's own.
 create or replace function handover.has_signal(a_name text, a_run uuid, awaited text[]) returns boolean language plpgsql as $$
+declare
+    s handover.signals;
 begin
-    return awaited is not null and exists (
-        select from handover.signals where name = a_name and run in (a_run, handover.any_run()) and not is_consumed and signal = any (awaited));
+    select * into s from handover.signals
+    where name = a_name and run in (a_run, handover.any_run()) and not is_consumed and signal = any (awaited) order by number limit 1;
+    if s.run = handover.any_run() and handover.older_session() is not null
+        and exists (select from handover.tasks where name = a_name and run = a_run and cancelling is null) then
+        -- The key stays with the name.
+        perform handover.consume_signals(a_name, a_run, array[s.id]);
+        insert into handover.signals (name, run, id, number, signal, value, value_json, size, trace) overriding system value
+        values (a_name, a_run, s.id, s.number, s.signal, s.value, s.value_json, s.size, s.trace) on conflict do nothing;
+    end if;
+    return s.id is not null;
 end $$;
 
 -- Wakes the sleepers that have their signal, and settles the signals of ended runs. `kinds` are those

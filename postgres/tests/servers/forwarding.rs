@@ -107,6 +107,25 @@ async fn call_is_refused_for_another_kind_and_beside_an_older_node() {
 
 #[needs::postgres]
 #[tokio::test]
+async fn older_node_sees_the_forwarded_signal_that_ends_a_sleep() {
+    let server = Server::new().await;
+    let _store = server.store().await;
+    server.execute(&format!("{}; {}", send(1), send(2))).await;
+    let wakes =
+        "select count(*) from handover.tasks where handover.has_signal(name, run, '{event}')";
+    let seen = "select coalesce(sum(value_json::int), 0)
+        from handover.signals join handover.tasks using (name, run) where not is_consumed";
+    assert_eq!((server.number(wakes).await, server.number(seen).await), (1, 0));
+    server.execute("select handover.beat('old', 2)").await;
+    for _ in 0..2 {
+        assert_eq!((server.number(wakes).await, server.number(seen).await), (1, 1));
+    }
+    server.execute("delete from handover.sessions").await;
+    assert_eq!(server.number(&format!("{}::int::bigint", send(1))).await, 0);
+}
+
+#[needs::postgres]
+#[tokio::test]
 async fn sleeping_row_reads_a_signal_that_a_deploy_has_added() {
     let server = Server::new().await;
     let node = async |id, reads_late| {
