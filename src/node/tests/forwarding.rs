@@ -2,6 +2,8 @@
 
 use std::sync::Mutex;
 
+use metrics_exporter_prometheus::PrometheusBuilder;
+
 use super::inspecting::until_reason;
 use super::logging::log_of_this_thread;
 use super::*;
@@ -213,6 +215,8 @@ async fn cancel_drops_and_reports_earlier_signals_and_a_later_one_starts_the_nex
 async fn ordinary_signal_in_the_last_step_is_reported_and_reaches_no_next_run() {
     for site in Site::all() {
         let (log, _listening) = log_of_this_thread();
+        let recorder = PrometheusBuilder::new().build_recorder();
+        let _recording = metrics::set_default_local_recorder(&recorder);
         let (a, plain) = (site.node("a", None).await, Plan::Mail);
         let task = a.get::<Digest>("t");
         task.signal(EVENT, 1).or_start(plain).await.unwrap();
@@ -227,6 +231,9 @@ async fn ordinary_signal_in_the_last_step_is_reported_and_reaches_no_next_run() 
         let log = std::fs::read_to_string(log.path()).unwrap();
         assert_eq!(log.matches("ended with unread signals").count(), 1, "{log}");
         assert!(log.contains("kind=\"digest\" signals=1"), "{log}");
+        let rendered = recorder.handle().render();
+        let counted = "handover_unread_signals_total{kind=\"digest\"} 1";
+        assert!(rendered.lines().any(|line| line == counted), "{rendered}");
         a.close().await;
     }
 }
