@@ -61,6 +61,10 @@ pub(crate) enum Planted {
     FollowUpsDropped,
     /// The client repeats its signals without a key.
     SignalKeysDropped,
+    /// The operator cancels sagas without their undos.
+    UndosDropped,
+    /// Sagas call two steps in the opposite order, and so undo them in the wrong one.
+    UndosSwapped,
 }
 
 #[cfg(test)]

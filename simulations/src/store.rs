@@ -5,11 +5,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use handover::controls::{Controls, Rate};
 use handover::store::{
-    Action, Answer, Applied, Assigned, Change, Checkpoint, Command, ControlChange, Count, Filter,
-    Ledger, Listing, MemoryStore, Permits, Poll, Polled, Record, Sample, Store, StoreError,
-    StoredSignal, Summary, Watched, Write, Written,
+    Action, Answer, Applied, Assigned, Change, Checkpoint, Command, CommandLog, ControlChange,
+    Count, Filter, Ledger, Listing, MemoryStore, Permits, Poll, Polled, Record, Sample, Store,
+    StoreError, StoredSignal, Summary, Watched, Write, Written,
 };
 use handover::{Fence, Kind, Name};
 use rand::Rng;
@@ -343,6 +344,21 @@ impl Ledger for Connection {
     async fn checkpoint(&self, name: &Name, run: Uuid) -> Result<Option<Checkpoint>, StoreError> {
         let (records, name) = (self.database.records.clone(), name.clone());
         self.call(async move { records.checkpoint(&name, run).await }).await
+    }
+
+    async fn checkpoint_prefix(
+        &self,
+        name: &Name,
+        run: Uuid,
+        len: usize,
+    ) -> Result<Option<Bytes>, StoreError> {
+        let (records, name) = (self.database.records.clone(), name.clone());
+        self.call(async move { records.checkpoint_prefix(&name, run, len).await }).await
+    }
+
+    async fn commands(&self, name: &Name, run: Uuid) -> Result<CommandLog, StoreError> {
+        let (records, name) = (self.database.records.clone(), name.clone());
+        self.call(async move { records.commands(&name, run).await }).await
     }
 
     async fn list(&self, filter: &Filter) -> Result<Listing, StoreError> {

@@ -167,7 +167,7 @@ fn every_invariant_notices_the_fault_that_breaks_it() {
 }
 
 /// A fault in the workload's harness, an invariant that it breaks, and words of the violation.
-const WORKLOAD_CASES: [(Planted, Invariant, &str); 18] = [
+const WORKLOAD_CASES: [(Planted, Invariant, &str); 23] = [
     (Planted::WrongResult, Invariant::W1, "has the output"),
     (Planted::NoSchedule, Invariant::W1, "has not ended"),
     (Planted::NoSchedule, Invariant::W2, "has waited for its start"),
@@ -178,7 +178,11 @@ const WORKLOAD_CASES: [(Planted, Invariant, &str); 18] = [
     (Planted::PrioritiesReversed, Invariant::W3, "overtook it"),
     (Planted::UnboundedFanOut, Invariant::W3, "whose bound is"),
     (Planted::FollowUpsDropped, Invariant::W2, "has waited for its follow-up"),
+    (Planted::FollowUpsDropped, Invariant::W1, "has not read the event Some"),
     (Planted::SignalKeysDropped, Invariant::W8, "has read a signal twice"),
+    (Planted::SignalKeysDropped, Invariant::W8, "has read the event"),
+    (Planted::UndosDropped, Invariant::W9, "booked, and has ended"),
+    (Planted::UndosSwapped, Invariant::W9, "before the later step"),
     (Planted::ExtraSlots, Invariant::W3, "other steps"),
     (Planted::NoTimeouts, Invariant::W7, "its step's timeout"),
     (Planted::NoTimeouts, Invariant::W7, "its run timed out"),
@@ -186,6 +190,7 @@ const WORKLOAD_CASES: [(Planted, Invariant, &str); 18] = [
     (Planted::CommandsDropped, Invariant::W8, "was accepted at"),
     (Planted::CommandsDropped, Invariant::W8, "ends without the signal"),
     (Planted::CommandsDropped, Invariant::W5, "is Paused"),
+    (Planted::CommandsDropped, Invariant::W8, "after its cancel"),
 ];
 
 #[test]

@@ -92,6 +92,8 @@ pub(crate) enum Invariant {
     W7,
     /// Pause, cancel and retry take effect, and no message is served twice.
     W8,
+    /// A saga undoes all of its work, in order, or finishes and undoes none.
+    W9,
     /// What is sent again brings nobody back.
     X2,
     /// Another cluster's nodes stay strangers.
@@ -103,7 +105,7 @@ pub(crate) enum Invariant {
 }
 
 impl Invariant {
-    pub(crate) const ALL: [Self; 44] = [
+    pub(crate) const ALL: [Self; 45] = [
         Self::L2,
         Self::L3,
         Self::L4,
@@ -144,6 +146,7 @@ impl Invariant {
         Self::W6,
         Self::W7,
         Self::W8,
+        Self::W9,
         Self::X2,
         Self::X4,
         Self::X5,
@@ -192,6 +195,7 @@ impl Invariant {
             Self::W6 => "W6 requests to the store are bounded",
             Self::W7 => "W7 timeouts and attempts are right",
             Self::W8 => "W8 commands take effect",
+            Self::W9 => "W9 a saga is finished or undone",
             Self::X2 => "X2 a replayed packet revives no node",
             Self::X4 => "X4 another cluster stays unknown",
             Self::X5 => "X5 no input causes a panic",
@@ -232,9 +236,14 @@ impl Invariant {
         let replays = |fault: &Fault| fault.ago.is_some() && fault.lasts > Some(60.0);
         let has_workload = scenario.workload.is_some();
         match self {
-            Self::W1 | Self::W2 | Self::W3 | Self::W4 | Self::W5 | Self::W7 | Self::W8 => {
-                has_workload
-            }
+            Self::W1
+            | Self::W2
+            | Self::W3
+            | Self::W4
+            | Self::W5
+            | Self::W7
+            | Self::W8
+            | Self::W9 => has_workload,
             Self::W6 => has_workload && scenario.mode == Mode::External,
             Self::L4 | Self::V5Start => true,
             Self::X5 => scenario.nodes > 1,

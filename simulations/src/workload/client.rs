@@ -14,7 +14,7 @@ use super::facts::{Activity, Command, Commanded, End, Facts, Phase};
 use super::model::Model;
 use super::plan::{Intervention, Job, Queueing};
 use super::script::Scripted;
-use super::{SECOND, Workload, controls, flows, follow_ups};
+use super::{SECOND, Workload, controls, digests, flows, follow_ups, sagas};
 use crate::clock;
 use crate::fabric::Nanos;
 use crate::observer::Life;
@@ -58,6 +58,9 @@ enum Call {
     FollowUp,
     Operate,
     Signal,
+    Event,
+    Saga(sagas::Verb),
+    LookAtSaga,
     Why,
     Dismiss,
 }
@@ -73,11 +76,15 @@ enum Lane {
 impl Call {
     const fn lane(self) -> Lane {
         match self {
-            Self::Submit | Self::Command(_) | Self::FollowUp | Self::Operate | Self::Signal => {
-                Lane::Commands
-            }
+            Self::Submit
+            | Self::Command(_)
+            | Self::FollowUp
+            | Self::Operate
+            | Self::Signal
+            | Self::Event
+            | Self::Saga(_) => Lane::Commands,
             Self::Message(_) => Lane::Messages,
-            Self::Why | Self::Dismiss => Lane::Questions,
+            Self::Why | Self::Dismiss | Self::LookAtSaga => Lane::Questions,
         }
     }
 }
@@ -120,6 +127,11 @@ impl Client {
         }
         calls.extend(model.indexes.due(model.now()).map(|it| (it, Job::default(), Call::FollowUp)));
         calls.extend(model.accounts.due(model.now()).map(|it| (it, Job::default(), Call::Signal)));
+        calls.extend(model.digests.due(model.now()).map(|it| (it, Job::default(), Call::Event)));
+        let commands = model.sagas.commands_due(model.now(), model.doubt());
+        calls.extend(commands.map(|(it, verb)| (it, Job::default(), Call::Saga(verb))));
+        let looks = model.sagas.looks_due(model.now(), model.doubt());
+        calls.extend(looks.map(|it| (it, Job::default(), Call::LookAtSaga)));
         let callers = "callers".to_owned();
         calls.extend(
             model.provider.is_due(model.now()).then(|| (&callers, Job::default(), Call::Operate)),
@@ -139,7 +151,7 @@ impl Client {
                 Call::Command(command) => model.command_sent(name, *command),
                 Call::Submit => model.submitted(name),
                 Call::Message(_) => model.called(name),
-                Call::FollowUp | Call::Operate | Call::Signal | Call::Why | Call::Dismiss => {}
+                _ => {}
             }
         }
         requests.into_iter().map(|(life, request)| (life, Request(Errand::Job(request)))).collect()
@@ -243,6 +255,9 @@ impl JobRequest {
             Call::Operate => controls::operate(workload, node).await,
             Call::FollowUp => follow_ups::ask(workload, node, name).await,
             Call::Signal => flows::send(workload, node, name).await,
+            Call::Event => digests::send(workload, node, name).await,
+            Call::Saga(verb) => sagas::command(workload, node, name, verb).await,
+            Call::LookAtSaga => sagas::look(workload, node, name).await,
             Call::Dismiss => {
                 let asked = workload.model().now();
                 if node.task(name).dismiss().await.is_ok()

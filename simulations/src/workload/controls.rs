@@ -39,8 +39,6 @@ pub(super) struct Provider {
     owed: Option<Nanos>,
     /// The times of the last two calls.
     calls: [Option<Nanos>; 2],
-    /// When a caller last began a step.
-    last_step: Option<Nanos>,
 }
 
 impl Provider {
@@ -54,11 +52,6 @@ impl Provider {
     pub(super) fn is_due(&self, now: Nanos) -> bool {
         self.planned.front().is_some_and(|(at, _)| *at <= now)
     }
-
-    /// A caller keeps its slot while it waits for its turn under the rate.
-    pub(super) fn may_hold_slots_since(&self, time: Nanos) -> bool {
-        self.last_step.is_some_and(|at| time <= at + SECOND / 2)
-    }
 }
 
 /// Its steps take a fraction of a second, so only the rule for `why` counts their slots.
@@ -71,7 +64,8 @@ impl Task for Caller {
     type Output = ();
 
     async fn step(&self, cx: &mut Cx, (): &(), (): &mut ()) -> Result<Step<()>> {
-        self.0.model().caller_steps();
+        // A caller keeps its slot while it waits for its turn under the rate.
+        self.0.model().note_brief_work(SECOND / 2);
         cx.throttle("provider", RATE).await?;
         let mut model = self.0.model();
         model.calls_provider(cx.name());
@@ -124,10 +118,6 @@ async fn send(node: &Node, command: Command) -> anyhow::Result<()> {
 }
 
 impl Model {
-    fn caller_steps(&mut self) {
-        self.provider.last_step = Some(self.now());
-    }
-
     fn calls_provider(&mut self, name: &str) {
         let (now, is_calm) = (self.now(), self.is_calm_for(GOSSIP));
         let Provider { in_force, calls: [before_last, last], .. } = self.provider;

@@ -6,6 +6,7 @@
 mod aimed;
 mod client;
 mod controls;
+mod digests;
 mod facts;
 mod fan_out;
 mod flows;
@@ -13,6 +14,7 @@ mod follow_ups;
 mod health;
 mod model;
 mod plan;
+mod sagas;
 mod script;
 mod waits;
 mod why;
@@ -32,11 +34,13 @@ use self::aimed::{Prober, Probes};
 use self::client::Client;
 pub(crate) use self::client::Request;
 use self::controls::{Caller, Provider};
+use self::digests::{Collect, Digests};
 use self::facts::Facts;
 use self::flows::{Accounts, Book};
 use self::follow_ups::{Indexes, Refresh};
 use self::model::{Cluster, Model};
 use self::plan::{Job, Queueing, Script};
+use self::sagas::{Sagas, Transfer, Trip};
 use self::script::Scripted;
 use crate::clock;
 use crate::fabric::{Fabric, Nanos, nanos};
@@ -125,6 +129,8 @@ impl Workload {
         self.model().accounts = Accounts::draw(rng, end);
         self.model().provider = Provider::plan(end);
         self.model().probes = Probes::draw(rng, end);
+        self.model().sagas = Sagas::draw(rng, end);
+        self.model().digests = Digests::draw(rng, end);
     }
 
     /// Gives a node the kinds, the slots and the queue of the workload.
@@ -137,6 +143,9 @@ impl Workload {
             .task(Book(self.clone()))
             .task(Caller(self.clone()))
             .task(Prober(self.clone()))
+            .task(Trip(self.clone()))
+            .task(Transfer(self.clone()))
+            .task(Collect(self.clone()))
             .task(schedules())
             .max_running(self.settings.max_running + extra);
         let node = self.settings.max_names.into_iter().fold(node, NodeBuilder::max_names);
@@ -195,6 +204,8 @@ impl Workload {
             && model.indexes.are_current()
             && model.accounts.are_complete()
             && model.probes.are_settled()
+            && model.sagas.are_settled()
+            && model.digests.are_complete()
             && model.tasks.values().all(|task| model.is_settled(task))
     }
 

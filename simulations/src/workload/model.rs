@@ -9,11 +9,13 @@ use handover::{Cx, Error, HandleError, OutputError, TaskState};
 
 use super::aimed::Probes;
 use super::controls::Provider;
+use super::digests::Digests;
 use super::facts::{Activity, Command, Commanded, End, Exit, Facts, parent_of};
 use super::flows::Accounts;
 use super::follow_ups::Indexes;
 use super::health::Health;
 use super::plan::{Action, Job, Script};
+use super::sagas::Sagas;
 use super::waits::Watch;
 use super::{GOSSIP, PATIENCE, SECOND};
 use crate::fabric::{Nanos, nanos};
@@ -41,6 +43,16 @@ pub(super) struct Visit {
     pub(super) since_first: Duration,
     /// The operator has fixed what made the task fail.
     pub(super) is_fixed: bool,
+}
+
+/// How far the present faults weaken the promises, in ascending order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Doubt {
+    None,
+    /// A task may have a second copy, but the store accepts the checkpoints of only one.
+    Copies,
+    /// See [`Model::is_lax`].
+    Lax,
 }
 
 /// The verdict so far.
@@ -79,10 +91,14 @@ pub(super) struct Model {
     pub(super) provider: Provider,
     pub(super) accounts: Accounts,
     pub(super) probes: Probes,
+    pub(super) sagas: Sagas,
+    pub(super) digests: Digests,
     pub(super) findings: Findings,
     pub(super) steps: u64,
     /// The last time at which steps may have held all slots of some node.
     pub(super) node_full: Option<Nanos>,
+    /// Until then, a task whose slot the model does not count may hold one.
+    pub(super) brief_work: Option<Nanos>,
     /// The key of each effect, which is a run and a position in its script; and the reverse.
     keys: BTreeMap<(String, usize), String>,
     effects: BTreeMap<String, (String, usize)>,
@@ -101,9 +117,12 @@ impl Model {
             provider: Provider::default(),
             accounts: Accounts::default(),
             probes: Probes::default(),
+            sagas: Sagas::default(),
+            digests: Digests::default(),
             findings: Findings::default(),
             steps: 0,
             node_full: None,
+            brief_work: None,
             keys: BTreeMap::new(),
             effects: BTreeMap::new(),
             messages: BTreeSet::new(),
@@ -122,6 +141,19 @@ impl Model {
     /// Whether the docs allow a second run of a new task, and a limit to be exceeded.
     pub(super) const fn is_lax(&self) -> bool {
         self.health.store_forgets || (self.health.is_partitioned && !self.cluster.has_store)
+    }
+
+    pub(super) const fn doubt(&self) -> Doubt {
+        match (self.is_lax(), self.health.is_partitioned) {
+            (true, _) => Doubt::Lax,
+            (false, true) => Doubt::Copies,
+            (false, false) => Doubt::None,
+        }
+    }
+
+    /// A task whose slot only the rule for `why` counts may keep it for this long.
+    pub(super) fn note_brief_work(&mut self, duration: Nanos) {
+        self.brief_work = self.brief_work.max(Some(self.now() + duration));
     }
 
     /// Whether no step may begin now, after a pause or a cancellation that was accepted at `at`.

@@ -31,7 +31,7 @@ impl Model {
         let phase = task.phase(self.now());
         let is_asleep = matches!(phase, Phase::Between(Exit::Sleep(_)) if self.now() < task.due);
         let may_be_queued = task.may_wait_for_slot(&phase) || phase == Phase::Unstarted;
-        let was_full = self.node_full >= Some(since) || self.provider.may_hold_slots_since(asked);
+        let was_full = self.node_full >= Some(since) || self.brief_work >= Some(asked);
         if may_be_queued && !is_asleep && was_full {
             reasons.push("waits_for_slot");
         }

@@ -1,8 +1,10 @@
 //! The node that the tests in `processes/promises` put under faults. It is also built with the
-//! crates of 5d8bce0: use nothing that came later.
+//! crates of 5d8bce0: what came later is behind the feature `fourth`.
 
 #![allow(unreachable_pub, reason = "a program has no callers")]
 
+#[cfg(feature = "fourth")]
+mod flows;
 mod protocol;
 mod task;
 #[path = "../../../examples/ledger_node/timing.rs"]
@@ -15,12 +17,12 @@ use std::time::Duration;
 use clap::Parser;
 use handover::errors::{HandleError, OutputError, RunError, SignalError};
 use handover::inspect::{BulkCommand, TaskQuery};
-use handover::{Enqueue, Key, Mode, Node, Seeds};
+use handover::{Enqueue, Job, Key, Mode, Node, Seeds};
 use handover_postgres::Postgres;
 use observer::stdio::{commands, say};
 use tokio::time::timeout;
 
-use self::protocol::{Answer, Call, Command, End, Event, Request};
+use self::protocol::{Answer, Call, Command, End, Event, Plan, Request};
 use self::task::{NOTE, Planned};
 
 #[derive(Debug, Parser)]
@@ -78,6 +80,8 @@ async fn start(options: Options) -> anyhow::Result<Node> {
         .timing(timing::timing(Mode::Available, None, None, None))
         .accept_delay(Duration::ZERO);
     let node = if options.web { node } else { node.task(Planned) };
+    #[cfg(feature = "fourth")]
+    let node = if options.web { node } else { node.task(flows::Booking).task(flows::Digest) };
     let node = match &options.database {
         Some(url) => node.store(Postgres::connect(url).await?),
         None => node.queue(),
@@ -86,12 +90,26 @@ async fn start(options: Options) -> anyhow::Result<Node> {
 }
 
 async fn serve(node: &Node, target: &str, call: Call) -> Answer {
-    let task = node.get::<Planned>(target);
+    #[cfg(feature = "fourth")]
+    if let Call::FollowUp(value) = call {
+        let sending = node.get::<flows::Digest>(target).signal(NOTE, value).key(value.to_string());
+        return answer(sending.or_follow_up(()).await, is_signal_unknown);
+    } else if target.starts_with(protocol::BOOKING) {
+        return serve_kind::<flows::Booking>(node, target, call).await;
+    }
+    serve_kind::<Planned>(node, target, call).await
+}
+
+async fn serve_kind<T>(node: &Node, target: &str, call: Call) -> Answer
+where
+    T: Job<Args = Plan, Output = Vec<u64>>,
+{
+    let task = node.get::<T>(target);
     match call {
-        Call::Run(plan) => answer(node.run::<Planned>(target, plan).await, is_start_unknown),
+        Call::Run(plan) => answer(node.run::<T>(target, plan).await, is_start_unknown),
         Call::Enqueue(plan, delay_ms) => {
             let how = Enqueue::default().after(Duration::from_millis(delay_ms));
-            answer(node.enqueue::<Planned>(target, plan, how).await, is_start_unknown)
+            answer(node.enqueue::<T>(target, plan, how).await, is_start_unknown)
         }
         Call::Command(Command::Pause) => answer(task.pause().await, is_unknown),
         Call::Command(Command::Resume) => answer(task.resume().await, is_unknown),
@@ -99,11 +117,9 @@ async fn serve(node: &Node, target: &str, call: Call) -> Answer {
         Call::Command(Command::Retry) => answer(task.retry().await, is_unknown),
         Call::ByFilter(command) => by_filter(node, target, command).await,
         Call::Signal(value) => {
-            answer(task.signal(NOTE, value).key(value.to_string()).await, |error| match error {
-                SignalError::Task(error) => is_unknown(error),
-                error => matches!(error, SignalError::TimedOut),
-            })
+            answer(task.signal(NOTE, value).key(value.to_string()).await, is_signal_unknown)
         }
+        Call::FollowUp(_) => Answer::Refused("this build has no `or_follow_up`".to_owned()),
         Call::Why => {
             let info = node.task(target).info().await;
             Answer::Unknown(format!("{:?}", info.map(|it| (it.state, it.node, it.why.text))))
@@ -145,6 +161,13 @@ fn answer<T, E: ToString>(result: Result<T, E>, is_unknown: impl Fn(&E) -> bool)
 
 const fn is_unknown(error: &HandleError) -> bool {
     matches!(error, HandleError::TimedOut | HandleError::Closed(_))
+}
+
+const fn is_signal_unknown(error: &SignalError) -> bool {
+    match error {
+        SignalError::Task(error) => is_unknown(error),
+        error => matches!(error, SignalError::TimedOut),
+    }
 }
 
 const fn is_start_unknown(error: &RunError) -> bool {

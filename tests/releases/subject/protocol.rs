@@ -12,6 +12,10 @@ pub const WORK: Duration = Duration::from_millis(40);
 pub const SLEEP: Duration = Duration::from_secs(10);
 /// The value of the signal that makes a task finish. All other values are only recorded.
 pub const FINISH: u64 = 0;
+/// A digest ends once no signal has come for this long.
+pub const QUIET: Duration = Duration::from_millis(150);
+/// The beginning of the name of each task with [`Plan::Books`].
+pub const BOOKING: &str = "Booking-";
 
 /// A task's behaviour. Unless it ends by itself, it reads signals until [`FINISH`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,6 +30,8 @@ pub enum Plan {
     Finishes,
     /// Works twice, and fails, also after each retry.
     Fails,
+    /// A flow that makes three steps with undos, and then sleeps until each next signal.
+    Books,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,6 +51,8 @@ pub enum Call {
     /// For all tasks whose names begin with the request's target.
     ByFilter(Command),
     Signal(u64),
+    /// A signal for the run of a digest, or else for its next run.
+    FollowUp(u64),
     MoveTo(String),
     /// Waits for the end, for at most so many milliseconds.
     Output(u64),
@@ -87,6 +95,15 @@ pub enum Effect {
     LastLook,
     /// The step returns a wait of [`SLEEP`] or more.
     Sleeps,
+    /// The step with this number has had an effect that a cancel must undo.
+    Booked(u64),
+    Undone(u64),
+    /// The last step of a digest's run has this signal at this place.
+    Mailed {
+        value: u64,
+        run: u64,
+        place: usize,
+    },
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -1,4 +1,4 @@
-//! The subject's one kind of task. It reports each effect before it goes on, so that a killed
+//! The subject's kind of task that every build has. It reports each effect before it goes on, so that a killed
 //! process has hidden none.
 
 use std::time::Duration;
@@ -82,6 +82,6 @@ async fn finish(cx: &Cx, state: &mut State) -> Result<Step<Vec<u64>>> {
     Ok(Step::Done(state.signals.clone()))
 }
 
-fn report(cx: &Cx, effect: Effect) {
+pub fn report(cx: &Cx, effect: Effect) {
     say(&Event::Effect { at: now(), task: cx.name().to_owned(), effect });
 }

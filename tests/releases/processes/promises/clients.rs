@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::cluster::{Cluster, Node, PATIENCE};
 use super::dice::Dice;
-use super::protocol::{Answer, Call, Command, Effect, End, FINISH, Plan, SLEEP, WORK};
+use super::protocol::{Answer, Call, Command, Effect, End, FINISH, Plan, QUIET, SLEEP, WORK};
 
 /// How long a client waits for the transition at which it aims. A fault may have prevented it.
 const AIMING: Duration = Duration::from_secs(4);
@@ -83,6 +83,39 @@ impl Client {
         // A filter leaves out the tasks of the millisecond in which it is sent.
         sleep(Duration::from_millis(2)).await;
         self.aim(aim, due, &format!("{}{}", self.target, GROUP / 2)).await;
+    }
+
+    /// Starts a flow with undos. Most are cancelled: in a step, asleep or paused.
+    pub async fn one_booking(mut self) {
+        if !self.start(Plan::Books, Duration::ZERO).await
+            || !self.cluster.has_had(&self.target, Effect::Step(0), AIMING).await
+        {
+            return;
+        }
+        let asleep = if self.dice.one_in(3) { STAY } else { Duration::ZERO };
+        sleep(asleep + self.dice.millis(WORK.as_millis() as u64 * 5)).await;
+        if self.dice.one_in(4) {
+            return self.burst(None).await;
+        }
+        if self.dice.one_in(3) {
+            self.command(Command::Pause).await;
+            sleep(self.dice.millis(1000)).await;
+        }
+        self.command(Command::Cancel).await;
+    }
+
+    /// Sends a digest signals until the given time. Each is aimed at the end of the run before it.
+    pub async fn one_digest(mut self, end: Instant) {
+        let mut value = self.cluster.unique();
+        while Instant::now() < end {
+            self.ask(Call::FollowUp(value)).await;
+            let pause = self.dice.pick(&[QUIET, QUIET + WORK, QUIET * 6]);
+            sleep(self.dice.around(pause)).await;
+            // The others are repeated, with their keys.
+            if !self.dice.one_in(4) {
+                value = self.cluster.unique();
+            }
+        }
     }
 
     fn plan(&mut self, aim: Aim) -> Plan {

@@ -97,9 +97,12 @@ impl Cluster {
         dice.pick(&self.nodes.borrow())
     }
 
-    /// The tasks whose last effect was on a node.
+    /// The tasks whose last effect was on a node. Digests are left out: a cancel would drop their signals.
     pub fn tasks_on(&self, node: &Node) -> Vec<String> {
-        let is_there = |it: &Effects| it.borrow().last().is_some_and(|(on, _)| *on == node.id);
+        let is_there = |it: &Effects| {
+            let last = it.borrow().last().cloned();
+            last.is_some_and(|(on, it)| on == node.id && !matches!(it, Effect::Mailed { .. }))
+        };
         let effects = self.effects.borrow();
         effects.iter().filter(|(_, it)| is_there(it)).map(|(task, _)| task.clone()).collect()
     }

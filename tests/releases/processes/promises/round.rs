@@ -14,9 +14,10 @@ use super::cluster::{Cluster, PATIENCE};
 use super::dice::Dice;
 use super::faults::Faults;
 use super::history::{Entry, What};
-use super::protocol::{Answer, Call, SLEEP};
+use super::protocol::{Answer, BOOKING, Call, SLEEP};
 use super::{SHOWN, Topology};
 use crate::postgres::Server;
+use crate::release::today;
 use crate::support::Build;
 
 /// The time in which transitions and faults fall.
@@ -24,6 +25,9 @@ const STORM: Duration = Duration::from_secs(20);
 /// The number of tasks for each aim, and of groups.
 const TASKS: usize = 10;
 const GROUPS: usize = 2;
+/// The number of flows with undos, and of names that get signals by `or_follow_up`.
+const BOOKINGS: usize = 24;
+const DIGESTS: usize = 3;
 
 /// The nodes begin with all of `builds`, and end with the last one.
 pub async fn run(topology: Topology, builds: &[Build], seed: u64, folder: &Path) -> Vec<Entry> {
@@ -37,7 +41,10 @@ pub async fn run(topology: Topology, builds: &[Build], seed: u64, folder: &Path)
     let (dice, requests) = (root.dice.fork(), JoinSet::new());
     let mut faults =
         Faults { cluster: cluster.clone(), dice, database: database.as_mut(), requests };
-    let (end, clients) = (Instant::now() + STORM, start_clients(&mut root));
+    let (end, mut clients) = (Instant::now() + STORM, start_clients(&mut root));
+    if builds.iter().all(|build| build.revision == today("subject").revision) {
+        start_flow_clients(&mut root, &mut clients, end);
+    }
     let last = &builds[builds.len() - 1..];
     if builds.len() > 1 {
         faults.until(end - STORM / 2, builds).await;
@@ -85,6 +92,21 @@ fn start_clients(root: &mut Client) -> JoinSet<()> {
         });
     }
     clients
+}
+
+/// Only today's build has these flows.
+fn start_flow_clients(root: &mut Client, clients: &mut JoinSet<()>, end: Instant) {
+    for number in 0..BOOKINGS {
+        let mut client = root.fork(format!("{BOOKING}{number}"));
+        let delay = client.dice.millis(STORM.as_millis() as u64 - 4000);
+        clients.spawn_local(async move {
+            sleep(delay).await;
+            client.one_booking().await;
+        });
+    }
+    for number in 0..DIGESTS {
+        clients.spawn_local(root.fork(format!("Digest-{number}")).one_digest(end));
+    }
 }
 
 /// Gives the commands their time, and then sends each task a signal. A task that should run must

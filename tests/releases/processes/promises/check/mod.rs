@@ -8,13 +8,15 @@
 
 mod commands;
 mod ends;
+mod follow_ups;
 mod signals;
 pub mod tests;
+mod undos;
 
 use std::collections::BTreeMap;
 
 use super::history::{Entry, What};
-use super::protocol::{Answer, Call, Command, Effect, End, Plan};
+use super::protocol::{Answer, Call, Command, Effect, End, Plan, Request};
 
 /// How long an owner may take to learn of a command, while the database is up. It takes milliseconds.
 pub const GRACE: u64 = 8_000_000_000;
@@ -22,7 +24,7 @@ const NEVER: u64 = u64::MAX;
 
 type Rule = fn(&Task<'_>) -> Option<(Fault, String)>;
 
-const RULES: [Rule; 8] = [
+const RULES: [Rule; 11] = [
     commands::stop_is_obeyed,
     commands::retry_is_obeyed,
     commands::task_runs_unless_stopped,
@@ -31,6 +33,9 @@ const RULES: [Rule; 8] = [
     ends::only_a_started_task_runs,
     ends::end_has_a_cause_and_is_final,
     ends::started_task_ends,
+    undos::undos_have_a_cause_and_an_order,
+    undos::cancelled_flow_has_nothing_booked,
+    undos::cancel_leads_to_undos,
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,6 +43,8 @@ pub enum Fault {
     IgnoredCommand,
     LostSignal,
     RepeatedSignal,
+    /// An undo is missing, out of order, or part of a run that finished.
+    WrongUndo,
     /// No request explains what has happened, or only a refused one.
     Uncaused,
     /// The task should have done something by now. More time can mend this fault, and no other.
@@ -57,6 +64,7 @@ pub fn check(history: &[Entry]) -> Vec<Violation> {
         let found = RULES.iter().filter_map(|rule| rule(&task));
         violations.extend(found.map(|(fault, text)| Violation { task: name.into(), fault, text }));
     }
+    violations.extend(follow_ups::check(history, &round));
     violations
 }
 
@@ -168,7 +176,7 @@ impl<'a> Task<'a> {
     }
 }
 
-fn tasks<'a>(history: &'a [Entry], round: &'a Round) -> BTreeMap<&'a str, Task<'a>> {
+fn operations(history: &[Entry]) -> Vec<(&Request, Operation<'_>)> {
     let mut answers = BTreeMap::new();
     for Entry { at, what } in history {
         if let What::Answer(id, answer) = what
@@ -177,14 +185,20 @@ fn tasks<'a>(history: &'a [Entry], round: &'a Round) -> BTreeMap<&'a str, Task<'
             answers.insert(*id, (*at, answer));
         }
     }
-    let (mut operations, mut tasks) = (Vec::new(), BTreeMap::new());
+    let mut operations = Vec::new();
     for Entry { at, what } in history {
         let What::Request(_, request) = what else { continue };
         let (answered, answer) = answers.get(&request.id).copied().unzip();
         let (id, call, answered) = (request.id, &request.call, answered.unwrap_or(NEVER));
-        let start = Operation { id, call, answer, sent: *at, answered };
-        operations.push((request, start));
-        if let Call::Run(plan) | Call::Enqueue(plan, _) = *call {
+        operations.push((request, Operation { id, call, answer, sent: *at, answered }));
+    }
+    operations
+}
+
+fn tasks<'a>(history: &'a [Entry], round: &'a Round) -> BTreeMap<&'a str, Task<'a>> {
+    let (operations, mut tasks) = (operations(history), BTreeMap::new());
+    for &(request, start) in &operations {
+        if let Call::Run(plan) | Call::Enqueue(plan, _) = request.call {
             let task = Task { round, plan, start, operations: Vec::new(), effects: Vec::new() };
             tasks.insert(request.target.as_str(), task);
         }
@@ -194,7 +208,9 @@ fn tasks<'a>(history: &'a [Entry], round: &'a Round) -> BTreeMap<&'a str, Task<'
         task.operations.extend(own.map(|(_, operation)| *operation));
     }
     for Entry { at, what } in history {
-        if let What::Effect { task, effect, .. } = what {
+        if let What::Effect { task, effect, .. } = what
+            && !matches!(effect, Effect::Mailed { .. })
+        {
             tasks
                 .get_mut(task.as_str())
                 .expect("a start is logged first")

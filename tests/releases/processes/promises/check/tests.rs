@@ -3,10 +3,10 @@
 use super::super::history::{Entry, What};
 use super::super::protocol::Command::{Cancel, Pause, Resume, Retry};
 use super::super::protocol::{Answer, Call, Command, Effect, End, Plan, Request};
-use super::Fault::{IgnoredCommand, LostSignal, RepeatedSignal, Stalled, Uncaused};
+use super::Fault::{IgnoredCommand, LostSignal, RepeatedSignal, Stalled, Uncaused, WrongUndo};
 use super::{Fault, check, signals_at_the_end};
 
-pub const ALL: [(&str, fn()); 10] = [
+pub const ALL: [(&str, fn()); 13] = [
     ("step_long_after_a_stop", step_long_after_a_stop),
     ("step_of_a_task_that_was_stopped_while_queued", step_of_a_task_that_was_stopped_while_queued),
     ("step_after_a_command_by_filter", step_after_a_command_by_filter),
@@ -17,6 +17,9 @@ pub const ALL: [(&str, fn()); 10] = [
     ("step_after_the_end", step_after_the_end),
     ("lost_task", lost_task),
     ("lost_command_only_after_the_upgrade", lost_command_only_after_the_upgrade),
+    ("booking_of_a_cancelled_flow", booking_of_a_cancelled_flow),
+    ("wrong_undo", wrong_undo),
+    ("lost_or_repeated_follow_up", lost_or_repeated_follow_up),
 ];
 
 const OK: Answer = Answer::Accepted;
@@ -180,4 +183,39 @@ fn lost_command_only_after_the_upgrade() {
     let cancelled = History::of(Plan::Ticks).command(5, Cancel, OK).step(20);
     cancelled.clone().log(9, What::Upgraded).has(&[]);
     cancelled.log(3, What::Upgraded).has(&[IgnoredCommand]);
+}
+
+fn booked() -> History {
+    History::of(Plan::Books).effect(1, Effect::Booked(0)).effect(2, Effect::Booked(1))
+}
+
+fn booking_of_a_cancelled_flow() {
+    let half_undone = |answer| booked().command(3, Cancel, answer).effect(5, Effect::Undone(1));
+    let undone = |at| half_undone(OK).effect(at, Effect::Undone(0)).end(7, End::Cancelled);
+    undone(6).has(&[]);
+    undone(9).has(&[WrongUndo]);
+    undone(6).effect(9, Effect::Booked(0)).has(&[WrongUndo]);
+    half_undone(OK).end(7, End::Cancelled).has(&[WrongUndo]);
+    half_undone(OK).log(99, What::Settled).has(&[Stalled]);
+    half_undone(UNKNOWN).log(99, What::Settled).has(&[]);
+}
+
+fn wrong_undo() {
+    let undone = |answer, step| booked().command(3, Cancel, answer).effect(5, Effect::Undone(step));
+    undone(UNKNOWN, 1).has(&[]);
+    undone(REFUSED, 1).has(&[Uncaused]);
+    undone(OK, 0).has(&[WrongUndo]);
+    undone(OK, 1).end(7, End::Finished(Vec::new())).has(&[WrongUndo]);
+}
+
+fn lost_or_repeated_follow_up() {
+    let sent = |answer| History::starting(Call::FollowUp(7), answer).log(99, What::Settled);
+    let mailed = |run, place| Effect::Mailed { value: 7, run, place };
+    sent(OK).has(&[Stalled]);
+    sent(UNKNOWN).has(&[]);
+    sent(REFUSED).effect(2, mailed(1, 0)).has(&[Uncaused]);
+    let read = sent(OK).effect(2, mailed(1, 0));
+    read.clone().effect(3, mailed(1, 0)).has(&[]);
+    read.clone().effect(3, mailed(2, 0)).has(&[RepeatedSignal]);
+    read.effect(3, mailed(1, 1)).has(&[RepeatedSignal]);
 }
