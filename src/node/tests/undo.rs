@@ -362,6 +362,20 @@ async fn a_new_run_follows_the_undos_of_a_cancelled_or_failed_run() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_follow_up_outlasts_the_undos_of_a_run_that_fails_after_it_was_enqueued() {
+    for keeps in [Keeps::Ledger, Keeps::Queue] {
+        let agency = Agency::new(keeps, None).await;
+        agency.start(Then::Fail).await;
+        sleep(SECOND / 2).await;
+        let how = Enqueue::default().follow_up();
+        let next = agency.nodes[0].enqueue::<Trip>("t", Then::Finish, how).await.unwrap();
+        let end = timeout(SOON, next.output()).await;
+        assert!(matches!(end, Ok(Ok(()))), "{end:?}");
+        assert_eq!(agency.effects.all(), ["book t", "release t", "book t"]);
+    }
+}
+
 fn legs() -> Vec<(String, Then)> {
     vec![("asleep".to_owned(), Then::Sleep), ("failed".to_owned(), Then::Fail)]
 }

@@ -188,8 +188,8 @@ impl Kept {
         Ok(self.queue.catch_up(|name| seen(node, name)))
     }
 
-    /// Starts tasks in the order of their turns, and plans the next pass. Returns whether any task
-    /// has left the queue.
+    /// Starts tasks in the order of their turns, and plans the next pass. Returns whether the
+    /// stored state has changed.
     async fn start_due(&mut self, cx: &Cx, node: &LocalNode) -> Result<bool, NodeClosed> {
         let (now_ms, before) = (node.clock.wall_ms(), self.queue.waiting());
         let next_ms = self.queue.advance(now_ms);
@@ -197,6 +197,7 @@ impl Kept {
         self.gates.reopen(&mut self.queue, &controls(), now());
         let until_retry = self.readmit_retries(node);
         let (mut refused, mut repeated) = (BTreeSet::new(), BTreeSet::new());
+        let mut has_new_follow_up = false;
         let end = Instant::now() + PASS;
         for _ in 0..AT_ONCE {
             // Not before the first start, or a kind that is slow to be refused would block the rest.
@@ -230,13 +231,16 @@ impl Kept {
             if self.observe(node, &name) {
                 continue;
             }
-            // The start has the failed run undone. The task must wait for that run, and not join it.
+            // The start has the failed run undone, which then ends as cancelled. The task must wait
+            // for that run, and neither join it nor be dropped with it.
             if again
-                && !self.queue.is_follow_up(&name)
-                && node.registry().get(&name).is_some_and(|it| it.has_pending_undos())
+                && let Some(last) = node.registry().get(&name).filter(|it| it.has_pending_undos())
+                && (!self.queue.is_follow_up(&name)
+                    || self.queue.follow_up_of(&name, last.run.uuid).is_some())
                 && let Some(waiter) = self.queue.get(&name).cloned()
             {
                 self.queue.follow_up(waiter, None);
+                has_new_follow_up = true;
             }
             let placed = tokio::select! {
                 biased;
@@ -269,7 +273,7 @@ impl Kept {
         self.pace.next_pass =
             Instant::now() + pause.min(until_due).min(until_open).min(until_retry);
         self.pace.retry = (retry * 2).min(RETRY[1]);
-        Ok(has_changed)
+        Ok(has_changed || has_new_follow_up)
     }
 }
 
