@@ -11,9 +11,11 @@ use crate::inspect::{BulkCommand, TaskQuery};
 use crate::node::{HandleError, OutputError};
 use crate::store::{Enqueue, MemoryStore};
 use crate::task::Retry;
+use crate::tasks::Signal;
 
 const SECOND: Duration = Duration::from_secs(1);
 const HOUR: Duration = Duration::from_secs(3600);
+const GO: Signal<u32> = Signal::new("go");
 
 /// The effects in their order, such as `book t`.
 #[derive(Clone, Default)]
@@ -48,6 +50,7 @@ impl Effects {
 enum Then {
     Finish,
     Sleep,
+    Listen,
     BackOff,
     Fail,
     FailForGood,
@@ -78,6 +81,7 @@ impl Flow for Trip {
         match then {
             Then::Finish | Then::Family(..) => Ok(()),
             Then::Sleep => f.sleep("wait", HOUR).await,
+            Then::Listen => f.signal("go", GO).await.map(drop),
             Then::BackOff => f.step("pay", async |_| Err(Error::retry_after(HOUR))).await,
             Then::Fail => Err(Error::fatal("a bug")),
             Then::FailForGood => Err(Error::fatal("declined")),
@@ -374,6 +378,20 @@ async fn a_follow_up_outlasts_the_undos_of_a_run_that_fails_after_it_was_enqueue
         assert!(matches!(end, Ok(Ok(()))), "{end:?}");
         assert_eq!(agency.effects.all(), ["book t", "release t", "book t"]);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_signal_reaches_the_run_that_waits_in_the_queue_behind_the_undos_of_a_failure() {
+    let agency = Agency::new(Keeps::Queue, None).await;
+    agency.book(Then::Fail).await;
+    let kind = || Target::kind("trip").unwrap();
+    agency.nodes[0].pause_all(kind(), "").await.unwrap();
+    agency.trip().signal(GO, 1).or_follow_up(Then::Listen).await.unwrap();
+    sleep(5 * SECOND).await;
+    agency.nodes[0].resume_all(kind()).await.unwrap();
+    sleep(20 * SECOND).await;
+    agency.end().await.unwrap();
+    assert_eq!(agency.effects.all(), ["book t", "release t", "book t"]);
 }
 
 fn legs() -> Vec<(String, Then)> {

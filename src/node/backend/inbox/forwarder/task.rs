@@ -241,11 +241,9 @@ impl State {
                 Ok(Next::Wait(if is_done { AUDIT } else { SOON }))
             }
             Some(Stage::Cancelling) => Ok(Next::Wait(AUDIT)),
-            // A failed run undoes its work before the new run replaces it.
-            None if target.is_new
-                && found == target.replaces.zip(Some(Stage::Cancelling))
-                && found.is_some() =>
-            {
+            // A failed run undoes its work before the new run replaces it. Meanwhile it hides a new
+            // run that waits in the queue.
+            None if found == target.replaces.zip(Some(Stage::Cancelling)) && found.is_some() => {
                 Ok(Next::Wait(AUDIT))
             }
             None if target.is_new && is_vacant => {
