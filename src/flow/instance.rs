@@ -154,7 +154,10 @@ impl Called {
                 f.engine.checked(|state| state.check_replayed(|| "ends".to_owned())).await;
             }
             match result.and_then(|it| encode(&it, Value::Output, &limits)) {
-                Ok(output) => output,
+                Ok(output) => {
+                    f.engine.let_cancel_pass().await;
+                    output
+                }
                 Err(error) if fails_run(&f.engine, &error) && flow.is_final(&error) => {
                     f.engine.undo_after(error).await
                 }

@@ -110,6 +110,18 @@ impl Engine {
         !options.is_peek && self.lock().undo_target.as_ref() == Some(&options.path)
     }
 
+    /// Runs before the flow finishes, so that a cancel during the last step still undoes the work.
+    pub(super) async fn let_cancel_pass(&self) {
+        if self.lock().journal.undo_state() != UndoState::Pending {
+            return;
+        }
+        // A store answers the commit with a cancel that this node has not heard of.
+        self.save_and_continue().await;
+        if self.cx().is_leaving() {
+            self.raise::<()>(Error::moved()).await;
+        }
+    }
+
     /// Begins to undo the flow's work after a failure that the flow declares final.
     pub(super) async fn undo_after<T>(&self, error: Error) -> T {
         let cause = UndoCause::Failure(limits::clipped(error.to_string(), MAX_MESSAGE));

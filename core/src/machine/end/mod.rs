@@ -448,7 +448,7 @@ impl Task {
             // Only its output or its record was missing.
             Some(end) => (end.bare, end.record) = (bare, end.record.take().or(record)),
             None => {
-                self.set_end(env, End { record, ..End::new(claim, env.now.at.back(age), bare) })
+                self.set_end(env, End { record, ..End::new(claim, env.now.at.back(age), bare) });
             }
         }
         self.forget_runs(env, run);
