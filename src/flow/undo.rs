@@ -140,7 +140,7 @@ impl Engine {
             UndoCause::Cancel => "the run was cancelled".to_owned(),
             UndoCause::Failure(message) => message,
         };
-        self.raise(Error::fatal(message)).await
+        self.raise::<()>(Error::fatal(message)).await;
     }
 
     /// Gives up on an undo that this build cannot reach, if the operator has said so.

@@ -324,7 +324,7 @@ impl<'a> Waiting<'a> {
         match &wait {
             Wait::Message => account.receivers += 1,
             Wait::Rate(key) => {
-                account.throttle(shared.clock.boot(), |it| it.keys.push(key.clone()))
+                account.throttle(shared.clock.boot(), |it| it.keys.push(key.clone()));
             }
             Wait::Resume(target) => {
                 account.held = Some(Held::Paused(target.clone()));

@@ -164,7 +164,7 @@ impl Control {
         // Nobody is to wait for an answer that will not come.
         let Inputs { commands, gossip, links, runner, store, seeds } = inputs;
         drop((commands, gossip, links, runner, seeds));
-        self.end(store).await;
+        Box::pin(self.end(store)).await;
         if let Err(panic) = worked {
             resume_unwind(panic);
         }

@@ -329,10 +329,10 @@ async fn a_deploy_in_a_pause_does_not_fail_a_step_that_runs_at_most_once() {
     each_case(&[By::Kind, By::Key], async |it| {
         it.start::<Transfer>(()).await;
         until("the step begins", || it.worker.effects() >= 1).await;
-        it.set_paused(Transfer::KIND, true).await;
+        it.set_paused(<Transfer as Flow>::KIND, true).await;
         sleep(SECOND * 10).await;
         it.deploy().await;
-        it.set_paused(Transfer::KIND, false).await;
+        it.set_paused(<Transfer as Flow>::KIND, false).await;
         timeout(LIMIT, it.node.get::<Transfer>("t").output()).await.unwrap().unwrap();
         assert_eq!(it.worker.effects(), 5);
     })
