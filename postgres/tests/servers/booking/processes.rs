@@ -231,7 +231,7 @@ async fn cancel_and_kill_at_every_point(url: Option<String>) {
             reaches(trip, "approval", 1).await;
             match case.fate {
                 Fate::DeclinedThenKilledInUndo => {
-                    handle(trip).signal(APPROVED, false).await.unwrap()
+                    handle(trip).signal(APPROVED, false).await.unwrap();
                 }
                 _ => handle(trip).cancel().await.unwrap(),
             }
