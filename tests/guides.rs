@@ -3,7 +3,8 @@
 #![cfg(feature = "testing")]
 #![allow(clippy::unwrap_used, dead_code)]
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
+use std::time::SystemTime;
 
 use handover::Retry;
 use handover::prelude::*;
