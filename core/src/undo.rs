@@ -123,7 +123,7 @@ const VERSION_BITS: u32 = 52;
 /// Each such command with its mark, and with the command that older releases read instead.
 ///
 /// An older node ends any run whose cancel it sees. So an undo travels as "run", for the run with
-/// the next id. That replaces the cancel on an older node, and applies to no run there.
+/// the next lower uuid, which wins (Rule 9). That replaces the cancel there, and applies to no run.
 const DISGUISES: [(Want, u64, Want); 3] = [
     (Want::Undo, 0x7A1, Want::Run),
     (Want::RetryUndo, 0x7A2, Want::Run),
@@ -136,14 +136,14 @@ impl Desired {
         let (_, mark, want) = DISGUISES.into_iter().find(|it| it.0 == self.want)?;
         let version = (mark << VERSION_BITS) | self.version.min((1 << VERSION_BITS) - 1);
         let mut run = self.run;
-        run.uuid = Uuid::from_u128(run.uuid.as_u128().wrapping_add(self.want.is_undo().into()));
+        run.uuid = Uuid::from_u128(run.uuid.as_u128().wrapping_sub(self.want.is_undo().into()));
         Some(Self { run, version, want, ..self.clone() })
     }
 
     fn undisguised(mut self) -> Self {
         let read = (self.version >> VERSION_BITS, self.want);
         if let Some((want, ..)) = DISGUISES.into_iter().find(|it| (it.1, it.2) == read) {
-            let uuid = self.run.uuid.as_u128().wrapping_sub(want.is_undo().into());
+            let uuid = self.run.uuid.as_u128().wrapping_add(want.is_undo().into());
             (self.want, self.run.uuid) = (want, Uuid::from_u128(uuid));
             self.version &= (1 << VERSION_BITS) - 1;
         }
@@ -194,7 +194,7 @@ mod tests {
 
         #[test]
         fn on_an_older_node_an_undo_replaces_every_cancel_of_its_run_and_none_of_the_next(
-            uuid in 0..u128::MAX, version: u64,
+            uuid in 1..u128::MAX, version: u64,
         ) {
             let undo = desired(uuid, 1, Want::Undo).disguised().unwrap();
             let mut cancel = desired(uuid, version, Want::Cancel);

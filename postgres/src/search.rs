@@ -177,7 +177,7 @@ impl<'a> Search<'a> {
         let conditions = [group, self.row_conditions()].concat().join(" and ");
         format!(
             "select {columns} from ({listed}) listed union all select {columns} from (
-                select {SORTED}, limit_key, error, dismissed, not_before, wake_at from handover.tasks
+                select {SORTED}, limit_key, error, dismissed, not_before, wake_at, undo from handover.tasks
                 where stage = 'started' and wake_at is null and keeper is not null offset 0
             ) active where not paused and quarantine is null and left(kind, 9) <> 'handover' || '.' and {conditions}"
         )
