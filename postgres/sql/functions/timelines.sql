@@ -21,10 +21,10 @@ declare
     fixed constant bytea := substring(checkpoint for 18);
     header bytea;
 begin
-    if length(fixed) = 18 and substring(fixed for 8) = 'HOCP'::bytea || '\x00010000'::bytea then
+    if length(fixed) = 18 and substring(fixed for 8) = 'HOCP'::bytea || decode('00010000', 'hex') then
         header := substring(checkpoint for 18 + get_byte(fixed, 8) * 256 + get_byte(fixed, 9));
         -- The field's name as MessagePack.
-        if position('\xa5'::bytea || 'trail'::bytea in header) > 0 then
+        if position(decode('a5', 'hex') || 'trail'::bytea in header) > 0 then
             return case when substring(fixed from 11) <= int8send(16384) then checkpoint else header end;
         end if;
     end if;
