@@ -123,8 +123,9 @@ impl Network for Meter {
 #[needs::postgres]
 #[tokio::test(flavor = "multi_thread")]
 async fn ten_times_the_steps_cost_at_most_fifteen_times_the_bytes() {
-    let (server, meter) =
-        (Server::with(&["fsync=off", "autovacuum=off"]).await, Arc::<Meter>::default());
+    // After a checkpoint of the server, the first write to each page would count in full.
+    let settings = ["fsync=off", "autovacuum=off", "checkpoint_timeout=1d"];
+    let (server, meter) = (Server::with(&settings).await, Arc::<Meter>::default());
     let node = async |id| {
         let node = Count::default().builder(id, &server.url()).await;
         node.network(Arc::<Meter>::clone(&meter)).task(Import)
