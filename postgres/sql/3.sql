@@ -69,7 +69,6 @@ alter table handover.signals
 -- Set if the row reports the end of a run of this kind, and no new signal.
 alter table handover.signalled add ended_kind text;
 -- Its result changes. Only handover.poll_2 calls it.
-drop function handover.deliver_signals(text, text[]);
 
 alter table handover.tasks
     -- The last command: 'pause', 'cancel', or a 'resume' that no claim has followed yet.
@@ -1731,7 +1730,7 @@ begin
         end loop;
     end if;
     if has_signals then
-        for what, text_, number_, kind_ in select * from handover.deliver_signals(me, kinds) loop
+        for what, text_, number_, kind_ in select * from handover.deliver_signals_3(me, kinds) loop
             if what = 'next' then
                 next_ms := least(next_ms, number_);
             else
@@ -2061,7 +2060,7 @@ end $$;
 
 -- Wakes the sleepers that have their signal, and settles the signals of ended runs. `kinds` are those
 -- that this poll can start. The rows are those of handover.poll_2.
-create or replace function handover.deliver_signals(me text, kinds text[]) returns table (what text, name_ text, number_ bigint, kind_ text)
+create or replace function handover.deliver_signals_3(me text, kinds text[]) returns table (what text, name_ text, number_ bigint, kind_ text)
 language plpgsql as $$
 declare
     s handover.signalled;

@@ -175,3 +175,38 @@ returns table (
 ) language sql as $$
     select c.stage, c.has_expired, c.kind, c.is_attached, c.runs, c.sleeping, c.blocked, c.due_since_ms from handover.counts_3(stages) c
 $$;
+
+-- Version 2 of handover.deliver_signals_3. No poll calls it any more, but a released function stays.
+create or replace function handover.deliver_signals(me text, kinds text[], out names text[], out next_ms bigint) language plpgsql as $$
+declare
+    s handover.signalled;
+    t record;
+    delivered bigint[];
+begin
+    for s in
+        select * from handover.signalled it where coalesce((select keeper from handover.tasks where name = it.name), me) = me
+        order by id limit 500 for update skip locked
+    loop
+        -- The lock orders this signal before or after the run's sleep.
+        select run, kind, keeper, paused, wake_at, awaits into t from handover.tasks where name = s.name for no key update skip locked;
+        if not found and exists (select from handover.tasks where name = s.name) then
+            next_ms := least(next_ms, 1 + date_part('epoch', clock_timestamp() - s.made_at) * 250);
+            continue;
+        elsif t.run is distinct from s.run then
+            -- The row was deleted before the sender committed.
+            delete from handover.signals where name = s.name and run = s.run;
+        elsif t.keeper <> me then
+            continue;
+        elsif t.keeper = me then
+            names := array_remove(names, s.name::text) || s.name::text;
+        elsif t.wake_at > now() and not t.paused and handover.has_signal(s.name, s.run, t.awaits) then
+            update handover.tasks set wake_at = now() where name = s.name;
+            perform handover.notify() where t.kind <> all (kinds);
+        end if;
+        delivered := delivered || s.id;
+    end loop;
+    delete from handover.signalled where id = any (delivered);
+    if cardinality(delivered) >= 250 then
+        next_ms := 0;
+    end if;
+end $$;

@@ -307,7 +307,7 @@ begin
         end loop;
     end if;
     if has_signals then
-        for what, text_, number_, kind_ in select * from handover.deliver_signals(me, kinds) loop
+        for what, text_, number_, kind_ in select * from handover.deliver_signals_3(me, kinds) loop
             if what = 'next' then
                 next_ms := least(next_ms, number_);
             else

@@ -281,8 +281,9 @@ fn no_frame_is_of_a_kind_that_the_first_release_does_not_know() {
     for (today, first) in [
         // The last four go only to peers whose record says that they retire.
         (words(Message::deserialize), messages),
-        // The last two go only to peers whose record says that they inspect; tests/releases holds that.
-        (words(Wire::deserialize), "c n v q a x h e m"),
+        // "e" and "m" go only to peers whose record says that they inspect; tests/releases holds that.
+        // "d" and "w" go only to peers with `Feature::Deltas`.
+        (words(Wire::deserialize), "c n v q a x h e m d w"),
         (words(names::Message::deserialize), "h d q r w y p k"),
         (words(crate::post::Letter::deserialize), "p a t r v"),
     ] {

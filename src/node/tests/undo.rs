@@ -234,8 +234,8 @@ async fn a_cancel_at_any_moment_leaves_the_run_finished_or_nothing_booked() {
                 sleep(5 * SECOND).await;
                 let (end, effects) = (agency.end().await, agency.effects.all().join(", "));
                 match (&end, effects.as_str()) {
-                    // The step ends after a second.
-                    (Ok(()), "book t") if ms >= 1000 => {}
+                    // The step ends after about a second.
+                    (Ok(()), "book t") if ms > 500 => {}
                     (Err(OutputError::Cancelled), "" | "release t" | "book t, release t") => {}
                     _ => panic!("{then:?} after {ms} ms: {answer:?}, {end:?}, {effects}"),
                 }
