@@ -68,7 +68,6 @@ alter table handover.signals
     add is_reported boolean not null default false;
 -- Set if the row reports the end of a run of this kind, and no new signal.
 alter table handover.signalled add ended_kind text;
--- Its result changes. Only handover.poll_2 calls it.
 
 alter table handover.tasks
     -- The last command: 'pause', 'cancel', or a 'resume' that no claim has followed yet.
