@@ -362,6 +362,7 @@ impl Ledger for Connection {
     }
 
     async fn list(&self, filter: &Filter) -> Result<Listing, StoreError> {
+        tracing::trace!(target: "simulations::store", prefix = filter.prefix, kinds = ?filter.kinds, "lists");
         self.database.count(&format!("the listings of {}", self.host));
         let (records, filter) = (self.database.records.clone(), filter.clone());
         self.call(async move { records.list(&filter).await }).await

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::SECOND;
 use super::plan::Job;
 use super::script::{BACKOFF, RUN_TIMEOUT};
+use super::{PATIENCE, SECOND};
 use crate::fabric::{Nanos, nanos};
 use crate::observer::Life;
 
@@ -169,6 +169,8 @@ pub(super) struct Facts {
     /// A cancel was sent to this task, or to a task that it is an attached descendant of.
     pub(super) may_be_cancelled: bool,
     pub(super) retries: u32,
+    /// When a retry was last sent to a task that this one is an attached descendant of.
+    pub(super) ancestor_retried: Option<Nanos>,
     pub(super) end: Option<(End, Nanos)>,
     /// The last reason that `why` gave.
     pub(super) reason: Option<String>,
@@ -207,6 +209,16 @@ impl Facts {
     /// Whether the run can have timed out by now.
     pub(super) fn may_have_timed_out(&self, now: Nanos) -> bool {
         self.job.has_deadline && self.unstarted_at.max(self.job.at) + nanos(RUN_TIMEOUT) <= now
+    }
+
+    /// A step of a failed task begins. The retry of an ancestor explains that once.
+    pub(super) fn follow_retried_ancestor(&mut self) {
+        let has_failed = matches!(self.end, Some((End::Failed, _)))
+            || (self.end.is_none() && matches!(self.exit, Some((Exit::Failed, _))));
+        let came_later = |at: &mut Nanos| self.gave_up.is_some_and(|it| it <= *at + PATIENCE);
+        if has_failed && self.ancestor_retried.take_if(came_later).is_some() {
+            (self.end, self.retries) = (None, self.retries.saturating_add(1));
+        }
     }
 
     pub(super) fn limit(&self) -> Option<(&'static str, u32)> {

@@ -205,6 +205,7 @@ impl Model {
             self.check_limit(name);
             self.note_free_places();
         }
+        self.tasks.get_mut(name).into_iter().for_each(Facts::follow_retried_ancestor);
         self.check_step(cx, life);
         self.check_sleep(name, script, position);
         let is_lax = self.is_lax();
@@ -451,9 +452,10 @@ impl Model {
     /// The operator sends a command, for the first time or again.
     pub(super) fn command_sent(&mut self, name: &str, command: Command) {
         let now = self.now();
-        if command == Command::Cancel {
-            for (_, task) in self.tasks.iter_mut().filter(|(other, _)| is_within(other, name)) {
-                task.may_be_cancelled = true;
+        for (other, task) in self.tasks.iter_mut().filter(|(other, _)| is_within(other, name)) {
+            task.may_be_cancelled |= command == Command::Cancel;
+            if command == Command::Retry && other != name {
+                task.ancestor_retried = Some(now);
             }
         }
         let Some(task) = self.tasks.get_mut(name) else { return };
