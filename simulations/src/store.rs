@@ -362,8 +362,9 @@ impl Ledger for Connection {
     }
 
     async fn list(&self, filter: &Filter) -> Result<Listing, StoreError> {
-        tracing::trace!(target: "simulations::store", prefix = filter.prefix, kinds = ?filter.kinds, "lists");
-        self.database.count(&format!("the listings of {}", self.host));
+        // A review of the sleepers lists each kind, and a run that undoes lists its children.
+        let Filter { prefix, kinds, .. } = filter;
+        self.database.count(&format!("the listings of {prefix:?} and {kinds:?} by {}", self.host));
         let (records, filter) = (self.database.records.clone(), filter.clone());
         self.call(async move { records.list(&filter).await }).await
     }
