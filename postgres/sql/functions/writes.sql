@@ -154,9 +154,9 @@ begin
         update handover.tasks row_
         set stage = 'started', keeper = me, owner = me, lease = c.lease, epoch = c.epoch, deaths = c.deaths,
             revision = c.revision, is_waiting = false,
-            -- A claim of a sleeping run may be a delayed one, whose sender has given up. The run then
+            -- A claim of a run that sleeps, or waits for its retry, may be a delayed one. The run then
             -- counts as held only from its next write, so that a poll with `again` recovers it.
-            held = row_.wake_at is null,
+            held = row_.wake_at is null and (row_.stage = 'started' or not row_.retried),
             offer_epoch = case when c.has_offer then c.epoch else row_.offer_epoch end,
             paused = row_.command is not distinct from 'pause', command = nullif(row_.command, 'resume'),
             quarantine = null, retried = false, wake_at = null, error = null, delete_after = null, ended_ms = null

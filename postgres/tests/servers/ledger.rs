@@ -103,6 +103,21 @@ async fn review_recovers_a_sleeper_that_a_delayed_claim_has_taken() {
 
 #[needs::postgres]
 #[tokio::test]
+async fn review_recovers_a_retried_run_that_a_delayed_claim_has_taken() {
+    let server = Server::new().await;
+    let store = server.store().await;
+    let (held, end) = (Some(hold(&store).await), End::Failed("a bug".into()));
+    let retention = Duration::from_secs(60);
+    write(&store, "a", Change::End { held, end, checkpoint: None, retention }).await;
+    let retry = Command::new(Name::new("t").unwrap(), Uuid::max(), Action::Retry);
+    store.apply("b", &[retry]).await.unwrap();
+    write(&store, "a", claim(None)).await;
+    let review = Poll { beat: true, again: true, ..room(9) };
+    assert_eq!(store.assign("a", &review).await.unwrap().polled.runs.len(), 1);
+}
+
+#[needs::postgres]
+#[tokio::test]
 async fn follow_up_in_an_open_transaction_starts_only_after_the_commit() {
     let server = Server::new().await;
     let (store, user) = (server.store().await, server.client().await);

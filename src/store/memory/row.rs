@@ -299,9 +299,9 @@ impl Row {
             of_owner && offer.seq >= stored
         });
         self.offer_epoch = takes_offer.then_some(epoch).or(self.offer_epoch);
-        // A claim of a sleeping run may be a delayed one, whose sender has given up. The run then
+        // A claim of a run that sleeps, or waits for its retry, may be a delayed one. The run then
         // counts as held only from its next write, so that `Poll::again` recovers it if no task runs.
-        let may_be_stale = self.sleep.is_some();
+        let may_be_stale = self.sleep.is_some() || (self.retried && !self.started);
         self.give(me, Held { lease: claim.lease, epoch });
         (self.end, self.paused, self.quarantine, self.held) =
             (None, is_paused, None, !may_be_stale);
