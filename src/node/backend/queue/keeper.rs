@@ -197,7 +197,7 @@ impl Kept {
         self.gates.reopen(&mut self.queue, &controls(), now());
         let until_retry = self.readmit_retries(node);
         let (mut refused, mut repeated) = (BTreeSet::new(), BTreeSet::new());
-        let mut has_new_follow_up = false;
+        let (mut reopened, mut has_new_follow_up) = (BTreeSet::new(), false);
         let end = Instant::now() + PASS;
         for _ in 0..AT_ONCE {
             // Not before the first start, or a kind that is slow to be refused would block the rest.
@@ -252,6 +252,9 @@ impl Kept {
             };
             match placed {
                 Ok(run) => {
+                    // The slot may have been freed after a refusal, and so may the next ones.
+                    refused
+                        .retain(|kind| !(repeated.contains(kind) && reopened.insert(kind.clone())));
                     self.queue.observe(&name, Some(Seen::Live(run.uuid)));
                     key.iter().for_each(|key| self.gates.started(key, &controls(), now()));
                     node.board.samples.started(&kind, now_ms, waited);
