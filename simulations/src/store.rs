@@ -362,9 +362,7 @@ impl Ledger for Connection {
     }
 
     async fn list(&self, filter: &Filter) -> Result<Listing, StoreError> {
-        // A review of the sleepers lists each kind, and a run that undoes lists its children.
-        let Filter { prefix, kinds, .. } = filter;
-        self.database.count(&format!("the listings of {prefix:?} and {kinds:?} by {}", self.host));
+        self.database.count(&format!("the listings of {}", self.host));
         let (records, filter) = (self.database.records.clone(), filter.clone());
         self.call(async move { records.list(&filter).await }).await
     }

@@ -29,6 +29,8 @@ const SETTLE: Duration = Duration::from_secs(2);
 const BACKOFF: Duration = Duration::from_secs(5);
 /// The sleepers of one kind that are checked before the next kind has its turn.
 const PAGE: usize = 100;
+/// The pause after a kind's last page, so that many kinds cause no burst of listings.
+const LISTING: Duration = Duration::from_millis(100);
 /// The pause after a check, for each 16 KiB of the checkpoint, and after a wake.
 const CHECK: Duration = Duration::from_millis(2);
 const WAKE: Duration = Duration::from_millis(8);
@@ -172,13 +174,21 @@ impl Sleepers {
 
     async fn random_start(&self, kind: &Kind) -> Option<Name> {
         let name_at = async |offset| {
-            let listing = self.client.list(&Filter { offset, limit: 1, ..sleepers_of(kind) }).await;
-            Some(listing.ok()?.runs.pop()?.name)
+            let page = self.list(&Filter { offset, limit: 1, ..sleepers_of(kind) }).await;
+            Some(page.ok()?.pop()?.name)
         };
         name_at(MANY).await?;
         let counts = self.client.counts().await.ok()?;
         let all: usize = counts.iter().filter(|it| it.kind == *kind).map(|it| it.sleeping).sum();
         name_at(self.dice.checked_rem(all)?).await
+    }
+
+    async fn list(&self, filter: &Filter) -> Result<Vec<Summary>, StoreError> {
+        let page = self.client.list(filter).await?.runs;
+        if page.len() < filter.limit {
+            sleep(LISTING).await;
+        }
+        Ok(page)
     }
 
     /// Returns whether the lap is complete.
@@ -189,7 +199,7 @@ impl Sleepers {
         parked: &mut usize,
     ) -> Result<bool, StoreError> {
         let filter = Filter { after: lap.after.clone(), limit: PAGE, ..sleepers_of(kind) };
-        let page = self.client.list(&filter).await?.runs;
+        let page = self.list(&filter).await?;
         let is_last = page.len() < PAGE;
         for sleeper in page {
             let is_past = |start: &Name| sleeper.name.as_str() > start.as_str();
