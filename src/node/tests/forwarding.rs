@@ -28,9 +28,11 @@ enum Plan {
     Deaf,
 }
 
-/// The mail of each run, by its key.
+/// A run's key, and its events.
+type Mail = (String, Vec<u32>);
+
 #[derive(Clone, Default)]
-struct Digest(Arc<Mutex<Vec<(String, Vec<u32>)>>>);
+struct Digest(Arc<Mutex<Vec<Mail>>>);
 
 impl Digest {
     fn note(&self, key: String, events: &[u32]) {
@@ -150,7 +152,7 @@ async fn each_signal_is_read_once_and_in_order_through_ends_moves_and_crashes() 
                 sleep(Duration::from_millis(pause_ms)).await;
             }
             let old = std::mem::replace(&mut old, new);
-            if round % 2 == 0 { old.close().await } else { _ = old.leave().await.unwrap() }
+            if round % 2 == 0 { old.close().await } else { old.leave().await.unwrap() }
         }
         sleep(90 * SECOND).await;
         assert_eq!(site.digest.mails().concat(), Vec::from_iter(0..sent));

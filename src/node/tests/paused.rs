@@ -293,7 +293,7 @@ async fn calls_in_a_step_bring_no_new_work_during_a_pause() {
             let sends = async {
                 match does {
                     Does::Receives => task.cast(()).await.unwrap(),
-                    Does::AwaitsSignals => _ = task.signal(GO, ()).await.unwrap(),
+                    Does::AwaitsSignals => task.signal(GO, ()).await.unwrap(),
                     _ => {}
                 }
             };
@@ -348,7 +348,7 @@ async fn pauses_cost_a_flow_no_timeout_no_attempt_and_no_signal() {
             it.stands_still("campaign", async {}).await;
         }
         until_reason(&it.node, "t", "waits_for_signal").await;
-        it.stands_still("campaign", async { _ = flow.signal(GO, ()).await.unwrap() }).await;
+        it.stands_still("campaign", async { flow.signal(GO, ()).await.unwrap() }).await;
         timeout(LIMIT, flow.output()).await.unwrap().unwrap();
         assert_eq!(it.worker.effects(), 13);
     })

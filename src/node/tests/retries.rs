@@ -20,10 +20,12 @@ enum Backlog {
 
 const ALL: [Backlog; 3] = [Backlog::Store, Backlog::Queue, Backlog::Neither];
 
+/// The task, the step's name, and its key.
+type Attempt = (String, &'static str, String);
+
 #[derive(Clone, Default)]
 struct World {
-    /// The task, the name and the key of each attempt.
-    attempts: Arc<Mutex<Vec<(String, &'static str, String)>>>,
+    attempts: Arc<Mutex<Vec<Attempt>>>,
     is_fixed: Arc<AtomicBool>,
 }
 
