@@ -13,6 +13,7 @@ use super::inbox::Marks;
 use super::lease::Epoch;
 use super::limits;
 use super::timeline::CallKind;
+use super::undo::FinalFailure;
 use crate::planted::{Bug, planted};
 
 /// Where a checkpoint stands in its line of descent: ordered by epoch, then sequence number.
@@ -248,6 +249,9 @@ pub struct Header {
     /// Set once the run has started a child. A node of 0.2.0 or older drops it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub children: Option<Arc<Handled>>,
+    /// The error after which the run undoes its work. A node of 0.2.0 or older drops it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<FinalFailure>,
 }
 
 /// Ignores the fields that an older node drops, because its copy is still the same checkpoint.
@@ -271,6 +275,7 @@ impl PartialEq for Header {
             signals: _,
             trail: _,
             children: _,
+            failure: _,
         } = self;
         (position, hash, writer, run) == (&other.position, &other.hash, &other.writer, &other.run)
             && (name, kind, lineage, revision)

@@ -20,6 +20,7 @@ use super::timeline::CommandLog;
 use super::trace::TraceContext;
 use crate::pauses::RunPauses;
 use crate::planted::{Bug, planted};
+use crate::undo::FinalFailure;
 
 /// The claimant's state with the name. A state that only a later build knows is read as `Running`: it has the name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -626,6 +627,9 @@ pub struct Desired {
     /// The run's pauses up to this command. A node of 0.2.0 or older drops them.
     #[serde(rename = "p", default, skip_serializing_if = "RunPauses::is_empty")]
     pub pauses: RunPauses,
+    /// The error that has caused an undo, so that any copy of the run ends with it.
+    #[serde(rename = "e", default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<FinalFailure>,
 }
 
 impl Desired {

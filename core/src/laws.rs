@@ -137,6 +137,7 @@ pub(crate) fn desired() -> impl Strategy<Value = Desired> {
             want,
             log: Default::default(),
             pauses: Default::default(),
+            failure: None,
         }
     })
 }

@@ -3,6 +3,8 @@
 //! Older releases drop new fields when they pass a record on. So each fact here is part of a field
 //! that they know.
 
+use std::sync::Arc;
+
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use uuid::Uuid;
 
@@ -40,6 +42,24 @@ impl UndoStage {
     #[doc(hidden)]
     pub fn of_version(version: u32) -> Option<Self> {
         [Self::Pending, Self::Begun, Self::Done].into_iter().find(|it| it.version() == version)
+    }
+}
+
+/// The error of a final failure or of a timeout, after which a run undoes its work.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "String", into = "String")]
+pub struct FinalFailure(Arc<String>);
+
+impl From<String> for FinalFailure {
+    /// Truncates the error to the length of a claim's note.
+    fn from(error: String) -> Self {
+        Self(Arc::new(limits::clipped(error, Claim::MAX_NOTE)))
+    }
+}
+
+impl From<FinalFailure> for String {
+    fn from(failure: FinalFailure) -> Self {
+        Arc::unwrap_or_clone(failure.0)
     }
 }
 
@@ -182,6 +202,7 @@ mod tests {
             want,
             log: Default::default(),
             pauses: Default::default(),
+            failure: None,
         }
     }
 

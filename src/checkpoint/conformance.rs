@@ -279,6 +279,7 @@ fn a_run_is_kept_before_its_first_checkpoint_with_what_is_wanted(fresh: Fresh<'_
         want,
         log: Default::default(),
         pauses: Default::default(),
+        failure: None,
     };
     let keep =
         |desired| Write::Run { spec: spec("a", 1), desired, deaths: StoredDeaths::default() };

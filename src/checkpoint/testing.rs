@@ -51,6 +51,7 @@ pub(crate) fn header(task: &str, epoch: u64, seq: u64, writer: &str, state: &[u8
         signals: None,
         trail: None,
         children: None,
+        failure: None,
     }
 }
 

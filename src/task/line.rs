@@ -173,6 +173,7 @@ impl Line {
             signals: None,
             trail: None,
             children: None,
+            failure: None,
         };
         self.kept = Some((header, state));
         self.kept_seq = self.seq;
@@ -203,6 +204,13 @@ impl Line {
     pub(crate) fn annotate_children(&mut self, children: Option<Arc<Handled>>) {
         if let Some((header, _)) = &mut self.kept {
             header.children = children;
+        }
+    }
+
+    /// The same, for the error after which the task undoes its work.
+    pub(crate) fn annotate_failure(&mut self, error: String) {
+        if let Some((header, _)) = &mut self.kept {
+            header.failure = Some(error.into());
         }
     }
 

@@ -84,6 +84,8 @@ pub(crate) struct Past {
     pub(crate) paused: Duration,
     /// The run is cancelled, and only undoes its work.
     pub(crate) is_cancelled: bool,
+    /// The cause of that is no cancel, but this error in another copy of the run.
+    pub(crate) failure: Option<crate::rules::undo::FinalFailure>,
     /// Its claim says that it mostly waits, so it was admitted without a free slot.
     pub(crate) waits: bool,
     /// No other build is left to try the task, if this build cannot read it.
@@ -523,6 +525,7 @@ impl TaskLoop {
             self.line.keep(state, self.cx.reported(), self.wires.clock.wall_ms());
             self.annotate();
             self.annotate_children();
+            self.annotate_failure();
             self.unkept = Duration::ZERO;
         }
         Ok(())

@@ -31,6 +31,7 @@ fn first(epoch: u64, by: u8, seq: u64) -> Header {
         signals: None,
         trail: None,
         children: None,
+        failure: None,
     }
 }
 

@@ -72,6 +72,11 @@ impl<'a> Own<'a> {
         self.task.is_cancelled(self.claim.run)
     }
 
+    /// The error with which the run ends after its undos, unless a cancel has caused them.
+    pub fn final_failure(self) -> Option<crate::undo::FinalFailure> {
+        self.task.final_failure(self.claim.run)
+    }
+
     /// Whether no other live node claims the name.
     pub fn is_sole(self) -> bool {
         self.task.has_sole_claim(self.env)

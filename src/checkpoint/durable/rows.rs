@@ -203,6 +203,7 @@ mod tests {
             want: Want::Pause,
             log: Default::default(),
             pauses: Default::default(),
+            failure: None,
         };
         let end = Some(end("t", 3, Phase::Finished));
         let runs =

@@ -68,6 +68,7 @@ impl Control {
                 let retried = self.machine.own(&spec.name).is_some_and(Own::is_retried);
                 let waits = self.machine.own(&spec.name).is_some_and(|own| own.claim().waits);
                 let is_cancelled = self.machine.own(&spec.name).is_some_and(Own::is_cancelled);
+                let failure = self.machine.own(&spec.name).and_then(Own::final_failure);
                 let is_last_build = self.machine.is_last_build(&spec);
                 let attempts =
                     self.machine.own(&spec.name).and_then(|own| own.claim().failed.as_ref());
@@ -82,6 +83,7 @@ impl Control {
                     retried,
                     paused,
                     is_cancelled,
+                    failure,
                     waits,
                     is_last_build,
                 };

@@ -254,7 +254,7 @@ impl Control {
     }
 
     /// Tells the machine.
-    pub(super) fn feed(&mut self, event: Event) {
+    pub(crate) fn feed(&mut self, event: Event) {
         self.machine.handle(clock::now(&*self.clock), event);
     }
 

@@ -113,6 +113,7 @@ fn an_unknown_variant_costs_no_message() {
             want,
             log: Default::default(),
             pauses: Default::default(),
+            failure: None,
         },
     };
     reads_as(wants(Want::Pause), &Want::Pause, wants(Want::Run));

@@ -71,6 +71,7 @@ fn desired(want: Want) -> Desired {
         want,
         log: Default::default(),
         pauses: Default::default(),
+        failure: None,
     }
 }
 

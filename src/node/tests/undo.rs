@@ -209,7 +209,7 @@ async fn a_cancel_undoes_a_run_however_it_rests() {
             match pause {
                 "task" => agency.trip().pause().await.unwrap(),
                 "kind" => {
-                    agency.nodes[1].pause_all(Target::kind("trip").unwrap(), "").await.unwrap()
+                    agency.nodes[1].pause_all(Target::kind("trip").unwrap(), "").await.unwrap();
                 }
                 _ => {}
             }
@@ -434,4 +434,32 @@ async fn the_cancel_of_a_task_without_undos_has_its_children_undone() {
         agency.effects.until("release asleep").await;
         agency.effects.until("release failed").await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_copy_ends_with_the_final_failure_of_the_other_side_of_a_partition() {
+    use crate::node::control::Control;
+    use crate::rules::claim::{Desired, Want};
+    use crate::rules::io::Event;
+
+    let agency = Agency::new(Keeps::Nothing, None).await;
+    agency.book(Then::Sleep).await;
+    let (node, entry) = (agency.nodes[0].local(), agency.nodes[0].whereis("t").unwrap());
+    let command = Desired {
+        name: entry.name,
+        run: entry.run,
+        version: 1,
+        writer: node.session.clone(),
+        want: Want::Undo,
+        log: Default::default(),
+        pauses: Default::default(),
+        failure: Some("declined".to_owned().into()),
+    };
+    for node in &agency.nodes {
+        let heard = Event::Desires { desires: vec![command.clone()] };
+        node.local().read(|it| Control::behind(it).unwrap().feed(heard)).await.unwrap();
+    }
+    let end = agency.end().await;
+    assert!(matches!(&end, Err(OutputError::Failed(error)) if error == "declined"), "{end:?}");
+    assert_eq!(agency.effects.all(), ["book t", "release t"]);
 }

@@ -388,6 +388,7 @@ mod tests {
             signals: None,
             trail: None,
             children: None,
+            failure: None,
         };
         let plain = || header(32, 1024, 1024, 0);
         let sessions = |count| vec![session("a"); count];

@@ -138,6 +138,7 @@ impl Case<'_> {
             signals: None,
             trail: None,
             children: None,
+            failure: None,
         };
         let bytes = envelope::encode(&header, &[]).map_err(|error| Violation(error.to_string()))?;
         Ok(Checkpoint { seq: 1, bytes: bytes.into() })

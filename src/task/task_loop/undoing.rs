@@ -53,9 +53,13 @@ impl TaskLoop {
 
     /// Before the first step of this loop: a cancelled run makes no further step but its undos.
     pub(super) async fn resume_undo(&mut self) -> Result<(), Exit> {
+        let failure = self.manners.past.failure.take().map(String::from);
         match (self.undo_stage(), self.manners.past.is_cancelled) {
-            (None, true) => Err(Exit::End(Outcome::Cancelled)),
-            (Some(UndoStage::Pending), true) => Box::pin(self.begin_undo(UndoCause::Cancel)).await,
+            (None, true) => Err(Exit::End(failure.map_or(Outcome::Cancelled, Outcome::Failed))),
+            (Some(UndoStage::Pending), true) => {
+                let cause = failure.map_or(UndoCause::Cancel, UndoCause::Failure);
+                Box::pin(self.begin_undo(cause)).await
+            }
             _ => {
                 self.follow_undo();
                 Ok(())
@@ -70,6 +74,18 @@ impl TaskLoop {
             self.cx.shared().undoes.store(true, Ordering::Relaxed);
             self.manners.timeouts.lift_run_limit();
             self.turn = None;
+        }
+    }
+
+    /// Completes the header of the kept state, from which other copies of the run learn the cause.
+    pub(super) fn annotate_failure(&mut self) {
+        if self.undo_stage().is_some_and(|stage| stage != UndoStage::Pending)
+            && let Some(
+                UndoState::Begun(UndoCause::Failure(error))
+                | UndoState::Done(UndoCause::Failure(error)),
+            ) = self.instance.as_ref().map(|it| it.undo_state())
+        {
+            self.line.annotate_failure(error);
         }
     }
 

@@ -38,6 +38,7 @@ impl Task {
             want,
             log: Default::default(),
             pauses,
+            failure: None,
         };
         env.push(Action::PublishDesired(desired.clone()));
         let owner = holder.map(|it| it.session.clone());

@@ -94,6 +94,7 @@ impl Task {
         (want, logged): (Want, &str),
         lowest: u64,
     ) -> Desired {
+        let failure = self.final_failure(run);
         let next = self.desired_of(run).map_or(0, |known| known.version).saturating_add(1);
         let version = next.max(lowest);
         let (name, writer) = (self.name.clone(), env.config.me.clone());
@@ -102,7 +103,7 @@ impl Task {
         if !logged.is_empty() {
             log.push(logged, env.now.wall_ms);
         }
-        let desired = Desired { name, run, version, writer, want, log, pauses };
+        let desired = Desired { name, run, version, writer, want, log, pauses, failure };
         env.push(Action::PublishDesired(desired.clone()));
         self.learn_desired(env, desired.clone());
         desired

@@ -16,7 +16,7 @@ use crate::machine::phases::Still;
 use crate::machine::task::Task;
 use crate::mode::Mode;
 use crate::record::{NodeRecord, NodeState, Versions};
-use crate::undo::{self, UndoStage};
+use crate::undo::{self, FinalFailure, UndoStage};
 
 impl Env {
     /// Whether a node is known on which runs of this kind can undo their work.
@@ -28,11 +28,21 @@ impl Env {
 }
 
 impl Task {
-    /// The stage of the newest state of a run that is known here.
-    fn undo_stage(&self, run: RunId) -> Option<UndoStage> {
+    /// The states of a run that are known here, this node's own first.
+    fn known_states(&self, run: RunId) -> impl Iterator<Item = &Header> {
         let own = self.mine().filter(|local| local.draft.run == run);
         let latest = own.and_then(|local| local.latest.as_ref());
-        latest.into_iter().chain(self.checkpoints(run)).find_map(Header::undo)
+        latest.into_iter().chain(self.checkpoints(run))
+    }
+
+    fn undo_stage(&self, run: RunId) -> Option<UndoStage> {
+        self.known_states(run).find_map(Header::undo)
+    }
+
+    /// The error after which this or another copy of the run has begun to undo its work.
+    pub(crate) fn final_failure(&self, run: RunId) -> Option<FinalFailure> {
+        let commanded = self.desired_of(run).and_then(|it| it.failure.clone());
+        commanded.or_else(|| self.known_states(run).find_map(|it| it.failure.clone()))
     }
 
     /// Whether the run that is here is cancelled, and has nothing to undo. `is_state_known` is false

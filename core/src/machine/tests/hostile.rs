@@ -72,6 +72,7 @@ fn header() -> impl Strategy<Value = Header> {
             signals: None,
             trail: None,
             children: None,
+            failure: None,
         },
     )
 }

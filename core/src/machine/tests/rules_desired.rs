@@ -25,6 +25,7 @@ fn a_cancel_absorbs_whatever_comes_later() {
         want,
         log: Default::default(),
         pauses: Default::default(),
+        failure: None,
     };
     assert!(desired(2, "a", Want::Run).replaces(&desired(1, "b", Want::Pause)));
     assert!(desired(1, "b", Want::Run).replaces(&desired(1, "a", Want::Pause)), "the writer");
@@ -495,6 +496,7 @@ fn an_order_is_published_by_the_home_of_its_name() {
         want: Want::Pause,
         log: Default::default(),
         pauses: Default::default(),
+        failure: None,
     };
     let live: Vec<SessionId> = world.living();
     let home = placement::rendezvous(&name("a"), live.iter())[0].clone();

@@ -100,6 +100,7 @@ fn pause_from_before_the_retirement_does_not_stop_a_retried_run() {
         want: Want::Pause,
         log: Default::default(),
         pauses: Default::default(),
+        failure: None,
     };
     for at in &nodes {
         world.give(at, Event::Desires { desires: vec![pause.clone()] });

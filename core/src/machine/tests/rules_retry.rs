@@ -71,6 +71,7 @@ fn pause_that_came_too_late_for_the_last_attempt_does_not_stop_the_retry() {
             want: Want::Pause,
             log: Default::default(),
             pauses: Default::default(),
+            failure: None,
         };
         for to in [&owner, &others[0]] {
             let (from, message) = (others[1].clone(), Message::Desire { desired: desired.clone() });

@@ -351,6 +351,7 @@ fn after_a_peer_said(number: u64) -> (World, SessionId, [u64; 2]) {
         want,
         log: Default::default(),
         pauses: Default::default(),
+        failure: None,
     };
     let message = Message::Desire { desired };
     world.give(&nodes[0], Event::Message { from: nodes[1].clone(), message });

@@ -78,3 +78,16 @@ fn a_node_that_cannot_undo_a_run_keeps_it_for_one_that_can() {
     world.run_for(S * 10);
     assert_eq!(world.running("t"), [able]);
 }
+
+#[test]
+fn every_node_learns_the_failure_after_which_a_run_undoes_its_work() {
+    let (mut world, nodes) = World::cluster_of(39, 3, &setup(UndoStage::Begun.version()));
+    world.goal = u64::MAX;
+    world.start(&nodes[0], "t");
+    world.run_for(S * 4);
+    let (_, _, other) = world.roles("t");
+    let command =
+        world.nodes[&other].machine.tasks.get(&name("t")).unwrap().desired.clone().unwrap();
+    assert_eq!(command.want, Want::Undo);
+    assert_eq!(command.failure.map(String::from).unwrap(), "declined");
+}

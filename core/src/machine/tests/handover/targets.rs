@@ -119,6 +119,7 @@ fn a_receiver_that_cannot_run_it_after_all_refuses_before_the_task_stops() {
         signals: None,
         trail: None,
         children: None,
+        failure: None,
     };
     world.steps.insert(name("a"), S * 60);
     let state = Bytes::from_static(b"5");

@@ -297,6 +297,7 @@ impl Cluster {
             signals: None,
             trail: None,
             children: None,
+            failure: None,
         };
         Some((header, state))
     }

@@ -12,6 +12,7 @@ use crate::ids::{Name, SessionId};
 use crate::io::{Event, Origin, Outcome, Stop, Stuck};
 use crate::lease::{Epoch, Lease};
 use crate::time::Time;
+use crate::undo::UndoStage;
 
 #[derive(Clone, Debug)]
 pub(super) struct Loop {
@@ -198,6 +199,8 @@ impl World {
             signals: None,
             trail: None,
             children: None,
+            failure: (state_version == UndoStage::Begun.version())
+                .then(|| "declined".to_owned().into()),
         };
         let commits = match self.throttle {
             Some(interval) => task.is_due(now, interval),
