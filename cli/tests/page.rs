@@ -3,6 +3,7 @@
 //! `SCREENSHOTS=folder` saves each view at two widths and in both colour schemes.
 //! `-- --nocapture` shows the measured times.
 
+use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -38,6 +39,7 @@ fn the_person_on_call_sees_and_steers_a_cluster() {
     scene.shows_children();
     scene.folds_children();
     scene.shows_the_steps_of_a_flow();
+    scene.retries_a_flow_and_skips_its_undo();
     scene.shows_a_crash();
     scene.asks_and_drains();
     assert_eq!(scene.page.errors(), [] as [Value; 0]);
@@ -127,6 +129,29 @@ impl Scene {
         self.order("cancel", "order/7");
         self.page.sees("#timeline li", &["approval", "interrupted"]);
         self.page.sees("#timeline li:last-child", &["command", "cancel"]);
+    }
+
+    fn retries_a_flow_and_skips_its_undo(&self) {
+        let (page, shop, name) = (&self.page, &self.shops[1], ("name", "order/8"));
+        shop.post("/checkout", &[name, ("undo_error", "the store is closed")]).unwrap();
+        self.go("task?name=order/8");
+        page.sees("#why", &["waits for the signal"]);
+        let mut program = Command::new(env!("CARGO_BIN_EXE_handover"));
+        program.env_clear().args(["--url", &shop.url(), "signal", "order/8", "approved", "false"]);
+        assert!(program.output().unwrap().status.success());
+        page.sees("#why", &["the order was rejected"]);
+        page.click("button", "Retry from step…");
+        page.until("document.activeElement.name === 'from'");
+        page.press("approval");
+        page.click("dialog button", "Run the steps again");
+        page.sees("#why", &["waits for the signal"]);
+
+        self.order("cancel", "order/8");
+        page.sees("#why", &["an undo has given up", "the store is closed"]);
+        page.look("undo");
+        page.click("button", "Cancel without undo…");
+        page.click("dialog button", "Skip the undos");
+        page.sees(".standing", &["cancelled"]);
     }
 
     fn shows_a_task_that_fails(&self) {

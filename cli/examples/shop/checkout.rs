@@ -12,11 +12,16 @@ pub(crate) struct Checkout;
 
 impl Flow for Checkout {
     const KIND: &'static str = "checkout";
-    type Args = ();
+    /// If set, the reservation has an undo, which fails with this error.
+    type Args = Option<String>;
     type Output = bool;
 
-    async fn run(&self, f: &mut FlowCx, (): &()) -> Result<bool> {
-        f.step("reserve <stock>", async |_| Ok(())).await?;
+    async fn run(&self, f: &mut FlowCx, undo_error: &Option<String>) -> Result<bool> {
+        let reserve = f.step("reserve <stock>", async |_| Ok(()));
+        match undo_error {
+            Some(error) => reserve.undo(async |_, _| Err(Error::fatal(error.clone()))).await?,
+            None => reserve.await?,
+        }
         let charge = f.step("charge", async |s| match s.attempt() {
             1 | 2 => Err(Error::retry("the bank is busy")),
             _ => Ok(()),

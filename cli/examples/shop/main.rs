@@ -158,6 +158,8 @@ struct Place {
     label: Option<String>,
     only: Option<String>,
     count: Option<u32>,
+    /// Only for `/checkout`.
+    undo_error: Option<String>,
 }
 
 async fn start(
@@ -180,7 +182,9 @@ async fn start(
 }
 
 async fn check_out(State(node): State<Node>, Query(at): Query<Place>) -> (StatusCode, String) {
-    answer(node.run::<checkout::Checkout>(at.name, ()).await.map(drop).map_err(Into::into))
+    answer(
+        node.run::<checkout::Checkout>(at.name, at.undo_error).await.map(drop).map_err(Into::into),
+    )
 }
 
 fn answer(started: Result<()>) -> (StatusCode, String) {

@@ -1,4 +1,4 @@
-//! A flow waits for a signal.
+//! A flow waits for a signal, fails, or cannot undo its work.
 
 use crate::desk::{Site, TASK};
 
@@ -41,4 +41,19 @@ fn operator_retries_a_flow_from_the_step_that_why_names() {
     a.why(&["waits for the signal \"approved\""]);
     a.order(&["signal", TASK, "approved", "true"]);
     a.why(&["has finished"]);
+}
+
+#[test]
+fn operator_cancels_without_an_undo_that_has_given_up() {
+    let site = Site::new();
+    let a = site.node("a", None, &[]);
+    let b = site.node("b", Some(&a), &[]);
+    a.post("/checkout", &[("name", TASK), ("undo_error", "the store is closed")]).unwrap();
+    b.why(&["waits for the signal \"approved\""]);
+    b.order(&["cancel", TASK]);
+    b.why(&["an undo has given up", "the store is closed", "cancel --without-undo"]);
+    b.status(&["1 NEEDS YOU"]);
+    assert!(b.order(&["cancel", TASK, "--without-undo"]).has("without its remaining undos"));
+    a.why(&["was cancelled"]);
+    b.calms_down();
 }
