@@ -123,12 +123,12 @@ impl Scene {
         self.shops[1].post("/checkout", &[("name", "order/7")]).unwrap();
         self.go("task?name=order/7");
         self.page.sees("#why", &["waits for the signal", "approval"]);
-        self.page.sees("#timeline li", &["reserve <stock>", "done"]);
-        self.page.sees("#timeline li", &["charge", "3 attempts", "the bank is busy"]);
+        self.page.sees("#timeline li > div", &["reserve <stock>", "done"]);
+        self.page.sees("#timeline li > div", &["charge", "3 attempts", "the bank is busy"]);
         self.page.look("flow");
         self.order("cancel", "order/7");
-        self.page.sees("#timeline li", &["approval", "interrupted"]);
-        self.page.sees("#timeline li:last-child", &["command", "cancel"]);
+        self.page.sees("#timeline li > div", &["approval", "interrupted"]);
+        self.page.sees("#timeline li:last-child > div", &["command", "cancel"]);
     }
 
     fn retries_a_flow_and_skips_its_undo(&self) {

@@ -233,7 +233,8 @@ async fn an_idle_node_asks_once_a_second() {
         a.run::<Count>(name.to_string(), order).await.unwrap();
     }
     until("all are in their step", async || count.all().len() == 20).await;
-    sleep(Duration::from_secs(1)).await;
+    // The node reviews the sleepers once, two seconds after its start.
+    sleep(Duration::from_secs(5)).await;
     let (before, begun) = (proxy.statements(), Instant::now());
     sleep(Duration::from_secs(4)).await;
     let asked = proxy.statements() - before;

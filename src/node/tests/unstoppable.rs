@@ -23,8 +23,13 @@ impl Task for Blocks {
     async fn step(&self, cx: &mut Cx, (): &(), at: &mut u64) -> crate::error::Result<Step<()>> {
         *at += 1;
         let gate = Arc::clone(&self.0);
-        let wait = move || gate.lock().unwrap_or_else(PoisonError::into_inner).recv();
-        let waiting = cx.blocking(wait);
+        let (begins, begun) = oneshot::channel();
+        let waiting = cx.blocking(move || {
+            let _ = begins.send(());
+            gate.lock().unwrap_or_else(PoisonError::into_inner).recv()
+        });
+        // A stop skips a closure whose thread has not begun.
+        let _ = begun.await;
         cx.progress(BLOCKED, BLOCKED);
         let _ = waiting.await?;
         Ok(Step::More)
