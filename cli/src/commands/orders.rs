@@ -75,7 +75,7 @@ fn told(order: &str, task: &TaskInfo) -> String {
         ("dismiss", _) if task.why.reason == "dismissed" => {
             format!("{name} is dismissed, and can still be retried")
         }
-        ("cancel-without-undo", _) => format!("{name} is cancelled without its remaining undos"),
+        ("cancel-without-undo", _) => format!("{name} runs no further undo; it {}", task.why.text),
         ("cancel", TaskState::Cancelled) => format!("{name} is cancelled"),
         ("cancel", _) if task.why.reason == "stopped" => {
             format!("{name} is cancelled, and has stopped")

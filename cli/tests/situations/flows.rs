@@ -33,6 +33,7 @@ fn operator_retries_a_flow_from_the_step_that_why_names() {
     a.why(&["waits for the signal \"approved\""]);
     a.order(&["signal", TASK, "approved", "false"]);
     let said = a.why(&["the order was rejected", "retry from the step \"ship\""]);
+    a.status(&["the order was rejected", "handover why import/1"]).without("handover retry");
     let refused = a.post("/api/task/retry", &[("name", TASK)]).unwrap_err();
     assert!(refused.contains("--from ship"), "{refused}");
     said.obey(&a);
@@ -53,7 +54,7 @@ fn operator_cancels_without_an_undo_that_has_given_up() {
     b.order(&["cancel", TASK]);
     b.why(&["an undo has given up", "the store is closed", "cancel --without-undo"]);
     b.status(&["1 NEEDS YOU"]);
-    assert!(b.order(&["cancel", TASK, "--without-undo"]).has("without its remaining undos"));
+    assert!(b.order(&["cancel", TASK, "--without-undo"]).has("runs no further undo"));
     a.why(&["was cancelled"]);
     b.calms_down();
 }

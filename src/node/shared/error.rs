@@ -378,7 +378,10 @@ pub enum HandleError {
 fn retry_advice(task: &Name, step: Option<&str>) -> String {
     match step {
         Some(step) => format!("retry from the step {step:?}, with `{}`", retry_command(task, step)),
-        None => format!("start a new run of {task}, or give up with `handover dismiss`"),
+        None => format!(
+            "start a new run of {task}, or give up with `handover dismiss` (with `handover cancel`, \
+             if its steps are not undone)"
+        ),
     }
 }
 

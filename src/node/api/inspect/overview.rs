@@ -129,6 +129,8 @@ impl Node {
         // A node's trouble is often the cause of its tasks'.
         troubles.sort_by_key(|(_, trouble)| trouble.task.is_some());
         let troubles = grouped(troubles).into_iter().take(Overview::MAX_TROUBLES);
+        let mut troubles: Vec<_> = troubles.map(|(_, trouble)| trouble).collect();
+        let _ = timeout(PATIENCE, self.refer_failed_flows(&mut troubles)).await;
         let last_hour = HistoryQuery {
             since: Duration::from_secs(3600),
             limit: 0,
@@ -158,7 +160,7 @@ impl Node {
                 .map(|(state, count)| (state.as_str().to_owned(), count))
                 .collect(),
             needs_you,
-            troubles: troubles.map(|(_, trouble)| trouble).collect(),
+            troubles,
             nodes: infos,
             last_hour,
             kinds: self.count_kinds(own, &counts).await?,

@@ -5,12 +5,13 @@ use tokio::time::timeout;
 use super::AnyTask;
 use crate::inspect::why::child_in;
 use crate::inspect::words::retry_command;
-use crate::inspect::{TaskInfo, Why};
-use crate::node::HandleError;
+use crate::inspect::{TaskInfo, Trouble, Why};
 use crate::node::backend::retry::is_flow;
 use crate::node::shared::inquiry::PATIENCE;
-use crate::registry::TaskState;
+use crate::node::{HandleError, Node};
+use crate::registry::{Entry, TaskState};
 use crate::rules::ids::Name;
+use crate::rules::undo::is_pending;
 use crate::task::rewind::{Obstacle, ObstacleKind};
 
 impl AnyTask {
@@ -34,6 +35,28 @@ impl AnyTask {
     }
 }
 
+impl Node {
+    /// Refers to `why` for failed flows. An overview is asked for too often to read their states.
+    pub(super) async fn refer_failed_flows(&self, troubles: &mut [Trouble]) {
+        for Trouble { task, why, .. } in troubles {
+            let has_failed = ["failed", "run_timed_out"].contains(&why.reason.as_str());
+            let Some(name) = task.as_ref().filter(|_| has_failed) else { continue };
+            let kind = match self.registry().get(name) {
+                Some(Entry { name, run, .. }) => {
+                    let read =
+                        self.local().read(move |it| it.machine().kind_of(&name, run).cloned());
+                    read.await.ok().flatten()
+                }
+                None => self.backend().row(name).await.map(|row| row.kind),
+            };
+            if kind.is_some_and(|kind| is_flow(self.local(), &kind) == Some(true)) {
+                let advice = "see whether a retry can continue the flow, and from which step";
+                *why = why.clone().advise(advice).with_command("why", name.as_str());
+            }
+        }
+    }
+}
+
 fn refused(why: Why, name: &Name, (task, step): (&Name, Option<String>), cause: &str) -> Why {
     let then = if task == name { "" } else { "; then retry this task" };
     let (advice, command) = match step {
@@ -41,6 +64,9 @@ fn refused(why: Why, name: &Name, (task, step): (&Name, Option<String>), cause: 
             format!("fix the cause, and retry from the step {step:?}{then}"),
             Some(retry_command(task, &step)),
         ),
+        None if is_pending(&why.text) => {
+            ("undo the run's steps with `handover cancel`, or start a new run".to_owned(), None)
+        }
         None => ("start a new run, or give up with `handover dismiss`".to_owned(), None),
     };
     let advice = match why.needs_you {
