@@ -100,7 +100,7 @@ impl TaskLoop {
             .map_err(|error| Exit::Stuck(Stuck::Unkeepable(error.to_string())))?;
         self.forget_attempts();
         self.failures.at = self.line.seq();
-        self.cx.shared().account.lock().stepped(self.wires.now());
+        self.cx.shared().account.lock().postponed = None;
         self.fall_back();
         self.follow_undo();
         Ok(())
