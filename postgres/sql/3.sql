@@ -372,7 +372,8 @@ begin
         if not found then
             return (r.at, 'busy', null, null, null, null, null, null)::handover.reply;
         end if;
-        update handover.tasks set undo = null where name = r.name;
+        update handover.tasks set undo = null, commands = handover.with_command(commands, 'cancel without undo')
+        where name = r.name and undo is not null;
         perform handover.cancel_run(r.name, r.run, handover.retention(r.more), null);
         return (r.at, 'cancelled', null, null, null, null, null, null)::handover.reply;
     elsif r.op = 'pause' then
@@ -1003,7 +1004,7 @@ begin
         perform handover.finish_cancelled_at(task.at, retention, is_fenced);
     else
         if task.has_undo then
-            update handover.tasks t set undo = null where t.ctid = task.at;
+            update handover.tasks t set undo = null, commands = handover.with_command(t.commands, 'cancel without undo') where t.ctid = task.at;
         end if;
         perform handover.finish_cancelled(array[name], retention, null);
         update handover.tasks t set has_open_fence = true where t.name = cancel_by_name.name and is_fenced;
@@ -1946,7 +1947,8 @@ begin
     update handover.tasks
     set stage = 'cancelled', output = null, error = null, keeper = null, held = false, state = handover.remains(name, state),
         delete_after = clock_timestamp() + retention, wake_at = null, quarantine = null, cancelling = null, command = null,
-        ended_ms = handover.unix_ms(clock_timestamp()), has_open_fence = is_fenced, undo = null
+        ended_ms = handover.unix_ms(clock_timestamp()), has_open_fence = is_fenced, undo = null,
+        commands = case when undo is null then commands else handover.with_command(commands, 'cancel without undo') end
     where ctid = at;
     insert into handover.notices (keeper, name, run) select t.keeper, t.name, t.run where t.keeper is not null;
     if t.keeper is null and t.is_kept then

@@ -74,7 +74,8 @@ begin
         if not found then
             return (r.at, 'busy', null, null, null, null, null, null)::handover.reply;
         end if;
-        update handover.tasks set undo = null where name = r.name;
+        update handover.tasks set undo = null, commands = handover.with_command(commands, 'cancel without undo')
+        where name = r.name and undo is not null;
         perform handover.cancel_run(r.name, r.run, handover.retention(r.more), null);
         return (r.at, 'cancelled', null, null, null, null, null, null)::handover.reply;
     elsif r.op = 'pause' then

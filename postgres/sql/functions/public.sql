@@ -83,7 +83,7 @@ begin
         perform handover.finish_cancelled_at(task.at, retention, is_fenced);
     else
         if task.has_undo then
-            update handover.tasks t set undo = null where t.ctid = task.at;
+            update handover.tasks t set undo = null, commands = handover.with_command(t.commands, 'cancel without undo') where t.ctid = task.at;
         end if;
         perform handover.finish_cancelled(array[name], retention, null);
         update handover.tasks t set has_open_fence = true where t.name = cancel_by_name.name and is_fenced;

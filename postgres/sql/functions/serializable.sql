@@ -63,7 +63,8 @@ begin
     update handover.tasks
     set stage = 'cancelled', output = null, error = null, keeper = null, held = false, state = handover.remains(name, state),
         delete_after = clock_timestamp() + retention, wake_at = null, quarantine = null, cancelling = null, command = null,
-        ended_ms = handover.unix_ms(clock_timestamp()), has_open_fence = is_fenced, undo = null
+        ended_ms = handover.unix_ms(clock_timestamp()), has_open_fence = is_fenced, undo = null,
+        commands = case when undo is null then commands else handover.with_command(commands, 'cancel without undo') end
     where ctid = at;
     insert into handover.notices (keeper, name, run) select t.keeper, t.name, t.run where t.keeper is not null;
     if t.keeper is null and t.is_kept then

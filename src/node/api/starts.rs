@@ -52,8 +52,8 @@ impl Node {
     /// Like [`Node::run`], but starts a new run if the last run with this name has ended.
     ///
     /// The new run uses these `args`, may be of another kind, and may be placed on any node. A run
-    /// that has not ended is joined, even while it is being cancelled. To replace such a run, wait
-    /// for its end first.
+    /// that has not ended is joined. The new run follows a flow that is being cancelled, but any
+    /// other task may be joined even then: wait for its end first.
     ///
     /// # Errors
     /// The same as for [`Node::run`].

@@ -463,3 +463,27 @@ async fn a_copy_ends_with_the_final_failure_of_the_other_side_of_a_partition() {
     assert!(matches!(&end, Err(OutputError::Failed(error)) if error == "declined"), "{end:?}");
     assert_eq!(agency.effects.all(), ["book t", "release t"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_new_run_follows_a_cancel_without_undo_in_the_middle_of_a_step() {
+    for keeps in ALL {
+        let agency = Agency::new(keeps, None).await;
+        agency.start(Then::Sleep).await;
+        sleep(SECOND / 2).await;
+        agency.trip().cancel_without_undo().await.unwrap();
+        let next = agency.nodes[0].rerun::<Trip>("t", Then::Finish).await.unwrap();
+        timeout(SOON, next.output()).await.unwrap().unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_timeline_shows_a_cancel_without_undo() {
+    for keeps in ALL {
+        let agency = Agency::new(keeps, None).await;
+        agency.book(Then::Sleep).await;
+        agency.trip().cancel_without_undo().await.unwrap();
+        agency.end().await.unwrap_err();
+        let timeline = agency.nodes[0].task("t").info().await.unwrap().timeline.unwrap();
+        assert_eq!(timeline.entries.last().unwrap().name, "cancel without undo", "{keeps:?}");
+    }
+}

@@ -28,7 +28,9 @@ impl Tables {
             return dropped.map_or(Answer::OtherRun, |_| Answer::Ended(End::Cancelled, None));
         }
         if let (Action::CancelWithoutUndo { retention }, true) = (action, row.is_open()) {
-            row.undo = None;
+            if row.undo.take().is_some() {
+                row.commands.push("cancel without undo", self.now_ms);
+            }
             return self.cancel(name, *retention, None);
         }
         if let (Action::Cancel { retention }, true) = (action, row.end.is_some() && row.is_open()) {

@@ -206,7 +206,7 @@ impl Task {
         true
     }
 
-    /// Whether the name's next run has to wait for the undos of this one. Cancels a failure with
+    /// Whether the name's next run has to wait for the undos of this one, or for its end without them. Cancels a failure with
     /// undos. A ledger does both itself.
     pub(crate) fn delays_next_run(&mut self, env: &mut Env) -> bool {
         let Some(last) = self.claims.holder().filter(|_| !self.is_in_ledger(env)) else {
@@ -220,7 +220,7 @@ impl Task {
             return true;
         }
         let may_undo = || self.spec_of(run).is_some_and(|spec| env.may_undo(&spec.kind));
-        !last.phase.is_terminal() && (want.is_undo() || (want == Want::Cancel && may_undo()))
+        !last.phase.is_terminal() && want.is_cancel() && (want != Want::Cancel || may_undo())
     }
 }
 
