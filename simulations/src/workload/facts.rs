@@ -169,7 +169,7 @@ pub(super) struct Facts {
     /// A cancel was sent to this task, or to a task that it is an attached descendant of.
     pub(super) may_be_cancelled: bool,
     pub(super) retries: u32,
-    /// When a retry was last sent to a task that this one is an attached descendant of.
+    /// When a retry was last sent to a task that this one descends from.
     pub(super) ancestor_retried: Option<Nanos>,
     pub(super) end: Option<(End, Nanos)>,
     /// The last reason that `why` gave.

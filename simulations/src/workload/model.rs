@@ -452,9 +452,10 @@ impl Model {
     /// The operator sends a command, for the first time or again.
     pub(super) fn command_sent(&mut self, name: &str, command: Command) {
         let now = self.now();
-        for (other, task) in self.tasks.iter_mut().filter(|(other, _)| is_within(other, name)) {
-            task.may_be_cancelled |= command == Command::Cancel;
-            if command == Command::Retry && other != name {
+        for (other, task) in &mut self.tasks {
+            task.may_be_cancelled |= command == Command::Cancel && is_within(other, name);
+            // A retry also reaches a detached child, if that child's error has failed its parent.
+            if command == Command::Retry && descends_from(other, name) {
                 task.ancestor_retried = Some(now);
             }
         }
@@ -595,4 +596,8 @@ fn run_of(cx: &Cx) -> String {
 fn is_within(name: &str, ancestor: &str) -> bool {
     name == ancestor
         || parent_of(name).is_some_and(|(parent, attached)| attached && is_within(parent, ancestor))
+}
+
+fn descends_from(name: &str, ancestor: &str) -> bool {
+    parent_of(name).is_some_and(|(parent, _)| parent == ancestor || descends_from(parent, ancestor))
 }
