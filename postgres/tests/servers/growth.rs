@@ -54,16 +54,26 @@ impl Flow for Import {
                 }
                 return Ok(last);
             }
-            Shape::List | Shape::Transcript => {
-                let is_list = matches!(shape, Shape::List);
-                f.step("list", |_| text(if is_list { 128 * count } else { 0 })).await?;
+            Shape::List => {
+                f.step("list", |_| text(128 * count)).await?;
+                let mut rounds = f.repeat("rounds", 0usize);
+                loop {
+                    let (f, index) = rounds.round().await;
+                    if *index == count {
+                        break;
+                    }
+                    f.step("ask", |_| text(0)).await?;
+                    *index += 1;
+                }
+            }
+            Shape::Transcript => {
                 let mut rounds = f.repeat("rounds", Vec::<String>::new());
                 loop {
                     let (f, transcript) = rounds.round().await;
                     if transcript.len() == count {
                         break;
                     }
-                    transcript.push(f.step("ask", |_| text(if is_list { 0 } else { 2048 })).await?);
+                    transcript.push(f.step("ask", |_| text(2048)).await?);
                 }
             }
             Shape::All => {
