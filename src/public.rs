@@ -11,7 +11,7 @@ pub mod prelude {
 
 /// More about tasks: signals, tasks with their own loop, fencing tokens, progress, state and identifiers.
 pub mod tasks {
-    pub use crate::node::{AnyTask, Sending};
+    pub use crate::node::{AnyTask, Asking, Sending};
     pub use crate::registry::{Entry, TaskState};
     #[doc(inline)]
     pub use crate::rules::{
@@ -71,9 +71,10 @@ pub mod controls {
     };
 }
 
-/// Streams of events about nodes and tasks, and the causes that the events name.
+/// The events that tasks emit, streams of events about nodes and tasks, and the causes that those name.
 pub mod events {
-    pub use crate::node::{Events, Happenings, NodeEvent};
+    pub use crate::node::{Events, Happenings, NodeEvent, Subscribing, Subscription, Update};
+    pub use crate::post::EventPosition;
     pub use crate::registry::{TaskEvent, Watch};
     #[doc(inline)]
     pub use crate::rules::{
@@ -90,6 +91,7 @@ pub mod errors {
         ChildError, ControlError, HandleError, LeaveError, LockError, MailError, NodeClosed,
         NodeError, OutputError, RegisterNameError, RunError, SignalError, StartError,
     };
+    pub use crate::post::InvalidPosition;
     #[doc(inline)]
     pub use crate::rules::{
         ids::InvalidName, nodes::InvalidNodes, rates::InvalidRate, timing::InvalidTiming,

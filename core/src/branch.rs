@@ -252,6 +252,13 @@ pub struct Header {
     /// The error after which the run undoes its work. A node of 0.2.0 or older drops it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<FinalFailure>,
+    /// The task's keys and events, unless they follow the state. A node of 0.2.0 or older drops them.
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "limits::optional_bytes::<_, { Header::MAX_ATTACHMENT }>"
+    )]
+    pub attachment: Option<Bytes>,
 }
 
 /// Ignores the fields that an older node drops, because its copy is still the same checkpoint.
@@ -276,6 +283,7 @@ impl PartialEq for Header {
             trail: _,
             children: _,
             failure: _,
+            attachment: _,
         } = self;
         (position, hash, writer, run) == (&other.position, &other.hash, &other.writer, &other.run)
             && (name, kind, lineage, revision)
@@ -289,6 +297,9 @@ impl Header {
     /// Bound on [`Header::lineage`]; an older stretch is forgotten, which at worst keeps a branch
     /// longer than needed.
     pub const MAX_LINEAGE: usize = 32;
+
+    /// Bound on [`Header::attachment`], in bytes.
+    pub const MAX_ATTACHMENT: usize = 16 << 10;
 
     /// What [`Header::hash`] is of a state.
     pub fn hash_of(state: &[u8]) -> u128 {

@@ -36,6 +36,8 @@ pub enum Feature {
     Dismissals,
     /// Applies the deltas of checkpoints (Rule 38).
     Deltas,
+    /// Reads large messages, keyed calls, and the attachments of checkpoints; serves events (Rules 39 to 41).
+    Serving,
 }
 
 impl NodeRecord {
@@ -46,6 +48,7 @@ impl NodeRecord {
             // Both came with 0.3.0.
             Feature::StoreCommands | Feature::Forwarding => self.reads_commands,
             Feature::Dismissals => self.dismisses,
+            Feature::Serving => self.serves,
             Feature::Deltas => self.applies_deltas,
             // 0.2.0 announces all of these with one flag.
             Feature::Retirement
@@ -71,6 +74,12 @@ impl Members {
     /// Whether every peer that is not gone is known to have a feature.
     pub fn all_support(&self, feature: Feature) -> bool {
         self.without(feature).next().is_none()
+    }
+
+    /// For each peer that is not gone and whose record has arrived, whether it has a feature.
+    pub fn support(&self, feature: Feature) -> impl Iterator<Item = (&SessionId, bool)> {
+        let known = self.iter().filter(|(_, peer)| peer.gone.is_none() && peer.record.is_some());
+        known.map(move |(session, peer)| (session, peer.supports(feature)))
     }
 
     /// A peer that is not gone, and whose record shows that it lacks a feature.

@@ -252,6 +252,7 @@ mod tests {
             inspects: false,
             retires: false,
             applies_deltas: false,
+            serves: false,
             reads_commands: false,
             dismisses: false,
         }

@@ -52,6 +52,7 @@ pub(crate) fn header(task: &str, epoch: u64, seq: u64, writer: &str, state: &[u8
         trail: None,
         children: None,
         failure: None,
+        attachment: None,
     }
 }
 

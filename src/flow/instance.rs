@@ -35,7 +35,7 @@ impl<F: Flow> AnyKind for FlowKind<F> {
 
     /// The engine limits each step itself, so that a timeout can reach the function.
     fn times(&self) -> Times {
-        Times { step: None, run: self.0.run_timeout(), retention: self.0.retention() }
+        Times { step: None, run: self.0.run_timeout(), retention: self.0.retention(), idle: None }
     }
 
     fn max_running(&self) -> Option<usize> {

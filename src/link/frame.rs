@@ -6,8 +6,9 @@ use bytes::Bytes;
 /// How much a frame carries at most when sent: small, so that a control message waits for little.
 pub(super) const FRAME: usize = 16 * 1024;
 
-/// The longest message of [`Class::Mail`] and [`Class::Answer`]: a mailbox holds many.
-pub(crate) const MAX_MAIL: usize = 64 * 1024;
+/// The longest message of [`Class::Mail`] and [`Class::Answer`], which a batch of events may need.
+/// Releases before 0.3.0 read 64 KiB, and their senders see to that.
+pub(super) const MAX_MAIL: usize = 34 << 20;
 
 /// Which queue a message takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -34,7 +34,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
-pub(crate) use self::frame::{Class, MAX_MAIL};
+pub(crate) use self::frame::Class;
 pub(crate) use self::outbox::SendError;
 pub(crate) use self::room::Payload;
 
@@ -119,9 +119,9 @@ pub(crate) struct LinkLimits {
     pub(crate) waiting_total: usize,
     /// The queue of control messages. Default 8,192 messages, 16 MiB.
     pub(crate) control: QueueLimits,
-    /// The queue of mail. Default 8,192 messages, 16 MiB.
+    /// The queue of mail. Default 8,192 messages, 64 MiB.
     pub(crate) mail: QueueLimits,
-    /// The queue of what answers mail, which is dropped where it is full. Default 32,768 messages, 64 MiB.
+    /// The queue of what answers mail, which is dropped where it is full. Default 32,768 messages, 256 MiB.
     pub(crate) answers: QueueLimits,
     /// The queue of bulk messages. Default 8,192 messages, 64 MiB.
     pub(crate) bulk: QueueLimits,
@@ -156,8 +156,8 @@ impl Default for LinkLimits {
             waiting: (64 << 20) + (64 << 10),
             waiting_total: 256 << 20,
             control: QueueLimits { messages: 8192, bytes: 16 << 20 },
-            mail: QueueLimits { messages: 8192, bytes: 16 << 20 },
-            answers: QueueLimits { messages: 32_768, bytes: 64 << 20 },
+            mail: QueueLimits { messages: 8192, bytes: 64 << 20 },
+            answers: QueueLimits { messages: 32_768, bytes: 256 << 20 },
             bulk: QueueLimits { messages: 8192, bytes: 64 << 20 },
             ping_every: Duration::from_millis(500),
             dead_after: Duration::from_secs(5),
@@ -320,6 +320,11 @@ impl Mailer {
     pub(crate) async fn send(&self, to: &SessionId, letter: Bytes) -> Result<(), SendError> {
         let outbox = self.outbox(to).ok_or(SendError::NotLinked)?;
         outbox.when_there_is_room(Outbox::push, Class::Mail, letter).await
+    }
+
+    /// Queues a message, unless the queue is full.
+    pub(crate) fn try_send(&self, to: &SessionId, letter: Bytes) -> Result<(), SendError> {
+        self.outbox(to).ok_or(SendError::NotLinked)?.push(Class::Mail, letter)
     }
 
     /// Whether anything can be sent there, now or once there is a link.

@@ -19,7 +19,7 @@ mod wire;
 
 pub use self::api::children::ChildError;
 pub use self::api::drain::Trigger;
-pub use self::api::handle::{Handle, Sending};
+pub use self::api::handle::{Asking, Handle, Sending, Subscribing, Subscription, Update};
 pub use self::api::inspect::{AnyTask, Happenings, ScheduleSource};
 pub use self::api::names::locks::LockError;
 pub use self::api::names::processes::Process;

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use dashmap::DashMap;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::rules::ids::{Name, SessionId};
 
@@ -126,6 +126,8 @@ pub(super) struct Window {
     /// One after the other.
     turn: Semaphore,
     used: AtomicBool,
+    /// When [`Window::try_place`] last said that it is time to ask.
+    asked: Mutex<Option<Instant>>,
 }
 
 impl Window {
@@ -136,7 +138,21 @@ impl Window {
             told: Notify::new(),
             turn: Semaphore::new(1),
             used: AtomicBool::new(true),
+            asked: Mutex::new(None),
         }
+    }
+
+    /// The number of the next message, unless the receiver would drop that. Then, if it is time to
+    /// ask, the number of the last one that was sent.
+    pub(super) fn try_place(&self) -> Result<u64, Option<u64>> {
+        let most = self.taken.load(Ordering::Relaxed) + MOST;
+        let next = |last| (last < most).then_some(last + 1);
+        let placed = self.sent.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next);
+        placed.map(|last| last + 1).map_err(|last| {
+            let mut asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
+            let is_due = asked.is_none_or(|at| at.elapsed() >= ASK_AFTER);
+            is_due.then(|| *asked = Some(Instant::now())).map(|()| last)
+        })
     }
 
     /// Waits until those have a place that wanted one before. Cancel-safe.
@@ -169,8 +185,7 @@ impl Turn<'_> {
                 return Err(last);
             }
         }
-        sent.store(last + 1, Ordering::Relaxed);
-        Ok(last + 1)
+        Ok(sent.fetch_add(1, Ordering::Relaxed) + 1)
     }
 }
 

@@ -5,6 +5,7 @@ use std::fmt::Display;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::desk::Fetch;
 use crate::rules::ids::{Name, SessionId};
 use crate::rules::later::grows;
 use crate::rules::limits::clipped;
@@ -30,6 +31,9 @@ pub(crate) enum Letter {
         /// Who wrote it, where it was forwarded: no one forwards it again.
         #[serde(rename = "f", default, skip_serializing_if = "Option::is_none")]
         from: Option<SessionId>,
+        /// Only for a node with `Feature::Serving`.
+        #[serde(rename = "x", default, skip_serializing_if = "Option::is_none")]
+        purpose: Option<Purpose>,
     },
     /// "How many of mine are out of that mailbox? I have sent so many."
     #[serde(rename = "a")]
@@ -71,6 +75,46 @@ pub(crate) enum Letter {
     },
 }
 
+/// What a letter to a task is, if it is not a plain call or cast.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Purpose {
+    /// A call that may be repeated.
+    #[serde(rename = "k")]
+    Keyed(Ticket),
+    /// A caller has the answer to its call with this number.
+    #[serde(rename = "c")]
+    Confirm(u64, u64),
+    #[serde(rename = "e")]
+    Fetch(Fetch),
+    /// Asks whether the node holds casts that have yet to follow the task. The answer also shows
+    /// that the sender's earlier letters have arrived.
+    #[serde(rename = "f")]
+    Flush,
+}
+
+/// The identity of a call that may be repeated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Ticket {
+    /// A hash of the user's key, or of `caller` and `number`.
+    #[serde(rename = "k")]
+    pub(crate) key: u128,
+    /// A user has chosen the key, so other calls may have it too.
+    #[serde(rename = "u")]
+    pub(crate) is_named: bool,
+    /// The caller's node.
+    #[serde(rename = "c")]
+    pub(crate) caller: u64,
+    /// That node's number for the call.
+    #[serde(rename = "n")]
+    pub(crate) number: u64,
+    /// That node repeats no call to this task that has a lower number.
+    #[serde(rename = "f")]
+    pub(crate) floor: u64,
+    /// For how long it may repeat this call.
+    #[serde(rename = "p")]
+    pub(crate) patience_ms: u32,
+}
+
 /// Why a process does not answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
@@ -86,6 +130,10 @@ pub(crate) enum Undelivered {
     Refused(String),
     /// Whoever was to pass it on has no link there either.
     NoWay,
+    /// The task has stopped here or rolled back. Only for a keyed call, which is then repeated.
+    Interrupted,
+    /// The task has handled a call with this key, and has not kept the answer.
+    Forgotten,
 }
 
 grows!(Undelivered, "Refused");
@@ -94,7 +142,7 @@ grows!(Undelivered, "Refused");
 const MAX_REASON: usize = 256;
 
 impl Undelivered {
-    pub(super) fn refused(why: impl Display) -> Self {
+    pub(crate) fn refused(why: impl Display) -> Self {
         Self::Refused(clipped(why.to_string(), MAX_REASON))
     }
 }
@@ -117,6 +165,7 @@ mod tests {
             call,
             number,
             from,
+            purpose: None,
         };
         let reply = |result| Letter::Reply { call: 1, result };
         let letters = [

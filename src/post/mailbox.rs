@@ -1,22 +1,22 @@
-//! Where messages wait for a process, and how they are opened.
+//! Where messages wait for a process or a task, and how they are opened.
 
 use std::any::Any;
 use std::collections::VecDeque;
-use std::future::pending;
-use std::sync::Arc;
+use std::fmt::Display;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use metrics::counter;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::sync::mpsc::error::SendError;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError, mpsc, oneshot};
+use tokio::sync::futures::Notified;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, TryAcquireError, oneshot};
 
 use super::flow::Waiting;
-use super::letter::Undelivered;
+use super::letter::{Ticket, Undelivered};
+use super::losses::{Loss, Losses};
 use super::office::Numbered;
 use crate::codec::{self, EncodeError};
-use crate::link::MAX_MAIL;
+use crate::rules::ids::Name;
 
 /// A value that can be sent to a process or a task, or returned as an answer. Every
 /// `Send + 'static` type that serde can serialize and deserialize implements this trait.
@@ -24,8 +24,11 @@ pub trait Message: Serialize + DeserializeOwned + Send + 'static {}
 
 impl<T: Serialize + DeserializeOwned + Send + 'static> Message for T {}
 
-/// What is left of a letter for names, numbers and the like.
-const MAX_BODY: usize = MAX_MAIL - 2048;
+/// The longest message, answer or event, in bytes.
+pub(crate) const MAX_BODY: usize = 16 << 20;
+
+/// Messages of this node, and calls of all, that wait for a process.
+const ROOM: usize = 1024;
 
 /// A message or an answer.
 pub(crate) enum Body {
@@ -69,7 +72,8 @@ impl Body {
 
 /// A message on its way to a process.
 pub(crate) struct Envelope {
-    body: Body,
+    pub(crate) body: Body,
+    /// None for a cast.
     reply: Option<Reply>,
     place: Place,
 }
@@ -81,142 +85,260 @@ pub(super) enum Place {
     /// Of those for this node's own messages, and for all calls.
     Any(OwnedSemaphorePermit, Option<OwnedSemaphorePermit>),
     /// Of those that a writer elsewhere has: it is told.
-    Numbered(Numbered, OwnedSemaphorePermit),
-    /// There was none.
-    None,
+    Numbered(Box<Numbered>, OwnedSemaphorePermit),
 }
 
-impl Envelope {
-    /// Nobody has taken it, nor will: whoever waits for an answer may send it again.
-    fn hand_back(self) {
-        let (body, reply) = self.take_out();
-        if let Some(reply) = reply {
-            reply.hand_back(body);
-        }
-    }
-
-    /// What is in it, and who waits for an answer. It has left the mailbox.
-    pub(crate) fn take_out(self) -> (Body, Option<Reply>) {
-        let Self { body, reply, place } = self;
-        drop(place);
-        (body, reply)
-    }
+/// Who reads a mailbox.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Status {
+    /// A process, or a task's loop on this node.
+    Attended,
+    /// Nobody. The mailbox holds casts until they have followed their task, and takes no call.
+    Unattended,
+    Closed,
 }
 
-/// There is no room for a message: whoever waits for an answer is told.
-pub(super) fn full(reply: Option<Reply>) {
-    counter!("handover_mail_dropped_total", "why" => "full").increment(1);
-    if let Some(reply) = reply {
-        reply.send(Err(Undelivered::Full));
-    }
-}
-
-/// The way into a process's mailbox.
+/// The messages that wait for a name on this node.
 #[derive(Clone)]
-pub(crate) struct Mailbox {
+pub(crate) struct Mailbox(Arc<Shared>);
+
+struct Shared {
+    name: Name,
     /// Bounded by the places.
-    letters: mpsc::UnboundedSender<Envelope>,
+    queue: Mutex<(Status, VecDeque<Envelope>)>,
+    arrived: Notify,
     room: Arc<Semaphore>,
-    pub(super) waiting: Arc<Waiting>,
+    waiting: Waiting,
+    losses: Arc<Losses>,
 }
 
-/// The process's end of it. Messages that wait go back when it is dropped.
-pub(crate) struct Letters {
-    letters: mpsc::UnboundedReceiver<Envelope>,
-    /// The oldest messages, which [`Letters::called`] has looked at. They keep their places.
-    seen: VecDeque<Envelope>,
-    room: Arc<Semaphore>,
-}
+/// A process's end of its mailbox, which closes when this is dropped.
+pub(crate) struct Letters(pub(super) Mailbox);
 
-/// Messages of this node, and calls of all, that wait for a process.
-const ROOM: usize = 1024;
-
-pub(crate) fn mailbox() -> (Mailbox, Letters) {
-    let (sender, receiver) = mpsc::unbounded_channel();
-    let room = Arc::new(Semaphore::new(ROOM));
-    let mailbox = Mailbox { letters: sender, room: room.clone(), waiting: Arc::default() };
-    (mailbox, Letters { letters: receiver, seen: VecDeque::new(), room })
+/// Why a message is not in a mailbox.
+pub(super) enum Refusal {
+    /// Nobody reads the mailbox.
+    Untaken,
+    Full,
 }
 
 impl Mailbox {
-    /// Waits for a place. Fails if the process has ended. Cancel-safe.
-    pub(super) async fn put(&self, body: Body) -> Result<(), Undelivered> {
-        let place = self.room.clone().acquire_owned().await.map_err(|_| Undelivered::Ended)?;
-        self.deliver(body, None, Place::Any(place, None));
-        Ok(())
+    pub(super) fn new(name: Name, losses: Arc<Losses>, is_attended: bool) -> Self {
+        let status = if is_attended { Status::Attended } else { Status::Unattended };
+        Self(Arc::new(Shared {
+            name,
+            queue: Mutex::new((status, VecDeque::new())),
+            arrived: Notify::new(),
+            room: Arc::new(Semaphore::new(ROOM)),
+            waiting: Waiting::default(),
+            losses,
+        }))
     }
 
-    /// The same without waiting. What comes from elsewhere takes memory that is counted.
+    pub(crate) fn name(&self) -> &Name {
+        &self.0.name
+    }
+
+    pub(super) fn waiting(&self) -> &Waiting {
+        &self.0.waiting
+    }
+
+    /// Waits for a place for a cast from this node. Returns the message if nobody reads the mailbox. Cancel-safe.
+    pub(super) async fn put(&self, body: Body) -> Result<(), Body> {
+        match Arc::clone(&self.0.room).acquire_owned().await {
+            Ok(place) => self.deliver(body, None, Place::Any(place, None)),
+            Err(_) => Err(body),
+        }
+    }
+
+    /// Adds a message without waiting, or tells its caller why not. What comes from elsewhere takes memory that is counted.
     pub(super) fn try_put(
         &self,
         body: Body,
         reply: Option<Reply>,
         memory: Option<OwnedSemaphorePermit>,
-    ) {
-        match self.room.clone().try_acquire_owned() {
-            Ok(place) => self.deliver(body, reply, Place::Any(place, memory)),
-            Err(TryAcquireError::Closed) => {
-                Envelope { body, reply, place: Place::None }.hand_back();
+    ) -> Result<(), Refusal> {
+        match (Arc::clone(&self.0.room).try_acquire_owned(), reply) {
+            (Ok(place), reply) => {
+                self.deliver(body, reply, Place::Any(place, memory)).map_err(|_| Refusal::Untaken)
             }
-            Err(TryAcquireError::NoPermits) => full(reply),
+            (Err(TryAcquireError::Closed), Some(reply)) => {
+                reply.hand_back(body);
+                Ok(())
+            }
+            (Err(TryAcquireError::Closed), None) => Err(Refusal::Untaken),
+            (Err(TryAcquireError::NoPermits), reply) => {
+                self.refuse_as_full(reply);
+                Err(Refusal::Full)
+            }
         }
     }
 
-    pub(super) fn deliver(&self, body: Body, reply: Option<Reply>, place: Place) {
-        if let Err(SendError(envelope)) = self.letters.send(Envelope { body, reply, place }) {
-            envelope.hand_back();
+    /// If nobody reads the mailbox, a call goes back to its caller, and a cast is returned. A cast
+    /// from another node stays in an unattended mailbox, because its sender has not kept it.
+    pub(super) fn deliver(
+        &self,
+        body: Body,
+        reply: Option<Reply>,
+        place: Place,
+    ) -> Result<(), Body> {
+        let mut queue = self.lock();
+        let may_stay = reply.is_none() && matches!(place, Place::Numbered(..));
+        if queue.0 == Status::Attended || (queue.0 == Status::Unattended && may_stay) {
+            queue.1.push_back(Envelope { body, reply, place });
+            drop(queue);
+            self.0.arrived.notify_waiters();
+            return Ok(());
         }
+        drop(queue);
+        let Some(reply) = reply else { return Err(body) };
+        reply.hand_back(body);
+        Ok(())
+    }
+
+    pub(super) fn refuse_as_full(&self, reply: Option<Reply>) {
+        self.report(Loss::Full, 1, "too many messages wait for their receiver");
+        if let Some(reply) = reply {
+            reply.send(Err(Undelivered::Full));
+        }
+    }
+
+    pub(crate) fn report(&self, loss: Loss, messages: usize, cause: impl Display) {
+        self.0.losses.report(loss, self.name().as_str(), messages, cause);
+    }
+
+    /// Takes the oldest message that has the type `M`. The senders of others are told so.
+    pub(super) fn take<M: Message>(&self) -> Option<(M, Option<Reply>)> {
+        loop {
+            let Envelope { body, reply, place } = self.pop(Status::Attended)?;
+            drop(place);
+            match body.open() {
+                Ok(message) => return Some((message, reply)),
+                Err(refused) => {
+                    self.report(Loss::Refused, 1, "its receiver expects a different type");
+                    reply.into_iter().for_each(|reply| reply.send(Err(refused.clone())));
+                }
+            }
+        }
+    }
+
+    fn pop(&self, status: Status) -> Option<Envelope> {
+        let mut queue = self.lock();
+        let next = (queue.0 == status).then(|| queue.1.pop_front())??;
+        if queue.1.is_empty() {
+            // Most mailboxes are idle most of the time.
+            queue.1.shrink_to(4);
+        }
+        Some(next)
+    }
+
+    /// Completes when a message arrives after this call.
+    pub(crate) fn arrival(&self) -> Notified<'_> {
+        self.0.arrived.notified()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.lock().1.is_empty()
     }
 
     pub(super) fn is_closed(&self) -> bool {
-        self.letters.is_closed()
+        self.lock().0 == Status::Closed
+    }
+
+    pub(crate) fn is_unattended(&self) -> bool {
+        self.lock().0 == Status::Unattended
     }
 
     pub(super) fn is_same(&self, other: &Self) -> bool {
-        self.letters.same_channel(&other.letters)
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+
+    /// Lets a task's loop read an unattended mailbox. False for any other mailbox.
+    pub(super) fn attend(&self) -> bool {
+        let mut queue = self.lock();
+        let is_free = queue.0 == Status::Unattended;
+        if is_free {
+            queue.0 = Status::Attended;
+        }
+        is_free
+    }
+
+    /// The task's loop has ended. Calls go back to their callers, and casts stay.
+    pub(super) fn leave(&self) {
+        let mut queue = self.lock();
+        if queue.0 == Status::Attended {
+            queue.0 = Status::Unattended;
+        }
+        let (calls, casts) = queue.1.drain(..).partition(|envelope| envelope.reply.is_some());
+        queue.1 = casts;
+        drop(queue);
+        hand_back(calls);
+    }
+
+    /// Takes the oldest cast out of an unattended mailbox.
+    pub(crate) fn pop_cast(&self) -> Option<Envelope> {
+        self.pop(Status::Unattended)
+    }
+
+    /// Undoes [`Mailbox::pop_cast`].
+    pub(crate) fn put_back(&self, cast: Envelope) {
+        self.lock().1.push_front(cast);
+        self.0.arrived.notify_waiters();
+    }
+
+    /// Closes an unattended mailbox that is empty. Returns whether the mailbox is closed.
+    pub(super) fn close_if_spent(&self) -> bool {
+        let mut queue = self.lock();
+        if queue.0 == Status::Unattended && queue.1.is_empty() {
+            queue.0 = Status::Closed;
+            self.0.room.close();
+        }
+        queue.0 == Status::Closed
+    }
+
+    /// Drops the casts of an unattended mailbox, and reports them.
+    pub(crate) fn drop_casts(&self, cause: &str) {
+        let casts = std::iter::from_fn(|| self.pop_cast()).count();
+        if casts > 0 {
+            self.report(Loss::Unknown, casts, cause);
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, (Status, VecDeque<Envelope>)> {
+        self.0.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Nobody has taken these calls, so their callers may send them again.
+fn hand_back(calls: VecDeque<Envelope>) {
+    for Envelope { body, reply, .. } in calls {
+        if let Some(reply) = reply {
+            reply.hand_back(body);
+        }
     }
 }
 
 impl Letters {
-    /// None once there is no way into the mailbox any more. Cancel-safe.
-    pub(crate) async fn recv(&mut self) -> Option<Envelope> {
-        match self.seen.pop_front() {
-            None => self.letters.recv().await,
-            seen => seen,
-        }
-    }
-
-    pub(super) fn try_recv(&mut self) -> Option<Envelope> {
-        self.seen.pop_front().or_else(|| self.letters.try_recv().ok())
-    }
-
-    /// Completes once a call waits in the mailbox, and leaves all messages there. Cancel-safe.
-    pub(super) async fn called(&mut self) {
-        let mut has_call = self.seen.iter().any(|envelope| envelope.reply.is_some());
-        while !has_call {
-            let Some(envelope) = self.letters.recv().await else { return pending().await };
-            has_call = envelope.reply.is_some();
-            self.seen.push_back(envelope);
-        }
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.seen.is_empty() && self.letters.is_empty()
-    }
-
-    /// Nothing is taken in any more, and what waits goes back.
-    pub(super) fn close(&mut self) {
-        self.room.close();
-        self.letters.close();
-        while let Some(envelope) = self.try_recv() {
-            envelope.hand_back();
+    /// The next message that has the type `M`, and its caller. Cancel-safe.
+    pub(crate) async fn receive<M: Message>(&mut self) -> (M, Option<Reply>) {
+        // A busy process must not keep its worker from other tasks.
+        tokio::task::consume_budget().await;
+        loop {
+            let arrival = self.0.arrival();
+            if let Some(next) = self.0.take() {
+                return next;
+            }
+            arrival.await;
         }
     }
 }
 
 impl Drop for Letters {
     fn drop(&mut self) {
-        self.close();
+        self.0.leave();
+        while !self.0.close_if_spent() {
+            self.0.drop_casts("its process has ended");
+        }
     }
 }
 
@@ -229,33 +351,38 @@ pub(super) enum Answer {
 }
 
 /// Takes one answer.
-pub(crate) struct Reply(Option<Box<dyn FnOnce(Answer) + Send>>);
+pub(crate) struct Reply {
+    answer: Option<Box<dyn FnOnce(Answer) + Send>>,
+    /// Set if the caller may repeat the call.
+    pub(super) ticket: Option<Box<Ticket>>,
+}
 
 impl Reply {
     /// To a call of another node's, which has the message still.
     pub(super) fn new(answer: impl FnOnce(Result<Body, Undelivered>) + Send + 'static) -> Self {
-        Self(Some(Box::new(|given| {
+        let answer = Box::new(|given| {
             answer(match given {
                 Answer::Given(result) => result,
                 Answer::Untaken(_) => Err(Undelivered::Unknown),
             });
-        })))
+        });
+        Self { answer: Some(answer), ticket: None }
     }
 
     /// To a call of this process's.
     pub(super) fn here(caller: oneshot::Sender<Answer>) -> Self {
         // Whoever called may have stopped waiting.
-        Self(Some(Box::new(|given| drop(caller.send(given)))))
+        Self { answer: Some(Box::new(|given| drop(caller.send(given)))), ticket: None }
     }
 
     pub(crate) fn send(mut self, result: Result<Body, Undelivered>) {
-        if let Some(answer) = self.0.take() {
+        if let Some(answer) = self.answer.take() {
             answer(Answer::Given(result));
         }
     }
 
-    fn hand_back(mut self, message: Body) {
-        if let Some(answer) = self.0.take() {
+    pub(super) fn hand_back(mut self, message: Body) {
+        if let Some(answer) = self.answer.take() {
             answer(Answer::Untaken(message));
         }
     }
@@ -263,7 +390,7 @@ impl Reply {
 
 impl Drop for Reply {
     fn drop(&mut self) {
-        if let Some(answer) = self.0.take() {
+        if let Some(answer) = self.answer.take() {
             answer(Answer::Given(Err(Undelivered::Ended)));
         }
     }

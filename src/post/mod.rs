@@ -1,20 +1,29 @@
 //! Messages between named processes, wherever they are: an office on each node for each scope, with a
-//! mailbox for each process that runs there.
+//! mailbox for each process that runs there. A task also has a desk, for its keys, its saved answers
+//! and its events.
 //!
 //! Letters go over links past the control loop: from the sender's thread into the queue of a link, and from the
 //! link into the mailbox. Nothing here waits for anybody but the sender itself.
 
+mod desk;
 mod flow;
+mod inbox;
 mod letter;
+mod log;
+mod losses;
 mod mailbox;
 mod office;
 mod request;
 
+pub(crate) use desk::{Batch, Desk, DeskOwner, Fetch, attachment};
+pub(crate) use inbox::Inbox;
 #[cfg(test)]
 pub(crate) use letter::Letter;
-pub(crate) use letter::Undelivered;
+pub(crate) use letter::{Purpose, Ticket, Undelivered};
+pub use log::{EventPosition, InvalidPosition};
+pub(crate) use log::{Located, Log};
+pub(crate) use losses::Loss;
 pub use mailbox::Message;
-pub(crate) use mailbox::{Body, Envelope, Letters, Mailbox, mailbox};
+pub(crate) use mailbox::{Body, Letters, MAX_BODY, Mailbox};
 pub(crate) use office::{Office, Offices, Undeliverable};
 pub use request::Request;
-pub(crate) use request::{Inbox, misunderstood};

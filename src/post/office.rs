@@ -1,24 +1,29 @@
 //! Finds the mailbox that a letter is for, and the call that an answer is for.
 
+mod context;
+mod tasks;
+
 use std::collections::BTreeMap;
 use std::collections::hash_map::RandomState;
 use std::fmt;
 use std::hash::Hash;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 use bytes::Bytes;
 use dashmap::{DashMap, Entry};
-use metrics::counter;
 use tokio::sync::{Semaphore, oneshot};
 
-use super::flow::{Waiting, Windows, is_told};
-use super::letter::{Letter, Undelivered};
-use super::mailbox::{self, Answer, Body, Mailbox, Place, Reply};
+pub(super) use self::context::Context;
+use self::tasks::Tasks;
+use super::flow::{Windows, is_told};
+use super::letter::{Letter, Purpose, Ticket, Undelivered};
+use super::losses::Loss;
+use super::mailbox::{Answer, Body, Letters, Mailbox, Place, Refusal, Reply};
 use crate::link::{Class, Mailer, Receive, SendError};
 use crate::msgpack;
 use crate::rules::ids::{Name, SessionId};
-use crate::rules::names::{Book, Scope};
+use crate::rules::names::{Book, MEMBER, Scope};
 
 /// Mailboxes are spread over so many locks.
 const SHARDS: usize = 16;
@@ -28,6 +33,9 @@ const MEMORY: usize = 256 << 20;
 
 /// What any of them takes at least.
 const LEAST: u32 = 256;
+
+/// The longest letter that a node without `Feature::Serving` reads. It closes the link at a longer one.
+const OLD_MAX_LETTER: usize = 64 << 10;
 
 /// What all offices of a node have in common.
 struct Line {
@@ -41,6 +49,7 @@ struct Line {
     forgotten: Arc<AtomicU64>,
     /// What is left of [`MEMORY`].
     memory: Arc<Semaphore>,
+    context: Arc<Context>,
 }
 
 /// Who passes on what is for a node.
@@ -54,8 +63,8 @@ struct Relays {
 
 impl Default for Line {
     fn default() -> Self {
-        let (way, unlinked, calls, forgotten) = Default::default();
-        Self { way, unlinked, calls, forgotten, memory: Arc::new(Semaphore::new(MEMORY)) }
+        let (way, unlinked, calls, forgotten, context) = Default::default();
+        Self { way, unlinked, calls, forgotten, context, memory: Arc::new(Semaphore::new(MEMORY)) }
     }
 }
 
@@ -77,8 +86,24 @@ impl Line {
             Ok(mailer.answer(&by, Class::Answer, letter))
         });
         // Whoever waits for it learns that the link is broken, asks again, or waits in vain for as long as it wants to.
-        if !matches!(sent, Ok(Ok(()))) {
-            counter!("handover_mail_dropped_total", "why" => "link").increment(1);
+        let (loss, refusal) = match sent {
+            Ok(Ok(())) => return,
+            // The caller's node has gone, or will ask again.
+            Ok(Err(SendError::NotLinked)) => return Loss::Link.count(1),
+            Ok(Err(error)) => {
+                (Loss::Link, Undelivered::refused(format_args!("the answer was dropped: {error}")))
+            }
+            Err(refusal) => (Loss::Refused, refusal),
+        };
+        self.refused(loss, to.node.as_str(), &refusal);
+        if let Letter::Reply { call, result: Ok(_) } = letter {
+            self.answer(scope, to, &Letter::Reply { call: *call, result: Err(refusal) });
+        }
+    }
+
+    fn refused(&self, loss: Loss, name: &str, refusal: &Undelivered) {
+        if let Undelivered::Refused(why) = refusal {
+            self.context.losses.report(loss, name, 1, why);
         }
     }
 
@@ -99,10 +124,22 @@ impl Line {
         letter: Bytes,
     ) -> Result<(SessionId, Bytes), Undelivered> {
         let (Some(by), Some((me, _))) = (by, self.way.get()) else {
-            return Ok((to.clone(), letter));
+            return self.fit(to, letter);
         };
         let letter = Letter::Relay { from: me.clone(), to: to.clone(), letter };
-        Ok((by, self.encode(scope, &letter)?))
+        self.fit(&by, self.fit(to, self.encode(scope, &letter)?)?.1)
+    }
+
+    /// Refuses a letter that is too long for a node.
+    fn fit(&self, to: &SessionId, letter: Bytes) -> Result<(SessionId, Bytes), Undelivered> {
+        if letter.len() <= OLD_MAX_LETTER || self.context.serves(to) == Some(true) {
+            return Ok((to.clone(), letter));
+        }
+        Err(Undelivered::refused(format_args!(
+            "the value is too large for the node {}, which is not known to read more than 62 KiB: \
+             try again when all nodes run handover 0.3.0 or later",
+            to.node
+        )))
     }
 
     /// Whether that node is there, of which this one has brought a letter.
@@ -133,7 +170,8 @@ impl Line {
             Some(Err(SendError::Full { .. })) => Undelivered::Full,
             _ => Undelivered::NoWay,
         };
-        counter!("handover_mail_dropped_total", "why" => "link").increment(1);
+        let cause = "this node relays it, and has no link to that node, or a full one";
+        self.context.losses.report(Loss::Link, to.node.as_str(), 1, cause);
         if let Some(call) = call {
             self.answer(&scope, by, &Letter::Reply { call, result: Err(why) });
         }
@@ -170,6 +208,11 @@ impl Offices {
         let _ = self.line.way.set((me, mailer));
     }
 
+    /// For each present peer whose record has arrived, whether it has `Feature::Serving`.
+    pub(crate) fn set_peers(&self, peers: BTreeMap<SessionId, bool>) {
+        self.line.context.set_peers(peers);
+    }
+
     /// Those that are there and that no link leads to, each with who relays to it, if that is known.
     pub(crate) fn reroute(&self, unlinked: BTreeMap<SessionId, Option<SessionId>>) {
         let mut all = self.line.unlinked();
@@ -195,7 +238,8 @@ impl Offices {
     fn deliver(&self, by: &SessionId, scope: Scope, letter: Letter) {
         let Some(office) = self.all.get(&scope).map(|office| office.clone()) else {
             // Whoever is in a scope writes only to others that are; this node has just left it, or been restarted.
-            counter!("handover_mail_dropped_total", "why" => "unknown").increment(1);
+            let cause = "this node is not in the scope of its receiver";
+            self.line.context.losses.report(Loss::Unknown, by.node.as_str(), 1, cause);
             match letter {
                 Letter::Ask { to, sent } => {
                     self.line.answer(&scope, by, &Letter::Taken { by: to, upto: sent });
@@ -209,8 +253,8 @@ impl Offices {
             return;
         };
         match letter {
-            Letter::Post { to, body, call, number, from } => {
-                office.post(by, Post { to, body, call, number }, from);
+            Letter::Post { to, body, call, number, from, purpose } => {
+                office.post(by, Post { to, body, call, number, purpose }, from);
             }
             Letter::Ask { to, sent } => office.asked(by, to, sent),
             Letter::Taken { by: name, upto } => office.windows.taken(by, &name, upto),
@@ -223,13 +267,13 @@ impl Offices {
 
 impl Receive for Offices {
     fn receive(&self, by: &SessionId, message: Bytes) {
-        let Some((scope, letter)) = read(by, &message) else {
+        let Some((scope, letter)) = self.read(by, &message) else {
             return;
         };
         let Letter::Relay { from, to, letter } = letter else {
             return self.deliver(by, scope, letter);
         };
-        let Some((scope, letter)) = read(by, &letter) else {
+        let Some((scope, letter)) = self.read(by, &letter) else {
             return;
         };
         if self.line.way.get().is_some_and(|(me, _)| *me == to) {
@@ -254,14 +298,13 @@ impl Receive for Offices {
     }
 }
 
-fn read(by: &SessionId, message: &Bytes) -> Option<(Scope, Letter)> {
-    match msgpack::decode(message) {
-        Ok(letter) => Some(letter),
-        Err(error) => {
-            counter!("handover_mail_dropped_total", "why" => "undecodable").increment(1);
-            tracing::debug!(target: "handover::link", peer = %by, %error, "a message to a name was dropped");
-            None
-        }
+impl Offices {
+    fn read(&self, by: &SessionId, message: &Bytes) -> Option<(Scope, Letter)> {
+        let losses = &self.line.context.losses;
+        let report = |error: &_| losses.report(Loss::Undecodable, by.node.as_str(), 1, error);
+        msgpack::decode(message)
+            .inspect_err(|error: &rmp_serde::decode::Error| report(&error.to_string()))
+            .ok()
     }
 }
 
@@ -275,6 +318,8 @@ pub(crate) struct Office {
     calls: DashMap<u64, Call, RandomState>,
     windows: Windows,
     is_closed: AtomicBool,
+    /// Used only in the scope of tasks.
+    tasks: Tasks,
 }
 
 /// Somebody here waits for an answer.
@@ -304,22 +349,35 @@ struct Post {
     body: Bytes,
     call: Option<u64>,
     number: Option<u64>,
+    purpose: Option<Purpose>,
+}
+
+impl Post {
+    fn letter(self, from: Option<SessionId>) -> Letter {
+        let Self { to, body, call, number, purpose } = self;
+        Letter::Post { to, body, call, number, from, purpose }
+    }
+}
+
+fn ticket_of(purpose: Option<Purpose>) -> Option<Box<Ticket>> {
+    if let Some(Purpose::Keyed(ticket)) = purpose { Some(Box::new(ticket)) } else { None }
 }
 
 /// A numbered message that waits in a mailbox. Its writer is told when it is out of it.
 pub(super) struct Numbered {
-    office: Arc<Office>,
-    waiting: Arc<Waiting>,
+    office: Weak<Office>,
+    of: Mailbox,
     writer: SessionId,
-    by: Name,
     number: u64,
 }
 
 impl Drop for Numbered {
     fn drop(&mut self) {
-        if self.waiting.went(&self.writer, self.number) {
-            let (by, upto) = (self.by.clone(), self.number);
-            self.office.answer(&self.writer, &Letter::Taken { by, upto });
+        if self.of.waiting().went(&self.writer, self.number)
+            && let Some(office) = self.office.upgrade()
+        {
+            let (by, upto) = (self.of.name().clone(), self.number);
+            office.answer(&self.writer, &Letter::Taken { by, upto });
         }
     }
 }
@@ -327,40 +385,36 @@ impl Drop for Numbered {
 impl Office {
     fn new(scope: Scope, book: Arc<Book>, line: Arc<Line>) -> Self {
         let (boxes, calls, windows) = (map(), map(), Windows::new(line.forgotten.clone()));
-        Self { scope, book, line, boxes, calls, windows, is_closed: AtomicBool::new(false) }
+        let (is_closed, tasks) = Default::default();
+        Self { scope, book, line, boxes, calls, windows, is_closed, tasks }
     }
 
-    /// A process takes messages from now on; false if there is one of that name.
-    pub(crate) fn install(&self, name: &Name, mailbox: Mailbox) -> bool {
-        match self.boxes.entry(name.clone()) {
+    pub(crate) fn context(&self) -> Arc<Context> {
+        Arc::clone(&self.line.context)
+    }
+
+    /// A process takes messages from now on. None if there is one of that name.
+    pub(crate) fn install(&self, name: &Name) -> Option<(Mailbox, Letters)> {
+        let mailbox = match self.boxes.entry(name.clone()) {
             // One whose process has ended is about to be removed.
-            Entry::Occupied(mut held) if held.get().is_closed() => {
-                held.insert(mailbox);
-                true
+            Entry::Occupied(held) if !held.get().is_closed() => return None,
+            entry => {
+                let losses = Arc::clone(&self.line.context.losses);
+                entry.insert(Mailbox::new(name.clone(), losses, true)).clone()
             }
-            Entry::Occupied(_) => false,
-            Entry::Vacant(free) => {
-                free.insert(mailbox);
-                true
-            }
-        }
-    }
-
-    /// A task takes messages from now on, in place of its former self.
-    pub(crate) fn replace(&self, name: &Name, mailbox: Mailbox) {
-        self.boxes.insert(name.clone(), mailbox);
+        };
+        Some((mailbox.clone(), Letters(mailbox)))
     }
 
     /// Puts a message into a mailbox of this node, without waiting for an answer.
     #[cfg(test)]
     pub(crate) fn put(&self, name: &Name, body: Body, is_call: bool) -> Option<()> {
-        self.mailbox(name)?.try_put(body, is_call.then(|| Reply::new(drop)), None);
-        Some(())
+        self.mailbox(name)?.try_put(body, is_call.then(|| Reply::new(drop)), None).ok()
     }
 
     /// A process takes none any more.
-    pub(crate) fn remove(&self, name: &Name, mailbox: &Mailbox) {
-        self.boxes.remove_if(name, |_, held| held.is_same(mailbox));
+    pub(crate) fn remove(&self, mailbox: &Mailbox) {
+        self.boxes.remove_if(mailbox.name(), |_, held| held.is_same(mailbox));
     }
 
     /// Sends a message, and waits while too many others wait for the same process. Cancel-safe.
@@ -373,11 +427,11 @@ impl Office {
         let (me, mailer) = self.way()?;
         if to == me {
             return match self.mailbox(name) {
-                Some(mailbox) => mailbox.put(body).await.map_err(Undeliverable::Refused),
+                Some(mailbox) => mailbox.put(body).await.map_err(Undeliverable::Untaken),
                 None => Err(Undeliverable::Untaken(body)),
             };
         }
-        let body = body.encoded().map_err(Undeliverable::Refused)?;
+        let body = self.encode_body(name, &body)?;
         // Of who is gone nobody would ever forget it.
         if !mailer.knows(to) && self.line.relay_to(to).is_none() {
             return Err(Undeliverable::NoWay);
@@ -391,15 +445,43 @@ impl Office {
                     // The scope may have been left meanwhile.
                     self.way()?;
                     let letter = Letter::Ask { to: name.clone(), sent };
-                    self.mail(mailer, (to, self.line.relay_to(to)), &letter).await?;
+                    self.mail(mailer, (to, self.line.relay_to(to)), name, &letter).await?;
                 }
             }
         };
-        let letter = Letter::Post { to: name.clone(), body, call: None, number, from: None };
-        let sent = self.mail(mailer, (to, self.line.relay_to(to)), &letter).await;
+        let letter =
+            Post { to: name.clone(), body, call: None, number, purpose: None }.letter(None);
+        let sent = self.mail(mailer, (to, self.line.relay_to(to)), name, &letter).await;
         // Not before: what is asked next must not overtake it.
         drop(turn);
         sent
+    }
+
+    /// Sends a message without waiting. Returns false, and reports the loss, if the receiver is too far behind.
+    pub(crate) fn try_cast(&self, to: &SessionId, name: &Name, body: Bytes) -> bool {
+        let Ok((me, mailer)) = self.way() else { return false };
+        if to == me {
+            let mailbox = self.mailbox(name);
+            return mailbox.is_some_and(|it| it.try_put(Body::Encoded(body), None, None).is_ok());
+        }
+        let send = |letter: Letter| {
+            let (by, letter) = self.address((to, self.line.relay_to(to)), name, &letter).ok()?;
+            let report = |error: &SendError| self.report(Loss::Link, name, error);
+            mailer.try_send(&by, letter).inspect_err(report).ok()
+        };
+        if !mailer.knows(to) && self.line.relay_to(to).is_none() {
+            self.report(Loss::Link, name, format_args!("there is no link to {}", to.node));
+            return false;
+        }
+        let post = |number| Post { to: name.clone(), body, call: None, number, purpose: None };
+        match self.windows.to(to, name).try_place() {
+            Ok(number) => send(post(Some(number)).letter(None)).is_some(),
+            Err(ask) => {
+                ask.and_then(|sent| send(Letter::Ask { to: name.clone(), sent }));
+                self.report(Loss::Full, name, "its receiver lags: too many messages wait for it");
+                false
+            }
+        }
     }
 
     /// Sends a message and waits for the answer. Cancel-safe, but for what the process has done by then.
@@ -408,28 +490,68 @@ impl Office {
         to: &SessionId,
         name: &Name,
         body: Body,
+        ticket: Option<Ticket>,
+    ) -> Result<Body, Undeliverable> {
+        self.exchange(to, name, body, ticket.map(Purpose::Keyed)).await
+    }
+
+    /// Asks a node about a task. Cancel-safe.
+    pub(crate) async fn request(
+        &self,
+        to: &SessionId,
+        name: &Name,
+        purpose: Purpose,
+    ) -> Result<Body, Undeliverable> {
+        self.exchange(to, name, Body::Encoded(Bytes::new()), Some(purpose)).await
+    }
+
+    /// Tells a task's node that the answer to a keyed call has arrived.
+    pub(crate) fn confirm(&self, to: &SessionId, name: &Name, ticket: &Ticket) {
+        let purpose = Purpose::Confirm(ticket.caller, ticket.number);
+        if self.way().is_ok_and(|(me, _)| me == to) {
+            return self.serve(to, name, purpose, Reply::new(drop));
+        }
+        let (body, purpose) = (Bytes::new(), Some(purpose));
+        let post = Post { to: name.clone(), body, call: None, number: None, purpose };
+        self.answer(to, &post.letter(None));
+    }
+
+    async fn exchange(
+        &self,
+        to: &SessionId,
+        name: &Name,
+        body: Body,
+        purpose: Option<Purpose>,
     ) -> Result<Body, Undeliverable> {
         let (me, mailer) = self.way()?;
         let (reply, answer) = oneshot::channel();
         let mut sent = None;
         let _calling;
         if to == me {
-            let Some(mailbox) = self.mailbox(name) else {
-                return Err(Undeliverable::Untaken(body));
-            };
-            mailbox.try_put(body, Some(Reply::here(reply)), None);
+            let mut reply = Reply::here(reply);
+            match (purpose, self.mailbox(name)) {
+                (None | Some(Purpose::Keyed(_)), None) => return Err(Undeliverable::Untaken(body)),
+                (None | Some(Purpose::Keyed(_)), Some(mailbox)) => {
+                    reply.ticket = ticket_of(purpose);
+                    // A refusal is the answer.
+                    let _ = mailbox.try_put(body, Some(reply), None);
+                }
+                (Some(purpose), _) => {
+                    sent = Some(body);
+                    self.serve(me, name, purpose, reply);
+                }
+            }
         } else {
-            let encoded = body.encoded().map_err(Undeliverable::Refused)?;
+            let encoded = self.encode_body(name, &body)?;
             sent = Some(body);
             let number = self.line.calls.fetch_add(1, Ordering::Relaxed);
             let relay = self.line.relay_to(to);
             let by = relay.clone().unwrap_or_else(|| to.clone());
             self.calls.insert(number, Call { to: to.clone(), by, reply });
             _calling = Calling { office: self, number };
-            let (to_name, call) = (name.clone(), Some(number));
-            let letter =
-                Letter::Post { to: to_name, body: encoded, call, number: None, from: None };
-            self.mail(mailer, (to, relay), &letter).await?;
+            let call = Some(number);
+            let post = Post { to: name.clone(), body: encoded, call, number: None, purpose };
+            self.mail(mailer, (to, relay), name, &post.letter(None)).await?;
         }
         // Not answered: the link has broken.
         match (answer.await.map_err(|_| Undeliverable::NoWay)?, sent) {
@@ -437,6 +559,24 @@ impl Office {
             | (Answer::Untaken(message), _) => Err(Undeliverable::Untaken(message)),
             (Answer::Given(answer), _) => answer.map_err(Undeliverable::Refused),
         }
+    }
+
+    /// Whether a node has `Feature::Serving`. None if that is not known.
+    pub(crate) fn serves(&self, node: &SessionId) -> Option<bool> {
+        let is_me = self.way().is_ok_and(|(me, _)| me == node);
+        if is_me { Some(true) } else { self.line.context.serves(node) }
+    }
+
+    /// Reports a message to or from `name` that is dropped or refused.
+    pub(crate) fn report(&self, loss: Loss, name: &Name, cause: impl fmt::Display) {
+        self.line.context.losses.report(loss, name.as_str(), 1, cause);
+    }
+
+    /// Encodes a message or an answer for another node, or reports why that fails.
+    pub(crate) fn encode_body(&self, name: &Name, body: &Body) -> Result<Bytes, Undeliverable> {
+        let report =
+            |refusal: &Undelivered| self.line.refused(Loss::Refused, name.as_str(), refusal);
+        body.encoded().inspect_err(report).map_err(Undeliverable::Refused)
     }
 
     /// Whether a link leads to a node, or to one that passes on what is for it.
@@ -462,57 +602,90 @@ impl Office {
         self.boxes.get(name).map(|mailbox| mailbox.clone())
     }
 
+    /// To whom a letter about `name` goes first, and what that node is sent.
+    fn address(
+        &self,
+        to: (&SessionId, Option<SessionId>),
+        name: &Name,
+        letter: &Letter,
+    ) -> Result<(SessionId, Bytes), Undelivered> {
+        let letter = self.encode(letter).and_then(|it| self.line.address(&self.scope, to, it));
+        letter.inspect_err(|refusal| self.line.refused(Loss::Refused, name.as_str(), refusal))
+    }
+
     /// Sends a letter to a node, or to who passes it on.
     async fn mail(
         &self,
         mailer: &Mailer,
         to: (&SessionId, Option<SessionId>),
+        name: &Name,
         letter: &Letter,
     ) -> Result<(), Undeliverable> {
         let awaited = matches!(letter, Letter::Post { call: Some(_), .. });
-        let letter = self.encode(letter).and_then(|it| self.line.address(&self.scope, to, it));
-        let (by, letter) = letter.map_err(Undeliverable::Refused)?;
+        let (by, letter) = self.address(to, name, letter).map_err(Undeliverable::Refused)?;
         let sent = match awaited {
             true => mailer.ask(&by, letter).await,
             false => mailer.send(&by, letter).await,
         };
         sent.map_err(|error| match error {
-            SendError::TooLarge { .. } => {
-                Undeliverable::Refused(Undelivered::Refused("the value is too large".into()))
-            }
+            SendError::TooLarge { .. } => Undeliverable::Refused(Undelivered::refused(error)),
             _ => Undeliverable::NoWay,
         })
     }
 
     fn post(self: &Arc<Self>, by: &SessionId, post: Post, from: Option<SessionId>) {
-        let mailbox = self.boxes.get(&post.to).map(|mailbox| mailbox.clone());
-        // There is a mailbox before its name is held, and until it is lost.
-        let mailbox =
-            mailbox.filter(|_| from.is_some() || self.elsewhere(by, post.to.as_str()).is_none());
-        let Some(mailbox) = mailbox else {
+        let reply = |name: &Name, call| {
+            let (office, name) = (Arc::clone(self), name.clone());
+            let writer = from.clone().unwrap_or_else(|| by.clone());
+            Reply::new(move |result| office.reply((&writer, &name), call, result))
+        };
+        if let Some(purpose) = post.purpose.filter(|it| !matches!(it, Purpose::Keyed(_))) {
+            let reply = post.call.map_or_else(|| Reply::new(drop), |call| reply(&post.to, call));
+            return self.serve(by, &post.to, purpose, reply);
+        }
+        let follows_task =
+            self.scope == Scope::Tasks && post.call.is_none() && post.number.is_some();
+        let mailbox = match follows_task {
+            true => Some(self.mailbox_for_cast(&post.to)),
+            // There is a mailbox before its name is held, and until it is lost.
+            false => self
+                .mailbox(&post.to)
+                .filter(|_| from.is_some() || self.elsewhere(by, post.to.as_str()).is_none()),
+        };
+        let Some(mut mailbox) = mailbox else {
             return self.forward(by, post, from);
         };
-        let Post { to, body, call, number } = post;
-        let reply = call.map(|call| {
-            let (office, writer) = (Arc::clone(self), from.unwrap_or_else(|| by.clone()));
-            Reply::new(move |result| office.reply(&writer, call, result))
-        });
+        let Post { to, body, call, number, purpose } = post;
+        let mut reply = call.map(|call| reply(&to, call));
+        reply.iter_mut().for_each(|reply| reply.ticket = ticket_of(purpose));
         // It takes no more than four gigabytes, and an empty one takes room too.
         let len = u32::try_from(body.len()).unwrap_or(u32::MAX).max(LEAST);
-        let Ok(memory) = self.line.memory.clone().try_acquire_many_owned(len) else {
-            return mailbox::full(reply);
-        };
-        let body = Body::Encoded(body);
-        match number {
-            Some(number) if reply.is_none() => {
-                if !mailbox.waiting.came(by, number) {
-                    return mailbox::full(None);
+        loop {
+            let Ok(memory) = self.line.memory.clone().try_acquire_many_owned(len) else {
+                return mailbox.refuse_as_full(reply);
+            };
+            let body = Body::Encoded(body.clone());
+            let put = match number.filter(|_| call.is_none()) {
+                Some(number) if !mailbox.waiting().came(by, number) => {
+                    return mailbox.refuse_as_full(None);
                 }
-                let (office, waiting) = (Arc::clone(self), mailbox.waiting.clone());
-                let numbered = Numbered { office, waiting, writer: by.clone(), by: to, number };
-                mailbox.deliver(body, None, Place::Numbered(numbered, memory));
+                Some(number) => {
+                    let (office, of) = (Arc::downgrade(self), mailbox.clone());
+                    let numbered = Box::new(Numbered { office, of, writer: by.clone(), number });
+                    mailbox
+                        .deliver(body, None, Place::Numbered(numbered, memory))
+                        .map_err(|_| Refusal::Untaken)
+                }
+                None => mailbox.try_put(body, reply.take(), Some(memory)),
+            };
+            match put {
+                // The mailbox has closed in this instant.
+                Err(Refusal::Untaken) if follows_task => mailbox = self.mailbox_for_cast(&to),
+                Err(Refusal::Untaken) => {
+                    return self.report(Loss::Unknown, &to, "its receiver has ended");
+                }
+                Ok(()) | Err(Refusal::Full) => return,
             }
-            _ => mailbox.try_put(body, reply, Some(memory)),
         }
     }
 
@@ -525,7 +698,7 @@ impl Office {
 
     /// It has moved, or the sender did not know better. Once only: two nodes could send each other a letter for ever.
     fn forward(&self, by: &SessionId, post: Post, from: Option<SessionId>) {
-        let Post { to, body, call, number } = post;
+        let (to, call, number) = (post.to.clone(), post.call, post.number);
         // It is in no mailbox here: nobody waits for a place in one.
         if let Some(upto) = number.filter(|number| is_told(*number)) {
             self.answer(by, &Letter::Taken { by: to.clone(), upto });
@@ -533,26 +706,32 @@ impl Office {
         let holder = self.elsewhere(by, to.as_str());
         if let (None, Some(holder), Ok((_, mailer))) = (&from, holder, self.way()) {
             // What is numbered is so for this node: the other one has room for it, or not.
-            let letter = Letter::Post { to, body, call, number: None, from: Some(by.clone()) };
-            let letter = self.encode(&letter);
-            if letter.is_ok_and(|letter| mailer.answer(&holder, Class::Mail, letter).is_ok()) {
+            let letter = Post { number: None, ..post }.letter(Some(by.clone()));
+            let letter = self.address((&holder, None), &to, &letter);
+            if letter.is_ok_and(|(_, letter)| mailer.answer(&holder, Class::Mail, letter).is_ok()) {
                 return;
             }
         }
-        counter!("handover_mail_dropped_total", "why" => "unknown").increment(1);
+        // A caller is told, and a member of a group need not take messages.
+        match call.is_some() || to.as_str().contains(MEMBER) {
+            true => Loss::Unknown.count(1),
+            false => self.report(Loss::Unknown, &to, "no process has this name here"),
+        }
         if let Some(call) = call {
-            self.reply(from.as_ref().unwrap_or(by), call, Err(Undelivered::Unknown));
+            self.reply((from.as_ref().unwrap_or(by), &to), call, Err(Undelivered::Unknown));
         }
     }
 
     /// How many of somebody's messages are out of a mailbox: all, if there is none.
     fn asked(&self, by: &SessionId, name: Name, sent: u64) {
-        let taken = self.boxes.get(&name).map(|mailbox| mailbox.waiting.taken(by, sent));
+        let taken = self.boxes.get(&name).map(|mailbox| mailbox.waiting().taken(by, sent));
         self.answer(by, &Letter::Taken { by: name, upto: taken.unwrap_or(sent) });
     }
 
-    fn reply(&self, to: &SessionId, call: u64, result: Result<Body, Undelivered>) {
-        let result = result.and_then(|body| body.encoded());
+    fn reply(&self, (to, name): (&SessionId, &Name), call: u64, result: Result<Body, Undelivered>) {
+        let report =
+            |refusal: &Undelivered| self.line.refused(Loss::Refused, name.as_str(), refusal);
+        let result = result.and_then(|body| body.encoded().inspect_err(report));
         self.answer(to, &Letter::Reply { call, result });
     }
 

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use serde::Serialize;
 use sha2::{Digest, Sha256};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -26,9 +27,10 @@ use super::rate_waits::RateWaits;
 use super::signals::{Inboxes, Reader};
 use super::slots::{Slots, Urgency};
 use crate::clock::SharedClock;
+use crate::codec;
 use crate::error::{Error, Result};
 use crate::planted::{Bug, planted};
-use crate::post::{Inbox, Message, Request};
+use crate::post::{EventPosition, Inbox, MAX_BODY, Message, Request};
 use crate::rules::branch::Progress;
 use crate::rules::claim::Spec;
 use crate::rules::controls::{Controls, Target};
@@ -339,9 +341,9 @@ impl Cx {
     /// Returns the next message sent to this task with [`Handle::call`](crate::Handle::call) or
     /// [`Handle::cast`](crate::Handle::cast), or `None` if no message is waiting.
     ///
-    /// The node accepts messages for the task from the first call of this method until the task
-    /// leaves the node. Outside that period, a call waits on the caller's node. A message that does
-    /// not have the type `M` is refused.
+    /// The node accepts calls for the task from the first call of this method until the task leaves
+    /// the node. Outside that period, a call waits on the caller's node. Unread casts follow the
+    /// task. A message that does not have the type `M` is refused.
     pub fn try_receive<M: Message>(&self) -> Option<Request<M>> {
         self.shared.inbox.try_receive()
     }
@@ -349,6 +351,10 @@ impl Cx {
     /// Like [`Cx::try_receive`], but waits for a message. Returns `None` once the task must move or
     /// stop (see [`Cx::leaving`]). The step should then return [`Step::More`](crate::Step::More).
     /// Cancel-safe.
+    ///
+    /// The method also returns `None`, once, if the step should end for another reason: it has
+    /// [answers that wait for its state](Request::answer_when_saved), and no message waits or it has
+    /// received 64 since; or the task [is idle](crate::Task::idle_after).
     ///
     /// While it waits, the task holds no slot of `max_running`, unless work from [`Cx::spawn`] or
     /// [`Cx::blocking`] is running. The step takes a slot again before any of its code continues.
@@ -361,11 +367,31 @@ impl Cx {
             tokio::select! {
                 biased;
                 () = self.leaving() => return None,
-                request = self.unless_paused(next) => if request.is_some() {
+                received = self.unless_paused(next) => if let Some(request) = received {
                     return request;
                 },
             }
         }
+    }
+
+    /// Sends an event to the task's [subscribers](crate::Handle::subscribe), and returns its
+    /// position. This method never waits, however slow they are.
+    ///
+    /// The event belongs to the present step. It is saved with that step's state, and it is rolled
+    /// back if the step fails, is dropped, or is lost in a crash. In a [`Run`](crate::Run), emit it
+    /// before the `checkpoint` that has the change.
+    ///
+    /// # Errors
+    /// A fatal error if the event cannot be encoded, or takes more than 16 MiB.
+    pub fn emit<E: Serialize + ?Sized>(&self, event: &E) -> Result<EventPosition> {
+        let refused = |error| Error::fatal(format!("an event cannot be emitted: {error}"));
+        Ok(self.shared.inbox.desk().emit(codec::encode(event, MAX_BODY).map_err(refused)?))
+    }
+
+    /// Returns the position of the run's last event. Send it with a copy of the state, so that the
+    /// receiver can subscribe [after](crate::events::Subscribing::after) it.
+    pub fn event_position(&self) -> EventPosition {
+        self.shared.inbox.desk().position()
     }
 
     /// Requests a checkpoint at the end of this step, regardless of the commit interval. Use it in

@@ -129,6 +129,7 @@ pub(crate) struct Times {
     pub(crate) step: Option<Duration>,
     pub(crate) run: Option<Duration>,
     pub(crate) retention: Option<Duration>,
+    pub(crate) idle: Option<Duration>,
 }
 
 /// How states are written.
@@ -282,7 +283,12 @@ impl<T: Task> AnyKind for Stepped<T> {
     }
 
     fn times(&self) -> Times {
-        Times { step: self.0.timeout(), run: self.0.run_timeout(), retention: self.0.retention() }
+        Times {
+            step: self.0.timeout(),
+            run: self.0.run_timeout(),
+            retention: self.0.retention(),
+            idle: self.0.idle_after(),
+        }
     }
 
     fn max_running(&self) -> Option<usize> {

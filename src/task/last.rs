@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::checkpoint::envelope;
 use crate::msgpack;
+use crate::post::attachment::own_state;
 use crate::rules::branch::{Header, Progress};
 use crate::rules::limits;
 use crate::rules::timeline::FlowRecord;
@@ -49,7 +50,7 @@ impl Ending {
     /// run by itself, and has only that.
     pub(crate) fn read(prefix: &Bytes) -> Option<Self> {
         let Some(header) = envelope::peek(prefix) else { return msgpack::decode(prefix).ok() };
-        let state = envelope::decode(prefix).ok().map(|(_, state)| state);
+        let state = envelope::decode(prefix).ok().map(|(_, state)| own_state(&state));
         let record = FlowRecord::at(&header, state.as_ref()).map(Box::new);
         Some(Self { progress: Some(header.progress.unwrap_or_default()), record })
     }

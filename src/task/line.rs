@@ -6,12 +6,14 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::overdue::Depositor;
+use crate::post::Desk;
+use crate::post::attachment::Attachment;
 use crate::rules::branch::{Ancestor, Header, Position, Progress, RunStart, Trail, Wait};
 use crate::rules::claim::Spec;
 use crate::rules::family::Handled;
 use crate::rules::inbox::Marks;
 use crate::rules::io::Origin;
-use crate::rules::lease::Lease;
+use crate::rules::lease::{Epoch, Lease};
 use crate::rules::time::Time;
 
 /// How often a state is committed when nobody asks for it.
@@ -53,6 +55,7 @@ pub(crate) struct Line {
     seq: u64,
     /// The same at the kept state.
     kept_seq: u64,
+    /// Without its attachment, which [`Line::checkpoint`] adds.
     kept: Option<(Header, Bytes)>,
     /// For the headers; none before [`Line::start_run`].
     start: Option<RunStart>,
@@ -66,6 +69,9 @@ pub(crate) struct Line {
     /// From then on the throttle lets the first commit through.
     proof_at: Time,
     depositor: Depositor,
+    desk: Arc<Desk>,
+    /// An acknowledgement under a lower epoch may be of another line.
+    first_epoch: Epoch,
 }
 
 impl Line {
@@ -76,13 +82,16 @@ impl Line {
         lineage: Vec<Ancestor>,
         seq: u64,
         (revision, throttle): (String, Throttle),
-        depositor: Depositor,
+        (depositor, desk): (Depositor, Arc<Desk>),
     ) -> Self {
-        let kept = match from {
+        let mut kept = match from {
             Origin::Initial => None,
             Origin::Checkpoint { header, state } => Some((header, state)),
         };
+        desk.start_from(seq, detach(&mut kept), true);
         Self {
+            first_epoch: lease.epoch,
+            desk,
             spec,
             revision,
             throttle,
@@ -118,6 +127,7 @@ impl Line {
     pub(crate) fn advance(&mut self) {
         self.seq = self.seq.saturating_add(1);
         self.wait = None;
+        self.desk.stepped(self.seq, self.kept_seq);
     }
 
     /// The last step has begun a wait at `wall_ms`. Its state carries that time, however much
@@ -174,9 +184,11 @@ impl Line {
             trail: None,
             children: None,
             failure: None,
+            attachment: None,
         };
         self.kept = Some((header, state));
         self.kept_seq = self.seq;
+        self.desk.stepped(self.seq, self.kept_seq);
     }
 
     /// Returns to the state before the last step, if the kept state differs only in who wrote it and when.
@@ -187,8 +199,9 @@ impl Line {
             // A wait counts from its header's time.
             undone == before && *kept == state && header.wait.is_none()
         });
-        if is_same {
+        if is_same && !self.desk.has_changed_since(position.seq) {
             (self.seq, self.kept_seq) = (position.seq, position.seq);
+            self.desk.stepped(self.seq, self.kept_seq);
             self.kept = Some((before, state));
         }
     }
@@ -219,6 +232,34 @@ impl Line {
         self.kept.as_ref().map(|(header, state)| (header, state))
     }
 
+    /// The kept state with the task's keys and events, as others are to store it.
+    pub(crate) fn checkpoint(&self) -> Option<(Header, Bytes)> {
+        let (mut header, mut state) = self.kept.clone()?;
+        self.desk.attach_to(&mut header, &mut state);
+        Some((header, state))
+    }
+
+    /// Counts the kept state as a new step, if an older node could not read its checkpoint.
+    pub(crate) fn rewrite_for_older_node(&mut self) {
+        if let Some((header, _)) = &mut self.kept
+            && self.seq == self.kept_seq
+            && self.desk.excludes_older_node(self.seq)
+        {
+            (self.seq, self.kept_seq) = (self.seq + 1, self.seq + 1);
+            header.position = Position { epoch: self.lease.epoch, seq: self.seq };
+            header.writer = self.lease.session.clone();
+            header.lineage.clone_from(&self.lineage);
+            self.desk.stepped(self.seq, self.kept_seq);
+        }
+    }
+
+    /// A replica or the store has this commit.
+    pub(crate) fn acknowledged(&self, position: Position) {
+        if position.epoch >= self.first_epoch {
+            self.desk.saved(position.seq);
+        }
+    }
+
     /// The kept state that a step has made. A state from before the first step only carries the
     /// run's start: the task begins with the `Default` of this build.
     pub(crate) fn stepped(&self) -> Option<(&Header, &Bytes)> {
@@ -240,7 +281,7 @@ impl Line {
         let is_retried_now = is_retried(self.start);
         let outdated = self.kept.take_if(|(header, _)| is_retried_now && !is_retried(header.start));
         if let Some((header, state)) = outdated {
-            self.adopt(Some((Header { start: self.start, ..header }, state)));
+            self.take_over(Some((Header { start: self.start, ..header }, state)));
         }
     }
 
@@ -273,11 +314,18 @@ impl Line {
     /// Gives up what is ahead of the kept state.
     pub(crate) fn fall_back(&mut self) {
         self.seq = self.kept_seq;
+        self.desk.roll_back();
     }
 
     /// Goes on from the state that an external store has chosen, as a state of this lease that is not committed yet. Its
     /// lineage stays that of the state from gossip, so that replicas drop that one.
     pub(crate) fn adopt(&mut self, mut chosen: Option<(Header, Bytes)>) {
+        let attachment = detach(&mut chosen);
+        self.take_over(chosen);
+        self.desk.start_from(self.seq, attachment, false);
+    }
+
+    fn take_over(&mut self, mut chosen: Option<(Header, Bytes)>) {
         self.seq = chosen.as_ref().map_or(0, |(header, _)| header.position.seq);
         if let Some((header, _)) = &mut chosen {
             (header.position.epoch, header.run) = (self.lease.epoch, self.spec.run);
@@ -301,6 +349,10 @@ impl Line {
     /// When the throttle lets the next commit through. The first of a run passes at once: only from then on is there
     /// anything to take over.
     pub(crate) fn due_at(&self) -> Time {
+        if self.desk.wants_commit() { Time::ZERO } else { self.throttled_until() }
+    }
+
+    fn throttled_until(&self) -> Time {
         let Some(last) = self.committed_at.filter(|last| *last >= self.closely_until) else {
             return Time::ZERO;
         };
@@ -317,7 +369,7 @@ impl Line {
     pub(super) fn deposit(&mut self, now: Time) {
         self.withdraw();
         if let Some(kept) = self.kept.as_ref().filter(|_| self.is_uncommitted()) {
-            self.depositor.deposit(kept, self.due_at(), now);
+            self.depositor.deposit(kept, &self.desk, self.due_at(), now);
         }
     }
 
@@ -325,6 +377,7 @@ impl Line {
     pub(super) fn withdraw(&mut self) -> bool {
         let Some((position, at)) = self.depositor.withdraw() else { return false };
         (self.committed, self.committed_at) = (Some(position), Some(at));
+        self.desk.committed(position.seq);
         true
     }
 
@@ -333,7 +386,8 @@ impl Line {
         if self.withdraw() && !self.is_uncommitted() {
             return None;
         }
-        let (header, state) = self.kept.clone()?;
+        let (header, state) = self.checkpoint()?;
+        self.desk.committed(header.position.seq);
         let age = self.committed_at.map(|last| now.since(last));
         self.committed = Some(header.position);
         self.committed_at = self.stepped().map(|_| now);
@@ -357,6 +411,7 @@ impl Line {
             self.lineage.drain(..surplus);
         }
         self.lease = lease.clone();
+        self.desk.reepoch(lease.epoch);
         if self.is_uncommitted()
             && let Some((header, _)) = &mut self.kept
         {
@@ -368,8 +423,16 @@ impl Line {
 
     /// The last state of a stopped task.
     pub(crate) fn into_sealed(self) -> Option<(Header, Bytes)> {
-        self.kept
+        self.checkpoint()
     }
+
+    pub(crate) fn desk(&self) -> &Desk {
+        &self.desk
+    }
+}
+
+fn detach(checkpoint: &mut Option<(Header, Bytes)>) -> Attachment {
+    checkpoint.as_mut().map(|(header, state)| Attachment::take(header, state)).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -377,12 +440,19 @@ mod tests {
     #![allow(clippy::unwrap_used, clippy::expect_used)]
     use super::super::tests::{lease, spec};
     use super::*;
-    use crate::rules::lease::Epoch;
+    use crate::clock::SystemClock;
+    use crate::post::{DeskOwner, Inbox, Offices};
     use crate::rules::mode::Mode;
+    use crate::rules::names::Scope;
     use crate::task::overdue::Overdue;
 
     fn line(epoch: u64, from: Origin, lineage: Vec<Ancestor>, seq: u64) -> Line {
         let writing = ("r1".into(), Throttle::default());
+        let office = Offices::default().open(&Scope::Tasks, Arc::default());
+        let Spec { name, run, .. } = spec("script", "a");
+        let owner =
+            DeskOwner { name, run: run.uuid, lease: lease(epoch), clock: Arc::new(SystemClock) };
+        let inbox = Inbox::new(office, owner);
         Line::new(
             spec("script", "a"),
             lease(epoch),
@@ -390,7 +460,7 @@ mod tests {
             lineage,
             seq,
             writing,
-            Overdue::default().depositor(Mode::Available),
+            (Overdue::default().depositor(Mode::Available), Arc::clone(inbox.desk())),
         )
     }
 

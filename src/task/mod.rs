@@ -207,6 +207,19 @@ pub trait Task: Send + Sync + 'static {
         None
     }
 
+    /// The time without a message after which a task of this kind leaves memory, and is only a row
+    /// in the store. Its next call or cast brings it back, and its subscribers stay subscribed.
+    /// Default: `None`, never.
+    ///
+    /// After that time, [`Cx::receive`] returns `None`. If the step then returns [`Step::More`], the
+    /// task sleeps until a message comes, so return [`Step::Wait`] if it has a timer of its own.
+    ///
+    /// This needs [`Mode::External`] and a store with a ledger, such as Postgres. Otherwise the task
+    /// stays in memory, and `receive` goes on waiting.
+    fn idle_after(&self) -> Option<Duration> {
+        None
+    }
+
     /// Decodes a state that an older build wrote. The version `from` is at least
     /// [`Task::OLDEST_STATE_VERSION`] and below [`Task::STATE_VERSION`]. The default implementation
     /// decodes the bytes as the current state type.
@@ -399,10 +412,10 @@ pub enum Step<O> {
     /// by the wall clock, and never for longer than the whole delay. A node of release 466079c or
     /// older does not know of the wait, and calls the step at once.
     ///
-    /// A [`Handle::call`](crate::Handle::call) ends a wait of 10 s or more, if the step that
+    /// A call or a cast ends a wait of 10 s or more, if the step that
     /// returned the wait has looked for messages with [`Cx::try_receive`] or [`Cx::receive`]. Such
-    /// a task keeps its deadline in its state, and compares it with [`Cx::now`]. A cast ends no
-    /// wait. A signal ends a wait of any length, if the step has looked for that signal in vain
+    /// a task keeps its deadline in its state, and compares it with [`Cx::now`].
+    /// A signal ends a wait of any length, if the step has looked for that signal in vain
     /// with [`Cx::try_signal`]. [`Task::run_timeout`] ends every wait.
     ///
     /// A sleeping task writes no checkpoint, so each build that is deployed meanwhile must read

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 
 use super::orders::Permit;
+use crate::post::Desk;
 use crate::rules::branch::{Header, Position};
 use crate::rules::ids::Name;
 use crate::rules::io::Event;
@@ -29,7 +30,7 @@ enum Deposit {
     Empty,
     Waiting {
         deadline: Time,
-        checkpoint: Box<(Header, Bytes)>,
+        checkpoint: Box<(Header, Bytes, Arc<Desk>)>,
     },
     Committed(Position, Time),
 }
@@ -56,19 +57,18 @@ impl Overdue {
             let ((_, name), (mode, weak)) = first.remove_entry();
             let Some(deposit) = weak.upgrade() else { continue };
             let mut deposit = lock(&deposit);
-            let (header, state) = match &*deposit {
+            let (header, state, desk) = match &*deposit {
                 Deposit::Waiting { deadline, checkpoint } if *deadline <= now => &**checkpoint,
                 _ => continue,
             };
             if now < permit.until.min(permit.fences.of(mode))
                 && let Ok(room) = events.try_reserve()
             {
-                room.send(Event::Committed {
-                    header: header.clone(),
-                    state: state.clone(),
-                    forced: false,
-                });
-                *deposit = Deposit::Committed(header.position, now);
+                let (position, mut header, mut state) =
+                    (header.position, header.clone(), state.clone());
+                desk.attach_to(&mut header, &mut state);
+                room.send(Event::Committed { header, state, forced: false });
+                *deposit = Deposit::Committed(position, now);
             } else {
                 deadlines.insert((now + GRACE, name), (mode, weak));
             }
@@ -78,10 +78,18 @@ impl Overdue {
 
 impl Depositor {
     /// Lets the control loop commit a state, unless it is withdrawn soon after `due`. Withdraw the previous state first.
-    pub(super) fn deposit(&mut self, checkpoint: &(Header, Bytes), due: Time, now: Time) {
+    pub(super) fn deposit(
+        &mut self,
+        checkpoint: &(Header, Bytes),
+        desk: &Arc<Desk>,
+        due: Time,
+        now: Time,
+    ) {
         let deadline = due.max(now) + GRACE;
-        *lock(&self.deposit) =
-            Deposit::Waiting { deadline, checkpoint: Box::new(checkpoint.clone()) };
+        *lock(&self.deposit) = Deposit::Waiting {
+            deadline,
+            checkpoint: Box::new((checkpoint.0.clone(), checkpoint.1.clone(), Arc::clone(desk))),
+        };
         if self.listed.replace(deadline) != Some(deadline) {
             let key = (deadline, checkpoint.0.name.clone());
             lock(&self.overdue.0).insert(key, (self.mode, Arc::downgrade(&self.deposit)));

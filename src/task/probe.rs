@@ -22,7 +22,7 @@ use super::orders::Orders;
 use super::signals::Inboxes;
 use super::slots::Slots;
 use crate::clock::SharedClock;
-use crate::post::{Inbox, Office};
+use crate::post::{DeskOwner, Inbox, Office};
 use crate::rules::branch::Header;
 use crate::rules::claim::Spec;
 use crate::rules::ids::Name;
@@ -108,8 +108,10 @@ impl Prober {
     /// A context that is connected to no loop. A probe reads only its name, its run and its clock.
     fn idle_cx(&self, spec: Spec, header: &Header) -> Cx {
         let lease = Lease { epoch: header.position.epoch, session: header.writer.clone() };
+        let (name, clock) = (spec.name.clone(), Arc::clone(&self.clock));
+        let owner = DeskOwner { name, run: spec.run.uuid, lease: lease.clone(), clock };
         let shared = Shared {
-            inbox: Inbox::new(Arc::clone(&self.office), spec.name.clone()),
+            inbox: Inbox::new(Arc::clone(&self.office), owner),
             spec,
             gate: None,
             handle: Handle::current(),

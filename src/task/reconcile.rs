@@ -1,5 +1,6 @@
 //! What the code of a task says where copies of it meet again (Rule 22).
 
+use std::cmp::Ordering;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
@@ -7,6 +8,7 @@ use bytes::Bytes;
 use super::erased::Writing;
 use super::kinds::Registered;
 use crate::error::{Error, Result};
+use crate::post::attachment::{Attachment, by_promises};
 use crate::rules::branch::{Header, Progress};
 use crate::rules::claim::Spec;
 use crate::rules::ids::NodeId;
@@ -38,6 +40,9 @@ pub struct Branch<S> {
 pub enum Reconciled<S> {
     /// The state of the branch with more progress. If both branches reported progress, their `done`
     /// values are compared, and otherwise their numbers of steps. The surviving copy wins a tie.
+    ///
+    /// Before that, a branch wins if it alone has sent saved answers or saved events that the other
+    /// branch lacks.
     MoreProgress,
     /// The state of the surviving copy.
     Mine,
@@ -74,8 +79,8 @@ impl<S> Reconciled<S> {
     }
 }
 
-/// Has a kind's code choose between branches, two at a time. Where it fails or panics, or there is none, more
-/// progress decides.
+/// Has a kind's code choose between branches, two at a time. Where it fails or panics, or there is none, the
+/// default decides.
 pub(super) fn choose(
     kind: Option<&Registered>,
     spec: &Spec,
@@ -83,19 +88,49 @@ pub(super) fn choose(
     limits: super::codec::Limits,
 ) -> Option<Side> {
     reconcile(branches, |mine, theirs| {
-        let Some(kind) = kind else {
-            return Choice::MoreProgress;
-        };
-        let writing = Writing { limits, version: kind.writes.clone() };
-        let ask = || kind.erased.reconcile(&spec.args, mine, theirs, writing);
-        let choice = catch_unwind(AssertUnwindSafe(ask))
-            .unwrap_or_else(|panic| Err(Error::panicked("reconciling", &*panic)));
-        choice.unwrap_or_else(|error| {
-            tracing::error!(
-                target: "handover::conflict", name = ?spec.name, error = crate::error::one_line(&error),
-                "`Task::reconcile` failed: the task continues from the branch with more progress",
-            );
-            Choice::MoreProgress
-        })
+        let ((mine, my_attachment), (theirs, their_attachment)) = (detach(mine), detach(theirs));
+        match kind.map_or(Choice::MoreProgress, |kind| ask(kind, spec, (&mine, &theirs), limits)) {
+            Choice::MoreProgress => {
+                match by_promises(
+                    (&mine.header, &my_attachment),
+                    (&theirs.header, &their_attachment),
+                ) {
+                    Ordering::Greater => Choice::Mine,
+                    Ordering::Less => Choice::Theirs,
+                    Ordering::Equal => Choice::MoreProgress,
+                }
+            }
+            Choice::Merged(version, mut state) => {
+                // A merged state continues with the keys and events of the surviving copy.
+                my_attachment.attach(&mut mine.header.clone(), &mut state);
+                Choice::Merged(version, state)
+            }
+            choice => choice,
+        }
+    })
+}
+
+fn detach(side: &Side) -> (Side, Attachment) {
+    let mut side = side.clone();
+    let attachment = Attachment::take(&mut side.header, &mut side.state);
+    (side, attachment)
+}
+
+fn ask(
+    kind: &Registered,
+    spec: &Spec,
+    (mine, theirs): (&Side, &Side),
+    limits: super::codec::Limits,
+) -> Choice {
+    let writing = Writing { limits, version: kind.writes.clone() };
+    let ask = || kind.erased.reconcile(&spec.args, mine, theirs, writing);
+    let choice = catch_unwind(AssertUnwindSafe(ask))
+        .unwrap_or_else(|panic| Err(Error::panicked("reconciling", &*panic)));
+    choice.unwrap_or_else(|error| {
+        tracing::error!(
+            target: "handover::conflict", name = ?spec.name, error = crate::error::one_line(&error),
+            "`Task::reconcile` failed: the task continues from the branch with more progress",
+        );
+        Choice::MoreProgress
     })
 }

@@ -107,6 +107,12 @@ pub trait Run: Send + Sync + 'static {
         None
     }
 
+    /// See [`Task::idle_after`](super::Task::idle_after). The run's future is dropped in the
+    /// `checkpoint` that follows the `None`.
+    fn idle_after(&self) -> Option<Duration> {
+        None
+    }
+
     /// See [`Task::upgrade`](super::Task::upgrade).
     ///
     /// # Errors
@@ -289,7 +295,12 @@ impl<R: Run> AnyKind for RunKind<R> {
     }
 
     fn times(&self) -> Times {
-        Times { step: self.0.timeout(), run: self.0.run_timeout(), retention: self.0.retention() }
+        Times {
+            step: self.0.timeout(),
+            run: self.0.run_timeout(),
+            retention: self.0.retention(),
+            idle: self.0.idle_after(),
+        }
     }
 
     fn max_running(&self) -> Option<usize> {

@@ -39,7 +39,7 @@ use super::task_loop::{Manners, Past, TaskLoop};
 use super::timeouts::Timeouts;
 use crate::clock::SharedClock;
 use crate::error::Error;
-use crate::post::{Inbox, Office};
+use crate::post::{DeskOwner, Inbox, Office};
 use crate::rules::branch::{Ancestor, Header, Position};
 use crate::rules::claim::Spec;
 use crate::rules::controls::Controls;
@@ -228,6 +228,12 @@ impl Runner {
             let (permit, orders) = (self.permit.subscribe(), orders.subscribe());
             Gate::new(mode, self.config.closure_grace, permit, orders, Arc::clone(clock))
         });
+        let owner = DeskOwner {
+            name: name.clone(),
+            run: spec.run.uuid,
+            lease: lease.clone(),
+            clock: Arc::clone(clock),
+        };
         let shared = Arc::new(Shared {
             spec: spec.clone(),
             gate: gate.clone(),
@@ -246,7 +252,7 @@ impl Runner {
             life: CancellationToken::new(),
             tracker: TaskTracker::new(),
             polls: Polls::default(),
-            inbox: Inbox::new(Arc::clone(&self.config.office), spec.name.clone()),
+            inbox: Inbox::new(Arc::clone(&self.config.office), owner),
             inboxes: match arrival.as_ref().filter(|arrival| arrival.client.has_ledger()) {
                 Some(arrival) => arrival.client.clone(),
                 None => Arc::clone(&self.config.inboxes),
@@ -285,8 +291,8 @@ impl Runner {
         crate::trace::adopt(&span, spec.trace());
         let cx = Cx::new(Arc::clone(&shared), lease.clone(), seq);
         let writing = (self.config.revision.clone(), self.config.throttle);
-        let depositor = self.overdue.depositor(mode);
-        let mut line = Line::new(spec.clone(), lease, from, lineage, seq, writing, depositor);
+        let readers = (self.overdue.depositor(mode), Arc::clone(shared.inbox.desk()));
+        let mut line = Line::new(spec.clone(), lease, from, lineage, seq, writing, readers);
         line.begin(now);
         line.commit_closely(now + past.closely, now + past.proof);
         let manners = Manners {
@@ -297,6 +303,7 @@ impl Runner {
             wrap: self.config.wrap.clone(),
             past,
             timeouts,
+            idle_after: kind.times.idle,
         };
         let (over, told) = (Arc::<AtomicBool>::default(), Arc::<AtomicBool>::default());
         let task = TaskLoop::new(spec, kind, cx, line, wires, manners);
@@ -494,8 +501,9 @@ impl Runner {
                     orders.acknowledged = Some(position);
                 }
                 // Most tasks never wait for an acknowledgement, and need not wake for one.
-                let Shared { has_forced, reader, .. } = &*entry.shared;
-                newer && (has_forced.load(Ordering::Relaxed) || reader.get().is_some())
+                let Shared { has_forced, reader, inbox, .. } = &*entry.shared;
+                let waits = has_forced.load(Ordering::Relaxed) || reader.get().is_some();
+                newer && (waits || inbox.desk().is_used())
             });
         }
     }
@@ -527,6 +535,11 @@ impl Runner {
     /// Completes when [`Runner::take_idle`] may report a freed slot. Cancel-safe.
     pub(crate) async fn freed(&self) {
         self.capacity.freed().await;
+    }
+
+    /// Drops the keys and events that have expired. Call it once a second.
+    pub(crate) fn tidy_desks(&self) {
+        self.tasks.values().for_each(|entry| entry.shared.inbox.desk().tidy());
     }
 
     /// At most `limit` tasks that have begun or ceased to mostly wait. Call it once a second.
@@ -693,6 +706,9 @@ async fn supervised(
         }
     };
     shared.life.cancel();
+    if !matches!(last, Event::Ended { .. }) {
+        shared.inbox.desk().ended(false);
+    }
     shared.inbox.close();
     shared.seat.leave();
     over.store(true, Ordering::Release);

@@ -96,6 +96,17 @@ impl Slots {
         let _ = woken.await;
     }
 
+    /// Turns the task's slot, if it has one, back into a reservation, which expires.
+    pub(crate) fn lend(&self, name: &Name) {
+        let mut state = self.lock();
+        if state.window.contains(name) {
+            state.tickets += 1;
+            let ticket = (Urgency::Stalled, state.tickets);
+            state.reserved.insert(name.clone(), ticket);
+            self.runtime.spawn(self.clone().expire(name.clone(), ticket));
+        }
+    }
+
     /// Corrects the size of the task's slot, if it has one.
     pub(crate) fn resize(&self, name: &Name, len: usize) {
         self.change(|state| {

@@ -10,6 +10,7 @@ pub(super) mod idle;
 mod leaving;
 mod resting;
 mod run_start;
+mod serving;
 mod signals;
 mod sleep;
 mod undoing;
@@ -63,6 +64,8 @@ pub(crate) struct Manners {
     pub(crate) wrap: Option<Wrap>,
     pub(crate) past: Past,
     pub(crate) timeouts: Timeouts,
+    /// See `Task::idle_after`.
+    pub(crate) idle_after: Option<Duration>,
 }
 
 /// The past of a task that starts.
@@ -120,6 +123,10 @@ pub(crate) struct TaskLoop {
     /// The loop has returned to the runtime during its last step, or has only just been spawned.
     has_yielded: bool,
     scrutiny: Scrutiny,
+    /// Since when the task would have stopped, but for its open calls.
+    serving_since: Option<Time>,
+    /// A step has begun since then.
+    has_served_on: bool,
 }
 
 struct Meters {
@@ -211,6 +218,8 @@ impl TaskLoop {
             warned: false,
             has_yielded: true,
             scrutiny,
+            serving_since: None,
+            has_served_on: false,
         })
     }
 
@@ -225,6 +234,7 @@ impl TaskLoop {
             }
         }
         self.start_run();
+        self.begin_serving();
         self.inherit_annotations();
         self.restore_children();
         if let Err(exit) = self.resume_undo().await {
@@ -243,7 +253,10 @@ impl TaskLoop {
             }
             let due = asleep.take().map(|sleep| self.before_sleep(sleep));
             let attempt = match self.boundary(due).await {
-                Ok(Next::Stop) => return Box::pin(self.stop(None)).await,
+                Ok(Next::Stop) => match Box::pin(self.serves_on(due)).await {
+                    true => self.attempt().await,
+                    false => return Box::pin(self.stop(None)).await,
+                },
                 Ok(Next::Store(sleep)) => return Box::pin(self.sleep_in_store(sleep)).await,
                 Ok(Next::Step) => self.attempt().await,
                 Err(error) => Attempt::Aborted(error),
@@ -258,8 +271,11 @@ impl TaskLoop {
                 Attempt::Stepped(Step::Done(output)) => {
                     return Box::pin(self.ended(Outcome::Done(output))).await;
                 }
-                Attempt::Stepped(Step::More) => self.settle(None).await,
-                Attempt::Stepped(Step::Wait(length)) => {
+                Attempt::Stepped(Step::More) if !self.cx.shared().inbox.is_idle() => {
+                    self.settle(None).await
+                }
+                Attempt::Stepped(step) => {
+                    let length = if let Step::Wait(length) = step { length } else { Wait::ENDLESS };
                     let (sleep, wait) = self.begin_wait(length);
                     asleep = Some(sleep);
                     self.settle(wait).await
@@ -474,6 +490,7 @@ impl TaskLoop {
         } else if !self.lazy_encoding
             || self.line.is_small()
             || self.failures.careful
+            || self.line.desk().is_waited_for()
             || self.scrutiny.keeps(self.line.seq())
         {
             // The next step borrows the state, and may wait, block or fail.
@@ -625,10 +642,17 @@ fn obey(wires: &mut Wires, line: &mut Line, awaited: &mut Option<Position>) -> (
         line.deposit(wires.clock.boot());
         Span::current().record("epoch", orders.lease.epoch.0);
     }
-    if *awaited <= orders.acknowledged {
+    let (halt, commits, acknowledged) = (orders.halt, orders.commits, orders.acknowledged);
+    // Answers are not sent while the control loop may wait for the orders.
+    drop(orders);
+    if *awaited <= acknowledged {
         *awaited = None;
     }
-    (orders.halt, orders.commits)
+    if halt.is_some() {
+        line.desk().stopping();
+    }
+    acknowledged.into_iter().for_each(|position| line.acknowledged(position));
+    (halt, commits)
 }
 
 /// Waits, then for room among the events.
@@ -649,5 +673,5 @@ fn committed(line: &mut Line, meters: &Meters, now: Time, forced: bool) -> Optio
     if let Some(age) = age {
         meters.age.record(age);
     }
-    Some(Event::Committed { header, state, forced })
+    Some(Event::Committed { header, state, forced: forced || line.desk().is_waited_for() })
 }

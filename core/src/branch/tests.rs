@@ -32,6 +32,7 @@ fn first(epoch: u64, by: u8, seq: u64) -> Header {
         trail: None,
         children: None,
         failure: None,
+        attachment: None,
     }
 }
 

@@ -64,6 +64,7 @@ async fn three_nodes_learn_of_each_other_through_one_seed() {
         inspects: false,
         retires: false,
         applies_deltas: false,
+        serves: false,
         reads_commands: false,
         dismisses: false,
     };
@@ -386,6 +387,7 @@ async fn a_node_that_says_too_much_of_itself_is_told_so() {
         inspects: false,
         retires: false,
         applies_deltas: false,
+        serves: false,
         reads_commands: false,
         dismisses: false,
     };

@@ -15,6 +15,8 @@ use crate::signal::{Signal, Signals};
 
 /// Process groups deliver a signal twice: a second one this soon is the same one.
 const SAME_SIGNAL: Duration = Duration::from_secs(1);
+/// How long a drain waits, after its tasks have left, for their casts to follow them.
+const LAST_CASTS: Duration = Duration::from_secs(3);
 
 /// The event that starts a drain: any future, or the process's signals.
 ///
@@ -84,14 +86,22 @@ impl Node {
             _ = views.wait_for(|view| view.ordered_to_drain) => None,
         };
         let budget = self.local().drain_budget;
-        let drained = self.local().request(|reply| Command::Drain { budget, reply });
+        let drained = async {
+            let report = self.local().request(|reply| Command::Drain { budget, reply }).await;
+            // Unread casts follow their tasks from here.
+            let office = &self.local().board.tasks;
+            if timeout(LAST_CASTS, office.without_strays()).await.is_err() {
+                office.drop_strays("its task has not resumed before the node that held it stopped");
+            }
+            report.unwrap_or_else(|_| self.local().board.report())
+        };
         tokio::pin!(drained);
         // The second one, which is delivered twice as well.
         let mut hurried: Option<(Option<Signal>, Instant)> = None;
         loop {
             tokio::select! {
                 biased;
-                report = &mut drained => return report.unwrap_or_else(|_| self.local().board.report()),
+                report = &mut drained => return report,
                 Some(signal) = signals.next() => {
                     let command = match hurried {
                         Some((of, at)) if of == signal && at.elapsed() < SAME_SIGNAL => continue,

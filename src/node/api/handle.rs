@@ -1,5 +1,7 @@
 //! A task by name, from any node.
 
+mod asks;
+mod events;
 mod messages;
 mod moves;
 mod progress;
@@ -11,6 +13,8 @@ use std::pin::pin;
 
 use futures_core::Stream;
 
+pub use self::asks::Asking;
+pub use self::events::{Subscribing, Subscription, Update};
 pub use self::signals::Sending;
 use crate::node::Node;
 use crate::node::backend::task::TaskRef;

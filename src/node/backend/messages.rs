@@ -8,10 +8,11 @@ use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Backend;
+use super::casts::await_earlier_casts;
 use super::task::TaskRef;
 use crate::node::shared::mail::{MailError, Way};
 use crate::node::shared::unlinked::Unlinked;
-use crate::post::{Body, Message, Undeliverable};
+use crate::post::{Body, Message, Ticket, Undeliverable, Undelivered};
 use crate::registry::TaskState;
 use crate::rules::ids::{Name, SessionId};
 use crate::task::yielding::{answered, yielding_since};
@@ -20,6 +21,11 @@ use crate::task::yielding::{answered, yielding_since};
 const RETRY: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(50)];
 /// The interval at which a message asks the store to wake a task that no node has.
 const WAKE_AGAIN: Duration = Duration::from_millis(500);
+
+/// For how long a keyed call is repeated at most, and so for how long its task must keep the key.
+const REPEAT: Duration = Duration::from_secs(600);
+/// The receipt of a longer answer is confirmed at once, and not only with the next call.
+const CONFIRM: usize = 4 << 10;
 
 /// The answer to [`Backend::wake`].
 pub(crate) enum Wake {
@@ -51,9 +57,11 @@ enum Taker {
 
 /// What is sent.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Errand {
+pub(crate) enum Errand<'a> {
     /// An answer is waited for.
     Call,
+    /// A call that is repeated through a crash, with the user's key if there is one.
+    Ask(Option<&'a str>),
     Cast,
 }
 
@@ -62,7 +70,7 @@ impl dyn Backend {
     pub(crate) async fn send<R: Message>(
         &self,
         task: &TaskRef,
-        errand: Errand,
+        errand: Errand<'_>,
         patience: Duration,
         body: Body,
     ) -> Result<R, MailError> {
@@ -78,27 +86,59 @@ impl dyn Backend {
 fn deliver_within<'a>(
     backend: &'a dyn Backend,
     task: &'a TaskRef,
-    errand: Errand,
+    errand: Errand<'a>,
     patience: Duration,
-    body: Body,
+    mut body: Body,
 ) -> BoxFuture<'a, Result<(Body, SessionId), MailError>> {
     Box::pin(async move {
+        let (office, me) = (&task.node.board.tasks, &task.node.session);
+        let asking = match errand {
+            Errand::Ask(key) => {
+                let way = Way { office, to: me, name: &task.name, now: &|| None };
+                let encoded = office.encode_body(&task.name, &body);
+                body = Body::Encoded(encoded.map_err(|error| way.undeliverable(error))?);
+                Some(office.ask((me, &task.name), key, patience.min(REPEAT)))
+            }
+            _ => None,
+        };
+        let ticket = asking.as_ref().map(|asking| asking.ticket);
         // Once nothing is under way, it is known that nobody has served the message.
-        let mut standing = not_found(task);
-        match timeout(patience, deliver(backend, task, errand, body, &mut standing)).await {
-            Ok(answer) => answer,
-            Err(_) => Err(standing),
+        let (mut standing, mut doubt) = (not_found(task), None);
+        let delivery = deliver(backend, task, (errand, ticket), body, (&mut standing, &mut doubt));
+        match (timeout(patience, delivery).await.unwrap_or(Err(standing)), doubt) {
+            (Ok((answer, from)), _) => {
+                let is_large = matches!(&answer, Body::Encoded(bytes) if bytes.len() > CONFIRM);
+                if let Some(ticket) =
+                    ticket.filter(|_| is_large && office.serves(&from) == Some(true))
+                {
+                    office.confirm(&from, &task.name, &ticket);
+                }
+                Ok((answer, from))
+            }
+            // These errors would say that the message was not handled.
+            (
+                Err(
+                    MailError::NotFound { .. }
+                    | MailError::Full { .. }
+                    | MailError::NoLink { .. }
+                    | MailError::OlderNode { .. },
+                ),
+                Some(doubt),
+            ) => Err(doubt),
+            (Err(error), _) => Err(error),
         }
     })
 }
 
 /// Sends a message until somebody has taken it. Returns the answer, and the session that gave it.
+///
+/// `standing` is the error if the time is over now. `doubt` is set once an attempt may have been handled.
 async fn deliver(
     backend: &dyn Backend,
     task: &TaskRef,
-    errand: Errand,
+    (errand, ticket): (Errand<'_>, Option<Ticket>),
     mut body: Body,
-    standing: &mut MailError,
+    (standing, doubt): (&mut MailError, &mut Option<MailError>),
 ) -> Result<(Body, SessionId), MailError> {
     let (office, began, [mut wait, longest]) = (&task.node.board.tasks, Instant::now(), RETRY);
     let hearsay = task.node.hearsay_of(task.run);
@@ -125,23 +165,38 @@ async fn deliver(
             Taker::Runs { name, on } => {
                 let now = || holder(task);
                 let way = Way { office, to: &on, name: &name, now: &now };
-                if office.reaches(way.to) {
+                // An older node would drop the key, as the task's owner or as its replica.
+                let older = ticket.and_then(|_| office.context().older_node());
+                if let Some(node) =
+                    older.clone().filter(|_| doubt.is_some() || errand != Errand::Ask(None))
+                {
+                    return Err(MailError::OlderNode { node });
+                }
+                let ticket = ticket.filter(|_| older.is_none());
+                if office.reaches(way.to) && (ticket.is_none() || office.serves(way.to).is_some()) {
+                    answered(pin!(await_earlier_casts(office, way.name, way.to))).await;
                     *standing = match errand {
-                        Errand::Call => MailError::TimedOut { name: name.clone() },
                         Errand::Cast => MailError::Full { name: name.clone() },
+                        _ => MailError::TimedOut { name: name.clone() },
                     };
+                    let copy = ticket.and_then(|_| body.encoded().ok());
                     let sent = match errand {
-                        Errand::Call => answered(pin!(office.call(way.to, way.name, body))).await,
                         Errand::Cast => {
                             let sent = answered(pin!(office.cast(way.to, way.name, body))).await;
                             // There is no other answer.
-                            sent.map(Body::new)
+                            sent.inspect(|()| office.note_cast(way.name, way.to)).map(Body::new)
                         }
+                        _ => answered(pin!(office.call(way.to, way.name, body, ticket))).await,
                     };
-                    match sent {
-                        Ok(answer) => return Ok((answer, on)),
-                        Err(Undeliverable::Untaken(back)) => body = back,
-                        Err(error) => return Err(way.undeliverable(error)),
+                    match (sent, copy) {
+                        (Ok(answer), _) => return Ok((answer, on)),
+                        (Err(Undeliverable::Untaken(back)), _) => body = back,
+                        (Err(error), Some(copy))
+                            if may_repeat(&error) && began.elapsed() < REPEAT =>
+                        {
+                            (body, *doubt) = (Body::Encoded(copy), Some(way.undeliverable(error)));
+                        }
+                        (Err(error), _) => return Err(way.undeliverable(error)),
                     }
                     *standing = not_found(task);
                 } else {
@@ -158,15 +213,30 @@ async fn deliver(
                 }
             }
             Taker::Unknown if began.elapsed() < hearsay => {}
+            // The run that `or_start` has enqueued waits for a slot.
+            Taker::Unknown
+                if ticket.is_some()
+                    && task.run.is_none()
+                    && task.uuid().is_some()
+                    && woken.is_none() => {}
             Taker::Unknown | Taker::Nobody => return Err(not_found(task)),
         }
-        if task.node.board.view().closed {
+        if task.node.board.view().closed || (doubt.is_some() && began.elapsed() >= REPEAT) {
             return Err(standing.clone());
         }
         // Only here: a message that is on its way would be served again after a repeated step.
         answered(pin!(yielding_since(began, pin!(sleep(wait))))).await;
         wait = (wait * 2).min(longest);
     }
+}
+
+/// Whether a keyed call has failed because of its link or its task's node, and not because of the task.
+const fn may_repeat(error: &Undeliverable) -> bool {
+    matches!(
+        error,
+        Undeliverable::NoWay
+            | Undeliverable::Refused(Undelivered::NoWay | Undelivered::Interrupted)
+    )
 }
 
 fn find_taker(task: &TaskRef) -> Taker {

@@ -14,7 +14,9 @@
 
 mod basic;
 pub(super) mod bulk;
+pub(super) mod casts;
 mod cluster;
+pub(super) mod feed;
 pub(super) mod inbox;
 mod ledger;
 pub(super) mod messages;
@@ -71,6 +73,7 @@ use crate::task::codec::Limits;
 pub(crate) struct Inner {
     pub(crate) local: Arc<LocalNode>,
     pub(crate) backend: Box<dyn Backend>,
+    feeds: feed::Feeds,
 }
 
 impl Inner {
@@ -84,7 +87,7 @@ impl Inner {
             (None, Some(queue)) => Box::new(queue),
             (None, None) => Box::new(ClusterBackend(local.clone())),
         };
-        Self { local, backend }
+        Self { local, backend, feeds: feed::Feeds::default() }
     }
 
     /// The node that runs a step.
@@ -221,6 +224,15 @@ pub(crate) trait Backend: AsBackend + Send + Sync + 'static {
     /// Brings a sleeping task back for a message. `None` if tasks sleep only on nodes.
     async fn wake(&self, _task: &TaskRef) -> Option<Wake> {
         None
+    }
+
+    /// The checkpoint in a run's row.
+    async fn stored_checkpoint(
+        &self,
+        _name: &Name,
+        _run: Uuid,
+    ) -> Result<Option<(Header, Bytes)>, RunError> {
+        Ok(None)
     }
 
     /// The progress in the run's record. `None` if there is no such record, or no answer.

@@ -66,6 +66,17 @@ impl dyn Backend {
         })
     }
 
+    /// Enqueues a run, or starts it without a store and a queue. Joins the name's run, if there is one.
+    pub(crate) fn run_or_enqueue<'a>(&'a self, new: NewRun<'a>) -> Started<'a> {
+        Box::pin(async move {
+            let started = match self.run_later(new, Enqueue::default()).await {
+                Err(RunError::NoQueue(_)) => self.run(new, false, Nodes::all()).await,
+                enqueued => enqueued,
+            };
+            Ok(started?.of_kind(new.kind))
+        })
+    }
+
     /// Starts, enqueues or joins a child of the task that `cx` belongs to. Returns
     /// [`RunError::Full`] only if the child has no place to wait in.
     pub(crate) fn run_child<'a>(&'a self, cx: &'a Cx, new: NewRun<'a>) -> Started<'a> {

@@ -16,6 +16,7 @@ use crate::node::wire::{self, Wire};
 use crate::registry::{Entry, TaskEvent};
 use crate::rules::branch::Header;
 use crate::rules::claim::{Claim, Phase};
+use crate::rules::compat::Feature;
 use crate::rules::ids::{Name, SessionId};
 use crate::rules::io::{Action, Event, Origin};
 use crate::rules::machine::Own;
@@ -281,7 +282,17 @@ impl Control {
             let before = self.board.registry.get(name).and_then(|entry| entry.ran_on);
             self.telemetry.tally.owned(self.clock.boot(), name, claim, before.as_ref());
         }
+        match claim.filter(|claim| claim.session == self.me) {
+            Some(claim) if !claim.phase.is_terminal() => {}
+            own => self.board.tasks.run_ended(name, own.is_some()),
+        }
         self.board.registry.set(name, claim, revision);
+    }
+
+    /// Tells the offices which peers read their newer letters.
+    pub(crate) fn tell_offices_of_peers(&self) {
+        let peers = self.machine.members().support(Feature::Serving);
+        self.board.offices.set_peers(peers.map(|(peer, serves)| (peer.clone(), serves)).collect());
     }
 
     /// Remembers how far a task is, for those who ask while it does not run.

@@ -22,6 +22,7 @@ impl Control {
 
     /// Updates the claims of at most `limit` tasks that have begun or ceased to mostly wait.
     pub(super) fn mark_waiting(&mut self, limit: usize) {
+        self.runner.tidy_desks();
         for (name, epoch, waits) in self.runner.sample_waits(limit) {
             self.feed(Event::Waiting { name, epoch, waits });
         }

@@ -70,6 +70,7 @@ impl Control {
             GossipEvent::Static { of, record } => {
                 self.peers.advertised(&of, record.address);
                 self.feed(Event::Record { of: of.clone(), record });
+                self.tell_offices_of_peers();
                 self.send_settings(&of);
                 self.want(&of);
             }

@@ -291,6 +291,7 @@ impl Control {
         }
         if std::mem::take(&mut self.peers.rerouted) {
             self.board.offices.reroute(self.machine.unlinked());
+            self.tell_offices_of_peers();
         }
         self.report_seeds(now);
         let lacks_nodes = self.lacks_nodes();

@@ -229,6 +229,7 @@ impl Board {
 
     /// Ends every stream and every wait.
     pub(crate) fn close(&self) {
+        self.tasks.stop_forwarding();
         self.registry.close();
         self.names.close();
         self.events.lock().unwrap_or_else(PoisonError::into_inner).take();

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use crate::post::{Body, Message, Office, Undeliverable, Undelivered};
+use crate::post::{Body, Loss, Message, Office, Undeliverable, Undelivered};
 use crate::rules::ids::{Name, NodeId, SessionId};
 use crate::task::yielding::answered;
 
@@ -24,7 +24,14 @@ pub(crate) struct Way<'a> {
 impl Way<'_> {
     pub(crate) async fn cast(&self, body: Body) -> Result<(), MailError> {
         let sent = timeout(PATIENCE, self.office.cast(self.to, self.name, body)).await;
-        let full = |_| MailError::Full { name: self.name.clone() };
+        let full = |_| {
+            self.office.report(
+                Loss::Full,
+                self.name,
+                "its receiver lags: too many messages wait for it",
+            );
+            MailError::Full { name: self.name.clone() }
+        };
         sent.map_err(full)?.map_err(|error| self.undeliverable(error))
     }
 
@@ -33,7 +40,7 @@ impl Way<'_> {
         patience: Duration,
         body: Body,
     ) -> Result<R, MailError> {
-        let call = pin!(timeout(patience, self.office.call(self.to, self.name, body)));
+        let call = pin!(timeout(patience, self.office.call(self.to, self.name, body, None)));
         let late = |_| MailError::TimedOut { name: self.name.clone() };
         let answer =
             answered(call).await.map_err(late)?.map_err(|error| self.undeliverable(error))?;
@@ -60,7 +67,8 @@ impl Way<'_> {
                 _ => MailError::NotFound { name: name.as_str().to_owned() },
             },
             Undelivered::Full => MailError::Full { name },
-            Undelivered::Ended => MailError::Ended { name },
+            Undelivered::Ended | Undelivered::Interrupted => MailError::Ended { name },
+            Undelivered::Forgotten => MailError::AnswerForgotten { name },
             Undelivered::Refused(why) => MailError::Refused { name, why },
             Undelivered::NoWay => self.unreachable(),
         }
@@ -131,12 +139,38 @@ pub enum MailError {
         /// The recipient's name.
         name: Name,
     },
-    /// The message or the reply has a type that its receiver does not expect, or exceeds 62 KiB.
+    /// The message or the reply has a type that its receiver does not expect, or exceeds 16 MiB.
     #[error("a message to or from {name} was rejected: {why}")]
     Refused {
         /// The recipient's name.
         name: Name,
         /// The reason why the message or reply was rejected.
         why: String,
+    },
+    /// The task has handled an earlier call with this key, and no longer has its answer. The call
+    /// was not handled again.
+    #[error(
+        "{name} has handled a call with this key, and has not kept the answer: read its state instead"
+    )]
+    AnswerForgotten {
+        /// The recipient's name.
+        name: Name,
+    },
+    /// The call was to start its task, and that has failed. The message was not handled.
+    #[error("{name} was not started: {why}")]
+    NotStarted {
+        /// The recipient's name.
+        name: Name,
+        /// The text of the [`RunError`](crate::errors::RunError).
+        why: String,
+    },
+    /// A node of an older release could lose the call's key. The message was not handled.
+    #[error(
+        "a call with a key cannot be sent while the node {node} runs an older release of handover: \
+         finish the deploy, or send the call without a key"
+    )]
+    OlderNode {
+        /// The older node.
+        node: NodeId,
     },
 }

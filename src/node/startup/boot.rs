@@ -143,6 +143,8 @@ async fn start_unboxed(mut config: Config) -> Result<Node, StartError> {
     let weak = Arc::downgrade(&inner);
     host.get_or_init(|| weak);
     tokio::spawn(inner.backend.check_sleepers());
+    let board = Arc::clone(&inner.local.board);
+    tokio::spawn(crate::node::backend::casts::forward_casts(Arc::downgrade(&inner), board));
     let node = Node(inner);
     tokio::spawn(crate::node::api::gauge::gauge(node.downgrade()));
     Ok(node)
@@ -267,6 +269,7 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
         inspects: true,
         retires: true,
         applies_deltas: true,
+        serves: true,
         reads_commands: true,
         dismisses: true,
     };

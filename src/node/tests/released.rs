@@ -208,6 +208,7 @@ fn records_of_the_first_release_are_read_and_written_alike() {
         inspects: false,
         retires: false,
         applies_deltas: false,
+        serves: false,
         reads_commands: false,
         dismisses: false,
     };

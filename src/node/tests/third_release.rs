@@ -57,6 +57,7 @@ fn checkpoint_headers_are_read_and_written_alike() {
         trail: Some(Arc::new(Trail(vec![step]))),
         children: None,
         failure: None,
+        attachment: None,
         ..header("t", 3, 10, "w", b"s")
     };
     check_wire("5d8bce0/headers", [("with_all_fields", header)]);

@@ -389,6 +389,7 @@ mod tests {
             trail: None,
             children: None,
             failure: None,
+            attachment: None,
         };
         let plain = || header(32, 1024, 1024, 0);
         let sessions = |count| vec![session("a"); count];

@@ -139,6 +139,7 @@ impl Case<'_> {
             trail: None,
             children: None,
             failure: None,
+            attachment: None,
         };
         let bytes = envelope::encode(&header, &[]).map_err(|error| Violation(error.to_string()))?;
         Ok(Checkpoint { seq: 1, bytes: bytes.into() })

@@ -38,7 +38,7 @@ impl TaskLoop {
             // Otherwise the header goes with the sleep or the commit that follows, or with the release.
             let is_due = delay < Wait::LONG && self.line.is_small() && !self.line.is_uncommitted();
             if let Some(hold) = self.wires.hold.as_ref().filter(|_| is_due) {
-                hold.keep(self.line.kept());
+                hold.keep(self.line.checkpoint().as_ref().map(|(header, state)| (header, state)));
             }
         }
         sleep

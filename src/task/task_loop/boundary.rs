@@ -67,7 +67,8 @@ impl TaskLoop {
             let held = held_by.is_some();
             let is_ready = !is_idle && !held && steps_on;
             let is_queued = is_ready && !self.takes_step_slot();
-            if self.commits < ordered || ((is_idle || is_queued || !steps_on) && due) {
+            let may_commit = is_idle || is_queued || !steps_on;
+            if self.commits < ordered || (may_commit && due) {
                 if pending {
                     self.commit(false).await?;
                 }
@@ -103,8 +104,7 @@ impl TaskLoop {
                 true => self.manners.timeouts.run_ends(),
                 false => resume_at.filter(|_| sleeps),
             };
-            let commit_at =
-                (pending && (is_idle || is_queued || !steps_on)).then(|| self.line.due_at());
+            let commit_at = (pending && may_commit).then(|| self.line.due_at());
             let timer = timer.into_iter().chain(commit_at).min();
             let store_at = asleep.and_then(|sleep| sleep.store_at).filter(|_| sleeps && !leaving);
             let wait = timer.into_iter().chain(store_at).min().map(|at| self.wires.until(at));
@@ -132,7 +132,7 @@ impl TaskLoop {
                 () = sleep(wait.unwrap_or_default()), if wait.is_some() => {}
                 () = self.cx.shared().pause_changed(pause.as_ref()), if pause.is_some() => {}
                 () = self.cx.shared().seat.granted(), if is_queued => {}
-                () = self.cx.shared().inbox.called(), if listens => asleep = None,
+                () = self.cx.shared().inbox.needs_step(), if listens => asleep = None,
                 () = signals::arrival(self.cx.shared()), if awaits_signal => asleep = None,
             }
         }

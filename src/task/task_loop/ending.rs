@@ -2,6 +2,7 @@
 
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -28,10 +29,15 @@ impl TaskLoop {
         if let Some(why) = self.refuses_output(&outcome) {
             return self.stuck(Stuck::Unkeepable(why)).await;
         }
+        self.end_serving(matches!(outcome, Outcome::Done(_))).await;
         if !self.note_last_reads(&outcome).await || !self.store_end(&outcome).await {
             return self.stopped(None).await;
         }
-        self.last_event(outcome)
+        let stored = self.wires.hold.is_some().then(|| Arc::clone(self.cx.shared().inbox.desk()));
+        let event = self.last_event(outcome);
+        // Without a store, the control loop learns when the end is recorded.
+        stored.inspect(|desk| desk.ended(true));
+        event
     }
 
     pub(super) fn last_event(mut self: Box<Self>, outcome: Outcome) -> Event {
@@ -100,6 +106,7 @@ impl TaskLoop {
             }
             match self.keep() {
                 Ok(()) => {
+                    self.line.rewrite_for_older_node();
                     self.wires.slots.resize(&self.spec.name, self.line.kept_len());
                     self.hand_over().await;
                 }

@@ -56,9 +56,7 @@ impl TaskLoop {
             revives = false;
             match answer {
                 Answer::Holds(_) => {
-                    let offered =
-                        self.line.kept().map(|(header, state)| (header.clone(), state.clone()));
-                    self.line.adopt(offered);
+                    self.line.adopt(self.line.checkpoint());
                     break is_suspect;
                 }
                 Answer::HoldsFrom(_, stored) => {
@@ -215,15 +213,15 @@ impl TaskLoop {
         let Some(hold) = self.wires.hold.clone() else { return true };
         let (end, last) = match outcome {
             Outcome::Done(output) => (End::Finished(output.clone()), None),
-            Outcome::Failed(error) => (End::Failed(one_line(error)), self.line.kept()),
-            Outcome::Cancelled => (End::Cancelled, self.line.kept()),
+            Outcome::Failed(error) => (End::Failed(one_line(error)), self.line.checkpoint()),
+            Outcome::Cancelled => (End::Cancelled, self.line.checkpoint()),
         };
         // Only a retry continues from this state, and a retry lifts the run's time limit.
         let last = last.map(|(header, state)| {
             let start = header.start.map(|start| RunStart { retried: true, ..start });
-            (Header { start, ..header.clone() }, state)
+            (Header { start, ..header }, state)
         });
-        let last = last.as_ref().map(|(header, state)| (header, *state));
+        let last = last.as_ref().map(|(header, state)| (header, state));
         let record = self.cx.shared().account.lock().record.clone();
         let ending = Ending { progress: self.cx.reported(), record };
         self.show(Some(Held::Store));

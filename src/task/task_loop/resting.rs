@@ -13,7 +13,7 @@ use crate::rules::time::Time;
 
 /// A task that reads messages stays in memory this long, because one message often follows another.
 /// A task that came back for a message stays long enough for its sender to find it.
-const STAY: Duration = Duration::from_secs(2);
+pub(super) const STAY: Duration = Duration::from_secs(2);
 
 impl TaskLoop {
     /// When the store is to take over a delay that begins now. None if the delay stays in memory.
@@ -25,7 +25,11 @@ impl TaskLoop {
             .filter(|hold| hold.client().has_ledger() && self.may_sleep_in(hold));
         // The delay has just begun, so a length of exactly `Wait::LONG` is a moment shorter by now.
         let is_long = self.wires.until(sleep.until) >= Wait::LONG - Wait::LONG / 100;
-        let stay = if sleep.ends_on_call || sleep.ends_on_signal { STAY } else { Duration::ZERO };
+        let stay = match self.cx.shared().inbox.idle_in().filter(|_| sleep.ends_on_call) {
+            Some(idle_in) => idle_in,
+            None if sleep.ends_on_call || sleep.ends_on_signal => STAY,
+            None => Duration::ZERO,
+        };
         (hold.is_some() && is_long && self.spec.takes_place()).then(|| self.wires.now() + stay)
     }
 
@@ -37,8 +41,10 @@ impl TaskLoop {
             return false;
         };
         sleep.store_at = Some(now + STAY).filter(|at| *at + STAY < sleep.until);
-        // The store keeps no messages.
+        // The store keeps neither messages nor open calls.
         self.cx.shared().inbox.is_empty()
+            && !self.line.desk().is_serving()
+            && !self.line.desk().is_waited_for()
             && self.reader().is_none_or(|reader| reader.may_rest(sleep.ends_on_signal))
             && hold.is_sole.load(Ordering::Relaxed)
             && hold.client().takes_sleepers()
@@ -50,11 +56,11 @@ impl TaskLoop {
             return self.stop(None).await;
         }
         self.keep_initial_if_none();
-        let (Some(hold), Some((header, state))) = (self.wires.hold.clone(), self.line.kept())
+        self.line.rewrite_for_older_node();
+        let (Some(hold), Some((header, state))) = (self.wires.hold.clone(), self.line.checkpoint())
         else {
             return self.stop(None).await;
         };
-        let (header, state) = (header.clone(), state.clone());
         let (failed, mut error) = (self.failures.in_a_row, None);
         if sleep.is_backoff && failed > 0 {
             let account = self.cx.shared().account.lock();
@@ -62,7 +68,7 @@ impl TaskLoop {
             let last = last.map(|last| format!(": {}", one_line(last))).unwrap_or_default();
             error = account.postponed.is_none().then(|| format!("attempt {failed} failed{last}"));
         }
-        self.cx.shared().inbox.close();
+        self.cx.shared().inbox.leave();
         self.joined().await;
         let delay = self.wires.until(sleep.until);
         let signals = if sleep.ends_on_signal { self.awaited_signals() } else { Vec::new() };
@@ -71,6 +77,9 @@ impl TaskLoop {
             is_stored = hold.sleep((&header, &state), delay, (sleep.ends_on_call, signals), error) => is_stored,
             () = must_go(&mut self.wires, &self.spec.name, state.len()) => false,
         };
+        if is_stored {
+            self.line.desk().saved(header.position.seq);
+        }
         match self.stopped(None).await {
             Event::Stopped { name, epoch, sealed, .. } if is_stored => {
                 Event::Slept { name, epoch, sealed }

@@ -13,7 +13,7 @@ pub(super) struct Sleep {
     pub(super) until: Time,
     /// The end of the delay itself.
     pub(super) due: Time,
-    /// A call in the task's mailbox ends the delay.
+    /// A message in the task's mailbox ends the delay.
     pub(super) ends_on_call: bool,
     /// A signal that the last step has looked for ends the delay.
     pub(super) ends_on_signal: bool,

@@ -68,6 +68,7 @@ fn branch(by: &str, epoch: u64, seq: u64, done: Option<u64>, state: Vec<u8>) -> 
         trail: None,
         children: None,
         failure: None,
+        attachment: None,
         revision: String::new(),
         wall_ms: 0,
         len: state.len() as u64,

@@ -373,7 +373,10 @@ impl Task {
     pub(crate) fn tell_obsolete(&mut self, env: &mut Env, old: Vec<SessionId>, header: &Header) {
         for old in old {
             self.edit(|local| _ = local.replicas.copies.forget(&old));
-            env.send(&old, Message::Obsolete { header: header.clone() });
+            env.send(
+                &old,
+                Message::Obsolete { header: Header { attachment: None, ..header.clone() } },
+            );
         }
     }
 

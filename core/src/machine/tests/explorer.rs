@@ -150,6 +150,7 @@ fn record(voters: &Voters) -> NodeRecord {
         inspects: false,
         retires: false,
         applies_deltas: false,
+        serves: false,
         reads_commands: false,
         dismisses: false,
         rollout: None,

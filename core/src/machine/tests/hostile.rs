@@ -73,6 +73,7 @@ fn header() -> impl Strategy<Value = Header> {
             trail: None,
             children: None,
             failure: None,
+            attachment: None,
         },
     )
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::Handle;
 use crate::node::backend::messages::Errand;
+use crate::node::backend::task::TaskRef;
 use crate::node::shared::mail::{MailError, PATIENCE};
 use crate::post::{Body, Message};
 use crate::task::Job;
@@ -13,7 +14,7 @@ impl<T: Job> Handle<T> {
     ///
     /// The task must read its messages with [`Cx::receive`](crate::Cx::receive). The message waits
     /// while the task is starting, moving or being taken over, and until the task first checks for
-    /// messages. It is handled at most once. A call ends a long [`Step::Wait`](crate::Step::Wait)
+    /// messages. It is handled at most once; [`Handle::ask`] repeats a call through a crash. A call ends a long [`Step::Wait`](crate::Step::Wait)
     /// of a task that has looked for messages. The task needs a free slot to answer.
     ///
     /// # Errors
@@ -34,6 +35,10 @@ impl<T: Job> Handle<T> {
     /// The call waits up to 5 s for the task to run. If the task is slow to read its messages, the
     /// call waits as [`Names::cast`](crate::Names::cast) does.
     ///
+    /// A cast wakes the task as a call does. If the task moves before it reads the cast, the cast
+    /// follows it, and the casts of one sender stay in order. A cast waits for up to ten minutes,
+    /// and only in memory: a crash of the node that holds it loses it.
+    ///
     /// # Errors
     /// See [`MailError`]. After an error, the message was not sent.
     pub async fn cast<M: Message>(&self, message: M) -> Result<(), MailError> {
@@ -42,11 +47,16 @@ impl<T: Job> Handle<T> {
 
     async fn send<R: Message>(
         &self,
-        errand: Errand,
+        errand: Errand<'_>,
         patience: Duration,
         body: Body,
     ) -> Result<R, MailError> {
-        let task = self.task().map_err(|_| MailError::NotFound { name: String::new() })?;
-        self.node.backend().send(task, errand, patience, body).await
+        self.node.backend().send(self.recipient()?, errand, patience, body).await
+    }
+}
+
+impl<T> Handle<T> {
+    pub(super) fn recipient(&self) -> Result<&TaskRef, MailError> {
+        self.task().map_err(|_| MailError::NotFound { name: String::new() })
     }
 }

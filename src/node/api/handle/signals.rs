@@ -16,8 +16,6 @@ use crate::rules::claim::Spec;
 use crate::rules::compat::Feature;
 use crate::rules::ids::InvalidName;
 use crate::rules::inbox::StoredSignal;
-use crate::rules::nodes::Nodes;
-use crate::store::Enqueue;
 use crate::task::Job;
 use crate::task::signals::{InvalidSignal, Signal, with_key};
 use crate::task::yielding::yielding;
@@ -59,12 +57,7 @@ impl<T> Sending<T> {
         let (node, name) = (self.to.node.clone(), self.to.name());
         let start = async move {
             let name = name?;
-            let (backend, new) = (node.backend(), NewRun::of::<T>(name.as_str(), &args));
-            let started = match backend.run_later(new, Enqueue::default()).await {
-                Err(RunError::NoQueue(_)) => backend.run(new, false, Nodes::all()).await,
-                enqueued => enqueued,
-            };
-            Ok(started?.of_kind(T::kind()))
+            node.backend().run_or_enqueue(NewRun::of::<T>(name.as_str(), &args)).await
         };
         Self { target: Target::Started(Box::pin(start)), ..self }
     }

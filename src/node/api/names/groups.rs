@@ -12,8 +12,9 @@ use serde::Serialize;
 
 use super::processes::Process;
 use super::{Names, RegisterNameError, Registration};
+use crate::codec;
 use crate::node::shared::mail::MailError;
-use crate::post::{Body, Message};
+use crate::post::{Body, Loss, MAX_BODY, Message};
 use crate::registry::{NameWatch, Registered};
 use crate::rules::ids::Name;
 use crate::rules::names::{Consent, MEMBER};
@@ -93,12 +94,33 @@ impl Names {
 
     /// Sends a message to every member of a group, and returns the number of recipients.
     ///
-    /// Each message is sent as by [`Names::cast`], so the call waits for slow members. The count
-    /// includes members on other nodes that handle no messages.
+    /// Each message is sent as by [`Names::cast`], so the call waits for slow members, unlike
+    /// [`Names::try_publish`]. The count includes members on other nodes that handle no messages.
     pub async fn publish<M: Message + Clone>(&self, group: &str, message: M) -> usize {
         let members = self.members(group);
         let casts = members.iter().map(|member| self.cast_to(member, Body::new(message.clone())));
         join_all(casts).await.into_iter().filter(Result::is_ok).count()
+    }
+
+    /// Like [`Names::publish`], but never waits. It skips each member for which 1,024 messages wait
+    /// already, and all members if the message takes more than 16 MiB.
+    ///
+    /// A skipped member is not counted in the result, and is not told. The node logs a warning, and
+    /// raises `handover_mail_dropped_total`. For a receiver that must learn what it has missed,
+    /// use [`Cx::emit`](crate::Cx::emit).
+    pub fn try_publish<M: Serialize + ?Sized>(&self, group: &str, message: &M) -> usize {
+        let (members, office) = (self.members(group), self.office());
+        match codec::encode(message, MAX_BODY) {
+            Ok(body) => {
+                let send =
+                    |it: &&Registered| office.try_cast(it.session(), it.name(), body.clone());
+                members.iter().filter(send).count()
+            }
+            Err(error) => {
+                office.context().losses.report(Loss::Refused, group, members.len(), error);
+                0
+            }
+        }
     }
 
     /// Sends a message to all processes of a group concurrently, and waits for their replies up to

@@ -12,7 +12,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{Held, Names, RegisterNameError, Registration, free};
 use crate::node::shared::mail::{MailError, PATIENCE, Way};
-use crate::post::{Body, Envelope, Letters, Mailbox, Message, Office, mailbox, misunderstood};
+use crate::post::{Body, Letters, Mailbox, Message, Office};
 use crate::registry::Registered;
 use crate::rules::ids::{Name, SessionId};
 use crate::rules::names::Consent;
@@ -63,20 +63,12 @@ impl Deref for Process {
 /// Takes the mailbox away when the process ends, however that is.
 struct Installed {
     office: Arc<Office>,
-    name: Name,
     mailbox: Mailbox,
-}
-
-impl Installed {
-    fn new(office: &Arc<Office>, name: &Name, mailbox: Mailbox) -> Option<Self> {
-        let installed = office.install(name, mailbox.clone());
-        installed.then(|| Self { office: office.clone(), name: name.clone(), mailbox })
-    }
 }
 
 impl Drop for Installed {
     fn drop(&mut self) {
-        self.office.remove(&self.name, &self.mailbox);
+        self.office.remove(&self.mailbox);
     }
 }
 
@@ -146,12 +138,12 @@ impl Names {
         F: FnMut(M) -> A + Send + 'static,
         A: Future<Output = R> + Send + 'static,
     {
-        let (mailbox, inbox) = mailbox();
         // Before anybody can know of the name.
-        let Some(installed) = Installed::new(self.office(), &name, mailbox) else {
+        let Some((mailbox, inbox)) = self.office().install(&name) else {
             let by = self.me().node.clone();
             return Err(RegisterNameError::Taken { name, by });
         };
+        let installed = Installed { office: Arc::clone(self.office()), mailbox };
         let registration = self.hold(name, meta, consent).await?;
         let held = Held::clone(&registration);
         let task = tokio::spawn(run(inbox, handler, (registration, installed)));
@@ -162,7 +154,7 @@ impl Names {
     ///
     /// The message is delivered at most once; use [`Names::call`] if you need confirmation.
     /// Messages from one sender arrive in order, as long as the name does not move and its node
-    /// stays connected. A message to another node may take at most 62 KiB when encoded. The size of
+    /// stays connected. A message to another node may take at most 16 MiB when encoded. The size of
     /// a local message is not checked.
     ///
     /// If the process's mailbox is full, the call waits for up to 5 s. A slow process therefore
@@ -180,7 +172,7 @@ impl Names {
     /// Sends a message to the process with this name, and waits up to 5 s for the reply.
     ///
     /// If the process is on this node, nothing is encoded. Between nodes, a message or reply larger
-    /// than 62 KiB is refused.
+    /// than 16 MiB is refused.
     ///
     /// # Errors
     /// Each variant of [`MailError`] says whether the message was handled.
@@ -243,35 +235,25 @@ async fn run<M: Message, R: Message, A: Future<Output = R>>(
 ) {
     let mut lost = pin!(registration.lost());
     loop {
-        let next = tokio::select! {
+        let (message, reply) = tokio::select! {
             biased;
             // Another one serves the name: two would answer differently.
             _ = &mut lost => return,
-            next = inbox.recv() => next,
+            next = inbox.receive() => next,
         };
-        let Some((body, reply)) = next.map(Envelope::take_out) else {
-            return;
+        let answer = tokio::select! {
+            biased;
+            _ = &mut lost => return,
+            answer = handler(message) => answer,
         };
-        let result = match body.open() {
-            Ok(message) => tokio::select! {
-                biased;
-                _ = &mut lost => return,
-                answer = handler(message) => Ok(Body::new(answer)),
-            },
-            Err(refused) => Err(refused),
-        };
-        match (reply, result) {
-            (Some(reply), result) => reply.send(result),
-            (None, Err(refused)) => {
-                misunderstood(&refused);
-            }
-            (None, Ok(_)) => {}
+        if let Some(reply) = reply {
+            reply.send(Ok(Body::new(answer)));
         }
     }
 }
 
 impl fmt::Debug for Installed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Installed").field(&self.name).finish()
+        f.debug_tuple("Installed").field(self.mailbox.name()).finish()
     }
 }

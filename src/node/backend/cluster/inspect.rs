@@ -9,6 +9,7 @@ use crate::node::shared::error::{HandleError, NodeClosed};
 use crate::node::shared::local::LocalNode;
 use crate::node::wire::Query;
 use crate::node::wire::question::{Question, Reply};
+use crate::post::attachment::own_state;
 use crate::registry::TaskState;
 use crate::rules::branch::Header;
 use crate::rules::compat::Feature;
@@ -23,12 +24,12 @@ pub(crate) async fn state(task: &TaskRef, info: &TaskInfo) -> Result<Option<Byte
     if task.node.older_node(Feature::Reports).await?.is_some() {
         return Ok(None);
     }
-    task.fetch(Query::State { name, run }).await
+    Ok(task.fetch(Query::State { name, run }).await?.as_ref().map(own_state))
 }
 
 /// The task's state in an encoded checkpoint.
 pub(crate) fn state_in(checkpoint: &Bytes) -> Option<Bytes> {
-    envelope::decode(checkpoint).ok().map(|(_, state)| state)
+    envelope::decode(checkpoint).ok().map(|(_, state)| own_state(&state))
 }
 
 pub(crate) async fn last_header(task: &TaskRef, info: &TaskInfo) -> Option<Header> {

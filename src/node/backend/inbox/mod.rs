@@ -181,7 +181,9 @@ impl Board {
         if !self.tasks.reaches(&entry.session) {
             return Err(silent());
         }
-        match timeout(patience, self.tasks.call(&entry.session, name, Body::new(request))).await {
+        match timeout(patience, self.tasks.call(&entry.session, name, Body::new(request), None))
+            .await
+        {
             Ok(Ok(reply)) => reply.open().map(Some).map_err(|_| silent()),
             _ => Err(silent()),
         }

@@ -249,6 +249,15 @@ impl Backend for LedgerBackend {
         Some(if comes { Wake::Coming } else { Wake::Never })
     }
 
+    async fn stored_checkpoint(
+        &self,
+        name: &Name,
+        run: Uuid,
+    ) -> Result<Option<(Header, Bytes)>, RunError> {
+        let checkpoint = self.0.client.checkpoint(name, run).await?;
+        Ok(checkpoint.and_then(|it| envelope::decode(&it.bytes).ok()))
+    }
+
     async fn committed_progress(&self, task: &TaskRef) -> Option<Committed> {
         self.read_progress(task).await
     }

@@ -15,6 +15,7 @@ use super::LedgerBackend;
 use crate::checkpoint::envelope;
 use crate::node::shared::board::Board;
 use crate::node::shared::unlinked::SILENT;
+use crate::post::attachment::own_state;
 use crate::registry::TaskState;
 use crate::rules::ids::{Kind, Name};
 use crate::store::client::Client;
@@ -244,7 +245,7 @@ impl Sleepers {
             match (work.into_spec(name.clone(), *run), envelope::decode(&checkpoint.bytes)) {
                 (Ok(mut spec), Ok((header, state))) => {
                     spec.args = args;
-                    self.prober.judge(&kind, spec, (&header, &state)).await
+                    self.prober.judge(&kind, spec, (&header, &own_state(&state))).await
                 }
                 _ => Verdict::Misfit,
             };

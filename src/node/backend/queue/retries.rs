@@ -34,7 +34,7 @@ impl RetryQueue for Board {
         let (mut changes, mut pause) = (self.registry.changes_of(&queue), RESEND[0]);
         while let Some(entry) = self.registry.get(&queue).filter(|it| !is_stopped(Some(it.state))) {
             if entry.state == TaskState::Running && self.tasks.reaches(&entry.session) {
-                let call = self.tasks.call(&entry.session, &queue, Body::new(ask.clone()));
+                let call = self.tasks.call(&entry.session, &queue, Body::new(ask.clone()), None);
                 let moved = async {
                     while changes.next().await.is_ok()
                         && self.registry.get(&queue).is_some_and(|it| it.epoch == entry.epoch)

@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use crate::inspect::why::child_in;
 use crate::node::shared::error::HandleError;
+use crate::post::attachment::{Attachment, own_state};
 use crate::rules::branch::Header;
 use crate::rules::family::{self, Handled};
 use crate::rules::ids::{Name, RunId};
@@ -60,7 +61,8 @@ impl RetryRequest<'_> {
                 .map_or(Awaited::None, Awaited::AllBut),
             culprit,
         };
-        let Some(flow) = self.state.and_then(|state| LastState { state, error }.plan(from)) else {
+        let own = self.state.map(own_state);
+        let Some(flow) = own.and_then(|state| LastState { state: &state, error }.plan(from)) else {
             return match from {
                 Some(step) => Err(self.refusal(step, NoRewind::UnknownStep(Vec::new()))),
                 None => Ok(plan),
@@ -76,7 +78,7 @@ impl RetryRequest<'_> {
         plan.needs_culprit = !self.may_be_fixed && !has_other_path;
         (plan.doubt, plan.awaited) = (flow.obstacle, Awaited::OfCalls(flow.children));
         plan.rewound =
-            self.header.zip(flow.state).map(|(last, state)| (successor(last, &state), state));
+            self.header.zip(self.state).zip(flow.state).map(|(last, state)| successor(last, state));
         Ok(plan)
     }
 
@@ -124,12 +126,14 @@ impl RetryRequest<'_> {
     }
 }
 
-/// The header of a state that follows `last`, so that replicas and stores prefer it.
-fn successor(last: &Header, state: &[u8]) -> Header {
-    let mut header =
-        Header { len: state.len() as u64, hash: Header::hash_of(state), ..last.clone() };
+/// The checkpoint of a state that follows the last one, so that replicas and stores prefer it.
+fn successor((last, last_state): (&Header, &Bytes), mut state: Bytes) -> (Header, Bytes) {
+    let mut header = last.clone();
+    let attachment = Attachment::take(&mut header, &mut last_state.clone());
+    (header.len, header.hash) = (state.len() as u64, Header::hash_of(&state));
     header.position.seq = header.position.seq.saturating_add(1);
-    header
+    attachment.attach(&mut header, &mut state);
+    (header, state)
 }
 
 impl RetryPlan {

@@ -77,6 +77,7 @@ fn a_receiver_that_cannot_run_it_after_all_refuses_before_the_task_stops() {
     let record = |kinds: Vec<_>| NodeRecord {
         retires: false,
         applies_deltas: false,
+        serves: false,
         reads_commands: false,
         dismisses: false,
         address: "127.0.0.1:1".parse().unwrap(),
@@ -120,6 +121,7 @@ fn a_receiver_that_cannot_run_it_after_all_refuses_before_the_task_stops() {
         trail: None,
         children: None,
         failure: None,
+        attachment: None,
     };
     world.steps.insert(name("a"), S * 60);
     let state = Bytes::from_static(b"5");

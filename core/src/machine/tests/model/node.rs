@@ -298,6 +298,7 @@ impl Cluster {
             trail: None,
             children: None,
             failure: None,
+            attachment: None,
         };
         Some((header, state))
     }

@@ -198,6 +198,7 @@ impl World {
             wait: None,
             signals: None,
             trail: None,
+            attachment: None,
             children: None,
             failure: (state_version == UndoStage::Begun.version())
                 .then(|| "declined".to_owned().into()),

@@ -151,6 +151,7 @@ impl World {
             inspects: false,
             retires: setup.retires,
             applies_deltas: false,
+            serves: false,
             reads_commands: setup.retires,
             dismisses: false,
         };

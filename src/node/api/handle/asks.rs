@@ -1,0 +1,154 @@
+//! Calls that the library repeats through a crash.
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::Handle;
+use crate::node::api::node::Node;
+use crate::node::backend::messages::Errand;
+use crate::node::backend::starts::NewRun;
+use crate::node::backend::task::TaskRef;
+use crate::node::shared::error::RunError;
+use crate::node::shared::mail::MailError;
+use crate::post::{Body, Message};
+use crate::rules::ids::Name;
+use crate::task::Job;
+
+/// Long enough for the takeover from a node that has fallen silent.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// The pause after a start that has failed for the moment: at first, and at most.
+const RETRY: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(500)];
+
+/// Starts or joins the run of a name, and gives up at a deadline.
+type Start = Box<dyn FnOnce(Node, Name, Duration) -> BoxFuture<'static, Started> + Send>;
+type Started = Result<TaskRef, RunError>;
+
+/// A call that is sent when you `await` it. See [`Handle::ask`].
+#[must_use = "a call is sent only when you `await` it"]
+pub struct Asking<T, R> {
+    to: Handle<T>,
+    message: Body,
+    key: Option<String>,
+    start: Option<Start>,
+    timeout: Duration,
+    answer: PhantomData<fn() -> R>,
+}
+
+impl<T> Handle<T> {
+    /// Calls the task as [`Handle::call`] does, and repeats the call if its node crashes or its
+    /// link breaks. The task's state has the call's effect once.
+    ///
+    /// The call has a key, which the task's checkpoints keep together with the first answer. A
+    /// repetition gets that answer. Only if the state has lost the call too does the task handle
+    /// it again. So answer with [`Request::answer_when_saved`](crate::Request::answer_when_saved),
+    /// and no answered call is lost or doubled.
+    ///
+    /// If you drop the future, the task may still handle the call.
+    ///
+    /// # Errors
+    /// Each variant of [`MailError`] says whether the call was handled. A call is not repeated after
+    /// its step has failed, nor beside a node of 0.2.0, nor for longer than ten minutes.
+    ///
+    /// ```
+    /// # use handover::{Handle, Result, Task};
+    /// async fn say<T: Task<Args = ()>>(room: &Handle<T>, id: &str, line: String) -> Result<usize> {
+    ///     Ok(room.ask(line).key(id).or_start(()).await?)
+    /// }
+    /// ```
+    pub fn ask<M: Message, R: Message>(&self, message: M) -> Asking<T, R> {
+        Asking {
+            to: self.clone(),
+            message: Body::new(message),
+            key: None,
+            start: None,
+            timeout: TIMEOUT,
+            answer: PhantomData,
+        }
+    }
+}
+
+impl<T, R> Asking<T, R> {
+    /// Makes your own repetitions harmless too, from any node: a call whose key the run has seen
+    /// gets the first answer, and the task does not see it.
+    ///
+    /// A run remembers its last 1,024 keys, and up to 256 KiB of their answers. For a key without
+    /// its answer, the call fails with [`MailError::AnswerForgotten`].
+    pub fn key(self, key: impl AsRef<str>) -> Self {
+        Self { key: Some(key.as_ref().to_owned()), ..self }
+    }
+
+    /// First starts the task if its name has no run, as [`Sending::or_start`](super::Sending::or_start)
+    /// does. An ended run is not replaced during its retention.
+    pub fn or_start(self, args: T::Args) -> Self
+    where
+        T: Job,
+    {
+        let start = |node: Node, name: Name, patience| -> BoxFuture<'static, Started> {
+            Box::pin(
+                async move { start(&node, NewRun::of::<T>(name.as_str(), &args), patience).await },
+            )
+        };
+        Self { start: Some(Box::new(start)), ..self }
+    }
+
+    /// Sets the time limit for the whole call, with its start and its repetitions. Default: 30 s.
+    pub fn timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
+    }
+}
+
+impl<T: 'static, R: Message> IntoFuture for Asking<T, R> {
+    type Output = Result<R, MailError>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        let Self { to, message, key, start, timeout, .. } = self;
+        Box::pin(async move {
+            let (began, mut task) = (Instant::now(), to.recipient()?.clone());
+            let is_known = task.entry().is_some_and(|entry| !entry.expired);
+            if let Some(start) = start.filter(|_| !is_known) {
+                let name = task.name.clone();
+                let failed =
+                    |error: RunError| MailError::NotStarted { name, why: error.to_string() };
+                task = start(to.node.clone(), task.name, timeout).await.map_err(failed)?;
+            }
+            let (errand, left) =
+                (Errand::Ask(key.as_deref()), timeout.saturating_sub(began.elapsed()));
+            to.node.backend().send(&task, errand, left, message).await
+        })
+    }
+}
+
+async fn start(node: &Node, new: NewRun<'_>, patience: Duration) -> Started {
+    let (mut last, mut pause) = (RunError::TimedOut, RETRY[0]);
+    let starting = async {
+        loop {
+            match node.backend().run_or_enqueue(new).await {
+                Err(
+                    error @ (RunError::NotUp(_)
+                    | RunError::NotReady
+                    | RunError::Full
+                    | RunError::Refused(_)
+                    | RunError::Superseded
+                    | RunError::TimedOut
+                    | RunError::Store(_)),
+                ) => last = error,
+                started => return started,
+            }
+            sleep(pause).await;
+            pause = (pause * 2).min(RETRY[1]);
+        }
+    };
+    let started = timeout(patience, starting).await;
+    started.unwrap_or(Err(last))
+}
+
+impl<T, R> fmt::Debug for Asking<T, R> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Asking").field("to", &self.to).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,299 @@
+//! A node's copy of a task's events, which all its subscribers on that node read (Rule 40).
+
+mod source;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::Notify;
+use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
+use uuid::Uuid;
+
+use super::Inner;
+use super::task::TaskRef;
+use crate::post::{Batch, EventPosition, Located, Log};
+use crate::rules::ids::Name;
+use crate::rules::time::Time;
+
+/// How long a new subscriber waits to learn the task's last event. After that it begins earlier.
+const SYNC: Duration = Duration::from_secs(2);
+
+/// The newest feed of each name that has subscribers on this node.
+#[derive(Default)]
+pub(crate) struct Feeds(Mutex<BTreeMap<Name, Weak<Feed>>>);
+
+/// Lives as long as it has a reader.
+struct Feed {
+    node: Arc<Inner>,
+    name: Name,
+    buffer: Arc<Buffer>,
+    _source: AbortOnDropHandle<()>,
+}
+
+/// What the source writes, and the readers read.
+#[derive(Default)]
+struct Buffer {
+    state: Mutex<State>,
+    /// A reader wants a new round.
+    wanted: Notify,
+    /// A round has ended.
+    synced: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    /// None until the name has a run.
+    run: Option<Uuid>,
+    /// None until the source has found the run's events, or knows that there are none yet.
+    log: Option<Log>,
+    saved: u64,
+    /// Each new reader asks for a round, in which the source looks at the task anew.
+    wanted_round: u64,
+    synced_round: u64,
+    /// The last round in which the task's own loop has answered. Only that proves a rollback.
+    live_round: u64,
+    end: Option<End>,
+    readers: BTreeMap<u64, Place>,
+}
+
+/// How a feed has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum End {
+    /// The log has the run's last events.
+    Complete,
+    /// The run has emitted nothing that its last node still has.
+    Empty,
+    /// The run's last events may be missing.
+    Incomplete,
+    NodeClosed,
+}
+
+/// A reader's place in a feed. Its key is the round that it has asked for.
+struct Place {
+    /// None until the feed has a log, for a reader that begins at the present.
+    position: Option<EventPosition>,
+    /// The subscriber knows that position, so it must be told if that is rolled back.
+    is_known: bool,
+    saved_only: bool,
+    is_done: bool,
+    waker: Option<Waker>,
+}
+
+/// What a reader gets next.
+pub(crate) enum Item {
+    Event(EventPosition, Bytes),
+    RolledBack(EventPosition),
+    Lagged(Option<u64>),
+}
+
+/// One subscriber.
+pub(crate) struct Reader {
+    feed: Arc<Feed>,
+    round: u64,
+}
+
+impl Reader {
+    /// Begins after a position, or else at the present. Cancel-safe.
+    pub(crate) async fn open(
+        node: &Arc<Inner>,
+        task: &TaskRef,
+        after: Option<EventPosition>,
+        saved_only: bool,
+    ) -> Self {
+        let place = Place {
+            position: after,
+            is_known: after.is_some(),
+            saved_only,
+            is_done: false,
+            waker: None,
+        };
+        let reader = node.feeds.join(node, task, place);
+        let buffer = &reader.feed.buffer;
+        let synced = async {
+            loop {
+                let synced = buffer.synced.notified();
+                if buffer.read(|state| state.synced_round >= reader.round || state.end.is_some()) {
+                    break;
+                }
+                synced.await;
+            }
+        };
+        let _ = timeout(SYNC, synced).await;
+        let mut state = buffer.lock();
+        let (last, has_ended) =
+            (state.log.as_ref().map(|log| log.position(log.last())), state.end.is_some());
+        if let Some(place) = state.readers.get_mut(&reader.round).filter(|_| after.is_none()) {
+            (place.position, place.is_done) = (last, has_ended);
+        }
+        drop(state);
+        reader
+    }
+
+    /// Where the reader stands. It must be told from now on if that is rolled back.
+    pub(crate) fn position(&self) -> Option<EventPosition> {
+        let mut state = self.feed.buffer.lock();
+        let place = state.readers.get_mut(&self.round)?;
+        place.is_known |= place.position.is_some();
+        place.position
+    }
+
+    pub(crate) fn poll(&self, cx: &mut Context<'_>) -> Poll<Option<Item>> {
+        let mut state = self.feed.buffer.lock();
+        let State { log, saved, live_round, end, readers, .. } = &mut *state;
+        let Some(place) = readers.get_mut(&self.round).filter(|it| !it.is_done) else {
+            return Poll::Ready(None);
+        };
+        let is_final = matches!(end, Some(End::Complete));
+        let last = if place.saved_only && !is_final { *saved } else { u64::MAX };
+        let trusts_log = *live_round >= self.round || is_final;
+        if let Some(item) = log.as_ref().and_then(|log| place.advance(log, last, trusts_log)) {
+            return Poll::Ready(Some(item));
+        }
+        let Some(end) = end else {
+            place.waker = Some(cx.waker().clone());
+            return Poll::Pending;
+        };
+        place.is_done = true;
+        let may_have_missed = match end {
+            End::Complete | End::NodeClosed => false,
+            End::Empty => place.is_known && log.is_none(),
+            End::Incomplete => true,
+        };
+        Poll::Ready(may_have_missed.then_some(Item::Lagged(None)))
+    }
+}
+
+impl Place {
+    /// Moves on by one item, but not beyond the event `last`.
+    fn advance(&mut self, log: &Log, last: u64, trusts_log: bool) -> Option<Item> {
+        let position = self.position.as_mut()?;
+        loop {
+            let item = match log.locate(*position) {
+                Located::Continues => {
+                    let next = position.number() + 1;
+                    let event = log.get(next).filter(|_| next <= last)?;
+                    *position = log.position(next);
+                    Item::Event(*position, event.body.clone())
+                }
+                // The log may be older than the position.
+                Located::RolledBack(_) | Located::Lagged(None) if !trusts_log => return None,
+                Located::RolledBack(to) => {
+                    *position = log.position(to);
+                    if !self.is_known {
+                        continue;
+                    }
+                    Item::RolledBack(*position)
+                }
+                Located::Lagged(missed) => {
+                    *position = log.position(log.first());
+                    Item::Lagged(missed)
+                }
+            };
+            self.is_known = true;
+            return Some(item);
+        }
+    }
+}
+
+impl Drop for Reader {
+    fn drop(&mut self) {
+        self.feed.buffer.lock().readers.remove(&self.round);
+    }
+}
+
+impl Feeds {
+    /// Adds a reader to the feed of the task's run, and asks for a round.
+    fn join(&self, node: &Arc<Inner>, task: &TaskRef, place: Place) -> Reader {
+        let run =
+            task.uuid().or_else(|| task.entry().filter(|it| !it.expired).map(|it| it.run.uuid));
+        let mut feeds = self.lock();
+        let known = feeds.get(&task.name).and_then(Weak::upgrade);
+        let fits = |state: &State| {
+            state.end.is_none() && (run.is_none() || state.run.is_none() || state.run == run)
+        };
+        let feed = known.clone().filter(|feed| feed.buffer.read(fits)).unwrap_or_else(|| {
+            let buffer = Arc::new(Buffer::default());
+            buffer.lock().run = run;
+            let source = source::follow(Arc::clone(node), task.clone(), Arc::clone(&buffer));
+            let _source = AbortOnDropHandle::new(tokio::spawn(source));
+            let feed =
+                Arc::new(Feed { node: Arc::clone(node), name: task.name.clone(), buffer, _source });
+            feeds.insert(task.name.clone(), Arc::downgrade(&feed));
+            feed
+        });
+        // Before `known`, whose drop may need the lock.
+        drop(feeds);
+        let mut state = feed.buffer.lock();
+        state.wanted_round += 1;
+        let round = state.wanted_round;
+        state.readers.insert(round, place);
+        drop(state);
+        feed.buffer.wanted.notify_waiters();
+        Reader { feed, round }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Name, Weak<Feed>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Feed {
+    fn drop(&mut self) {
+        let mut feeds = self.node.feeds.lock();
+        if feeds.get(&self.name).is_some_and(|feed| feed.strong_count() == 0) {
+            feeds.remove(&self.name);
+        }
+    }
+}
+
+impl Buffer {
+    /// Adds a batch that was asked for in `round`.
+    fn absorb(&self, batch: Batch, round: u64, is_final: bool) {
+        self.write(|state| {
+            let is_live = batch.closed.is_none() || is_final;
+            let log = state.log.get_or_insert_default();
+            // A loop that has ended, or a checkpoint, may be older than what the readers have.
+            if !is_live && !log.is_extended_by(&batch.page) {
+                return;
+            }
+            log.absorb(batch.page, 0, Time::ZERO);
+            state.saved = batch.saved.min(log.last());
+            if is_live {
+                state.live_round = round;
+            }
+            let mut slowest = u64::MAX;
+            for place in state.readers.values_mut() {
+                let position = place.position.get_or_insert_with(|| log.position(batch.inherited));
+                slowest = slowest.min(position.number());
+            }
+            log.trim(|number, _| number <= slowest);
+        });
+    }
+
+    /// Changes the state, and wakes the readers.
+    fn write(&self, change: impl FnOnce(&mut State)) {
+        let mut state = self.lock();
+        change(&mut state);
+        let wakers: Vec<_> = state.readers.values_mut().filter_map(|it| it.waker.take()).collect();
+        drop(state);
+        wakers.into_iter().for_each(Waker::wake);
+    }
+
+    /// The source has done what it can for this round.
+    fn sync(&self, round: u64) {
+        self.lock().synced_round = round;
+        self.synced.notify_waiters();
+    }
+
+    fn read<T>(&self, read: impl FnOnce(&State) -> T) -> T {
+        read(&self.lock())
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,233 @@
+//! A call from the moment its task receives it until its answer leaves.
+
+use bytes::Bytes;
+
+use super::keys::Outcome;
+use super::{Desk, Outgoing, Papers, State, Status};
+use crate::post::letter::Undelivered;
+use crate::post::losses::Loss;
+use crate::post::mailbox::{Body, Reply};
+
+/// A task refuses calls while it keeps so many keys or held answers, or so many bytes of them.
+const MOST: (usize, usize) = (16_384, 32 << 20);
+/// The most callers that wait for the answer to one key.
+const MAX_WAITERS: usize = 1024;
+/// A step ends after it has received so many messages while answers wait for it.
+const BATCH: u32 = 64;
+
+/// Who gets the answer to a request.
+pub(in crate::post) enum Caller {
+    Plain(Reply),
+    /// The waiters of the call with this key and this id.
+    Keyed(u128, u64),
+}
+
+/// When an answer leaves.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::post) enum Release {
+    AtOnce,
+    WhenSaved,
+}
+
+/// An answer that leaves when its step is saved.
+pub(super) struct Held {
+    pub(super) step: u64,
+    reply: Reply,
+    answer: Result<Bytes, Undelivered>,
+}
+
+impl Desk {
+    /// Notes that the task has received a cast.
+    pub(in crate::post) fn admit_cast(&self) {
+        self.lock().count_message();
+    }
+
+    /// Notes a call that the task is about to receive. None if the task must not see it: it repeats
+    /// a key, or is refused.
+    pub(in crate::post) fn admit(&self, reply: Reply) -> Option<Caller> {
+        let mut state = self.lock();
+        state.count_message();
+        if reply.ticket.is_none() && !state.papers.as_deref().is_some_and(Papers::is_full) {
+            state.unanswered += 1;
+            return Some(Caller::Plain(reply));
+        }
+        drop(state);
+        let admitted = self.edit(|state, outgoing| self.admit_keyed(state, reply, outgoing));
+        admitted.unwrap_or_else(|reply| {
+            let cause = "too many answers wait to be saved, or for their callers";
+            self.context.losses.report(Loss::Full, self.name.as_str(), 1, cause);
+            reply.send(Err(Undelivered::Full));
+            None
+        })
+    }
+
+    /// Returns the reply as an error if the desk is full.
+    fn admit_keyed(
+        &self,
+        state: &mut State,
+        reply: Reply,
+        outgoing: &mut Outgoing,
+    ) -> Result<Option<Caller>, Reply> {
+        let Some(ticket) = reply.ticket.as_deref().copied() else { return Err(reply) };
+        let (step, saved) = (state.step + 1, state.saved);
+        let papers = self.papers(state);
+        papers.keys.confirm(ticket.caller, 0..ticket.floor);
+        let is_full = papers.is_full();
+        let Some(call) = papers.keys.get(ticket.key) else {
+            if is_full {
+                return Err(reply);
+            }
+            let id = papers.keys.add(&ticket, reply, step, self.clock.wall_ms());
+            state.unanswered += 1;
+            return Ok(Some(Caller::Keyed(ticket.key, id)));
+        };
+        if !call.waiters.is_empty() {
+            if call.waiters.len() >= MAX_WAITERS {
+                return Err(reply);
+            }
+            call.waiters.push(reply);
+            return Ok(None);
+        }
+        let answer = match &call.outcome {
+            Outcome::Answered(answer) => Ok(answer.clone()),
+            Outcome::Forgotten => Err(Undelivered::Forgotten),
+            Outcome::Unanswered => Err(Undelivered::Ended),
+        };
+        match (
+            call.needs_save && call.answered > saved && call.outcome != Outcome::Unanswered,
+            call.answered,
+        ) {
+            (true, _) if papers.held.len() >= 2 * MOST.0 => return Err(reply),
+            (true, step) => papers.hold(Held { step, reply, answer }),
+            (false, _) => outgoing.answers.push((reply, answer)),
+        }
+        Ok(None)
+    }
+
+    /// The task has answered a request, or has dropped it.
+    pub(in crate::post) fn settle(&self, caller: Caller, answer: Option<(Body, Release)>) {
+        let (caller, answer) = match (caller, answer) {
+            (Caller::Plain(reply), answer @ (None | Some((_, Release::AtOnce)))) => {
+                reply.send(answer.map(|(answer, _)| answer).ok_or(Undelivered::Ended));
+                let mut state = self.lock();
+                state.unanswered -= 1;
+                if state.status != Status::Running {
+                    self.changed.notify_waiters();
+                }
+                return;
+            }
+            (caller, answer) => (caller, answer.map(|(body, release)| (body.encoded(), release))),
+        };
+        if let Some((Err(Undelivered::Refused(why)), _)) = &answer {
+            self.context.losses.report(Loss::Refused, self.name.as_str(), 1, why);
+        }
+        self.edit(|state, outgoing| {
+            state.unanswered -= 1;
+            let (step, status) = (state.step + 1, state.status);
+            let papers = self.papers(state);
+            let needs_save = matches!(answer, Some((_, Release::WhenSaved)));
+            let replies = match caller {
+                Caller::Plain(reply) => vec![reply],
+                // Its step may have been dropped. The rollback or the close tells the callers.
+                Caller::Keyed(..) if answer.is_none() && status == Status::Stopping => return,
+                Caller::Keyed(key, id) => {
+                    let Some(call) = papers.keys.get(key).filter(|call| call.id == id) else {
+                        return;
+                    };
+                    call.needs_save = needs_save;
+                    let outcome = match &answer {
+                        Some((Ok(answer), _)) => Outcome::Answered(answer.clone()),
+                        Some((Err(_), _)) => Outcome::Forgotten,
+                        None => Outcome::Unanswered,
+                    };
+                    papers.keys.settle(key, outcome, step)
+                }
+            };
+            let answer = answer.map_or(Err(Undelivered::Ended), |(answer, _)| answer);
+            if !needs_save {
+                outgoing.answers.extend(replies.into_iter().map(|reply| (reply, answer.clone())));
+            } else if matches!(status, Status::Running | Status::Stopping) {
+                (papers.promised, papers.batch) = (step, papers.batch.or(Some(0)));
+                for reply in replies {
+                    papers.hold(Held { step, reply, answer: answer.clone() });
+                }
+            } else {
+                outgoing.fail(replies, false);
+            }
+        });
+    }
+
+    /// A caller has received a large answer, so checkpoints need not carry it.
+    pub(in crate::post) fn confirm(&self, caller: u64, number: u64) {
+        if let Some(papers) = &mut self.lock().papers {
+            papers.keys.confirm(caller, number..number.saturating_add(1));
+        }
+    }
+
+    /// Whether the present step should end, because answers wait for its state. True once for each batch.
+    pub(in crate::post) fn ends_step(&self, is_mailbox_empty: bool) -> bool {
+        let mut state = self.lock();
+        let batch = state.papers.as_mut().map(|papers| &mut papers.batch);
+        batch.and_then(|it| it.take_if(|received| is_mailbox_empty || *received >= BATCH)).is_some()
+    }
+
+    /// Whether an answer waits for the end of a further step.
+    pub(crate) fn waits_for_step(&self) -> bool {
+        let state = self.lock();
+        state.papers.as_ref().is_some_and(|it| it.held.iter().any(|held| held.step > state.step))
+    }
+
+    /// Whether a caller waits for something that only a further step, or the task's code, can give.
+    pub(crate) fn is_serving(&self) -> bool {
+        let has_requests = self.lock().unanswered > 0;
+        has_requests || self.waits_for_step()
+    }
+}
+
+impl State {
+    fn count_message(&mut self) {
+        if let Some(received) = self.papers.as_mut().and_then(|papers| papers.batch.as_mut()) {
+            *received += 1;
+        }
+    }
+}
+
+impl Papers {
+    fn is_full(&self) -> bool {
+        let (keys, bytes) = self.keys.size();
+        keys.max(self.held.len()) >= MOST.0 || bytes.max(self.held_bytes) >= MOST.1
+    }
+
+    fn hold(&mut self, held: Held) {
+        self.held_bytes += held.len();
+        self.held.push(held);
+    }
+
+    /// Sends the answers up to the step `saved`. Returns whether there were any.
+    pub(super) fn release(&mut self, saved: u64, outgoing: &mut Outgoing) -> bool {
+        let before = self.held.len();
+        for held in self.held.extract_if(.., |held| held.step <= saved) {
+            self.held_bytes -= held.len();
+            outgoing.answers.push((held.reply, held.answer));
+        }
+        self.held.len() < before
+    }
+
+    /// Fails the held answers of each step for which `is_final` returns a value.
+    pub(super) fn withdraw(
+        &mut self,
+        is_final: impl Fn(u64) -> Option<bool>,
+        outgoing: &mut Outgoing,
+    ) {
+        for held in self.held.extract_if(.., |held| is_final(held.step).is_some()) {
+            self.held_bytes -= held.len();
+            outgoing.fail([held.reply], is_final(held.step) == Some(true));
+        }
+    }
+}
+
+impl Held {
+    fn len(&self) -> usize {
+        self.answer.as_ref().map_or(0, Bytes::len)
+    }
+}

@@ -1,0 +1,424 @@
+//! What one loop of a task owes its callers and subscribers (Rules 39 and 40).
+//!
+//! Each key, held answer and event belongs to a step. The task's `Line` says which steps have
+//! succeeded, are kept, and are committed, and the loop says which are saved. A checkpoint carries
+//! the keys and events of its steps, so they move and roll back with the task's state.
+
+mod answers;
+pub(crate) mod attachment;
+mod events;
+mod keys;
+
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use tokio::sync::Notify;
+use tokio::sync::futures::Notified;
+use uuid::Uuid;
+
+use self::answers::Held;
+pub(super) use self::answers::{Caller, Release};
+use self::attachment::{Attachment, Contents};
+use self::events::Follower;
+pub(crate) use self::events::{Batch, Fetch};
+use self::keys::Keys;
+use super::letter::Undelivered;
+use super::log::{Era, Log};
+use super::mailbox::{Body, Reply};
+use super::office::Context;
+use crate::clock::SharedClock;
+use crate::msgpack;
+use crate::rules::branch::Header;
+use crate::rules::ids::Name;
+use crate::rules::lease::{Epoch, Lease};
+use crate::rules::limits;
+
+/// The most bytes that an encoded attachment takes beside its keys and events.
+const OVERHEAD: usize = 256;
+
+/// The loop that a desk belongs to.
+pub(crate) struct DeskOwner {
+    pub(crate) name: Name,
+    pub(crate) run: Uuid,
+    pub(crate) lease: Lease,
+    pub(crate) clock: SharedClock,
+}
+
+pub(crate) struct Desk {
+    name: Name,
+    run: Uuid,
+    clock: SharedClock,
+    context: Arc<Context>,
+    state: Mutex<State>,
+    changed: Notify,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Status {
+    Running,
+    /// The loop was told to stop, and may drop its step.
+    Stopping,
+    /// No step follows. The answers that are held wait for the record of the run's end.
+    Ending,
+    Stopped,
+}
+
+struct State {
+    status: Status,
+    is_closed: bool,
+    epoch: Epoch,
+    /// Tells this loop from all others.
+    seed: u64,
+    /// The last step that has succeeded.
+    step: u64,
+    /// The last step whose state is encoded.
+    kept: u64,
+    /// The last step that this loop has committed.
+    committed: u64,
+    saved: u64,
+    /// The calls that the task has received, and has neither answered nor dropped.
+    unanswered: usize,
+    /// None until the task has a key, an event, a subscriber or a saved answer: most never do.
+    papers: Option<Box<Papers>>,
+}
+
+#[derive(Default)]
+struct Papers {
+    keys: Keys,
+    held: Vec<Held>,
+    held_bytes: usize,
+    /// Set while answers wait for the end of the present step: the messages received since the first of them.
+    batch: Option<u32>,
+    log: Log,
+    /// None until the first event after a start or a rollback.
+    era: Option<Era>,
+    /// The number of the last event that this loop has started with.
+    inherited: u64,
+    /// The number of the last event that is saved.
+    saved_event: u64,
+    followers: Vec<Follower>,
+    /// See [`Contents`].
+    promised: u64,
+    confirmed: u64,
+    /// The attachment of a step. Every copy of a checkpoint must have the same bytes.
+    attachment: Option<(u64, Attachment)>,
+}
+
+/// Answers that are sent when the desk is unlocked.
+#[derive(Default)]
+struct Outgoing {
+    answers: Vec<(Reply, Result<Bytes, Undelivered>)>,
+    batches: Vec<(Reply, Batch)>,
+}
+
+impl Desk {
+    pub(super) fn new(owner: DeskOwner, context: Arc<Context>) -> Arc<Self> {
+        let DeskOwner { name, run, lease, clock } = owner;
+        let seed = lease.session.nonce.as_u64_pair().1 ^ context.next_number().rotate_left(32);
+        let state = State {
+            status: Status::Running,
+            is_closed: false,
+            epoch: lease.epoch,
+            seed: seed.wrapping_add(lease.epoch.0),
+            step: 0,
+            kept: 0,
+            committed: 0,
+            saved: 0,
+            unanswered: 0,
+            papers: None,
+        };
+        Arc::new(Self {
+            name,
+            run,
+            clock,
+            context,
+            state: Mutex::new(state),
+            changed: Notify::new(),
+        })
+    }
+
+    pub(super) const fn name(&self) -> &Name {
+        &self.name
+    }
+
+    /// Completes at the next change of what the task owes.
+    pub(crate) fn change(&self) -> Notified<'_> {
+        self.changed.notified()
+    }
+
+    /// Whether an acknowledgement may matter to this desk.
+    pub(crate) fn is_used(&self) -> bool {
+        self.lock().papers.is_some()
+    }
+
+    /// Begins from the checkpoint of `step`, with its attachment. Call it before the first step.
+    pub(crate) fn start_from(&self, step: u64, attachment: Attachment, is_saved: bool) {
+        let mut state = self.lock();
+        (state.step, state.kept, state.committed) = (step, step, 0);
+        state.saved = if is_saved { step } else { 0 };
+        state.papers = (attachment != Attachment::None).then(|| {
+            let Contents { keys, events, saved, promised, confirmed } =
+                attachment.contents().unwrap_or_default();
+            let mut log = Log::default();
+            log.absorb(events::of_run(events, self.run), step, self.clock.boot());
+            Box::new(Papers {
+                keys: Keys::restore(keys, step),
+                inherited: log.last(),
+                saved_event: if is_saved { log.last() } else { saved.min(log.last()) },
+                log,
+                promised,
+                confirmed,
+                attachment: Some((step, attachment)),
+                ..Papers::default()
+            })
+        });
+    }
+
+    /// Follows the task's line: the last step that has succeeded, and the last one that is kept.
+    pub(crate) fn stepped(&self, step: u64, kept: u64) {
+        let mut state = self.lock();
+        if step > state.step {
+            state.papers.iter_mut().for_each(|papers| papers.batch = None);
+        }
+        (state.step, state.kept) = (step, kept);
+    }
+
+    pub(crate) fn reepoch(&self, epoch: Epoch) {
+        self.lock().epoch = epoch;
+    }
+
+    pub(crate) fn committed(&self, step: u64) {
+        self.lock().committed = step;
+    }
+
+    /// Whether a caller or a subscriber waits for a step that has succeeded to be saved.
+    pub(crate) fn is_waited_for(&self) -> bool {
+        self.is_waited_for_in(&self.lock())
+    }
+
+    /// Whether a commit is due at once. Only one is on its way at a time, so that answers share it.
+    pub(crate) fn wants_commit(&self) -> bool {
+        let state = self.lock();
+        state.committed <= state.saved && self.is_waited_for_in(&state)
+    }
+
+    fn is_waited_for_in(&self, state: &State) -> bool {
+        state.papers.as_ref().is_some_and(|papers| {
+            papers.held.iter().any(|held| held.step <= state.step)
+                || (papers.log.last_of(state.step) > papers.saved_event
+                    && papers.followers.iter().any(|it| it.wants_saved(self.clock.boot())))
+        })
+    }
+
+    /// Whether a checkpoint of the last step would carry more than one of `step`.
+    pub(crate) fn has_changed_since(&self, step: u64) -> bool {
+        let state = self.lock();
+        state
+            .papers
+            .as_ref()
+            .is_some_and(|it| it.promised > step || it.keys.has_changed_since(step))
+    }
+
+    /// A replica or the store has the state of `step`.
+    pub(crate) fn saved(&self, step: u64) {
+        if self.lock().saved < step {
+            self.edit(|state, outgoing| state.save(step, outgoing));
+        }
+    }
+
+    /// Undoes what the steps after the kept one have done.
+    pub(crate) fn roll_back(&self) {
+        self.edit(State::roll_back);
+    }
+
+    /// From now on a dropped request may belong to a dropped step, so a keyed call is repeated elsewhere.
+    pub(crate) fn stopping(&self) {
+        let mut state = self.lock();
+        if state.status == Status::Running {
+            state.status = Status::Stopping;
+        }
+    }
+
+    /// The run ends: with its last step if that has `succeeded`, and otherwise with the kept step.
+    pub(crate) fn end(&self, succeeded: bool) {
+        self.edit(|state, outgoing| {
+            match succeeded {
+                true => state.step += 1,
+                false => state.roll_back(outgoing),
+            }
+            state.status = Status::Ending;
+        });
+    }
+
+    /// Sends the answers that wait for the run's end, if that `is_recorded`. Otherwise their calls have failed.
+    pub(crate) fn ended(&self, is_recorded: bool) {
+        self.edit(|state, outgoing| {
+            if state.status == Status::Ending {
+                if is_recorded {
+                    state.kept = state.step;
+                    state.save(state.step, outgoing);
+                }
+                state.stop(outgoing);
+            }
+        });
+    }
+
+    /// The loop has ended. Returns false if the desk was closed before.
+    pub(super) fn close(&self) -> bool {
+        self.edit(|state, outgoing| {
+            if state.status != Status::Ending {
+                state.stop(outgoing);
+            }
+            !std::mem::replace(&mut state.is_closed, true)
+        })
+    }
+
+    /// The bytes that a closed desk keeps. None if nobody can need the desk.
+    pub(super) fn remains(&self) -> Option<usize> {
+        let state = self.lock();
+        let papers = state.papers.as_ref()?;
+        let is_needed =
+            papers.log.last() > 0 || !papers.followers.is_empty() || !papers.held.is_empty();
+        let events = (papers.log.last() - papers.log.first()) as usize;
+        is_needed.then(|| papers.log.bytes() + events * size_of::<super::log::Entry>())
+    }
+
+    /// Drops what has expired. Call it about once a second.
+    pub(crate) fn tidy(&self) {
+        if let Some(papers) = &mut self.lock().papers {
+            papers.keys.expire(self.clock.wall_ms());
+            papers.trim(self.clock.boot());
+        }
+    }
+
+    /// Adds the keys and events up to its step to a checkpoint.
+    pub(crate) fn attach_to(&self, header: &mut Header, state: &mut Bytes) {
+        let step = header.position.seq;
+        let attachment = self.lock().papers.as_mut().map(|papers| {
+            let known = papers.attachment.take().filter(|(of, _)| *of == step);
+            let new = || (step, self.attachment(papers, header, state.len()));
+            let known = known.unwrap_or_else(new);
+            papers.attachment.insert(known).1.clone()
+        });
+        attachment.unwrap_or_default().attach(header, state);
+    }
+
+    /// Whether an older node is present, and could not read the checkpoint of `step`.
+    pub(crate) fn excludes_older_node(&self, step: u64) -> bool {
+        let state = self.lock();
+        let attachment = state.papers.as_ref().and_then(|papers| papers.attachment.as_ref());
+        matches!(attachment, Some((of, Attachment::BehindState(_))) if *of == step)
+            && self.context.older_node().is_some()
+    }
+
+    fn attachment(&self, papers: &Papers, header: &Header, state_len: usize) -> Attachment {
+        let (step, in_header) = (header.position.seq, attachment::room_in(header));
+        let behind = match self.context.older_node() {
+            Some(_) => 0,
+            // The last state of a failed run must fit with its header.
+            None => limits::STATE.saturating_sub(state_len + (128 << 10) + attachment::FOOTER),
+        };
+        let Some(mut room) = in_header.max(behind).checked_sub(OVERHEAD) else {
+            return Attachment::None;
+        };
+        let keys = papers.keys.records(step, &mut room);
+        let events = papers.page_for(step, room, self.clock.boot());
+        if keys.is_empty() && papers.log.last_of(step) == 0 && papers.promised == 0 {
+            return Attachment::None;
+        }
+        let (promised, confirmed) = (papers.promised.min(step), papers.confirmed);
+        match msgpack::encode(&Contents {
+            keys,
+            events,
+            saved: papers.saved_event,
+            promised,
+            confirmed,
+        }) {
+            Ok(bytes) if bytes.len() <= in_header => Attachment::InHeader(bytes),
+            Ok(bytes) if bytes.len() <= behind => Attachment::BehindState(bytes),
+            _ => Attachment::None,
+        }
+    }
+
+    /// Changes the state, and then tells the callers, the subscribers and the loop.
+    fn edit<T>(&self, change: impl FnOnce(&mut State, &mut Outgoing) -> T) -> T {
+        let (mut state, mut outgoing) = (self.lock(), Outgoing::default());
+        let result = change(&mut state, &mut outgoing);
+        debug_assert!(state.kept <= state.step, "a state is kept after its step");
+        self.serve_followers(&mut state, &mut outgoing);
+        drop(state);
+        for (reply, answer) in outgoing.answers {
+            reply.send(answer.map(Body::Encoded));
+        }
+        for (reply, batch) in outgoing.batches {
+            reply.send(msgpack::encode(&batch).map(Body::Encoded).map_err(Undelivered::refused));
+        }
+        self.changed.notify_waiters();
+        result
+    }
+
+    fn papers<'a>(&self, state: &'a mut State) -> &'a mut Papers {
+        let log = || Log::new(events::tag(self.run));
+        state.papers.get_or_insert_with(|| Box::new(Papers { log: log(), ..Papers::default() }))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl State {
+    fn save(&mut self, step: u64, outgoing: &mut Outgoing) {
+        self.saved = self.saved.max(step.min(self.kept));
+        let Some(papers) = &mut self.papers else { return };
+        let saved_event = papers.log.last_of(self.saved);
+        let has_released = papers.release(self.saved, outgoing);
+        if has_released || saved_event > papers.saved_event {
+            papers.confirmed = self.saved.min(papers.promised);
+        }
+        papers.saved_event = papers.saved_event.max(saved_event);
+    }
+
+    fn roll_back(&mut self, outgoing: &mut Outgoing) {
+        let (failed, kept) = (self.step + 1, self.kept);
+        self.step = kept;
+        let Some(papers) = &mut self.papers else { return };
+        if papers.log.last() > papers.log.last_of(kept) {
+            papers.log.truncate(papers.log.last_of(kept));
+            papers.era = None;
+        }
+        (papers.promised, papers.batch) = (papers.promised.min(kept), None);
+        // A call that has made a step fail must not be repeated until the run has no attempt left.
+        let has_failed = |step| self.status == Status::Running && step >= failed;
+        papers.withdraw(|step| (step > kept).then(|| has_failed(step)), outgoing);
+        let waiters = papers.keys.roll_back(kept);
+        outgoing.fail(waiters, has_failed(failed));
+    }
+
+    fn stop(&mut self, outgoing: &mut Outgoing) {
+        self.status = Status::Stopped;
+        self.roll_back(outgoing);
+        if let Some(papers) = &mut self.papers {
+            papers.withdraw(|_| Some(false), outgoing);
+            outgoing.fail(papers.keys.clear(), false);
+            papers.attachment = None;
+        }
+    }
+}
+
+impl Outgoing {
+    /// Tells callers that no answer comes. Keyed calls are repeated, unless the failure `is_final`.
+    fn fail(&mut self, replies: impl IntoIterator<Item = Reply>, is_final: bool) {
+        self.answers.extend(replies.into_iter().map(|reply| {
+            let may_repeat = reply.ticket.is_some() && !is_final;
+            (reply, Err(if may_repeat { Undelivered::Interrupted } else { Undelivered::Ended }))
+        }));
+    }
+}
+
+impl fmt::Debug for Desk {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Desk").field(&self.name).finish()
+    }
+}

@@ -1,0 +1,202 @@
+//! The way in which one loop of a task takes its messages.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+use futures_util::future::OptionFuture;
+use tokio::time::{Instant, sleep_until};
+
+use super::desk::{Desk, DeskOwner};
+use super::mailbox::{Mailbox, Message};
+use super::office::Office;
+use super::request::Request;
+
+/// The mailbox and the desk of a running task.
+pub(crate) struct Inbox {
+    office: Arc<Office>,
+    desk: Arc<Desk>,
+    /// Empty until the task first looks for a message: most tasks never do.
+    mailbox: OnceLock<Mailbox>,
+    /// Concurrent readers are served in order.
+    turn: tokio::sync::Mutex<()>,
+    /// The present step has looked for a message.
+    was_read: AtomicBool,
+    has_left: AtomicBool,
+    /// None unless the task may become a row when it is idle.
+    idleness: Mutex<Option<Box<Idleness>>>,
+}
+
+struct Idleness {
+    after: Duration,
+    /// When the task is idle, unless a message comes first.
+    at: Instant,
+    /// The present step was told that the task is idle.
+    is_reported: bool,
+}
+
+impl Inbox {
+    pub(crate) fn new(office: Arc<Office>, owner: DeskOwner) -> Self {
+        Self {
+            desk: Desk::new(owner, office.context()),
+            office,
+            mailbox: OnceLock::new(),
+            turn: tokio::sync::Mutex::new(()),
+            was_read: AtomicBool::new(false),
+            has_left: AtomicBool::new(false),
+            idleness: Mutex::new(None),
+        }
+    }
+
+    pub(crate) const fn desk(&self) -> &Arc<Desk> {
+        &self.desk
+    }
+
+    /// Lets subscribers read the task's events. Call it once the loop has the task's checkpoint.
+    pub(crate) fn open_desk(&self) {
+        self.office.open_desk(&self.desk);
+    }
+
+    /// The next message, where one is there and nobody else waits for it.
+    pub(crate) fn try_receive<M: Message>(&self) -> Option<Request<M>> {
+        self.was_read.store(true, Ordering::Relaxed);
+        let _turn = self.turn.try_lock().ok()?;
+        self.take()
+    }
+
+    /// Returns the next message. Concurrent callers are served in order. None if the step is to
+    /// end, because answers wait for its state or because the task is idle. Cancel-safe.
+    pub(crate) async fn receive<M: Message>(&self) -> Option<Request<M>> {
+        self.was_read.store(true, Ordering::Relaxed);
+        let _turn = self.turn.lock().await;
+        loop {
+            let (arrival, change) = (self.mailbox().map(Mailbox::arrival), self.desk.change());
+            if self.desk.ends_step(false) {
+                return None;
+            }
+            if let Some(request) = self.take() {
+                return Some(request);
+            }
+            if self.desk.ends_step(true) {
+                return None;
+            }
+            let idle_at = self.idleness().as_ref().filter(|it| !it.is_reported).map(|it| it.at);
+            // Boxed, so that the wait of other tasks stays small.
+            let idle = idle_at.map(|at| Box::pin(sleep_until(at)));
+            tokio::select! {
+                biased;
+                Some(()) = OptionFuture::from(arrival) => {}
+                () = change => {}
+                Some(()) = OptionFuture::from(idle) => {
+                    self.idleness().iter_mut().for_each(|it| it.is_reported = true);
+                    return None;
+                }
+            }
+        }
+    }
+
+    fn take<M: Message>(&self) -> Option<Request<M>> {
+        loop {
+            let (message, reply) = self.mailbox()?.take()?;
+            self.idleness().iter_mut().for_each(|it| it.restart());
+            let Some(reply) = reply else {
+                self.desk.admit_cast();
+                return Some(Request::cast(message));
+            };
+            if let Some(caller) = self.desk.admit(reply) {
+                return Some(Request::call(message, Arc::clone(&self.desk), caller));
+            }
+        }
+    }
+
+    /// Resets [`Inbox::was_read`] and [`Inbox::is_idle`].
+    pub(crate) fn begin_step(&self) {
+        self.was_read.store(false, Ordering::Relaxed);
+        self.idleness().iter_mut().filter(|it| it.is_reported).for_each(|it| it.restart());
+    }
+
+    /// Whether the present or last step has looked for a message.
+    pub(crate) fn was_read(&self) -> bool {
+        self.was_read.load(Ordering::Relaxed)
+    }
+
+    /// Makes the task idle whenever it has had no message for `after`, or at the start for `first`.
+    pub(crate) fn idle_after(&self, after: Duration, first: Duration) {
+        let idleness = Idleness { after, at: Instant::now() + first, is_reported: false };
+        *self.idleness() = Some(Box::new(idleness));
+    }
+
+    /// Whether the last step has ended because the task is idle.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.idleness().as_ref().is_some_and(|it| it.is_reported)
+    }
+
+    /// The time until the task is idle. None without [`Inbox::idle_after`].
+    pub(crate) fn idle_in(&self) -> Option<Duration> {
+        self.idleness().as_ref().map(|it| it.at.saturating_duration_since(Instant::now()))
+    }
+
+    /// Accepts messages from now on.
+    pub(crate) fn listen(&self) {
+        self.mailbox();
+    }
+
+    /// Completes once a message waits, or an answer waits for a step. Cancel-safe.
+    pub(crate) async fn needs_step(&self) {
+        loop {
+            let (arrival, change) = (self.mailbox().map(Mailbox::arrival), self.desk.change());
+            if !self.is_empty() || self.desk.waits_for_step() {
+                return;
+            }
+            tokio::select! {
+                biased;
+                Some(()) = OptionFuture::from(arrival) => {}
+                () = change => {}
+            }
+        }
+    }
+
+    /// Whether no message waits.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.has_left.load(Ordering::Acquire) || self.mailbox.get().is_none_or(Mailbox::is_empty)
+    }
+
+    /// None once the task takes no more messages here.
+    fn mailbox(&self) -> Option<&Mailbox> {
+        let attend = || self.office.attend(self.desk.name());
+        (!self.has_left.load(Ordering::Acquire)).then(|| self.mailbox.get_or_init(attend))
+    }
+
+    /// The task takes no more messages here. Calls that wait go back, and casts follow the task.
+    pub(crate) fn leave(&self) {
+        if !self.has_left.swap(true, Ordering::AcqRel)
+            && let Some(mailbox) = self.mailbox.get()
+        {
+            self.office.leave(mailbox);
+        }
+    }
+
+    /// The task's loop has ended.
+    pub(crate) fn close(&self) {
+        self.leave();
+        if self.desk.close() {
+            self.office.close_desk(&self.desk);
+        }
+    }
+
+    fn idleness(&self) -> MutexGuard<'_, Option<Box<Idleness>>> {
+        self.idleness.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Idleness {
+    fn restart(&mut self) {
+        (self.at, self.is_reported) = (Instant::now() + self.after, false);
+    }
+}
+
+impl Drop for Inbox {
+    fn drop(&mut self) {
+        self.close();
+    }
+}

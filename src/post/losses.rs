@@ -1,0 +1,58 @@
+//! Counts and logs the messages that a node drops or refuses.
+
+use std::fmt::Display;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use metrics::counter;
+use tokio::time::Instant;
+
+use crate::error::one_line;
+
+/// The shortest time between two log lines about the same kind of loss.
+const LOG_EVERY: Duration = Duration::from_secs(1);
+
+/// Why a message was dropped or refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Loss {
+    Link,
+    Unknown,
+    Undecodable,
+    Full,
+    Refused,
+}
+
+impl Loss {
+    /// Raises the metric, without a log line.
+    pub(super) fn count(self, messages: usize) {
+        let why = match self {
+            Self::Link => "link",
+            Self::Unknown => "unknown",
+            Self::Undecodable => "undecodable",
+            Self::Full => "full",
+            Self::Refused => "refused",
+        };
+        counter!("handover_mail_dropped_total", "why" => why).increment(messages as u64);
+    }
+}
+
+/// For each kind of loss: the time of the last log line, and the losses since then.
+#[derive(Debug, Default)]
+pub(crate) struct Losses(Mutex<[(Option<Instant>, usize); 5]>);
+
+impl Losses {
+    /// Reports the loss of messages to or from `name`.
+    pub(crate) fn report(&self, loss: Loss, name: &str, messages: usize, cause: impl Display) {
+        loss.count(messages);
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (logged, unlogged) = &mut all[loss as usize];
+        if logged.is_some_and(|at| at.elapsed() < LOG_EVERY) {
+            *unlogged += messages;
+            return;
+        }
+        *logged = Some(Instant::now());
+        let unsaid = std::mem::take(unlogged);
+        drop(all);
+        tracing::warn!(target: "handover::node", name, messages, unsaid, "a message was not delivered: {}", one_line(cause));
+    }
+}

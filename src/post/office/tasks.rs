@@ -1,0 +1,268 @@
+//! What the office of tasks does beyond that of names: it keeps their desks, and holds the casts that
+//! have yet to follow their tasks (Rule 41).
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use dashmap::Entry;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::Office;
+use crate::post::desk::Desk;
+use crate::post::letter::{Purpose, Ticket, Undelivered};
+use crate::post::mailbox::{Body, Mailbox, Reply};
+use crate::rules::ids::{Name, SessionId};
+
+/// The desks of ended loops stay for their events: so many, with so many bytes.
+const CLOSED_DESKS: (usize, usize) = (4096, 32 << 20);
+/// How long a sender remembers where its last cast to a task went, at least.
+const LAST_CAST: Duration = Duration::from_secs(60);
+
+const CLOSED: &str = "the node that held it has closed";
+
+#[derive(Default)]
+pub(super) struct Tasks {
+    desks: Mutex<Desks>,
+    strays: Mutex<Strays>,
+    strays_changed: Notify,
+    /// The keyed calls of this node that may still be repeated.
+    asking: Mutex<BTreeSet<(Name, u64)>>,
+    last_casts: Mutex<LastCasts>,
+}
+
+#[derive(Default)]
+struct LastCasts {
+    /// Where this node's last cast to each task went, and when.
+    casts: BTreeMap<Name, (SessionId, Instant)>,
+    /// Their number after the last sweep.
+    swept: usize,
+}
+
+#[derive(Default)]
+struct Desks {
+    all: BTreeMap<Name, Arc<Desk>>,
+    /// The oldest first, each with its bytes.
+    closed: VecDeque<(Arc<Desk>, usize)>,
+    closed_bytes: usize,
+}
+
+/// The unattended mailboxes.
+#[derive(Default)]
+struct Strays {
+    /// Those that nobody forwards yet.
+    new: Vec<Mailbox>,
+    /// The names of all.
+    names: BTreeSet<Name>,
+    /// Nobody forwards casts any more.
+    is_closed: bool,
+}
+
+/// A keyed call, for as long as it may be repeated.
+pub(crate) struct Asking<'a> {
+    office: &'a Office,
+    name: &'a Name,
+    pub(crate) ticket: Ticket,
+}
+
+impl Drop for Asking<'_> {
+    fn drop(&mut self) {
+        lock(&self.office.tasks.asking).remove(&(self.name.clone(), self.ticket.number));
+    }
+}
+
+impl Office {
+    /// Gives a task's loop its mailbox, with the casts that have waited for the task here.
+    pub(in crate::post) fn attend(&self, name: &Name) -> Mailbox {
+        let new = || Mailbox::new(name.clone(), Arc::clone(&self.line.context.losses), true);
+        match self.boxes.entry(name.clone()) {
+            Entry::Occupied(held) if held.get().attend() => held.get().clone(),
+            entry => entry.insert(new()).clone(),
+        }
+    }
+
+    /// A task's loop takes no more messages.
+    pub(in crate::post) fn leave(&self, mailbox: &Mailbox) {
+        mailbox.leave();
+        match mailbox.close_if_spent() {
+            true => self.remove(mailbox),
+            false => self.add_stray(mailbox.clone()),
+        }
+    }
+
+    /// The mailbox for a cast to a task that may not be here.
+    pub(super) fn mailbox_for_cast(&self, name: &Name) -> Mailbox {
+        let new = match self.boxes.entry(name.clone()) {
+            Entry::Occupied(held) if !held.get().is_closed() => return held.get().clone(),
+            entry => {
+                let losses = Arc::clone(&self.line.context.losses);
+                entry.insert(Mailbox::new(name.clone(), losses, false)).clone()
+            }
+        };
+        self.add_stray(new.clone());
+        new
+    }
+
+    fn add_stray(&self, mailbox: Mailbox) {
+        let mut strays = lock(&self.tasks.strays);
+        if strays.is_closed {
+            drop(strays);
+            mailbox.drop_casts(CLOSED);
+        } else if strays.names.insert(mailbox.name().clone()) {
+            strays.new.push(mailbox);
+            self.tasks.strays_changed.notify_waiters();
+        }
+    }
+
+    /// Waits for unattended mailboxes that nobody forwards yet. Cancel-safe.
+    pub(crate) async fn new_strays(&self) -> Vec<Mailbox> {
+        self.until(|strays| (!strays.new.is_empty()).then(|| std::mem::take(&mut strays.new))).await
+    }
+
+    /// Waits until every cast has followed its task, or was dropped. Cancel-safe.
+    pub(crate) async fn without_strays(&self) {
+        self.until(|strays| (strays.names.is_empty() || strays.is_closed).then_some(())).await;
+    }
+
+    async fn until<T>(&self, check: impl Fn(&mut Strays) -> Option<T>) -> T {
+        loop {
+            let changed = self.tasks.strays_changed.notified();
+            if let Some(found) = check(&mut lock(&self.tasks.strays)) {
+                return found;
+            }
+            changed.await;
+        }
+    }
+
+    /// Ends the forwarding for a name, or returns the mailbox that still has casts to forward.
+    pub(crate) fn finish_stray(&self, name: &Name) -> Option<Mailbox> {
+        let mut strays = lock(&self.tasks.strays);
+        if let Some(mailbox) = self.mailbox(name) {
+            if mailbox.close_if_spent() {
+                self.remove(&mailbox);
+            } else if mailbox.is_unattended() {
+                return Some(mailbox);
+            }
+        }
+        strays.names.remove(name);
+        self.tasks.strays_changed.notify_waiters();
+        None
+    }
+
+    /// Drops and reports the casts that have yet to follow their tasks.
+    pub(crate) fn drop_strays(&self, cause: &str) {
+        let names = lock(&self.tasks.strays).names.clone();
+        names.iter().filter_map(|name| self.mailbox(name)).for_each(|it| it.drop_casts(cause));
+    }
+
+    /// The node has closed.
+    pub(crate) fn stop_forwarding(&self) {
+        lock(&self.tasks.strays).is_closed = true;
+        self.drop_strays(CLOSED);
+        self.tasks.strays_changed.notify_waiters();
+    }
+
+    /// Notes where a cast to a task has gone.
+    pub(crate) fn note_cast(&self, name: &Name, to: &SessionId) {
+        let LastCasts { casts, swept } = &mut *lock(&self.tasks.last_casts);
+        casts.insert(name.clone(), (to.clone(), Instant::now()));
+        if casts.len() > 2 * (*swept).max(512) {
+            casts.retain(|_, (_, at)| at.elapsed() < LAST_CAST);
+            *swept = casts.len();
+        }
+    }
+
+    /// The node that may still hold casts of this node to a task, which now runs `on` another one.
+    pub(crate) fn earlier_holder(&self, name: &Name, on: &SessionId) -> Option<SessionId> {
+        let LastCasts { casts, .. } = &*lock(&self.tasks.last_casts);
+        casts.get(name).map(|(to, _)| to).filter(|to| *to != on).cloned()
+    }
+
+    /// That node holds none any more.
+    pub(crate) fn forget_holder(&self, name: &Name, holder: &SessionId) {
+        let LastCasts { casts, .. } = &mut *lock(&self.tasks.last_casts);
+        if casts.get(name).is_some_and(|(to, _)| to == holder) {
+            casts.remove(name);
+        }
+    }
+
+    /// Gives a call its identity. `key` is the user's.
+    pub(crate) fn ask<'a>(
+        &'a self,
+        (me, name): (&SessionId, &'a Name),
+        key: Option<&str>,
+        patience: Duration,
+    ) -> Asking<'a> {
+        let mut asking = lock(&self.tasks.asking);
+        let (caller, number) = (me.nonce.as_u64_pair().1, self.context().next_number());
+        let oldest = asking.range((name.clone(), 0)..(name.clone(), number)).next();
+        let own = u128::from(caller) << 64 | u128::from(number);
+        let ticket = Ticket {
+            key: key.map_or(own, |key| xxh3_128(key.as_bytes())),
+            is_named: key.is_some(),
+            caller,
+            number,
+            floor: oldest.map_or(number, |(_, oldest)| *oldest),
+            patience_ms: u32::try_from(patience.as_millis()).unwrap_or(u32::MAX),
+        };
+        asking.insert((name.clone(), number));
+        Asking { office: self, name, ticket }
+    }
+
+    pub(in crate::post) fn open_desk(&self, desk: &Arc<Desk>) {
+        let replaced = lock(&self.tasks.desks).all.insert(desk.name().clone(), Arc::clone(desk));
+        replaced.inspect(|desk| desk.ended(false));
+    }
+
+    /// Keeps the desk of an ended loop for a while, if it has events or answers.
+    pub(in crate::post) fn close_desk(&self, desk: &Arc<Desk>) {
+        let remains = desk.remains();
+        let mut desks = lock(&self.tasks.desks);
+        let Some(bytes) = remains else { return desks.forget(desk) };
+        desks.closed.push_back((Arc::clone(desk), bytes));
+        desks.closed_bytes += bytes;
+        while desks.closed.len() > 1
+            && (desks.closed.len() > CLOSED_DESKS.0 || desks.closed_bytes > CLOSED_DESKS.1)
+            && let Some((oldest, bytes)) = desks.closed.pop_front()
+        {
+            desks.closed_bytes -= bytes;
+            desks.forget(&oldest);
+        }
+    }
+
+    /// Sends the answers of a run's last step if its end `is_recorded`. Otherwise the task has been lost here.
+    pub(crate) fn run_ended(&self, name: &Name, is_recorded: bool) {
+        self.desk(name).inspect(|desk| desk.ended(is_recorded));
+    }
+
+    fn desk(&self, name: &Name) -> Option<Arc<Desk>> {
+        lock(&self.tasks.desks).all.get(name).cloned()
+    }
+
+    /// Handles a letter that is not for the task's own code.
+    pub(super) fn serve(&self, from: &SessionId, name: &Name, purpose: Purpose, reply: Reply) {
+        match (purpose, self.desk(name)) {
+            (Purpose::Flush, _) => {
+                let holds_casts = self.mailbox(name).is_some_and(|it| it.is_unattended());
+                reply.send(Ok(Body::new(holds_casts)));
+            }
+            (Purpose::Fetch(fetch), Some(desk)) => desk.fetch(from, fetch, reply),
+            (Purpose::Confirm(caller, number), Some(desk)) => desk.confirm(caller, number),
+            _ => reply.send(Err(Undelivered::Unknown)),
+        }
+    }
+}
+
+impl Desks {
+    fn forget(&mut self, desk: &Arc<Desk>) {
+        if self.all.get(desk.name()).is_some_and(|known| Arc::ptr_eq(known, desk)) {
+            self.all.remove(desk.name());
+        }
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

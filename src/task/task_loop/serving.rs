@@ -1,0 +1,124 @@
+//! What a loop does for its callers and subscribers when it starts, moves or ends (Rules 39 and 40).
+
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use super::holding::{must_go, overdue};
+use super::resting::STAY;
+use super::sleep::Sleep;
+use super::{TaskLoop, committed, room};
+use crate::rules::time::Time;
+use crate::task::capacity::Rank;
+use crate::task::orders::{Halt, changed};
+
+/// How long a task that stops for another reason than a move waits for its answers to be saved.
+const LAST_SAVE: Duration = Duration::from_secs(1);
+/// How long the end of a run waits for the nodes that follow it to fetch its last events.
+const LAST_EVENTS: Duration = Duration::from_secs(1);
+
+impl TaskLoop {
+    /// Call it once the loop has its checkpoint.
+    pub(super) fn begin_serving(&self) {
+        let inbox = &self.cx.shared().inbox;
+        inbox.open_desk();
+        let has_ledger = self.wires.hold.as_ref().is_some_and(|it| it.client().has_ledger());
+        if let Some(after) = self.manners.idle_after.filter(|_| has_ledger) {
+            inbox.idle_after(after, after.max(STAY));
+        }
+    }
+
+    /// The task is about to stop. Waits for its open calls first, and returns true if they need
+    /// another step. `asleep` is the delay before that step.
+    pub(super) async fn serves_on(&mut self, asleep: Option<Sleep>) -> bool {
+        let shared = std::sync::Arc::clone(self.cx.shared());
+        let desk = shared.inbox.desk();
+        // The library's own tasks hold requests that their callers repeat.
+        if self.spec.kind.is_internal() || !(desk.is_serving() || desk.is_waited_for()) {
+            return false;
+        }
+        shared.inbox.leave();
+        shared.leaves.cancel();
+        self.wires.slots.lend(&self.spec.name);
+        let began = *self.serving_since.get_or_insert(self.wires.now());
+        loop {
+            let change = desk.change();
+            let (may_step, until) = self.time_to_serve(began);
+            let is_serving = may_step && desk.is_serving();
+            if self.wires.now() >= until || !(is_serving || desk.is_waited_for()) {
+                break;
+            }
+            let is_due = desk.wants_commit() && self.line.is_uncommitted();
+            let wakes_at = asleep.map(|it| it.until).filter(|at| *at > self.wires.now());
+            let is_free = self.held_by().is_none() && shared.paused_by().is_none();
+            if is_serving && is_free && !is_due && (wakes_at.is_none() || desk.waits_for_step()) {
+                if let Some(pause) = self.pace.next_pause().filter(|_| self.has_served_on) {
+                    let _ = timeout(pause, change).await;
+                }
+                if !desk.is_serving() {
+                    continue;
+                }
+                if !shared.seat.take(Rank::Begun) {
+                    shared.seat.overdraw();
+                }
+                self.has_served_on = true;
+                self.prepare_signals(asleep);
+                return true;
+            }
+            let wait = self.wires.until(wakes_at.map_or(until, |at| at.min(until)));
+            let may_commit = is_due && self.wires.is_permitted();
+            tokio::select! {
+                biased;
+                room = room(&self.wires.events, Duration::ZERO), if may_commit => {
+                    if self.wires.is_permitted()
+                        && let Some(event) = committed(&mut self.line, &self.meters, self.wires.now(), false)
+                    {
+                        room.send(event);
+                    }
+                }
+                () = changed(&mut self.wires.orders) => {}
+                () = changed(&mut self.wires.permit) => {}
+                () = change => {}
+                () = sleep(wait) => {}
+            }
+        }
+        if !self.must_stop() && !self.takes_slot() {
+            must_go(&mut self.wires, &self.spec.name, self.line.kept_len()).await;
+        }
+        false
+    }
+
+    /// Whether further steps may begin for the open calls, and until when the task waits for them.
+    fn time_to_serve(&mut self, began: Time) -> (bool, Time) {
+        let grace = began + self.manners.closure_grace;
+        match self.obey().0 {
+            Some(Halt::By(end)) if self.cx.draining() => (true, end.min(grace)),
+            // The task is paused or cancelled, or another copy goes on.
+            Some(Halt::By(end)) => (false, end.min(began + LAST_SAVE)),
+            _ => (true, grace),
+        }
+    }
+
+    /// The run ends. Gives the nodes that follow it their last events first, since this node may exit next.
+    pub(super) async fn end_serving(&mut self, has_succeeded: bool) {
+        let desk = std::sync::Arc::clone(self.cx.shared().inbox.desk());
+        desk.end(has_succeeded);
+        if !desk.owes_last_events() {
+            return;
+        }
+        let fetched = async {
+            loop {
+                let change = desk.change();
+                if !desk.owes_last_events() {
+                    break;
+                }
+                change.await;
+            }
+        };
+        tokio::select! {
+            biased;
+            _ = timeout(LAST_EVENTS, fetched) => {}
+            () = overdue(&mut self.wires) => {}
+        }
+    }
+}
