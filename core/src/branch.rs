@@ -393,9 +393,9 @@ impl Header {
 
 /// The newest checkpoint of each branch of one run, and of each older version of the state in it
 /// (pinned), in ascending order of position and writer, so that what was learnt in another order
-/// compares equal.
+/// compares equal. The machine and the checkpoint store share each header.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Branches(Vec<Header>);
+pub struct Branches(Vec<Arc<Header>>);
 
 /// What became of a checkpoint that was offered to [`Branches`].
 #[derive(Clone, Debug, PartialEq)]
@@ -417,7 +417,7 @@ impl Branches {
 
     /// The branches' newest checkpoints.
     pub fn iter(&self) -> impl Iterator<Item = &Header> {
-        self.0.iter()
+        self.0.iter().map(Arc::as_ref)
     }
 
     /// The only one, if there is no other.
@@ -434,21 +434,22 @@ impl Branches {
     }
 
     /// Takes a checkpoint in, dropping what it replaces.
-    pub fn admit(&mut self, header: Header) -> Admission {
+    pub fn admit(&mut self, header: impl Into<Arc<Header>>) -> Admission {
+        let header = header.into();
         let stays = |kept: &Header| {
             kept.replaces(&header) || planted(Bug::OlderCheckpoint) && header.replaces(kept)
         };
-        if self.0.iter().any(stays) {
+        if self.iter().any(stays) {
             return Admission::Known;
         }
         let mut superseded: Vec<Header> =
-            self.0.extract_if(.., |kept| header.replaces(kept)).collect();
+            self.0.extract_if(.., |kept| header.replaces(kept)).map(Arc::unwrap_or_clone).collect();
         // What is pinned must not keep work out.
         if self.0.len() >= Self::MAX
             && let Some(pin) =
                 self.0.iter().position(|old| header.descends_from(old) || self.is_continued(old))
         {
-            superseded.push(self.0.remove(pin));
+            superseded.push(Arc::unwrap_or_clone(self.0.remove(pin)));
         }
         if self.0.len() >= Self::MAX {
             return Admission::Full;
@@ -462,23 +463,23 @@ impl Branches {
 
     /// The checkpoints of older versions that are kept beside a newer one of their line.
     pub fn pinned(&self) -> impl Iterator<Item = &Header> {
-        self.0.iter().filter(|old| self.is_continued(old))
+        self.iter().filter(|old| self.is_continued(old))
     }
 
     fn is_continued(&self, old: &Header) -> bool {
-        self.0.iter().any(|other| other != old && other.descends_from(old))
+        self.iter().any(|other| other != old && other.descends_from(old))
     }
 
     /// Forgets one of the branches' newest checkpoints: reconciled, or found to be damaged.
     pub fn remove(&mut self, position: Position, writer: &SessionId) -> Option<Header> {
         let at = self.0.iter().position(|kept| kept.key() == (position, writer))?;
-        Some(self.0.remove(at))
+        Some(Arc::unwrap_or_clone(self.0.remove(at)))
     }
 
     /// The branch a taker continues from by default: more progress if all say, else the most
     /// commits, then the highest position and writer. Within a branch the last one: progress may begin anew.
     pub fn best(&self) -> Option<&Header> {
-        let newest = || self.0.iter().filter(|header| !self.is_continued(header));
+        let newest = || self.iter().filter(|header| !self.is_continued(header));
         let all_say = newest().all(|header| header.progress.is_some());
         newest().max_by(|a, b| {
             let done = |header: &Header| match (&header.progress, all_say) {
@@ -506,24 +507,21 @@ impl Branches {
         floor: Option<&Ancestor>,
         reads: impl Fn(u32) -> bool,
     ) -> Option<&Header> {
-        let fits = |header: &&Header| {
+        let fits = |header: &&Arc<Header>| {
             floor.is_none_or(|floor| header.contains(floor)) && reads(header.state_version)
         };
         let best = Self(self.0.iter().filter(fits).cloned().collect()).best().cloned()?;
-        self.0.iter().find(|header| **header == best)
+        self.iter().find(|header| **header == best)
     }
 
     /// Forgets one checkpoint: it could not be stored, or not be read.
     pub fn drop_exact(&mut self, header: &Header) {
-        self.0.retain(|kept| kept != header);
+        self.0.retain(|kept| **kept != *header);
     }
 
     /// Forgets what a checkpoint replaces, itself included, and names it.
     pub fn drop_replaced(&mut self, header: &Header) -> Vec<Header> {
-        let (replaced, rest) =
-            std::mem::take(&mut self.0).into_iter().partition(|kept| header.replaces(kept));
-        self.0 = rest;
-        replaced
+        self.0.extract_if(.., |kept| header.replaces(kept)).map(Arc::unwrap_or_clone).collect()
     }
 }
 

@@ -55,7 +55,8 @@ where
             if let Some(count) = items.size_hint().filter(|count| *count > MAX) {
                 return Err(over(count, MAX));
             }
-            let mut list = Vec::new();
+            // Short lists are kept for each task, so they get no spare room. A longer hint is not trusted.
+            let mut list = Vec::with_capacity(items.size_hint().unwrap_or(0).min(4));
             while let Some(item) = items.next_element()? {
                 if list.len() >= MAX {
                     return Err(over(list.len() + 1, MAX));

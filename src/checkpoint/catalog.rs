@@ -1,6 +1,7 @@
 //! What a store holds, without the bytes, and what each write does to it: the same for all stores.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::{StoreError, Write};
 use crate::rules::branch::{Admission, Branches, Header, Position};
@@ -24,8 +25,9 @@ pub(super) struct Run {
     pub(super) heads: Branches,
     /// The checkpoint before a branch's newest, by the newest.
     pub(super) spares: BTreeMap<CheckpointKey, Header>,
-    pub(super) desired: Option<Desired>,
-    pub(super) deaths: StoredDeaths,
+    pub(super) desired: Option<Box<Desired>>,
+    /// None if there is nothing to say, as for nearly every run.
+    deaths: Option<Box<StoredDeaths>>,
     pub(super) end: Option<(Box<StoredEnd>, bool)>,
     /// Some of its checkpoints are damaged.
     pub(super) damaged: bool,
@@ -38,10 +40,18 @@ impl Run {
             heads: Branches::default(),
             spares: BTreeMap::new(),
             desired: None,
-            deaths: StoredDeaths::default(),
+            deaths: None,
             end: None,
             damaged: false,
         }
+    }
+
+    pub(super) fn deaths(&self) -> StoredDeaths {
+        self.deaths.as_deref().cloned().unwrap_or_default()
+    }
+
+    pub(super) fn set_deaths(&mut self, deaths: StoredDeaths) {
+        self.deaths = (deaths != StoredDeaths::default()).then(|| Box::new(deaths));
     }
 
     pub(super) fn find(&self, position: Position, writer: &SessionId) -> Option<&Header> {
@@ -146,8 +156,8 @@ impl Catalog {
                 spec: run.spec.clone(),
                 checkpoints: run.heads.iter().cloned().collect(),
                 damaged: run.damaged,
-                desired: run.desired.clone(),
-                deaths: run.deaths.clone(),
+                desired: run.desired.as_deref().cloned(),
+                deaths: run.deaths(),
                 end: run.end.clone().map(|(end, output)| (*end, output)),
             })
             .collect()
@@ -179,7 +189,7 @@ impl Catalog {
         }
     }
 
-    fn put(&mut self, spec: &Spec, header: &Header) -> Result<Plan, StoreError> {
+    fn put(&mut self, spec: &Spec, header: &Arc<Header>) -> Result<Plan, StoreError> {
         if (&header.name, header.run) != (&spec.name, spec.run) {
             return Err(StoreError::Invalid(
                 "the run's specification does not match the checkpoint",
@@ -195,7 +205,7 @@ impl Catalog {
         let record = if known.is_some() { Change::Keep } else { Change::Write };
         let mut plan = Plan { insert: true, record, ..Plan::default() };
         let run = self.runs.entry(run_key).or_insert_with(|| Box::new(Run::new(spec.clone())));
-        match run.heads.admit(header.clone()) {
+        match run.heads.admit(Arc::clone(header)) {
             Admission::Known => return Ok(Plan::default()),
             Admission::Full => return Err(StoreError::TooManyBranches(Branches::MAX)),
             Admission::Kept { mut superseded } => {
@@ -216,13 +226,13 @@ impl Catalog {
     fn keep(&mut self, spec: &Spec, desired: Option<&Desired>, deaths: &StoredDeaths) -> Plan {
         let run_key = (spec.name.clone(), spec.run);
         let known = self.runs.get(&run_key);
-        let same = |run: &Run| run.desired.as_ref() == desired && run.deaths == *deaths;
+        let same = |run: &Run| run.desired.as_deref() == desired && run.deaths() == *deaths;
         if known.is_some_and(|run| run.end.is_some() || same(run)) {
             return Plan::default();
         }
         let run = self.runs.entry(run_key).or_insert_with(|| Box::new(Run::new(spec.clone())));
-        run.desired = desired.cloned();
-        run.deaths = deaths.clone();
+        run.desired = desired.cloned().map(Box::new);
+        run.set_deaths(deaths.clone());
         Plan { record: Change::Write, ..Plan::default() }
     }
 
@@ -263,7 +273,7 @@ impl Catalog {
         };
         plan.everything = claim.phase != Phase::Failed;
         run.desired = None;
-        run.deaths = StoredDeaths::default();
+        run.deaths = None;
         run.end = Some((Box::new(end.clone()), output || kept));
         Ok(plan)
     }

@@ -344,7 +344,7 @@ fn what_is_no_checkpoint_is_refused(fresh: Fresh<'_>) {
         Err(StoreError::Unfit(FrameError::TooLarge { .. }))
     ));
     for contradiction in [
-        Write::Put { spec: spec("b", 1), header: honest, state: state(1, 50) },
+        Write::Put { spec: spec("b", 1), header: honest.into(), state: state(1, 50) },
         Write::End { end: end("a", 3, Phase::Running), spec: spec("a", 1), output: None },
         Write::End { end: end("a", 3, Phase::Finished), spec: spec("a", 2), output: None },
     ] {

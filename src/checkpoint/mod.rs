@@ -27,6 +27,7 @@ mod worker;
 use std::fmt;
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -95,6 +96,7 @@ pub(crate) trait CheckpointStore: fmt::Debug + Send + Sync + 'static {
 
 /// A change.
 #[derive(Clone, Debug)]
+#[allow(clippy::large_enum_variant, reason = "a write waits in a box")]
 pub(crate) enum Write {
     /// Keep a checkpoint, instead of those that its line contains. One that is known already, or
     /// contained in one that is, changes nothing.
@@ -102,7 +104,7 @@ pub(crate) enum Write {
         /// What it is of.
         spec: Spec,
         /// Its header.
-        header: Header,
+        header: Arc<Header>,
         /// The state.
         state: Bytes,
     },

@@ -121,7 +121,7 @@ pub(crate) fn put(task: &str, epoch: u64, seq: u64, state: &Bytes) -> Write {
 pub(crate) fn put_as(header: Header, state: &Bytes) -> Write {
     Write::Put {
         spec: Spec { run: header.run, ..spec(header.name.as_str(), 1) },
-        header,
+        header: header.into(),
         state: state.clone(),
     }
 }

@@ -111,6 +111,9 @@ impl Entry {
     pub(crate) fn of(claim: &Claim, revision: Option<String>, before: Option<&Self>) -> Self {
         let state = TaskState::of(&claim.phase);
         let holder = &claim.session.node;
+        let mut replicas = claim.replicas.clone();
+        // What was taken over names its new holder, who kept it for the old one.
+        replicas.retain(|node| node != holder);
         let ran_on = match state {
             TaskState::Running => Some(claim.session.clone()),
             // It starts afresh from here.
@@ -128,8 +131,7 @@ impl Entry {
             state,
             revision,
             note: claim.note.clone(),
-            // What was taken over names its new holder, who kept it for the old one.
-            replicas: claim.replicas.iter().filter(|node| *node != holder).cloned().collect(),
+            replicas,
             expired: claim.expired,
             ran_on,
             retired: None,

@@ -27,7 +27,8 @@ const SHARDS: usize = 16;
 /// The map behind `whereis`, written by the control loop alone.
 #[derive(Debug)]
 pub(crate) struct Registry {
-    entries: DashMap<Name, Entry, RandomState>,
+    /// Boxed: up to half of a hash map is empty.
+    entries: DashMap<Name, Box<Entry>, RandomState>,
     retired: retired::Retired,
     /// None once the node has closed, which ends the watchers' streams.
     changes: Mutex<Option<broadcast::Sender<Change>>>,
@@ -55,7 +56,7 @@ impl Registry {
     }
 
     fn live(&self, name: &Name) -> Option<Entry> {
-        self.entries.get(name).map(|entry| entry.clone())
+        self.entries.get(name).map(|entry| Entry::clone(&entry))
     }
 
     /// The tasks under a prefix that are in gossip or have left it lately, in the order of names.
@@ -74,7 +75,7 @@ impl Registry {
             .entries
             .iter()
             .filter(|entry| entry.name.as_str().starts_with(prefix))
-            .map(|entry| entry.clone())
+            .map(|entry| Entry::clone(&entry))
             .collect();
         found.sort_unstable_by(|a, b| a.name.as_str().cmp(b.name.as_str()));
         found
@@ -108,7 +109,7 @@ impl Registry {
                 self.retired.note(name);
                 self.entries.remove(name);
             }
-            Some(entry) => drop(self.entries.insert(name.clone(), entry)),
+            Some(entry) => drop(self.entries.insert(name.clone(), Box::new(entry))),
             None => drop(self.entries.remove(name)),
         }
         self.tell(Change { name: name.clone(), event });
@@ -117,7 +118,7 @@ impl Registry {
     /// Something was found on this node's disk that nobody has been heard of yet.
     pub(crate) fn found(&self, entry: Entry) {
         let name = entry.name.clone();
-        self.entries.insert(name.clone(), entry);
+        self.entries.insert(name.clone(), Box::new(entry));
         self.tell(Change { name, event: None });
     }
 

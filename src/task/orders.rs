@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use futures_util::future::Either;
 use tokio::sync::{mpsc, watch};
 
 use super::hold::Hold;
@@ -104,11 +105,16 @@ impl Gate {
 }
 
 /// Polls a task's code only while the gate is open; always, if there is none.
-pub(crate) async fn gated<F: Future>(gate: Option<Gate>, code: F) -> F::Output {
+pub(crate) fn gated<F: Future>(gate: Option<Gate>, code: F) -> impl Future<Output = F::Output> {
+    match gate {
+        None => Either::Left(code),
+        // Boxed, so that the loop of a task without a gate stays small.
+        Some(gate) => Either::Right(Box::pin(while_open(gate, code))),
+    }
+}
+
+async fn while_open<F: Future>(gate: Gate, code: F) -> F::Output {
     let mut code = pin!(code);
-    let Some(gate) = gate else {
-        return code.await;
-    };
     let (mut permit, mut orders) = (gate.permit.clone(), gate.orders.clone());
     loop {
         let polled = poll_fn(|cx| match gate.is_open() {

@@ -68,6 +68,10 @@ impl Polls {
         if seen.len() == seen.capacity() {
             seen.retain(|seen| seen.turns.strong_count() > 0);
         }
+        if seen.is_empty() {
+            // Most tasks have only their loop, and a vector would make room for four.
+            seen.reserve_exact(1);
+        }
         seen.push(Seen { turns: Arc::downgrade(&turns), at: 0, same: 0 });
         drop(seen);
         Watched { turns, future: Box::pin(future) }

@@ -692,26 +692,29 @@ async fn supervised(
     events: mpsc::Sender<Event>,
     (over, told): (Arc<AtomicBool>, Arc<AtomicBool>),
 ) {
-    let last = match AssertUnwindSafe(task.run()).catch_unwind().await {
+    // The event is boxed, and waits outside `send`: each copy would add 1 KiB to every task's future.
+    let last = match AssertUnwindSafe(task.run().map(Box::new)).catch_unwind().await {
         Ok(last) => last,
         Err(panic) => {
             shared.life.cancel();
             shared.tracker.wait().await;
-            Event::Ended {
+            Box::new(Event::Ended {
                 name: shared.spec.name.clone(),
                 epoch: orders.borrow().lease.epoch,
                 outcome: Outcome::Failed(Error::panicked("the task", &*panic).to_string()),
                 last: None,
-            }
+            })
         }
     };
     shared.life.cancel();
-    if !matches!(last, Event::Ended { .. }) {
+    if !matches!(*last, Event::Ended { .. }) {
         shared.inbox.desk().ended(false);
     }
     shared.inbox.close();
     shared.seat.leave();
     over.store(true, Ordering::Release);
-    let _ = events.send(last).await;
+    if let Ok(room) = events.reserve().await {
+        room.send(*last);
+    }
     told.store(true, Ordering::Release);
 }

@@ -1,5 +1,6 @@
 //! Actions: all that the machine has the node do.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -147,7 +148,7 @@ pub enum Action {
         /// What it is of.
         spec: Spec,
         /// Its header.
-        header: Header,
+        header: Arc<Header>,
         /// The state.
         state: Bytes,
         /// To be repeated in the answer.

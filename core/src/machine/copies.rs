@@ -44,6 +44,10 @@ impl Copies {
     }
 
     pub(crate) fn acknowledge(&mut self, by: &SessionId, position: Position) {
+        if self.acked.is_empty() {
+            // A map would make room for four, and most tasks have two replicas.
+            self.acked = LiteMap::with_capacity(self.to.len());
+        }
         let newest = self.acked.entry(by.clone()).or_default();
         *newest = (*newest).max(position);
     }

@@ -21,7 +21,7 @@ use crate::time::Time;
 #[derive(Clone, Debug)]
 pub(crate) enum Doing {
     /// Asking every live peer (Rule 13).
-    Settling(Settling),
+    Settling(Box<Settling>),
     /// Settled; looking for its state (Rule 20).
     Finding(Finding),
     /// Settled; the state is on its way from a peer or the store.

@@ -1,6 +1,7 @@
 //! One name on this node, from its first claim to its last record.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use litemap::LiteMap;
@@ -34,7 +35,7 @@ pub(crate) struct Local {
     /// Where its state may be, by the claim it was taken from.
     pub prior: Prior,
     /// The newest commit of it under my lease, or the one it was started from or is kept with.
-    pub latest: Option<Header>,
+    pub latest: Option<Arc<Header>>,
     /// Its bytes, while they are on their way to a replica or a target.
     pub bytes: Option<Bytes>,
     /// A flow's record, as its last loop here has left it.
@@ -47,7 +48,7 @@ pub(crate) struct Local {
     /// From when on it may be numbered above a run of the same job whose node has died (Rule 8).
     pub outlives: Option<Time>,
     /// The handover under way.
-    pub hand: Option<Hand>,
+    pub hand: Option<Box<Hand>>,
     /// Who has voted for my claim (Rule 25).
     pub votes: Votes,
 }
@@ -341,16 +342,16 @@ impl Local {
 
     /// Whether it is offered to this session.
     pub(crate) fn is_offered_to(&self, session: &SessionId) -> bool {
-        self.hand.as_ref().is_some_and(|hand| hand.to == *session)
+        self.hand.as_deref().is_some_and(|hand| hand.to == *session)
     }
 
     /// The target that has accepted it.
     pub(crate) fn target(&self) -> Option<&SessionId> {
-        self.hand.as_ref().filter(|hand| hand.accepted).map(|hand| &hand.to)
+        self.hand.as_deref().filter(|hand| hand.accepted).map(|hand| &hand.to)
     }
 
     /// The version of the state in its newest commit.
     pub(crate) fn version(&self) -> Option<u32> {
-        self.latest.as_ref().map(|header| header.state_version)
+        self.latest.as_deref().map(|header| header.state_version)
     }
 }

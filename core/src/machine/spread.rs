@@ -141,7 +141,7 @@ impl<'a> Spread<'a> {
             let protection = self.protection(holder, peer);
             choices.iter_mut().for_each(|choice| choice.note_holder(peer, protection));
         }
-        let mut chosen = Vec::new();
+        let mut chosen = Vec::with_capacity(wanted.min(choices.len()));
         while chosen.len() < limits::OF_ONE {
             if chosen.len() >= wanted {
                 choices.retain(|choice| !choice.is_covered && !choice.doubts.are_grave());

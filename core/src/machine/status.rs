@@ -49,7 +49,7 @@ impl<'a> Own<'a> {
 
     /// The header of the newest checkpoint that this node has.
     pub fn latest(self) -> Option<&'a Header> {
-        self.task.local.as_deref()?.latest.as_ref()
+        self.task.local.as_deref()?.latest.as_deref()
     }
 
     /// When its run ended, if it has.

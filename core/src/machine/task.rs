@@ -76,7 +76,7 @@ pub(crate) struct Task {
     /// Sessions that asked about it, until their claim is visible or they are gone (Rule 13).
     pub askers: BTreeSet<SessionId>,
     /// This build could not read that run, with the version of the order that was known then.
-    pub unread_here: Option<(RunId, u64)>,
+    pub unread_here: Option<Box<(RunId, u64)>>,
     /// This node tried to take it and others came before it: until when it does not try again.
     pub left_to_others: Option<Time>,
     /// It is vacant, and its owner's mode is unknown here.

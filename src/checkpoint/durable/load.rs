@@ -306,8 +306,8 @@ impl Scan {
             let output = self.outputs.contains(&rows::run_key(&run_key))
                 || has_failed && self.outputs.contains(&rows::long_key(&run_key));
             let mut run = Run::new(record.spec);
-            run.desired = record.desired;
-            run.deaths = record.deaths;
+            run.desired = record.desired.map(Box::new);
+            run.set_deaths(record.deaths);
             run.end = record.end.map(|end| (Box::new(end), output));
             restore_branches(&mut run, self.checkpoints.remove(&run_key).unwrap_or_default());
             catalog.restore(run_key, Some(run));

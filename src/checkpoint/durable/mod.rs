@@ -264,8 +264,8 @@ impl Inner {
         let run = self.catalog.get(run_key).ok_or(StoreError::Invalid("the run is unknown"))?;
         let record = Record {
             spec: run.spec.clone(),
-            desired: run.desired.clone(),
-            deaths: run.deaths.clone(),
+            desired: run.desired.as_deref().cloned(),
+            deaths: run.deaths(),
             end: run.end.as_ref().map(|(end, _)| (**end).clone()),
         };
         Ok(record.seal()?)

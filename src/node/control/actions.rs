@@ -116,7 +116,7 @@ impl Control {
             }
             Action::Store { spec, header, state, from } => {
                 self.note_progress(&header);
-                let answer = Written::Checkpoint { header: Box::new(header.clone()), from };
+                let answer = Written::Checkpoint { header: Box::new(Header::clone(&header)), from };
                 let write = Write::Put { spec, header, state };
                 self.ask_store(Pending::Write(answer), Request::Write(Box::new(write)));
             }
@@ -204,7 +204,8 @@ impl Control {
 
     fn put<R: Serialize>(&mut self, table: Table, name: &Name, record: Option<&R>) {
         let bytes = match record.map(wire::encode).transpose() {
-            Ok(bytes) => bytes,
+            // Gossip keeps the record, so the encoder's spare capacity is given back.
+            Ok(bytes) => bytes.as_deref().map(Bytes::copy_from_slice),
             Err(error) => {
                 tracing::error!(target: "handover::gossip", ?name, %error, "a record cannot be encoded");
                 return;

@@ -370,7 +370,7 @@ impl Task {
                     return self.start(env, from);
                 }
                 let why = self.why_no_node(env, &spec, Some(header.state_version));
-                self.edit(|local| local.latest = Some(header));
+                self.edit(|local| local.latest = Some(header.into()));
                 if !self.keep_instead(env) {
                     self.park(env, false, &why);
                 }
@@ -426,7 +426,7 @@ impl Task {
             self.remint(env);
         }
         let Some(local) = &mut self.local else { return };
-        local.latest.clone_from(&header);
+        local.latest = header.clone().map(Into::into);
         if let Some(header) = &header {
             // They need not be sent what they have.
             let have = local.prior.holders.iter().filter(|(_, held)| held.is(header));

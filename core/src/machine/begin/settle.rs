@@ -78,7 +78,7 @@ impl Task {
         let until = env.now.at + env.patience(env.config.timing.convergence());
         let (asked, waiting, past) = (BTreeSet::new(), BTreeSet::new(), Past::Unknown);
         let ask_all_at = witnesses.is_some().then(|| until.min(env.now.at + witnesses::PATIENCE));
-        let doing = Doing::Settling(Settling {
+        let doing = Doing::Settling(Box::new(Settling {
             ask_all_at,
             asked,
             waiting,
@@ -87,7 +87,7 @@ impl Task {
             since: env.now.at,
             past,
             until,
-        });
+        }));
         self.set_spec(spec.clone());
         self.replace_local(env, Local { prior, ..Local::new(draft, spec, doing, arrival) });
         let mut ask = witnesses.unwrap_or_else(|| env.members.asked().cloned().collect());
@@ -222,7 +222,9 @@ impl Task {
     /// The nodes of the callers look the name up next, so they are asked beside the witnesses.
     pub(crate) fn ask_callers(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
-        let Doing::Settling(Settling { ask_all_at: Some(_), .. }) = local.doing else { return };
+        if !matches!(&local.doing, Doing::Settling(settling) if settling.ask_all_at.is_some()) {
+            return;
+        }
         let nodes = local.callers.iter().filter_map(|caller| match caller {
             Caller::There(session, _) => Some(session.clone()),
             Caller::Here(_) | Caller::Waking(_) => None,

@@ -191,7 +191,7 @@ impl Task {
     /// The loser has stopped: its branch is kept here and at the winner.
     pub(crate) fn yielded(&mut self, env: &mut Env, to: &SessionId) {
         let Some(local) = &mut self.local else { return };
-        let (branch, state) = (local.latest.clone(), local.bytes.take());
+        let (branch, state) = (local.latest.as_deref().cloned(), local.bytes.take());
         self.close(env, Last::RELEASED);
         let Some(claim) = self.local.as_deref().map(Local::claim) else { return };
         let Some(header) = branch else { return };

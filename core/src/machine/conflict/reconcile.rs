@@ -118,7 +118,7 @@ impl Task {
     fn besides<'a>(&'a self, local: &'a Local) -> impl Iterator<Item = &'a Header> {
         let held = self.held.get(&local.draft.run);
         let is_mine = |h: &&Header| {
-            local.latest.as_ref().is_some_and(|mine| {
+            local.latest.as_deref().is_some_and(|mine| {
                 // What a line may have forgotten is a branch if it has come further.
                 let behind = mine.position.seq >= h.position.seq;
                 mine.descends_from(h) || behind && mine.contains(&h.point())
@@ -149,12 +149,13 @@ impl Task {
         strays.retain(|stray| env.reads(&stray.kind, stray.state_version));
         let Some(local) = &mut self.local else { return };
         let Some(phase) = local.doing.same_phase() else { return };
-        let wanted: Vec<Header> = local.latest.iter().cloned().chain(strays).collect();
+        let wanted: Vec<Header> =
+            local.latest.as_deref().cloned().into_iter().chain(strays).collect();
         let longest = wanted.iter().map(|header| header.len).max().unwrap_or_default();
         let until = env.now.at + transfer_time(longest);
         // The store may have refused what was sealed here.
         let loaded: Vec<(Header, Bytes)> =
-            local.latest.clone().zip(local.bytes.take()).into_iter().collect();
+            local.latest.as_deref().cloned().zip(local.bytes.take()).into_iter().collect();
         let missing = wanted.iter().filter(|header| loaded.iter().all(|(of, _)| of != *header));
         let missing: Vec<Header> = missing.cloned().collect();
         local.doing =
@@ -225,7 +226,7 @@ impl Task {
         let branches: Vec<Header> =
             reconciling.branches().into_iter().map(|(header, _)| header).collect();
         let outlives = local.outlives.is_some_and(|due| due <= env.now.at);
-        let latest = local.latest.clone();
+        let latest = local.latest.as_deref().cloned();
         // Without the bytes of its own line it looks for them as a taker does, and asks again later.
         let own = latest.as_ref().is_none_or(|own| branches.contains(own));
         let (Some(chosen), true) = (chosen, own) else {

@@ -203,7 +203,8 @@ impl Task {
     fn replicate_sealed(&mut self, env: &mut Env) {
         let targets = self.replica_targets(env);
         let local = self.local.as_deref().filter(|local| matches!(local.doing, Doing::Kept(_)));
-        let sealed = local.and_then(|local| local.latest.clone().zip(local.bytes.clone()));
+        let sealed =
+            local.and_then(|local| local.latest.as_deref().cloned().zip(local.bytes.clone()));
         if let Some((header, state)) = sealed {
             self.replicate_now(env, targets, &header, &state);
         }
@@ -217,7 +218,7 @@ impl Task {
             let spec = local.spec.clone();
             // A paused flow can be cancelled when its state is no longer at hand.
             local.record = FlowRecord::at(&header, Some(&state)).map(Box::new);
-            local.latest = Some(header.clone());
+            local.latest = Some(header.clone().into());
             local.bytes = Some(state.clone());
             self.keep(env, &spec, header, state, None);
         }

@@ -19,7 +19,7 @@ impl Task {
     /// The encoded record of the run that ends here now.
     pub(super) fn take_record(&mut self, env: &Env, phase: &Phase) -> Option<Bytes> {
         let local = self.local.as_deref_mut()?;
-        let last = || FlowRecord::at(local.latest.as_ref()?, local.bytes.as_ref());
+        let last = || FlowRecord::at(local.latest.as_deref()?, local.bytes.as_ref());
         let mut record = local.record.take().map(|record| *record).or_else(last)?;
         let run = local.draft.run;
         if self.is_in_ledger(env) {

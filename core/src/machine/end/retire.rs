@@ -179,7 +179,7 @@ impl Task {
         let (claim, in_ledger) = (local.claim(), self.is_in_ledger(env));
         let last = self.last_progress.as_deref().filter(|(run, _)| *run == claim.run);
         let progress = last.map(|(_, progress)| progress.clone());
-        let progress = progress.or_else(|| local.latest.as_ref()?.progress.clone());
+        let progress = progress.or_else(|| local.latest.as_deref()?.progress.clone());
         let context = local.spec.context.clone().filter(|_| !in_ledger);
         let end = self.end.as_deref().filter(|end| end.claim.run == claim.run);
         let record = end.and_then(|end| end.record.clone());

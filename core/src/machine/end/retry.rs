@@ -99,7 +99,7 @@ impl Task {
             // Peers drop the state with the failure: until a replica has it again, this is the only copy.
             let targets = self.replica_targets(env);
             if let Some(local) = self.local.as_deref_mut().filter(|_| !targets.is_empty()) {
-                local.latest = Some(header.clone());
+                local.latest = Some(header.clone().into());
                 self.replicate_now(env, targets, &header, &state);
             }
         }
@@ -109,7 +109,7 @@ impl Task {
 impl Env {
     /// Whether a retry that settles still waits for a replica to have its state: the first step may end this process.
     pub(crate) fn awaits_copy(&self, local: &Local) -> bool {
-        local.latest.as_ref().is_some_and(|last| {
+        local.latest.as_deref().is_some_and(|last| {
             let waited = self.now.at.since(local.replicas.copies.sent);
             self.holders(local) == 0
                 && local.replicas.willing() > 0

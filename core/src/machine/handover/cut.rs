@@ -12,7 +12,7 @@ impl Task {
     /// A step was dropped, and so much work with it. Its claim says so before anybody else can have the task.
     pub(crate) fn cut_off(&mut self, env: &mut Env, lost: Duration) {
         let Some(local) = self.local.as_deref_mut().filter(|_| env.drain.is_some()) else { return };
-        let kept = local.latest.as_ref().map_or(0, |latest| latest.position.seq);
+        let kept = local.latest.as_deref().map_or(0, |latest| latest.position.seq);
         let step = kept.saturating_add(1);
         let before = local.draft.cut.filter(|cut| cut.step == step).map_or(0, |cut| cut.times);
         let times = before.saturating_add(1);

@@ -223,7 +223,7 @@ impl Task {
                 let source = local.arrival.from.iter().map(|source| source.node.clone());
                 local.draft.replicas = source.collect();
             }
-            local.latest.clone_from(&sealed);
+            local.latest = sealed.clone().map(Into::into);
         }
         if self.cancel_or_keep(env) {
             return;

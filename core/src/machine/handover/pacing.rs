@@ -74,7 +74,7 @@ impl Local {
     /// False while the step ends, so that long steps do not delay other tasks.
     fn awaits_target(&self) -> bool {
         let is_sealing = matches!(self.doing, Doing::Sealing { .. });
-        self.hand.as_ref().is_some_and(|hand| !hand.accepted || is_sealing)
+        self.hand.as_deref().is_some_and(|hand| !hand.accepted || is_sealing)
     }
 }
 

@@ -33,7 +33,7 @@ impl Task {
         let Some(local) = &self.local else { return };
         // Perhaps nobody else holds the state of a task that was to start here.
         let latest =
-            if local.is_claiming() { self.newest_here(local) } else { local.latest.as_ref() };
+            if local.is_claiming() { self.newest_here(local) } else { local.latest.as_deref() };
         let Some(latest) = latest.cloned() else {
             return self.release(env);
         };
@@ -48,7 +48,7 @@ impl Task {
         let until = env.now.at + env.patience(wait);
         let Some(local) = &mut self.local else { return };
         let Some(phase) = local.doing.same_phase() else { return };
-        local.latest = Some(latest.clone());
+        local.latest = Some(latest.clone().into());
         local.replicas.copies.to = targets;
         local.doing = Doing::Parting { phase, until };
         if local.hand.is_some() {

@@ -33,7 +33,7 @@ impl Task {
     /// Offers a name to the best node that was not tried yet. False if there is none.
     pub(crate) fn offer(&mut self, env: &mut Env) -> bool {
         let Some(local) = &self.local else { return false };
-        let mut tried = local.hand.as_ref().map(|hand| hand.tried.clone()).unwrap_or_default();
+        let mut tried = local.hand.as_deref().map(|hand| hand.tried.clone()).unwrap_or_default();
         tried.insert(env.config.me.clone());
         let version = local.version();
         let spec = local.spec.clone();
@@ -61,7 +61,7 @@ impl Task {
         self.claims.raise(epoch);
         let since = env.now.at;
         let Some(local) = &mut self.local else { return false };
-        local.hand = Some(Hand { to, epoch, accepted: false, since, tried });
+        local.hand = Some(Box::new(Hand { to, epoch, accepted: false, since, tried }));
         self.send_offer(env);
         env.alarm_in(&self.name, RESEND);
         true
@@ -100,7 +100,7 @@ impl Task {
     pub(crate) fn withdraw_offer(&mut self, env: &mut Env) {
         let Some(local) = &mut self.local else { return };
         let decided = matches!(local.doing, Doing::Moving { .. });
-        if decided && local.hand.as_ref().is_some_and(|hand| hand.accepted) {
+        if decided && local.hand.as_deref().is_some_and(|hand| hand.accepted) {
             return;
         }
         let hand = local.hand.take();
@@ -119,7 +119,7 @@ impl Task {
         result: Result<(), Refusal>,
     ) {
         let is_open = |hand: &Hand| hand.to == *from && hand.epoch == epoch;
-        let offered = |local: &&mut Local| local.hand.as_ref().is_some_and(is_open);
+        let offered = |local: &&mut Local| local.hand.as_deref().is_some_and(is_open);
         let Some(local) = self.local.as_deref_mut().filter(offered) else {
             // Taken back, and the word of that was lost: whoever has accepted must not wait for ever.
             if result.is_ok() {
@@ -234,7 +234,7 @@ impl Task {
     pub(crate) fn seal(&mut self, env: &mut Env) {
         let now = env.now.at;
         let Some(local) = &mut self.local else { return };
-        let Some(hand) = local.hand.as_ref().filter(|hand| hand.accepted) else {
+        let Some(hand) = local.hand.as_deref().filter(|hand| hand.accepted) else {
             // The offer fell through while the step ended.
             let Some(phase) = local.doing.same_phase() else { return };
             local.doing = Doing::Kept(phase);
@@ -248,8 +248,11 @@ impl Task {
         };
         let Some(phase) = local.doing.same_phase() else { return };
         local.doing = Doing::Sealing { phase, since: now };
-        let lacked =
-            local.latest.clone().filter(|it| !local.replicas.copies.has(&hand.to, it.position));
+        let lacked = local
+            .latest
+            .as_deref()
+            .cloned()
+            .filter(|it| !local.replicas.copies.has(&hand.to, it.position));
         let Some(latest) = lacked else { return self.decide(env) };
         env.alarm_in(&self.name, transfer_time(latest.len));
         self.deliver(env, latest);
@@ -259,7 +262,7 @@ impl Task {
     pub(crate) fn sealed_at(&mut self, env: &mut Env, from: &SessionId, position: Position) {
         let Some(local) = &self.local else { return };
         let Doing::Sealing { .. } = local.doing else { return };
-        let sealed = local.latest.as_ref().is_some_and(|latest| latest.position == position);
+        let sealed = local.latest.as_deref().is_some_and(|latest| latest.position == position);
         if sealed && local.is_offered_to(from) {
             env.note_target_answer(from);
             self.decide(env);
@@ -277,7 +280,7 @@ impl Task {
 
     /// Tells the target that the offer is over, and looks for the next one.
     fn drop_target(&mut self, env: &mut Env) {
-        if let Some(hand) = self.local.as_ref().and_then(|local| local.hand.as_ref()) {
+        if let Some(hand) = self.local.as_ref().and_then(|local| local.hand.as_deref()) {
             env.send(&hand.to, Message::Withdraw { name: self.name.clone(), epoch: hand.epoch });
         }
         self.offer_failed(env);
@@ -325,7 +328,7 @@ impl Task {
             name: self.name.clone(),
             run: local.draft.run,
             epoch: hand.epoch,
-            sealed: local.latest.clone(),
+            sealed: local.latest.as_deref().cloned(),
         };
         let (to, run) = (hand.to.clone(), local.draft.run);
         // Attempts may have failed since the offer.
@@ -339,9 +342,10 @@ impl Task {
 
     pub(crate) fn on_taken(&mut self, env: &mut Env, from: &SessionId, epoch: Epoch) {
         let Some(local) = &mut self.local else { return };
-        let mine = local.hand.as_ref().is_some_and(|h| h.to == *from && h.epoch == epoch);
+        let mine = local.hand.as_deref().is_some_and(|h| h.to == *from && h.epoch == epoch);
         if mine && matches!(local.doing, Doing::Moving { .. }) {
-            if let Some(latest) = local.latest.clone().filter(|_| planted(Bug::TransferredIgnored))
+            if let Some(latest) =
+                local.latest.as_deref().cloned().filter(|_| planted(Bug::TransferredIgnored))
             {
                 // As a machine would that does not know of the decision.
                 let (phase, header, until) =
@@ -402,7 +406,7 @@ impl Task {
                 }
             }
             Doing::Sealing { since, .. } => {
-                let len = local.latest.as_ref().map_or(0, |latest| latest.len);
+                let len = local.latest.as_deref().map_or(0, |latest| latest.len);
                 let until = env.awaited_since(&to, *since) + transfer_time(len);
                 if gone || now >= until {
                     self.drop_target(env);

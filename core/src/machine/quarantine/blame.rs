@@ -98,7 +98,7 @@ impl Task {
         let died = local.draft.deaths.last_revision().filter(|_| local.draft.strikes > 0);
         let held = self.held.get(&local.draft.run).into_iter().flat_map(Branches::iter);
         let mut writers =
-            held.chain(&local.latest).map(|header| revision(&header.revision)).peekable();
+            held.chain(local.latest.as_deref()).map(|header| revision(&header.revision)).peekable();
         writers.peek().is_some() && died.is_some_and(|died| writers.all(|writer| writer != died))
     }
 
@@ -172,7 +172,7 @@ impl Task {
     /// long step never commits otherwise, and would collect the crashes of months.
     pub(super) fn forgive_after_handover(&mut self) {
         let Some(local) = self.local.as_deref_mut() else { return };
-        let Some(state) = local.latest.as_ref() else { return };
+        let Some(state) = local.latest.as_deref() else { return };
         let is_handed_over =
             matches!(local.arrival.cause, Cause::Drain | Cause::Moved | Cause::Rollback)
                 && local.arrival.from.as_ref() == Some(&state.writer);

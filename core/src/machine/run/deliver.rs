@@ -47,7 +47,7 @@ impl Task {
     /// Sends a checkpoint to all that are to get it, as soon as its bytes are here. A successful [`Action::Load`] ends in
     /// [`Task::on_loaded`], which calls [`Task::deliver_loaded`].
     pub(crate) fn deliver(&mut self, env: &mut Env, header: Header) {
-        let local = self.local.as_deref().filter(|local| local.latest.as_ref() == Some(&header));
+        let local = self.local.as_deref().filter(|local| local.latest.as_deref() == Some(&header));
         match local.and_then(|local| local.bytes.clone()) {
             Some(state) => self.deliver_loaded(env, &header, &state),
             None => env.push(Action::Load { header }),
@@ -72,7 +72,7 @@ impl Task {
         let in_step = runs.map_or(Duration::ZERO, |local| env.now.at.since(local.steps.went_on));
         // Handovers and gifts have windows of their own.
         let may_wait = self.local.as_deref().is_some_and(|local| {
-            local.latest.as_ref() == Some(header)
+            local.latest.as_deref() == Some(header)
                 && !matches!(local.doing, Doing::Sealing { .. } | Doing::Over { .. })
         });
         for (to, claim) in self.receivers_of(header).into_iter().filter(|(to, _)| test(to)) {
@@ -91,7 +91,7 @@ impl Task {
             receivers.extend(gift.copies.silent().map(|to| (to.clone(), claim.clone())));
         }
         let Some(local) = &self.local else { return receivers };
-        let is_newest = local.latest.as_ref() == Some(header);
+        let is_newest = local.latest.as_deref() == Some(header);
         let mut add = |to: &SessionId| drop(receivers.insert(to.clone(), local.claim()));
         match &local.doing {
             Doing::Over { .. } => {}
@@ -118,7 +118,8 @@ impl Task {
     /// A link has come up: what its peer has not acknowledged may have been lost with the last one.
     pub(crate) fn deliver_again(&self, env: &mut Env, session: &SessionId) {
         let local = self.local.as_deref();
-        let newest = local.and_then(|local| Some((local.latest.as_ref()?, &local.replicas.copies)));
+        let newest =
+            local.and_then(|local| Some((local.latest.as_deref()?, &local.replicas.copies)));
         let gifts = self.gifts().map(|(gift, _)| (&gift.header, &gift.copies));
         for (header, copies) in newest.into_iter().chain(gifts) {
             if copies.lacking(header.position).any(|to| to == session) {

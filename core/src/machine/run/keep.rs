@@ -1,8 +1,10 @@
 //! Checkpoints that this node keeps, its own and as a replica: which are admitted, and their way to the store (Rule 19).
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use litemap::LiteMap;
 
 use crate::branch::{Admission, Header, Position};
 use crate::claim::{Claim, Phase, Spec};
@@ -102,10 +104,11 @@ impl Task {
         &mut self,
         env: &mut Env,
         spec: &Spec,
-        header: Header,
+        header: impl Into<Arc<Header>>,
         state: Bytes,
         from: Option<SessionId>,
     ) -> Admission {
+        let header = header.into();
         // A copy may run on for a step after its node has heard of the end, which no store gives up for it.
         let over = |end: &Claim| {
             let above = end.phase == Phase::Failed && header.position.epoch > end.epoch;
@@ -118,8 +121,12 @@ impl Task {
             return Admission::Full;
         }
         self.claims.raise(header.position.epoch);
+        if self.held.is_empty() {
+            // Nearly every task has one run, and a map would make room for four.
+            self.held = LiteMap::with_capacity(1);
+        }
         let branches = self.held.entry(header.run).or_default();
-        let admission = branches.admit(header.clone());
+        let admission = branches.admit(Arc::clone(&header));
         let header_writer = header.writer.clone();
         if let Admission::Kept { superseded } = &admission {
             let run = header.run;
@@ -216,6 +223,10 @@ impl Task {
     /// The newest checkpoint of a branch cannot be read: the one before it stands for the branch.
     pub(crate) fn on_fell_back(&mut self, damaged: &Header, to: Header) {
         self.claims.raise(to.position.epoch);
+        if self.held.is_empty() {
+            // Nearly every task has one run, and a map would make room for four.
+            self.held = LiteMap::with_capacity(1);
+        }
         let branches = self.held.entry(to.run).or_default();
         branches.drop_exact(damaged);
         branches.admit(to);

@@ -74,7 +74,10 @@ impl Task {
         // A kept task is replicated like a running one: this may be the last copy.
         if local.latest.is_none() {
             let branches = self.held.get(&local.draft.run);
-            local.latest = branches.and_then(|b| b.best_from(local.draft.floor.as_ref())).cloned();
+            local.latest = branches
+                .and_then(|b| b.best_from(local.draft.floor.as_ref()))
+                .cloned()
+                .map(Into::into);
         }
         self.keep_run(env);
         self.publish(env);
@@ -218,7 +221,7 @@ impl Task {
         let here = self.holds(&older);
         env.tell_older(&self.name, newest, &older);
         if let Some(local) = &mut self.local {
-            local.latest = here.then_some(older);
+            local.latest = here.then(|| older.into());
             local.bytes = None;
         }
         if !self.offer(env) {

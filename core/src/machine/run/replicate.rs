@@ -1,6 +1,7 @@
 //! The commits of a task that is here, and the replicas that are to have them (Rules 19 and 20).
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -108,7 +109,8 @@ impl Task {
         if !local.runs() || header.run != local.draft.run {
             return;
         }
-        local.latest = Some(header.clone());
+        let header = Arc::new(header);
+        local.latest = Some(Arc::clone(&header));
         local.steps.went_on = env.now.at;
         local.draft.failed.take_if(|it| it.backoff.is_none() || it.is_before(header.position.seq));
         if header.undo() == Some(UndoStage::Begun) {
@@ -126,7 +128,7 @@ impl Task {
         }
         let spec = local.spec.clone();
         let others = local.replicas.copies.to != targets;
-        self.keep(env, &spec, header.clone(), state.clone(), None);
+        self.keep(env, &spec, Arc::clone(&header), state.clone(), None);
         self.replicate_now(env, targets, &header, &state);
         if others {
             self.load_pins(env);
@@ -150,7 +152,10 @@ impl Task {
         let alone = targets.is_empty() && env.config.durable;
         let waited_for = local.replicas.forced == Some(header.position);
         local.bytes = (alone || waited_for).then(|| state.clone());
-        local.replicas.copies.to.clone_from(&targets);
+        if local.replicas.copies.to != targets {
+            // A clone has no spare capacity.
+            local.replicas.copies.to = targets.clone();
+        }
         self.deliver_loaded(env, header, state);
         if targets.is_empty() && !alone {
             self.replicated(env, header.position);
@@ -191,7 +196,7 @@ impl Task {
         }
         match result {
             // Of a branch that went along: it says nothing of this line.
-            Ok(()) if local.latest.as_ref().is_none_or(|latest| position > latest.position) => {}
+            Ok(()) if local.latest.as_deref().is_none_or(|latest| position > latest.position) => {}
             Ok(()) => {
                 // One that is neither may have been told meanwhile that it need not keep it.
                 let target = local.is_offered_to(from);
@@ -257,7 +262,7 @@ impl Task {
     /// The last commit of a task; or what is held here, where it has made none on this node.
     pub(crate) fn newest_here<'a>(&'a self, local: &'a Local) -> Option<&'a Header> {
         let held = || self.held.get(&local.draft.run)?.best_from(local.prior.floor.as_ref());
-        local.latest.as_ref().or_else(held)
+        local.latest.as_deref().or_else(held)
     }
 
     /// A replica that lacks a commit, and that none of the commit's holders covers.
@@ -291,7 +296,7 @@ impl Task {
         let wanted = local.replicas.willing();
         let (replicas, mut changed) = (holders.len(), false);
         let mut obsolete: Vec<SessionId> = Vec::new();
-        let latest = local.latest.clone();
+        let latest = local.latest.as_deref().cloned();
         let outlasts = replicas > 0 || (wanted == 0 && durable);
         let done_here = outlasts && local.steps.began.is_some_and(|began| position.epoch >= began);
         if outlasts {
@@ -442,7 +447,9 @@ impl Task {
         if local.replicas.copies.to == targets && local.latest.is_some() {
             return self.look_unacknowledged(env);
         }
-        let Some(latest) = local.latest.clone() else { return self.record_on_disks(env, targets) };
+        let Some(latest) = local.latest.as_deref().cloned() else {
+            return self.record_on_disks(env, targets);
+        };
         let missing = targets.iter().any(|new| !local.replicas.copies.has(new, latest.position));
         if std::mem::take(&mut local.replicas.fresh) && missing {
             env.agenda.later.insert(self.name.clone());
@@ -466,7 +473,7 @@ impl Task {
     fn look_unacknowledged(&mut self, env: &mut Env) {
         let now = env.now.at;
         let Some(local) = &mut self.local else { return };
-        let Some(latest) = local.latest.clone() else { return };
+        let Some(latest) = local.latest.as_deref().cloned() else { return };
         if local.replicas.copies.lacking(latest.position).next().is_none() && local.bytes.is_none()
         {
             return;
@@ -511,7 +518,7 @@ impl Task {
     /// My newest commit is on the disk, and there is no replica to wait for.
     pub(crate) fn stored_alone(&mut self, env: &mut Env, header: &Header) {
         let Some(local) = &mut self.local else { return };
-        if local.latest.as_ref() == Some(header)
+        if local.latest.as_deref() == Some(header)
             && local.replicas.copies.to.is_empty()
             && matches!(local.doing, Doing::Running | Doing::Kept(_))
             && local.bytes.take().is_some()

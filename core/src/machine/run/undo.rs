@@ -31,7 +31,7 @@ impl Task {
     /// The states of a run that are known here, this node's own first.
     fn known_states(&self, run: RunId) -> impl Iterator<Item = &Header> {
         let own = self.mine().filter(|local| local.draft.run == run);
-        let latest = own.and_then(|local| local.latest.as_ref());
+        let latest = own.and_then(|local| local.latest.as_deref());
         latest.into_iter().chain(self.checkpoints(run))
     }
 
@@ -93,7 +93,7 @@ impl Task {
         }
         self.remint(env);
         let Some(local) = self.local.as_deref() else { return };
-        match (local.latest.clone(), local.bytes.clone()) {
+        match (local.latest.as_deref().cloned(), local.bytes.clone()) {
             (Some(header), Some(state)) => self.start(env, Origin::Checkpoint { header, state }),
             (Some(header), None) => self.fetch(env, header),
             (None, _) => self.start(env, Origin::Initial),

@@ -552,7 +552,7 @@ fn invented_runs_of_a_name_push_out_nothing_of_the_run_that_stands() {
     let (owner, now, nodes) = machine();
     let local = owner.local("a").unwrap();
     let (claim, spec) = (local.claim(), local.spec.clone());
-    let latest = local.latest.clone().unwrap();
+    let latest = local.latest.as_deref().cloned().unwrap();
     // One that keeps a replica, too.
     let replica = CLUSTER.with(|(world, nodes)| {
         let held = |node: &&SessionId| {

@@ -503,7 +503,7 @@ fn a_winner_whose_disk_has_lost_its_own_state_reconciles_that_of_a_replica() {
     let (mut world, _, old, new) = split(71, 3);
     world.chooses = merge;
     heal_during_a_long_step(&mut world, &new);
-    let mine = world.nodes[&new].machine.local("a").unwrap().latest.clone().unwrap();
+    let mine = world.nodes[&new].machine.local("a").unwrap().latest.as_deref().cloned().unwrap();
     assert!(mine.writer == new && mine.position.seq < reached(&world, &old), "{mine:?}");
     let disk = &mut world.nodes.get_mut(&new).unwrap().disk;
     disk.runs.values_mut().for_each(|run| run.checkpoints.retain(|(h, _)| h.writer != new));

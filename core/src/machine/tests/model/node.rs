@@ -257,6 +257,7 @@ impl Cluster {
                 follows.push_back((at, Event::Reconciled { name: spec.name, epoch, chosen }));
             }
             Action::Store { header, from, .. } => {
+                let header = Header::clone(&header);
                 follows.push_back((at, Event::Stored { header, from, error: None }));
             }
             Action::StoreEnd { spec, from, .. } => {

@@ -97,7 +97,7 @@ impl World {
                 self.start_loop(session, spec, lease, from, lineage, (seq, closely, proof));
             }
             Action::Store { spec, header, state, from } => {
-                self.store(session, spec, header, state, from);
+                self.store(session, spec, Header::clone(&header), state, from);
             }
             Action::StoreRun { spec, desired, deaths } => {
                 let event = Event::StoredRun { name: spec.name.clone() };
