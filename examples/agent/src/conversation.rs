@@ -3,19 +3,16 @@
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
+use handover::events::EventPosition;
 use handover::tasks::Signal;
-use handover::{Cx, Request, Result, Retry, Step, Task};
+use handover::{Cx, Result, Retry, Step, Task};
 use serde::{Deserialize, Serialize};
 
 use crate::model::{Model, Output};
-use crate::transcript::{Position, Transcript};
+use crate::transcript::{Transcript, Turn};
 
-/// A step that waits for the user ends after this time, and so drops the readers that have left.
-const IDLE: Duration = Duration::from_secs(10);
-/// The longest time for one request to the model.
-const ANSWER: Duration = Duration::from_secs(3600);
-/// Readers beyond so many are turned away, and ask again.
-const MAX_READERS: usize = 1000;
+/// The longest time for one step.
+const STEP_LIMIT: Duration = Duration::from_secs(3600);
 
 #[derive(Debug)]
 pub struct Conversation(pub Model);
@@ -30,6 +27,17 @@ pub struct Goal {
 /// A message of the user.
 pub const SAY: Signal<String> = Signal::new("say");
 
+/// Asks the task for a [`Snapshot`].
+#[derive(Debug, Serialize, Deserialize)]
+pub struct GetSnapshot;
+
+/// The whole transcript. The events after `position` continue it.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Snapshot {
+    pub turns: Vec<Turn>,
+    pub position: EventPosition,
+}
+
 impl Task for Conversation {
     const KIND: &'static str = "conversation";
     type Args = Goal;
@@ -43,30 +51,32 @@ impl Task for Conversation {
             true => self.0.complete(talk.prompt(&goal.text)),
             false => stream::pending().boxed(),
         };
-        let deadline = cx.now() + if speaks { ANSWER } else { IDLE };
-        let mut readers: Vec<Request<Position>> = Vec::new();
+        let deadline = cx.now() + STEP_LIMIT;
         loop {
             tokio::select! {
                 biased;
                 // A deploy: the half sentence is in the state, and moves with it.
                 () = cx.leaving() => return Ok(Step::More),
+                // Before the model, so that a step answers even if it then fails at once.
+                Some(request) = cx.receive::<GetSnapshot>() => {
+                    let (turns, position) = (talk.turns().to_vec(), cx.event_position());
+                    request.answer(Snapshot { turns, position });
+                }
                 said = cx.signal(SAY, deadline) => match said {
-                    Ok(Some(text)) => break talk.say(&text),
+                    Ok(Some(text)) => {
+                        cx.emit(&talk.say(&text))?;
+                        break;
+                    }
                     Err(error) if !error.is_moved() => return Err(error),
                     _ => return Ok(Step::More),
                 },
-                // A reader sends its position, and gets the `News` after it, once there is any.
-                Some(reader) = cx.receive() => readers.extend((readers.len() < MAX_READERS).then_some(reader)),
-                output = outputs.next() => match output.transpose()? {
-                    Some(Output::Token(token)) => talk.write(&token),
-                    Some(Output::End) => talk.end_answer(),
-                    None => break,
-                },
-            }
-            for request in std::mem::take(&mut readers) {
-                match talk.after(request.message) {
-                    Some(news) => request.answer(news),
-                    None => readers.push(request),
+                output = outputs.next() => {
+                    let change = match output.transpose()? {
+                        Some(Output::Token(token)) => talk.write(&token),
+                        Some(Output::End) => talk.end_answer(),
+                        None => break,
+                    };
+                    cx.emit(&change)?;
                 }
             }
         }
@@ -75,7 +85,7 @@ impl Task for Conversation {
         Ok(if talk.is_full() { Step::Done(()) } else { Step::More })
     }
 
-    /// Tries often, since readers are served only during a step, and for about an hour.
+    /// Tries for about an hour. The delays are short, since a snapshot waits for the next attempt.
     fn retry(&self) -> Retry {
         Retry::default().attempts(2400).delays(Duration::from_millis(200), Duration::from_secs(2))
     }

@@ -8,7 +8,7 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 
 /// The longest line, and the longest event, in bytes.
-const MAX_EVENT: usize = 64 << 10;
+const MAX_EVENT: usize = 1 << 20;
 
 /// Sends a request to an `http://` address, on a connection that closes when the response is dropped.
 pub async fn send(mut request: Request<Body>) -> Result<Response<Body>> {

@@ -1,21 +1,12 @@
-//! The state of a conversation, and how a reader follows it.
-//!
-//! A transcript only grows, except when a crash or a failed step takes it back to a checkpoint. The
-//! model then goes on differently, so a number alone cannot say what a reader has seen. A
-//! [`Position`] also holds hashes of that text.
+//! The state of a conversation. Each method that changes it returns the event for its readers.
 
-use std::fmt;
-use std::str::FromStr;
-
-use anyhow::Context;
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::model::{Message, Role};
 
-/// A conversation ends at so many turns. With messages and answers of a few kilobytes at most, its
-/// state stays under the limit of a checkpoint.
-pub const MAX_TURNS: usize = 4000;
+/// A conversation ends at so many turns. A turn has 8,000 bytes at most, so a snapshot stays under
+/// the 16 MiB of a message.
+pub const MAX_TURNS: usize = 2000;
 /// The model is shown so many of the last turns.
 const WINDOW: usize = 6;
 
@@ -27,64 +18,49 @@ pub struct Transcript {
     open: bool,
 }
 
-#[derive(Debug, Clone, Serialize, Deserialize)]
-struct Turn {
-    role: Role,
-    text: String,
-    /// The hash of all turns before this one.
-    before: u64,
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Turn {
+    pub role: Role,
+    pub text: String,
 }
 
-/// How far a reader is. The default is the beginning.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Position {
-    /// The reader has begun so many turns.
-    turns: usize,
-    /// It has so much of the last one.
-    bytes: usize,
-    /// The hash of the turns before the last one.
-    before: u64,
-    /// The hash of all that it has.
-    hash: u64,
-}
-
-/// One change to what a reader shows, and where the reader stands after it.
+/// The event that a conversation emits.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct News {
-    pub change: Change,
-    pub position: Position,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Change {
     /// Add a turn.
-    Turn { role: Role, text: String },
+    Turn(Turn),
     /// Add text to the last turn.
-    Append { text: String },
-    /// Keep only so many turns: the later ones have gone differently.
-    Rewind { turns: usize },
+    Append(String),
 }
 
 impl Transcript {
     /// Adds a message of the user, which ends an answer that is under way.
-    pub fn say(&mut self, text: &str) {
-        self.push(Role::User, text);
+    pub fn say(&mut self, text: &str) -> Change {
         self.open = false;
+        self.push(Role::User, text)
     }
 
     /// Adds a token to the answer that is under way, or begins an answer with it.
-    pub fn write(&mut self, token: &str) {
+    pub fn write(&mut self, token: &str) -> Change {
+        let was_open = std::mem::replace(&mut self.open, true);
         match self.turns.last_mut() {
-            Some(turn) if self.open => turn.text.push_str(token),
+            Some(turn) if was_open => {
+                turn.text.push_str(token);
+                Change::Append(token.to_owned())
+            }
             _ => self.push(Role::Assistant, token),
         }
-        self.open = true;
     }
 
-    pub fn end_answer(&mut self) {
-        self.write(""); // an empty answer counts too, or the model would be asked for ever
+    pub fn end_answer(&mut self) -> Change {
+        let change = self.write(""); // an empty answer counts too, or the model would be asked for ever
         self.open = false;
+        change
+    }
+
+    pub fn turns(&self) -> &[Turn] {
+        &self.turns
     }
 
     pub fn awaits_answer(&self) -> bool {
@@ -121,70 +97,9 @@ impl Transcript {
         prompt
     }
 
-    /// The next change for a reader at that position; none if it has everything.
-    pub fn after(&self, at: Position) -> Option<News> {
-        let news = |change, turns| Some(News { change, position: self.end_of(turns) });
-        if let Some(earlier) = at.turns.checked_sub(1) {
-            let turn = self.turns.get(earlier);
-            match turn.and_then(|turn| turn.rest_after(at)) {
-                Some("") => {}
-                Some(rest) => return news(Change::Append { text: rest.to_owned() }, at.turns),
-                None => {
-                    let turns = if self.end_of(earlier).hash == at.before { earlier } else { 0 };
-                    return news(Change::Rewind { turns }, turns);
-                }
-            }
-        }
-        let next = self.turns.get(at.turns)?;
-        news(Change::Turn { role: next.role, text: next.text.clone() }, at.turns + 1)
-    }
-
-    /// The position after so many whole turns; the beginning, if there are fewer.
-    fn end_of(&self, turns: usize) -> Position {
-        let last = turns.checked_sub(1).and_then(|last| self.turns.get(last));
-        last.map_or_else(Position::default, |turn| Position {
-            turns,
-            bytes: turn.text.len(),
-            before: turn.before,
-            hash: turn.hash_with(&turn.text),
-        })
-    }
-
-    fn push(&mut self, role: Role, text: &str) {
-        let before = self.end_of(self.turns.len()).hash;
-        self.turns.push(Turn { role, text: text.to_owned(), before });
-    }
-}
-
-impl Turn {
-    /// The text that the reader lacks; none if it has seen something else.
-    fn rest_after(&self, at: Position) -> Option<&str> {
-        let (seen, rest) = self.text.split_at_checked(at.bytes)?;
-        (self.hash_with(seen) == at.hash).then_some(rest)
-    }
-
-    fn hash_with(&self, text: &str) -> u64 {
-        xxh3_64_with_seed(text.as_bytes(), self.before.wrapping_add(self.role as u64))
-    }
-}
-
-impl fmt::Display for Position {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}.{:x}.{:x}", self.turns, self.bytes, self.before, self.hash)
-    }
-}
-
-impl FromStr for Position {
-    type Err = anyhow::Error;
-
-    fn from_str(text: &str) -> anyhow::Result<Self> {
-        let mut parts = text.splitn(4, '.');
-        let mut part = || parts.next().context("a position has four parts");
-        Ok(Self {
-            turns: part()?.parse()?,
-            bytes: part()?.parse()?,
-            before: u64::from_str_radix(part()?, 16)?,
-            hash: u64::from_str_radix(part()?, 16)?,
-        })
+    fn push(&mut self, role: Role, text: &str) -> Change {
+        let turn = Turn { role, text: text.to_owned() };
+        self.turns.push(turn.clone());
+        Change::Turn(turn)
     }
 }

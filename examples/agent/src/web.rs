@@ -1,4 +1,4 @@
-//! The HTTP side. Any node serves any conversation: it calls the task, wherever that runs.
+//! The HTTP side. Any node serves any conversation: it subscribes to the task, wherever that runs.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -11,22 +11,23 @@ use axum::{Extension, Json, Router};
 use futures_util::StreamExt;
 use handover::Node;
 use handover::errors::{HandleError, SignalError};
+use handover::events::{EventPosition, Update};
 use serde::Deserialize;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::conversation::{Conversation, Goal, SAY};
+use crate::conversation::{Conversation, GetSnapshot, Goal, SAY, Snapshot};
 use crate::model::Model;
-use crate::transcript::{MAX_TURNS, News, Position};
+use crate::transcript::{Change, MAX_TURNS};
 
 /// The longest goal or message, in bytes.
 const MAX_TEXT: usize = 3000;
 /// A stream tells at this interval how the task is, which also shows the page that the stream lives.
 const STATUS_EVERY: Duration = Duration::from_secs(2);
-/// The pause before a call that failed is made again.
-const PAUSE: Duration = Duration::from_millis(50);
+/// The pause before a stream starts over with a snapshot.
+const PAUSE: Duration = Duration::from_millis(200);
 
 type Refusal = (StatusCode, String);
 
@@ -88,44 +89,67 @@ async fn events(
 ) -> Result<impl IntoResponse, Refusal> {
     let name = task_name(&chat)?;
     let last = headers.get("last-event-id").map(|id| id.to_str().unwrap_or_default());
-    let at = last.or(resume.from.as_deref()).map(str::parse::<Position>).transpose();
-    let at = at.map_err(|_| bad("resume with the id of an event, or with none".into()))?;
-    // A browser that stops reading holds one event here, and nothing in the task.
-    let (sender, receiver) = mpsc::channel(1);
+    let after = last.or(resume.from.as_deref()).map(str::parse::<EventPosition>).transpose();
+    let mut after =
+        after.map_err(|_| bad("resume with the id of an event, or with none".into()))?;
+    // A browser that stops reading makes its subscription lag, and delays nobody.
+    let (browser, receiver) = mpsc::channel(1);
     tokio::spawn(async move {
+        let changes = async {
+            loop {
+                // The status tells the page why a conversation does not answer.
+                let _ = follow(&node, &name, after.take(), &browser).await;
+                sleep(PAUSE).await;
+            }
+        };
         tokio::select! {
-            _ = follow(&node, &model, &name, at.unwrap_or_default(), &sender) => {}
-            () = sender.closed() => {}
+            () = changes => {}
+            _ = report(&node, &model, &name, &browser) => {}
+            () = browser.closed() => {}
             () = node.stop_accepting() => {} // the browser resumes at another node
         }
     });
     Ok(Sse::new(ReceiverStream::new(receiver).map(Ok::<_, Infallible>)))
 }
 
-/// Asks the task for the next change, again and again. A call that fails has changed nothing, so it
-/// is simply repeated: that is all that a move or a crash means here.
+/// Sends the changes after that position, through the task's moves. Without a position, it begins
+/// with a snapshot. Returns when the browser needs a new snapshot: its events were rolled back, it
+/// has missed some, or the run has ended.
 async fn follow(
     node: &Node,
-    model: &Model,
     name: &str,
-    mut at: Position,
+    after: Option<EventPosition>,
     browser: &mpsc::Sender<Event>,
 ) -> anyhow::Result<()> {
     let task = node.get::<Conversation>(name);
-    let mut status_due = Instant::now();
+    let send = async |position: EventPosition, change: Value| {
+        let data = json!({"change": change, "on": node.whereis(name).map(|entry| entry.node)});
+        anyhow::Ok(browser.send(Event::default().id(position.to_string()).json_data(data)?).await?)
+    };
+    let after = match after {
+        Some(position) => position,
+        None => {
+            let Snapshot { turns, position } = task.ask(GetSnapshot).await?;
+            send(position, json!({"snapshot": turns})).await?;
+            position
+        }
+    };
+    let mut changes = task.subscribe::<Change>().after(after).await?;
+    while let Some(Update::Event { position, event }) = changes.next().await {
+        send(position, json!(event)).await?;
+    }
+    Ok(())
+}
+
+async fn report(
+    node: &Node,
+    model: &Model,
+    name: &str,
+    browser: &mpsc::Sender<Event>,
+) -> anyhow::Result<()> {
     loop {
-        if status_due <= Instant::now() {
-            browser.send(status(node, model, name).await?).await?;
-            status_due = Instant::now() + STATUS_EVERY;
-        }
-        match task.call(STATUS_EVERY, at).await {
-            Ok(News { change, position }) => {
-                at = position;
-                let data = json!({"change": change, "on": task.entry().map(|entry| entry.node)});
-                browser.send(Event::default().id(at.to_string()).json_data(data)?).await?;
-            }
-            Err(_) => sleep(PAUSE).await,
-        }
+        browser.send(status(node, model, name).await?).await?;
+        sleep(STATUS_EVERY).await;
     }
 }
 

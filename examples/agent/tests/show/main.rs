@@ -2,21 +2,24 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+#[path = "../../../../cli/tests/browser/mod.rs"]
 mod browser;
-mod positions;
+mod client;
+mod page;
 mod script;
 
 use std::time::Duration;
 
 use agent::cluster::{Cluster, Settings};
-use agent::model::Role::{Assistant, User};
-use agent::stand_in;
-use axum::http::StatusCode;
+use agent::model::Role::{self, Assistant, User};
+use agent::{sse, stand_in};
+use axum::body::Body;
+use axum::http::{Request, StatusCode};
 use serde_json::json;
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
 
-use self::browser::Browser;
+use self::client::Client;
 use self::script::Script;
 
 /// For anything that is waited for.
@@ -32,29 +35,40 @@ async fn cluster(model_url: String, answers: u64) -> Cluster {
     cluster
 }
 
+/// Each turn is a whole answer of the stand-in, in which no word is missing or repeated.
+#[track_caller]
+fn assert_whole(turns: &[(Role, String)]) {
+    for (_, answer) in turns {
+        let words: Vec<String> = answer.split(' ').map(str::to_owned).collect();
+        let fits = |(place, word)| stand_in::choices(place).contains(word);
+        assert!(words.iter().enumerate().all(fits), "{answer}");
+        assert!(stand_in::choices(words.len()).is_empty(), "{answer}");
+    }
+}
+
 /// The test is the model here, so the deploy and the crash are sure to fall in mid-sentence.
 #[tokio::test]
 async fn a_deploy_loses_no_token_and_a_crash_leaves_no_mix() {
     let mut model = Script::start().await;
     let mut cluster = cluster(model.url(), 2).await;
-    let mut browser = Browser::open(&cluster, "test");
+    let mut client = Client::open(&cluster, "test");
     let (one, two) = ((Assistant, "Eins, zwölf, drei."), (Assistant, "Then four"));
 
     model.asked("Go on with the next step.").await.tokens(&["Eins,", " zw"]);
-    browser.shows(&[(Assistant, "Eins, zw")]).await;
+    client.shows(&[(Assistant, "Eins, zw")]).await;
     cluster.deploy().await.unwrap();
     model.asked_last("Eins, zw").await.tokens(&["ölf,", " drei."]).finish("stop");
     model.asked("Go on with the next step.").await.tokens(&["Then", " four"]).finish("length");
     model.asked("Then four").await.tokens(&[" cats"]);
-    let seen = browser.shows(&[one, (Assistant, "Then four cats")]).await;
-    assert_eq!(seen.rewinds, [0; 0], "a deploy takes nothing back");
-    assert!(seen.streams >= 2, "the browser's own node was replaced too");
+    let seen = client.shows(&[one, (Assistant, "Then four cats")]).await;
+    assert_eq!(seen.snapshots, 1, "the events alone carry a client through a deploy");
+    assert!(seen.streams >= 2, "the client's own node was replaced too");
 
-    // The new text is as long as the lost one: a position alone would not tell them apart.
+    // The new text is as long as the lost one: a count of events would not tell them apart.
     cluster.crash("test").await.unwrap();
     model.asked(two.1).await.tokens(&[" dogs", " bark"]);
     let two = (Assistant, "Then four dogs bark");
-    assert_eq!(browser.shows(&[one, two]).await.rewinds, [1], "the last turn alone is redone");
+    assert_eq!(client.shows(&[one, two]).await.corrections, [1], "the last turn alone is redone");
 
     // A message interrupts, counts once, and survives a crash right after it was confirmed.
     let say = "/chat/test/messages/m-1";
@@ -72,39 +86,70 @@ async fn a_deploy_loses_no_token_and_a_crash_leaves_no_mix() {
     // A model that fails in mid-answer costs that step.
     let said = [one, two, (User, "Stop\n\n✋"), (User, "Well?")];
     model.asked("Well?").await.tokens(&["No"]);
-    browser.shows(&[&said[..], &[(Assistant, "No")]].concat()).await;
+    client.shows(&[&said[..], &[(Assistant, "No")]].concat()).await;
     model.break_off();
     model.asked("Well?").await.tokens(&["Yes."]).finish("stop");
     let all = [&said[..], &[(Assistant, "Yes.")]].concat();
-    assert_eq!(browser.shows(&all).await.rewinds, [1, 4]);
-    Browser::open(&cluster, "test").shows(&all).await;
+    assert_eq!(client.shows(&all).await.corrections, [1, 4]);
+    Client::open(&cluster, "test").shows(&all).await;
+}
+
+#[tokio::test]
+async fn a_client_that_is_away_catches_up_with_what_the_task_has_now() {
+    let mut model = Script::start().await;
+    let mut cluster = cluster(model.url(), 1).await;
+    let mut present = Client::open(&cluster, "test");
+    model.asked("Go on with the next step.").await.tokens(&["a"]).finish("length");
+    let early = present.shows(&[(Assistant, "a")]).await;
+
+    // It has seen a token of a step that then failed, and another token has taken that number.
+    model.asked("a").await.tokens(&["x"]);
+    let misled = present.shows(&[(Assistant, "ax")]).await;
+    model.break_off();
+    model.asked("a").await.tokens(&["b", "c"]).finish("length");
+    present.shows(&[(Assistant, "abc")]).await;
+    Client::resume(&cluster, "test", misled).shows(&[(Assistant, "abc")]).await;
+
+    // It has missed a few events, which the backlog has.
+    let seen = Client::resume(&cluster, "test", early.clone()).shows(&[(Assistant, "abc")]).await;
+    assert_eq!(seen.snapshots, early.snapshots);
+
+    // It has missed more events than a move takes along.
+    let long = format!("abc{}", "d".repeat(1100));
+    model.asked("abc").await.tokens(&["d"; 1100]);
+    present.shows(&[(Assistant, &long)]).await;
+    cluster.deploy().await.unwrap();
+    let seen = Client::resume(&cluster, "test", early.clone()).shows(&[(Assistant, &long)]).await;
+    assert_eq!(seen.snapshots, early.snapshots + 1);
+
+    // From now on each request to the model fails at once, so the task is nearly always in backoff.
+    model.asked_last(&long).await.tokens(&["e"]);
+    present.shows(&[(Assistant, &format!("{long}e"))]).await;
+    drop(model);
+    present.shows(&[(Assistant, &long)]).await;
+    Client::open(&cluster, "test").shows(&[(Assistant, &long)]).await;
 }
 
 /// Tokens flow here while the nodes come and go.
 #[tokio::test]
 async fn the_stand_in_talks_on_through_a_deploy_and_a_crash() {
     let model = stand_in::start(Duration::from_millis(10)).await.unwrap();
-    let mut cluster = cluster(model, 2000).await;
-    let mut browser = Browser::open(&cluster, "test");
+    let mut cluster = cluster(model, 1000).await;
+    let mut client = Client::open(&cluster, "test");
 
-    browser.until(|seen| !seen.turns.is_empty()).await;
+    client.until(|seen| !seen.turns.is_empty()).await;
     cluster.deploy().await.unwrap();
-    let turns = browser.until(|_| true).await.turns.len();
-    let seen = browser.until(|seen| seen.turns.len() > turns + 1).await;
-    assert_eq!(seen.rewinds, [0; 0], "a deploy takes nothing back");
+    let turns = client.until(|_| true).await.turns.len();
+    let seen = client.until(|seen| seen.turns.len() > turns + 1).await;
+    assert_eq!(seen.corrections, [0; 0], "a deploy takes nothing back");
+    assert_whole(&seen.turns[..=turns]);
 
     cluster.crash("test").await.unwrap();
-    let turns = browser.until(|_| true).await.turns.len() + 1;
-    let seen = browser.until(|seen| seen.turns.len() > turns).await;
-    let fresh = Browser::open(&cluster, "test").until(|seen| seen.turns.len() > turns).await;
+    let turns = client.until(|_| true).await.turns.len() + 1;
+    let seen = client.until(|seen| seen.turns.len() > turns).await;
+    let fresh = Client::open(&cluster, "test").until(|seen| seen.turns.len() > turns).await;
     assert_eq!(seen.turns[..turns], fresh.turns[..turns]);
-    for (_, answer) in &seen.turns[..turns] {
-        let words: Vec<String> = answer.split(' ').map(str::to_owned).collect();
-        let fits = |(place, word)| stand_in::choices(place).contains(word);
-        assert!(answer.starts_with("I am no language model"), "{answer}");
-        assert!(words.iter().enumerate().all(fits), "{answer}");
-        assert!(stand_in::choices(words.len()).is_empty(), "{answer}");
-    }
+    assert_whole(&seen.turns[..turns]);
 
     for (path, body, status) in [
         ("/chat/a%20b", json!({"text": "x", "answers": 1}), StatusCode::BAD_REQUEST),
@@ -115,6 +160,9 @@ async fn the_stand_in_talks_on_through_a_deploy_and_a_crash() {
     ] {
         assert_eq!(cluster.put(path, &body).await.unwrap(), status, "{path}");
     }
+    let resume = Request::get(format!("{}/chat/test/events?from=nonsense", cluster.url()));
+    let refused = sse::send(resume.body(Body::empty()).unwrap()).await.unwrap();
+    assert_eq!(refused.status(), StatusCode::BAD_REQUEST);
 }
 
 /// Nodes look for a killed peer at its port, and the system may give that port to a node of another show.

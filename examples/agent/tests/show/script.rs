@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
-use tokio_stream::wrappers::ReceiverStream;
+use tokio_stream::wrappers::UnboundedReceiverStream;
 
 use crate::PATIENCE;
 
@@ -24,7 +24,7 @@ pub(crate) struct Script {
 pub(crate) struct Reply {
     /// The last message of the prompt.
     after: String,
-    body: mpsc::Sender<Vec<u8>>,
+    body: mpsc::UnboundedSender<Vec<u8>>,
 }
 
 impl Script {
@@ -35,9 +35,9 @@ impl Script {
         let complete = move |Json(mut request): Json<Value>| async move {
             let mut prompt: Vec<Message> =
                 serde_json::from_value(request["messages"].take()).unwrap();
-            let (body, chunks) = mpsc::channel(1000);
+            let (body, chunks) = mpsc::unbounded_channel();
             let _ = asked.send(Reply { after: prompt.pop().unwrap().content, body }).await;
-            Body::from_stream(ReceiverStream::new(chunks).map(Ok::<_, Infallible>))
+            Body::from_stream(UnboundedReceiverStream::new(chunks).map(Ok::<_, Infallible>))
         };
         let app = Router::new().route("/v1/chat/completions", post(complete));
         tokio::spawn(axum::serve(listener, app).into_future());
@@ -82,7 +82,7 @@ impl Reply {
     fn send(&self, choice: &Value) {
         for byte in format!(": ping\r\n\r\ndata: {}\r\n\r\n", json!({"choices": [choice]})).bytes()
         {
-            self.body.try_send(vec![byte]).unwrap();
+            self.body.send(vec![byte]).unwrap();
         }
     }
 }
