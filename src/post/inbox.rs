@@ -184,6 +184,13 @@ impl Inbox {
         }
     }
 
+    /// Treats the task's callers and subscribers as if its node had crashed.
+    #[cfg(any(test, feature = "testing"))]
+    pub(crate) fn disconnect(&self) {
+        self.close();
+        self.mailbox.get().inspect(|mailbox| mailbox.drop_casts("its node has crashed"));
+    }
+
     fn idleness(&self) -> MutexGuard<'_, Option<Box<Idleness>>> {
         self.idleness.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -537,6 +537,12 @@ impl Runner {
         self.capacity.freed().await;
     }
 
+    /// See [`Inbox::disconnect`].
+    #[cfg(any(test, feature = "testing"))]
+    pub(crate) fn disconnect(&self, name: &Name) {
+        self.tasks.get(name).inspect(|entry| entry.shared.inbox.disconnect());
+    }
+
     /// Drops the keys and events that have expired. Call it once a second.
     pub(crate) fn tidy_desks(&self) {
         self.tasks.values().for_each(|entry| entry.shared.inbox.desk().tidy());

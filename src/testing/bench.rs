@@ -85,6 +85,9 @@ pub(super) struct Bench {
     pub(super) problem: Option<String>,
     /// The number of commits of the new build until it is rolled back.
     pub(super) until_rollback: Option<usize>,
+    /// The answers to the calls of `Trial::ask_after` so far.
+    pub(super) answers: Vec<String>,
+    new_answers: mpsc::UnboundedReceiver<String>,
     /// Each with the number of its point.
     faults: Vec<(usize, Fault)>,
     old_copy: Option<Runner>,
@@ -145,6 +148,7 @@ impl Bench {
         let (probe, held) = Probe::new(Arc::clone(&setup), targets, max_points);
         let clock: SharedClock = Arc::new(VirtualClock(Instant::now(), Handle::current()));
         let session = SessionId::new(required(NodeId::new("test")), Uuid::nil());
+        let (to_answers, new_answers) = mpsc::unbounded_channel();
         let mut bench = Self {
             setup: Arc::clone(&setup),
             build,
@@ -153,6 +157,8 @@ impl Bench {
             node: required(Detached::new(session, Arc::clone(&clock), Kinds::new(setup.limits()))),
             problem: None,
             until_rollback: None,
+            answers: Vec::new(),
+            new_answers,
             faults: faults.to_vec(),
             old_copy: None,
             held,
@@ -165,6 +171,7 @@ impl Bench {
             bench.schedule(*delay, Timed::Signal(setup.name_of(child.as_deref()), signal.clone()));
         }
         required(bench.run(setup.root.clone(), false));
+        bench.start_caller(to_answers);
         bench
     }
 
@@ -172,11 +179,13 @@ impl Bench {
         &self.tasks[&self.setup.root.name]
     }
 
-    /// Whether no copy of any task runs.
+    /// Whether all calls have returned, and no copy of any task runs that the trial waits for.
     pub(super) fn is_idle(&self) -> bool {
-        self.root().copy.is_none()
+        let has_no_copy =
+            || self.root().copy.is_none() && self.tasks.values().all(|it| it.copy.is_none());
+        self.is_answered()
             && self.old_copy.is_none()
-            && self.tasks.values().all(|it| it.copy.is_none())
+            && (self.setup.ends_when_answered || has_no_copy())
     }
 
     /// Runs the tasks until a condition holds. Returns false if the time is over, or a problem is
@@ -192,6 +201,7 @@ impl Bench {
             tokio::select! {
                 biased;
                 Some(event) = self.events.1.recv() => self.on_event(event),
+                Some(answer) = self.new_answers.recv() => self.on_answer(answer),
                 Some(held) = self.held.recv() => self.on_held(held),
                 request = self.node.request() => request(self),
                 () = sleep_until(next.unwrap_or(end.deadline())), if next.is_some() => self.on_time(),
@@ -238,12 +248,15 @@ impl Bench {
         if let Some(task) = self.tasks.get_mut(name).filter(|task| task.copy.is_some()) {
             task.commits.truncate(task.commits.len().saturating_sub(lost));
             self.probe.lock().has_crashed = true;
+            task.copy.iter().for_each(|(_, runner)| runner.disconnect(name));
             self.start_copy(name, Past::default());
         }
     }
 
     pub(super) fn duplicate(&mut self, name: &Name) {
         self.old_copy = self.tasks.get_mut(name).and_then(|task| Some(task.copy.take()?.1));
+        // Callers and subscribers are on the side of the new copy.
+        self.old_copy.iter().for_each(|runner| runner.disconnect(name));
         self.start_copy(name, Past::default());
     }
 
@@ -441,6 +454,7 @@ impl Bench {
         if let Some(task) = self.tasks.get_mut(name) {
             (task.copy, task.end) = (None, Some((state, result)));
             self.probe.lock().narrate(format!("{name} is {state}"));
+            self.node.host().1.run_ended(name, true);
             self.publish(name);
         }
     }

@@ -27,7 +27,7 @@ pub enum Fault {
     /// An effect happens, but its call returns an error.
     LostAnswer,
     /// In a network partition, a second copy starts from the last checkpoint. Both copies run for
-    /// a minute, and then the first copy stops.
+    /// a minute, and then the first copy stops. Callers reach only the second copy.
     SecondCopy,
     /// The process is suspended, and a second copy starts. After a minute, the first copy finishes
     /// its step.

@@ -6,6 +6,9 @@
 //! [`Effects`]. A flow with undos is also cancelled at every point, and each of its steps fails for
 //! good; no effect may then be left. [`Trial::start`] runs the task step by step instead.
 //!
+//! A task that serves calls gets them from [`Trial::ask_after`], and its answers and events are
+//! compared too.
+//!
 //! ```
 //! use std::time::Duration;
 //!
@@ -50,6 +53,7 @@ mod played;
 mod probe;
 mod retry;
 mod run;
+mod serving;
 mod steps;
 mod sweep;
 #[cfg(test)]

@@ -13,19 +13,26 @@ use super::world::World;
 use super::{Failure, Fault, Outcome};
 use crate::codec;
 use crate::inspect::words::count;
+use crate::post::attachment::own_state;
 use crate::registry::TaskState;
 use crate::task::{SMALL, Throttle};
 
 /// The numbers of checkpoints after which a deploy is rolled back.
 const ROLLBACKS: [usize; 3] = [1, 2, 3];
+/// How long a task that never ends runs on after its last answer.
+const LAST_STEPS: Duration = Duration::from_secs(1);
 
 /// A run that has ended.
 pub(super) struct Played {
     pub(super) bench: Bench,
     /// The first fault.
     case: Option<(usize, Fault)>,
+    /// Empty if the task still runs.
     pub(super) output: Result<Bytes, String>,
     pub(super) world: World,
+    events: Vec<String>,
+    /// The backlog no longer has the first events.
+    lacks_events: bool,
     pub(super) took: Duration,
 }
 
@@ -45,6 +52,10 @@ impl Played {
                 bench.give_up();
                 has_ended = bench.run_until(time_limit, Bench::is_idle).await;
             }
+            if has_ended && setup.ends_when_answered {
+                bench.run_until(LAST_STEPS, |_| false).await;
+                has_ended = bench.run_until(time_limit, Bench::is_idle).await;
+            }
             let ends = || bench.tasks.values().filter_map(|task| task.end.as_ref());
             let parked = ends().find(|(state, _)| *state == TaskState::Parked);
             let (world, took) = {
@@ -55,8 +66,10 @@ impl Played {
                 .or_else(|| parked?.1.clone().err())
                 .or_else(|| world.conflict.clone())
                 .or_else(|| (!has_ended).then(|| bench.why_unfinished()));
-            let output = bench.root().end.clone().map_or(Err(String::new()), |(_, output)| output);
-            let played = Self { bench, case, output, world, took };
+            let output = bench.root().end.clone().map_or(Ok(Bytes::new()), |(_, output)| output);
+            let (events, lacks_events) =
+                if problem.is_none() { bench.events().await } else { Default::default() };
+            let played = Self { bench, case, output, world, events, lacks_events, took };
             played.fails_with(problem)?;
             Ok(played)
         })
@@ -78,11 +91,12 @@ impl Played {
 
     pub(super) fn outcome<O: serde::de::DeserializeOwned>(&self) -> Outcome<O> {
         let (effects, values) = (self.world.effects.clone(), self.world.values.clone());
-        let output = self
-            .output
-            .clone()
-            .and_then(|it| codec::decode(&it).map_err(|error| error.to_string()));
-        Outcome { output, effects, values }
+        let output = self.output.clone().and_then(|it| match self.bench.root().end {
+            Some(_) => codec::decode(&it).map_err(|error| error.to_string()),
+            None => Err("the task has not ended".to_owned()),
+        });
+        let (answers, events) = (self.bench.answers.clone(), self.events.clone());
+        Outcome { output, effects, values, answers, events }
     }
 
     /// The faults that can strike at a point, in the order in which they are tried.
@@ -113,7 +127,7 @@ impl Played {
         }
         let BenchTask { commits, lazy_encoding, .. } = &self.bench.tasks[&point.task];
         let commits = &commits[..commits.partition_point(|it| it.after_point < number)];
-        let len = commits.last().map_or(0, |it| it.checkpoint.1.len());
+        let len = commits.last().map_or(0, |it| own_state(&it.checkpoint.1).len());
         let mut last_chance = point.at;
         if *lazy_encoding && len > SMALL {
             // Such a state cannot be committed while a step runs.
@@ -128,23 +142,19 @@ impl Played {
         (faults, Some(commits.len() - old.max(commits.last().map_or(0, |it| it.forced))))
     }
 
-    /// Compares the effects with those of undisturbed runs, of which each effect may follow any.
+    /// Compares the answers, effects and events with those of undisturbed runs. Each may follow any run.
     pub(super) fn other_effects(&self, expected: &[Self]) -> Option<String> {
-        let mut counts = BTreeMap::<&str, Vec<usize>>::new();
         let runs = || [self].into_iter().chain(expected);
-        for (at, run) in runs().enumerate() {
-            for effect in &run.world.effects {
-                counts.entry(effect).or_insert_with(|| vec![0; expected.len() + 1])[at] += 1;
-            }
-        }
-        let wrong_count = runs().flat_map(|run| &run.world.effects).find_map(|effect| {
-            let (found, right) = counts[effect.as_str()].split_first()?;
-            let (least, most) = (right.iter().min()?, right.iter().max()?);
-            let times = count(*found, "time", "times");
-            (found < least || found > most)
-                .then(|| format!("the effect {effect:?} happened {times} instead of {most}"))
-        });
-        wrong_count.or_else(|| {
+        let wrong_count = || {
+            let (effect, count) = self.wrong_count(expected, |run| &run.world.effects)?;
+            Some(format!("the effect {effect:?} happened {count}"))
+        };
+        let wrong_event = || {
+            let compared = self.wrong_count(expected, |run| &run.events);
+            let (event, count) = compared.filter(|_| runs().all(|run| !run.lacks_events))?;
+            Some(format!("the event {event} was emitted {count}"))
+        };
+        self.wrong_answer(expected).or_else(wrong_count).or_else(wrong_event).or_else(|| {
             runs().flat_map(|run| run.world.values.keys()).find_map(|key| {
                 let value = |run: &Self| {
                     run.world.values.get(key).map_or("missing".to_owned(), |it| format!("{it:?}"))
@@ -158,6 +168,36 @@ impl Played {
                     )
                 })
             })
+        })
+    }
+
+    fn wrong_answer(&self, expected: &[Self]) -> Option<String> {
+        self.bench.answers.iter().enumerate().find_map(|(at, answer)| {
+            let right = Vec::from_iter(expected.iter().filter_map(|run| run.bench.answers.get(at)));
+            let first = right.first().filter(|_| !right.contains(&answer))?;
+            Some(format!("call {} returns {answer} instead of {first}", at + 1))
+        })
+    }
+
+    /// The first text that this run has more or less often than all others, and words for that.
+    fn wrong_count<'a>(
+        &'a self,
+        expected: &'a [Self],
+        texts: fn(&Self) -> &Vec<String>,
+    ) -> Option<(&'a str, String)> {
+        let mut counts = BTreeMap::<&str, Vec<usize>>::new();
+        let runs = || [self].into_iter().chain(expected);
+        for (at, run) in runs().enumerate() {
+            for text in texts(run) {
+                counts.entry(text).or_insert_with(|| vec![0; expected.len() + 1])[at] += 1;
+            }
+        }
+        runs().flat_map(texts).find_map(|text| {
+            let (found, right) = counts[text.as_str()].split_first()?;
+            let (least, most) = (right.iter().min()?, right.iter().max()?);
+            let times = count(*found, "time", "times");
+            (found < least || found > most)
+                .then(|| (text.as_str(), format!("{times} instead of {most}")))
         })
     }
 }

@@ -14,8 +14,8 @@ use super::{Trial, required};
 use crate::codec;
 use crate::inspect::FlowStep;
 use crate::node::detached::Cluster;
-use crate::node::{HandleError, MailError};
-use crate::post::Message;
+use crate::node::{Handle, HandleError};
+use crate::post::attachment::own_state;
 use crate::registry::TaskState;
 use crate::task::signals::Signal;
 use crate::task::{Job, Past};
@@ -110,27 +110,6 @@ impl<J: Job> TestRun<J> {
         required(self.bench.signal(&name, required(signal.encode(&value, None))));
     }
 
-    /// Runs the task until it has answered a message. See [`Handle::call`](crate::Handle::call).
-    ///
-    /// # Errors
-    /// The same as for `Handle::call`.
-    #[track_caller]
-    pub fn call<M: Message, R: Message>(
-        &mut self,
-        patience: Duration,
-        message: M,
-    ) -> Result<R, MailError> {
-        let task = self.bench.node.node.get::<J>(self.bench.setup.root.name.as_str());
-        let answer = self.runtime.block_on(async {
-            tokio::select! {
-                biased;
-                answer = task.call(patience, message) => Some(answer),
-                _ = self.bench.run_until(Duration::MAX, |_| false) => None,
-            }
-        });
-        required(answer.ok_or_else(|| self.bench.problem.clone().unwrap_or_default()))
-    }
-
     /// Lets the present step end, and moves the task to a new node.
     #[track_caller]
     pub fn hand_over(&mut self) {
@@ -202,7 +181,8 @@ impl<J: Job> TestRun<J> {
 
     /// Returns the encoded state of the last checkpoint, for example to check its size.
     pub fn checkpoint(&self) -> Option<&[u8]> {
-        Some(&self.bench.root().commits.last()?.checkpoint.1)
+        let (_, whole) = &self.bench.root().commits.last()?.checkpoint;
+        whole.get(..own_state(whole).len())
     }
 
     /// Returns a flow's last steps, as of its last checkpoint.
@@ -225,6 +205,23 @@ impl<J: Job> TestRun<J> {
     pub fn elapsed(&self) -> Duration {
         let _entered = self.runtime.enter();
         self.bench.probe.lock().began.elapsed()
+    }
+
+    pub(super) fn handle(&self) -> Handle<J> {
+        self.bench.node.node.get(self.bench.setup.root.name.as_str())
+    }
+
+    /// Runs all tasks until a call has returned.
+    #[track_caller]
+    pub(super) fn wait_for<T>(&mut self, call: impl IntoFuture<Output = T>) -> T {
+        let result = self.runtime.block_on(async {
+            tokio::select! {
+                biased;
+                result = call.into_future() => Some(result),
+                _ = self.bench.run_until(Duration::MAX, |_| false) => None,
+            }
+        });
+        required(result.ok_or_else(|| self.bench.problem.clone().unwrap_or_default()))
     }
 
     #[track_caller]

@@ -29,6 +29,12 @@ pub struct Outcome<O> {
     pub effects: Vec<String>,
     /// The last value of each key of `put`.
     pub values: BTreeMap<String, String>,
+    /// The answers to the calls of [`Trial::ask_after`] as JSON, or `error: ` and the call's error.
+    /// Of an [`EventPosition`](crate::events::EventPosition), only the number is shown.
+    pub answers: Vec<String>,
+    /// The task's events that were not rolled back, as JSON. A trial compares them, in any order,
+    /// unless they exceed the [backlog](crate::events::Subscribing::after).
+    pub events: Vec<String>,
 }
 
 /// The result of a trial that has passed.
@@ -65,6 +71,9 @@ impl fmt::Display for Failure {
             }
             None if problem.starts_with("two runs differ") => {
                 "Let a flow generate a random value in a step of its own, and use that step's result.\n"
+            }
+            None if problem.ends_with("waits for a message") => {
+                "If the task never ends, add: .until_answered()\n"
             }
             _ => "",
         };
@@ -109,7 +118,8 @@ impl<J: Job<Output: PartialEq + Debug>> Trial<J> {
     ///
     /// # Errors
     /// Two undisturbed runs differ. Or in any run: an effect is missing or doubled, a key has two
-    /// contents, a value or the output differs, the run fails, is parked or does not end, or a step
+    /// contents, a value, an answer, an event or the output differs,
+    /// the run fails, is parked or does not end, or a step
     /// outlasts the drain budget. Or an effect is left, or an undo has its effect twice.
     ///
     /// # Panics

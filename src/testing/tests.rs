@@ -12,6 +12,7 @@ use crate::prelude::*;
 use crate::tasks::{Job, Run, RunCx, Running};
 
 mod ids;
+mod serving;
 mod undo;
 
 const HOUR: Duration = Duration::from_secs(3600);

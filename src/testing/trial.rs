@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use serde::Serialize;
 
 use super::bench::{Build, run_id};
@@ -31,6 +32,9 @@ pub(super) struct Setup {
     new: BTreeMap<Kind, Factory>,
     /// Each with its delay, and the key of the child that receives it.
     pub(super) signals: Vec<(Duration, Option<String>, StoredSignal)>,
+    /// The encoded messages of `Trial::ask_after`, each with its delay.
+    pub(super) calls: Vec<(Duration, Bytes)>,
+    pub(super) ends_when_answered: bool,
     pub(super) drain_budget: Duration,
     pub(super) time_limit: Duration,
     pub(super) has_store: bool,
@@ -126,6 +130,8 @@ impl<J: Job> Trial<J> {
             old: BTreeMap::from([(kind, factory)]),
             new: BTreeMap::new(),
             signals: Vec::new(),
+            calls: Vec::new(),
+            ends_when_answered: false,
             drain_budget: Duration::from_secs(25),
             time_limit: Duration::from_secs(400 * 24 * 3600),
             has_store: false,

@@ -83,7 +83,8 @@ impl dyn Backend {
     }
 }
 
-fn deliver_within<'a>(
+/// Returns the answer, and the session that gave it.
+pub(crate) fn deliver_within<'a>(
     backend: &'a dyn Backend,
     task: &'a TaskRef,
     errand: Errand<'a>,

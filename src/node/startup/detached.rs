@@ -1,6 +1,7 @@
 //! A node without a control loop or a network. `handover::testing` answers its requests instead.
 
 use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,19 +11,25 @@ use tokio::time::Instant;
 use crate::clock::SharedClock;
 use crate::link::Mailer;
 use crate::node::backend::Inner;
+use crate::node::backend::feed::{Item, Reader};
+use crate::node::backend::messages::{Errand, deliver_within};
+use crate::node::backend::task::TaskRef;
 use crate::node::shared::board::Board;
 use crate::node::shared::command::Command;
 use crate::node::shared::executor::Running;
 use crate::node::shared::local::{LocalNode, SignalRequest};
 use crate::node::wire::{Answer, Query};
-use crate::node::{Executor, Node, SignalError, StartError};
-use crate::post::Office;
+use crate::node::{Executor, MailError, Node, SignalError, StartError};
+use crate::post::{Body, EventPosition, Office};
 use crate::rules::branch::Progress;
 use crate::rules::claim::{Spec, Want};
 use crate::rules::ids::{Kind, Name, RunId, SessionId};
 use crate::rules::inbox::StoredSignal;
 use crate::rules::io::CallError;
 use crate::task::{Host, Kinds};
+
+/// The default of `Asking::timeout`.
+const ASK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Stands in for the control loop.
 pub(crate) trait Cluster {
@@ -98,6 +105,29 @@ impl Detached {
             }
         }
     }
+}
+
+/// `Handle::ask` without types.
+pub(crate) async fn ask(node: &Node, name: &Name, message: Bytes) -> Result<Bytes, MailError> {
+    let (task, message) = (TaskRef::named(&node.0.local, name.clone()), Body::Encoded(message));
+    let asking = deliver_within(node.backend(), &task, Errand::Ask(None), ASK_TIMEOUT, message);
+    // The answer to a call with a key is encoded already.
+    Ok(asking.await?.0.encoded().unwrap_or_default())
+}
+
+/// The events that a new subscriber can read at once, and whether it misses earlier ones.
+pub(crate) async fn events(node: &Node, name: &Name) -> (Vec<Bytes>, bool) {
+    let task = TaskRef::named(&node.0.local, name.clone());
+    let reader = Reader::open(&node.0, &task, Some(EventPosition::START), false).await;
+    let (mut events, mut lags) = (Vec::new(), false);
+    while let Poll::Ready(Some(item)) = reader.poll(&mut Context::from_waker(Waker::noop())) {
+        match item {
+            Item::Event(_, event) => events.push(event),
+            Item::RolledBack(_) | Item::Lagged(None) => {}
+            Item::Lagged(Some(_)) => lags = true,
+        }
+    }
+    (events, lags)
 }
 
 /// A command without an answer fails with `NodeClosed`.
