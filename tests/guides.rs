@@ -1,4 +1,4 @@
-//! The code in the guides to flows, signals and testing is built, and does what the guides say.
+//! The code in the guides to flows, signals, rooms and testing is built, and does what the guides say.
 
 #![cfg(feature = "testing")]
 #![allow(clippy::unwrap_used, dead_code)]
@@ -9,6 +9,9 @@ use std::time::SystemTime;
 use handover::Retry;
 use handover::prelude::*;
 use handover::testing::{Effects, Trial};
+
+#[path = "../examples/room.rs"]
+mod room;
 
 const APPROVED: Signal<bool> = Signal::new("approved");
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -190,11 +193,16 @@ fn mail_follows_a_day_after_the_charge() {
 }
 
 #[test]
-fn guides_show_only_code_from_this_file() {
-    let source: Vec<&str> = include_str!("guides.rs").lines().map(str::trim).collect();
+fn guides_show_only_code_that_is_built() {
+    let source: Vec<&str> = concat!(include_str!("guides.rs"), include_str!("../examples/room.rs"))
+        .lines()
+        .map(str::trim)
+        .collect();
     for page in [
         include_str!("../docs/guides/concurrency.md"),
         include_str!("../docs/guides/flows.md"),
+        include_str!("../docs/guides/following.md"),
+        include_str!("../docs/guides/rooms.md"),
         include_str!("../docs/guides/signals.md"),
         include_str!("../docs/guides/testing.md"),
     ] {

@@ -12,6 +12,7 @@ mod lookups;
 mod metrics;
 mod peers;
 mod readme;
+mod room;
 mod tutorial;
 
 /// The files in `tests` that Cargo.toml names.

@@ -1,4 +1,4 @@
-//! The calls that a task has handled and whose callers may repeat them, with their first answers (Rule 39).
+//! The calls that a task has handled and whose callers may repeat them, with their first answers (Rule 42).
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,4 +1,4 @@
-//! What one loop of a task owes its callers and subscribers (Rules 39 and 40).
+//! What one loop of a task owes its callers and subscribers (Rules 40 and 42).
 //!
 //! Each key, held answer and event belongs to a step. The task's `Line` says which steps have
 //! succeeded, are kept, and are committed, and the loop says which are saved. A checkpoint carries

@@ -1,4 +1,4 @@
-//! What a loop does for its callers and subscribers when it starts, moves or ends (Rules 39 and 40).
+//! What a loop does for its callers and subscribers when it starts, moves or ends (Rules 40 and 42).
 
 use std::time::Duration;
 
