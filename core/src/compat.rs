@@ -36,7 +36,7 @@ pub enum Feature {
     Dismissals,
     /// Applies the deltas of checkpoints (Rule 38).
     Deltas,
-    /// Reads large messages, keyed calls, and the attachments of checkpoints; serves events (Rules 39 to 41).
+    /// Reads large messages, keyed calls, and the attachments of checkpoints; serves events (Rules 40 to 42).
     Serving,
 }
 

@@ -90,6 +90,9 @@ pub(crate) enum Purpose {
     /// that the sender's earlier letters have arrived.
     #[serde(rename = "f")]
     Flush,
+    /// A cast that follows its task. It needs no place in the mailbox, because its node may be about to exit.
+    #[serde(rename = "m")]
+    Forwarded,
 }
 
 /// The identity of a call that may be repeated.

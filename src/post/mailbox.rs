@@ -86,6 +86,8 @@ pub(super) enum Place {
     Any(OwnedSemaphorePermit, Option<OwnedSemaphorePermit>),
     /// Of those that a writer elsewhere has: it is told.
     Numbered(Box<Numbered>, OwnedSemaphorePermit),
+    /// Of a cast that has followed its task: only its memory.
+    Forwarded(OwnedSemaphorePermit),
 }
 
 /// Who reads a mailbox.
@@ -183,7 +185,8 @@ impl Mailbox {
         place: Place,
     ) -> Result<(), Body> {
         let mut queue = self.lock();
-        let may_stay = reply.is_none() && matches!(place, Place::Numbered(..));
+        let may_stay =
+            reply.is_none() && matches!(place, Place::Numbered(..) | Place::Forwarded(_));
         if queue.0 == Status::Attended || (queue.0 == Status::Unattended && may_stay) {
             queue.1.push_back(Envelope { body, reply, place });
             drop(queue);

@@ -457,6 +457,21 @@ impl Office {
         sent
     }
 
+    /// Sends a cast after its task, however many wait there. Cancel-safe.
+    pub(crate) async fn forward_cast(
+        &self,
+        to: &SessionId,
+        name: &Name,
+        body: Bytes,
+    ) -> Result<(), Undeliverable> {
+        if self.serves(to) != Some(true) {
+            return self.cast(to, name, Body::Encoded(body)).await;
+        }
+        let ((_, mailer), purpose) = (self.way()?, Some(Purpose::Forwarded));
+        let post = Post { to: name.clone(), body, call: None, number: None, purpose };
+        self.mail(mailer, (to, self.line.relay_to(to)), name, &post.letter(None)).await
+    }
+
     /// Sends a message without waiting. Returns false, and reports the loss, if the receiver is too far behind.
     pub(crate) fn try_cast(&self, to: &SessionId, name: &Name, body: Bytes) -> bool {
         let Ok((me, mailer)) = self.way() else { return false };
@@ -639,12 +654,16 @@ impl Office {
             let writer = from.clone().unwrap_or_else(|| by.clone());
             Reply::new(move |result| office.reply((&writer, &name), call, result))
         };
-        if let Some(purpose) = post.purpose.filter(|it| !matches!(it, Purpose::Keyed(_))) {
+        if let Some(purpose) = post.purpose
+            && !matches!(purpose, Purpose::Keyed(_) | Purpose::Forwarded)
+        {
             let reply = post.call.map_or_else(|| Reply::new(drop), |call| reply(&post.to, call));
             return self.serve(by, &post.to, purpose, reply);
         }
-        let follows_task =
-            self.scope == Scope::Tasks && post.call.is_none() && post.number.is_some();
+        let is_forwarded = post.purpose == Some(Purpose::Forwarded);
+        let follows_task = self.scope == Scope::Tasks
+            && post.call.is_none()
+            && (post.number.is_some() || is_forwarded);
         let mailbox = match follows_task {
             true => Some(self.mailbox_for_cast(&post.to)),
             // There is a mailbox before its name is held, and until it is lost.
@@ -676,6 +695,9 @@ impl Office {
                         .deliver(body, None, Place::Numbered(numbered, memory))
                         .map_err(|_| Refusal::Untaken)
                 }
+                None if follows_task => mailbox
+                    .deliver(body, None, Place::Forwarded(memory))
+                    .map_err(|_| Refusal::Untaken),
                 None => mailbox.try_put(body, reply.take(), Some(memory)),
             };
             match put {

@@ -678,6 +678,7 @@ impl Runner {
 
 impl Drop for Entry {
     fn drop(&mut self) {
+        self.shared.inbox.desk().stopping();
         self.shared.stopping.cancel();
         self.shared.life.cancel();
     }

@@ -11,7 +11,7 @@ use super::messages::Wake;
 use super::task::TaskRef;
 use super::{Backend, Inner};
 use crate::node::shared::board::Board;
-use crate::post::{Body, Loss, Mailbox, Office, Purpose, Undeliverable};
+use crate::post::{Loss, Mailbox, Office, Purpose, Undeliverable};
 use crate::registry::TaskState;
 use crate::rules::ids::{Name, SessionId};
 
@@ -63,7 +63,7 @@ async fn forward(node: &Weak<Inner>, board: &Board, mut mailbox: Mailbox) {
     }
 }
 
-/// Sends the casts on, if their task runs elsewhere. Returns whether any have left.
+/// Sends the casts on, if another node has their task. Returns whether any have left.
 ///
 /// # Errors
 /// Why the casts have to be dropped.
@@ -76,18 +76,16 @@ async fn attempt(
     let task = TaskRef::named(node, mailbox.name().clone());
     let (entry, view) = (task.entry(), node.board.view());
     match entry.as_ref().map(|entry| (entry.state, &entry.session)) {
-        Some((TaskState::Running, on)) if *on != node.session && node.board.tasks.reaches(on) => {
+        Some((
+            TaskState::Running | TaskState::Paused | TaskState::Parked | TaskState::Quarantined,
+            on,
+        )) if *on != node.session && node.board.tasks.reaches(on) => {
             if send_on(&node.board.tasks, mailbox, on).await {
                 return Ok(true);
             }
         }
         Some((state, _)) if state.is_ended() => {
             return Err("the task has ended without reading it");
-        }
-        Some((TaskState::Paused | TaskState::Parked | TaskState::Quarantined, _))
-            if view.draining =>
-        {
-            return Err("the task does not run, and the node that holds the cast is stopping");
         }
         _ if view.draining && view.peers.iter().all(|peer| peer.gone.is_some()) => {
             return Err("the last node is stopping");
@@ -112,7 +110,7 @@ async fn send_on(office: &Office, mailbox: &Mailbox, to: &SessionId) -> bool {
             mailbox.report(Loss::Refused, 1, "a cast cannot be encoded to follow its task");
             continue;
         };
-        match timeout(ATTEMPT, office.cast(to, mailbox.name(), Body::Encoded(body))).await {
+        match timeout(ATTEMPT, office.forward_cast(to, mailbox.name(), body)).await {
             Ok(Ok(())) => sent += 1,
             // The office has reported it.
             Ok(Err(Undeliverable::Refused(_))) => {}

@@ -64,6 +64,7 @@ mod retired;
 mod retries;
 mod run_lifetime;
 mod seeds;
+mod serving;
 mod signals;
 mod single_process;
 mod sleepers;

@@ -53,7 +53,8 @@ impl TaskLoop {
             let steps_on = steps_on && !is_delayed;
             let leaving = halt.is_some();
             let urgency = if steps_on || is_idle { Urgency::Unhurried } else { Urgency::Stalled };
-            if leaving && self.takes_slot() {
+            // A task that serves its last calls takes its slot after them.
+            if leaving && (self.serving_since.is_some() || self.takes_slot()) {
                 return Ok(Next::Stop);
             }
             if let Some(sleep) = asleep.as_mut().filter(|_| sleeps && !leaving)

@@ -33,13 +33,15 @@ impl TaskLoop {
     pub(super) async fn serves_on(&mut self, asleep: Option<Sleep>) -> bool {
         let shared = std::sync::Arc::clone(self.cx.shared());
         let desk = shared.inbox.desk();
-        // The library's own tasks hold requests that their callers repeat.
-        if self.spec.kind.is_internal() || !(desk.is_serving() || desk.is_waited_for()) {
-            return false;
+        if self.serving_since.is_none() {
+            // The library's own tasks hold requests that their callers repeat.
+            if self.spec.kind.is_internal() || !(desk.is_serving() || desk.is_waited_for()) {
+                return false;
+            }
+            shared.inbox.leave();
+            shared.leaves.cancel();
+            self.wires.slots.lend(&self.spec.name);
         }
-        shared.inbox.leave();
-        shared.leaves.cancel();
-        self.wires.slots.lend(&self.spec.name);
         let began = *self.serving_since.get_or_insert(self.wires.now());
         loop {
             let change = desk.change();

@@ -150,6 +150,7 @@ impl Task {
         self.publish(env);
         if runs {
             env.push(Action::Reepoch { name: self.name.clone(), lease });
+            self.release_withheld(env);
         }
     }
 

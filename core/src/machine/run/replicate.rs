@@ -8,14 +8,14 @@ use bytes::Bytes;
 use super::deliver::Gift;
 use super::keep::writing;
 use crate::branch::{Ancestor, Header, Position, Wait, higher};
-use crate::claim::Phase;
+use crate::claim::{Claim, Phase};
 use crate::deaths;
 use crate::ids::{RunId, SessionId};
 use crate::io::{Action, Notice};
 use crate::machine::Env;
 use crate::machine::begin::recover::transfer_time;
 use crate::machine::copies::Copies;
-use crate::machine::doing::Doing;
+use crate::machine::doing::{Doing, Why};
 use crate::machine::local::Local;
 use crate::machine::spread::Doubts;
 use crate::machine::task::Task;
@@ -274,12 +274,34 @@ impl Task {
         lacking.find(|to| !replicas.has_failed(to) && !spread.covers(holders(), to))
     }
 
+    /// Whether a later owner runs the task that still has a loop here. Replicas store this copy's
+    /// commits only as a branch, which may be dropped, so the loop must not rely on them (Rule 42).
+    fn is_outranked(&self, env: &Env) -> bool {
+        let Some(local) = self.local.as_deref() else { return false };
+        let is_later = |other: &Claim| {
+            other.run == local.draft.run
+                && other.epoch > local.draft.epoch
+                && other.phase == Phase::Running
+                && !env.is_void(other)
+        };
+        match local.doing {
+            Doing::Stopping(Why::Yield { .. } | Why::Lost) => true,
+            Doing::Running | Doing::Stopping(_) => self.claims.iter().any(is_later),
+            _ => false,
+        }
+    }
+
     /// A commit has reached a replica (or there is none to reach): the claim says so before the
     /// task is told.
     fn replicated(&mut self, env: &mut Env, position: Position) {
         let durable = env.config.durable;
         let awaited = self.awaited_replica(env, position).cloned();
+        let is_outranked = self.is_outranked(env);
         let Some(local) = &mut self.local else { return };
+        if is_outranked {
+            local.replicas.withheld = local.replicas.withheld.max(Some(position));
+            return;
+        }
         if let Some(awaited) = awaited {
             if local.replicas.withheld < Some(position) {
                 local.replicas.withheld = Some(position);
@@ -389,7 +411,11 @@ impl Task {
     pub(crate) fn look_replicas(&mut self, env: &mut Env) {
         self.retry_failed_replicas(env);
         self.renew_replicas(env);
-        // The awaited replica may have failed or gone.
+        self.release_withheld(env);
+    }
+
+    /// The awaited replica may have failed or gone, and so may a later owner.
+    pub(crate) fn release_withheld(&mut self, env: &mut Env) {
         if let Some(position) = self.local.as_deref().and_then(|local| local.replicas.withheld) {
             self.replicated(env, position);
         }

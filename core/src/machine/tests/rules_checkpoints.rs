@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::rules_claims::short;
+use super::rules_claims::{publish, short};
 use super::world::{Disk, Fate, Fault, MS, Setup, World, name};
 use crate::branch::{Header, Position};
 use crate::claim::{Claim, Want};
@@ -152,6 +152,22 @@ fn a_zombie_is_told_that_it_is_superseded() {
     assert!(told);
     let branches = &world.nodes[&replica].disk.runs[&(name("a"), spec.run)].checkpoints;
     assert_eq!(branches.len(), 2, "Rule 19: (e - 1, 900) beside what the owner wrote since");
+}
+
+/// Rule 42: the replica stores the commits of an owner that has woken from a stall, but only as a branch.
+#[test]
+fn an_owner_that_knows_of_a_later_one_relies_on_no_acknowledgement() {
+    let (mut world, owner, _, third) = acknowledged(7, &Setup::default());
+    // Without a proof of its life, the later owner does not stop this one yet.
+    world.cut_both(&owner, &third);
+    let claim = world.claim_of(&owner, "a").unwrap().clone();
+    let later = Claim { session: third, number: 77, epoch: claim.epoch.next(), ..claim };
+    publish(&mut world, std::slice::from_ref(&owner), &later);
+    let acknowledged = |world: &World| world.nodes[&owner].goes_on.get(&name("a")).copied();
+    let before = acknowledged(&world);
+    world.run_for(MS * 500);
+    assert!(before.is_some() && world.running("a") == [owner.clone()]);
+    assert_eq!(acknowledged(&world), before);
 }
 
 /// Replicas are moved when membership changes, and old ones are told to forget.

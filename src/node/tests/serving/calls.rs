@@ -1,0 +1,186 @@
+use super::*;
+
+async fn no_write_is_lost_or_doubled<T: crate::task::Job<Args = bool>>(has_store: bool) {
+    let mut hotel = Hotel::new(has_store).await;
+    let mut events = hotel.other_web.get::<T>("room").subscribe().saved_only().await.unwrap();
+    let room = hotel.web.get::<T>("room");
+    let writers = Writers::start(8, move |number| {
+        let asking = room.ask::<_, Vec<u64>>(Ask::Slow(number, 3)).or_start(false);
+        async move { assert_eq!(asking.await.unwrap(), [number]) }
+    });
+    for _ in 0..2 {
+        hotel.deploy().await;
+        hotel.crash().await;
+    }
+    sleep(Duration::from_secs(1)).await;
+    let written = writers.stop().await;
+    let held = hotel.read().await;
+    assert!(written.len() > 100);
+    assert_eq!(sorted(held.clone()), written);
+    assert_eq!(take(&mut events, held.len()).await.0, held);
+    assert_quiet(&mut events).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_task_loses_and_doubles_no_write_through_deploys_and_crashes() {
+    no_write_is_lost_or_doubled::<Room>(false).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_run_loses_and_doubles_no_write_through_deploys_and_crashes() {
+    no_write_is_lost_or_doubled::<Running<Hall>>(false).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_write_is_lost_or_doubled_with_a_store() {
+    no_write_is_lost_or_doubled::<Room>(true).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_crash_undoes_a_plain_answer_and_not_a_saved_one() {
+    let mut hotel = Hotel::new(false).await;
+    let room = hotel.open(false).await;
+    write(&room, Ask::Write(1)).await;
+    write(&room, Ask::Unsaved(2)).await;
+    hotel.crash().await;
+    assert_eq!(hotel.read().await, [1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deploy_fails_no_call_to_a_run_that_saves_and_then_answers() {
+    let mut hotel = Hotel::new(false).await;
+    let room = hotel.web.run::<Running<Hall>>("room", true).await.unwrap();
+    let writers = Writers::start(4, move |number| {
+        let room = room.clone();
+        async move { drop(room.call::<_, Vec<u64>>(SOON, Ask::Slow(number, 5)).await.unwrap()) }
+    });
+    for _ in 0..3 {
+        hotel.deploy().await;
+    }
+    let written = writers.stop().await;
+    assert_eq!(sorted(hotel.read().await), written);
+}
+
+/// Keeps its requests, and answers none.
+struct Hoarder;
+
+impl Run for Hoarder {
+    const KIND: &'static str = "hoarder";
+    type Args = ();
+    type State = ();
+    type Output = ();
+
+    async fn run(&self, cx: &mut RunCx<()>, (): &()) -> Result<()> {
+        let mut requests = Vec::<Request<()>>::new();
+        loop {
+            requests.extend(cx.receive().await);
+            cx.checkpoint(&()).await?;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn requests_that_are_never_answered_delay_a_drain_by_one_grace_in_all() {
+    let node = |id, seed| ready(builder(id, seeds_of(seed), Arc::default()).task(Running(Hoarder)));
+    let a = node("a", None).await;
+    let mut calls = Vec::new();
+    for number in 0..200 {
+        let task = a.run::<Running<Hoarder>>(format!("hoarder/{number}"), ()).await.unwrap();
+        calls.push(tokio::spawn(async move { task.call::<_, ()>(HOUR, ()).await }));
+    }
+    let _b = node("b", Some(&a)).await;
+    let report = a.drain().await;
+    assert_eq!(report.moved, 200);
+    let grace = timing().stop_grace;
+    assert!((grace..grace * 2).contains(&report.elapsed), "{:?}", report.elapsed);
+    for call in calls {
+        assert!(matches!(call.await.unwrap(), Err(MailError::Ended { .. })));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_repeated_key_gets_the_first_answer_from_any_node_and_after_any_move() {
+    let mut hotel = Hotel::new(false).await;
+    let (room, elsewhere) = (hotel.open(false).await, hotel.other_web.get::<Room>("room"));
+    let keyed = |room: &Handle<Room>| room.ask::<_, Vec<u64>>(Ask::Write(1)).key("k").into_future();
+    let (first, second) = tokio::join!(keyed(&room), keyed(&elsewhere));
+    assert_eq!((first.unwrap(), second.unwrap()), (vec![1], vec![1]));
+    write(&room, Ask::Write(2)).await;
+    hotel.deploy().await;
+    assert_eq!(keyed(&elsewhere).await.unwrap(), [1]);
+    hotel.crash().await;
+    assert_eq!(keyed(&room).await.unwrap(), [1]);
+    assert_eq!(hotel.read().await, [1, 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_run_remembers_its_last_keys_and_a_bounded_part_of_their_answers() {
+    let mut hotel = Hotel::new(false).await;
+    let room = hotel.open(false).await;
+    let slow = |key: u64| room.ask::<_, Vec<u64>>(Ask::Slow(key, 0)).key(key.to_string());
+    for key in 0..1025 {
+        slow(key).await.unwrap();
+    }
+    // The keys no longer fit into a header.
+    hotel.crash().await;
+    slow(1).await.unwrap();
+    assert_eq!(hotel.read().await.len(), 1025);
+    slow(0).await.unwrap();
+    assert_eq!(hotel.read().await.len(), 1026);
+
+    let echo = |key: &str| room.ask::<_, String>(Ask::Echo("x".repeat(200 << 10))).key(key);
+    echo("a").await.unwrap();
+    echo("b").await.unwrap();
+    assert_eq!(echo("b").await.unwrap().len(), 200 << 10);
+    assert!(matches!(echo("a").await, Err(MailError::AnswerForgotten { .. })));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_whose_step_fails_is_not_repeated_and_leaves_its_key_free() {
+    let hotel = Hotel::new(false).await;
+    let room = hotel.open(false).await;
+    let failed = room.ask::<_, Vec<u64>>(Ask::Fail(1)).key("k").await;
+    assert!(matches!(failed, Err(MailError::Ended { .. })), "{failed:?}");
+    assert_eq!(room.ask::<_, Vec<u64>>(Ask::Write(2)).key("k").await.unwrap(), [2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_last_step_answers_when_the_end_is_recorded() {
+    for has_store in [false, true] {
+        let mut hotel = Hotel::new(has_store).await;
+        let room = hotel.open(false).await;
+        let owner = hotel.replace_owner().await;
+        assert_eq!(write(&room, Ask::Last(1)).await, [1]);
+        owner.close().await;
+        timeout(SOON, room.output()).await.unwrap().unwrap();
+        let late = room.ask::<_, Vec<u64>>(Ask::Read).or_start(false).await;
+        assert!(matches!(late, Err(MailError::NotFound { .. })), "{late:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_says_why_its_task_was_not_started() {
+    let web = start("web", None).await;
+    let refused = web.get::<Room>("room").ask::<_, ()>(Ask::Read).or_start(false).await;
+    let Err(MailError::NotStarted { why, .. }) = refused else { panic!("{refused:?}") };
+    assert!(why.contains("no known node can run tasks of kind room"), "{why}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_single_node_gives_saved_answers() {
+    let node = ready(builder("a", Seeds::None, Arc::default()).task(Room)).await;
+    let room = node.get::<Room>("room");
+    assert_eq!(room.ask::<_, Vec<u64>>(Ask::Write(1)).or_start(false).await.unwrap(), [1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_state_of_a_task_with_many_events_can_be_inspected() {
+    for has_store in [false, true] {
+        let hotel = Hotel::new(has_store).await;
+        let room = hotel.open(false).await;
+        write(&room, Ask::Burst(100, 1000)).await;
+        write(&room, Ask::Write(7)).await;
+        let data = hotel.web.task("room").data().await.unwrap();
+        assert_eq!(data.state, Some(serde_json::json!([7])), "{:?}", data.notes);
+    }
+}

@@ -1,0 +1,116 @@
+use super::*;
+use crate::node::tests::logging::log_of_this_thread;
+
+async fn casts_arrive_in_order_through_deploys(has_store: bool, sleeps: bool) {
+    let mut hotel = Hotel::new(has_store).await;
+    let room = hotel.open(sleeps).await;
+    // Faster than the room, so its mailbox is never empty.
+    let writers = Writers::start(1, move |number| {
+        let room = room.clone();
+        async move {
+            room.cast(Ask::Slow(number, 4)).await.unwrap();
+            sleep(Duration::from_millis(2)).await;
+        }
+    });
+    for _ in 0..3 {
+        hotel.deploy().await;
+    }
+    let written = writers.stop().await;
+    assert_eq!(hotel.read().await, written);
+}
+
+#[tokio::test(start_paused = true)]
+async fn casts_follow_their_task_in_order() {
+    casts_arrive_in_order_through_deploys(false, false).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn casts_follow_a_task_that_idles_in_a_wait() {
+    casts_arrive_in_order_through_deploys(false, true).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn casts_follow_their_task_with_a_store() {
+    casts_arrive_in_order_through_deploys(true, true).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn casts_from_the_tasks_own_node_follow_it() {
+    let mut hotel = Hotel::new(false).await;
+    hotel.open(false).await;
+    let owner = hotel.replace_owner().await;
+    for number in 0..500 {
+        owner.get::<Room>("room").cast(Ask::Slow(number, 20)).await.unwrap();
+    }
+    owner.leave().await.unwrap();
+    let read = hotel.room().ask::<_, Vec<u64>>(Ask::Read).timeout(HOUR).await;
+    assert_eq!(read.unwrap(), Vec::from_iter(0..500));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cast_ends_a_long_wait() {
+    let hotel = Hotel::new(false).await;
+    let room = hotel.open(true).await;
+    let mut events = room.subscribe().await.unwrap();
+    room.cast(Ask::Write(1)).await.unwrap();
+    assert_eq!(take(&mut events, 1).await.0, [1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn casts_wait_through_a_pause_and_a_deploy() {
+    let hotel = Hotel::new(false).await;
+    let room = hotel.open(false).await;
+    for number in 0..50 {
+        room.cast(Ask::Slow(number, 100)).await.unwrap();
+    }
+    room.pause().await.unwrap();
+    sleep(Duration::from_secs(5)).await;
+    hotel
+        .hosts
+        .iter()
+        .find(|it| *it.session() == room.entry().unwrap().session)
+        .unwrap()
+        .leave()
+        .await
+        .unwrap();
+    room.resume().await.unwrap();
+    until("it runs", || room.state() == Some(TaskState::Running)).await;
+    assert_eq!(hotel.read().await, Vec::from_iter(0..50));
+}
+
+#[tokio::test(start_paused = true)]
+async fn casts_that_a_task_leaves_unread_at_its_end_are_logged() {
+    let (file, _listening) = log_of_this_thread();
+    let hotel = Hotel::new(false).await;
+    let room = hotel.open(false).await;
+    for ask in [Ask::Slow(1, 100), Ask::Last(2), Ask::Write(3), Ask::Write(4)] {
+        room.cast(ask).await.unwrap();
+    }
+    room.output().await.unwrap();
+    sleep(Duration::from_secs(1)).await;
+    let log = std::fs::read_to_string(file.path()).unwrap();
+    let line = log.lines().find(|line| line.contains("the task has ended without reading it"));
+    assert!(line.is_some_and(|it| it.contains("WARN") && it.contains("messages=2")), "{log}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stuck_member_delays_neither_the_publisher_nor_the_other_members() {
+    let (file, _listening) = log_of_this_thread();
+    let a = start("a", None).await;
+    let b = start("b", Some(&a)).await;
+    let (heard, mut hears) = tokio::sync::mpsc::unbounded_channel();
+    let hear = move |number: u64| std::future::ready(heard.send(number).is_ok());
+    let _healthy = b.names().join_process("group", &(), hear).await.unwrap();
+    let stuck = |_: u64| std::future::pending::<()>();
+    let _near = a.names().join_process("group", &(), stuck).await.unwrap();
+    let _far = b.names().join_process("group", &(), stuck).await.unwrap();
+    until("all have joined", || a.names().members("group").len() == 3).await;
+    let mut last = 0;
+    for number in 0..3000_u64 {
+        last = a.names().try_publish("group", &number);
+        assert_eq!(hears.recv().await, Some(number));
+    }
+    assert_eq!(last, 1);
+    let log = std::fs::read_to_string(file.path()).unwrap();
+    assert!(log.contains("too many messages wait"), "{log}");
+}

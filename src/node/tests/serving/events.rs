@@ -1,0 +1,165 @@
+use super::*;
+use crate::flow::{Flow, FlowCx};
+
+#[tokio::test(start_paused = true)]
+async fn a_subscription_begins_at_the_present_and_ends_with_the_run() {
+    for has_store in [false, true] {
+        let hotel = Hotel::new(has_store).await;
+        let room = hotel.open(false).await;
+        write(&room, Ask::Unsaved(1)).await;
+        let mut at_once = room.subscribe().await.unwrap();
+        let mut saved = hotel.other_web.get::<Room>("room").subscribe().saved_only().await.unwrap();
+        write(&room, Ask::Unsaved(2)).await;
+        assert_eq!(take(&mut saved, 1).await.0, [2]);
+        write(&room, Ask::Last(3)).await;
+        assert_eq!(take(&mut at_once, 2).await.0, [2, 3]);
+        assert_eq!(take(&mut saved, 1).await.0, [3]);
+        assert_eq!((next(&mut at_once).await, next(&mut saved).await), (None, None));
+
+        let mut late = room.subscribe::<u64>().await.unwrap();
+        assert_eq!(next(&mut late).await, None);
+        let mut resumed = room.subscribe().after(EventPosition::START).await.unwrap();
+        assert_eq!(take(&mut resumed, 3).await.0, [1, 2, 3]);
+        assert_eq!(next(&mut resumed).await, None);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_subscription_ends_with_a_cancel() {
+    let hotel = Hotel::new(false).await;
+    let room = hotel.open(false).await;
+    let mut events = room.subscribe::<u64>().await.unwrap();
+    room.cancel().await.unwrap();
+    assert_eq!(next(&mut events).await, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_subscriber_resumes_on_another_node_after_moves_and_crashes() {
+    let mut hotel = Hotel::new(false).await;
+    let mut events = hotel.room().subscribe().await.unwrap();
+    let room = hotel.open(false).await;
+    write(&room, Ask::Write(1)).await;
+    let last = take(&mut events, 1).await.1.to_string();
+    drop(events);
+    write(&room, Ask::Unsaved(2)).await;
+    hotel.deploy().await;
+    write(&room, Ask::Write(3)).await;
+    hotel.crash().await;
+    let last: EventPosition = last.parse().unwrap();
+    let mut events = hotel.other_web.get::<Room>("room").subscribe().after(last).await.unwrap();
+    assert_eq!(take(&mut events, 2).await.0, [2, 3]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_subscriber_learns_of_the_events_that_a_crash_has_rolled_back() {
+    let mut hotel = Hotel::new(false).await;
+    let room = hotel.open(false).await;
+    let mut events = room.subscribe().await.unwrap();
+    write(&room, Ask::Write(1)).await;
+    let to = take(&mut events, 1).await.1;
+    write(&room, Ask::Unsaved(2)).await;
+    let lost = take(&mut events, 1).await.1;
+    hotel.crash().await;
+    assert_eq!(next(&mut events).await, Some(Update::RolledBack { to }));
+    write(&room, Ask::Write(3)).await;
+    assert_eq!(take(&mut events, 1).await.0, [3]);
+
+    // Its number stands for another event by now.
+    let mut resumed = hotel.other_web.get::<Room>("room").subscribe().after(lost).await.unwrap();
+    assert_eq!(next(&mut resumed).await, Some(Update::RolledBack { to }));
+    assert_eq!(take(&mut resumed, 1).await.0, [3]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_events_of_a_failed_step_are_rolled_back_and_never_saved() {
+    let hotel = Hotel::new(false).await;
+    let room = hotel.open(false).await;
+    let mut at_once = room.subscribe().await.unwrap();
+    let mut saved = room.subscribe().saved_only().await.unwrap();
+    room.cast(Ask::Fail(1)).await.unwrap();
+    assert_eq!(take(&mut at_once, 1).await.0, [1]);
+    assert_eq!(next(&mut at_once).await, Some(Update::RolledBack { to: EventPosition::START }));
+    write(&room, Ask::Write(2)).await;
+    assert_eq!(take(&mut at_once, 1).await.0, [2]);
+    assert_eq!(take(&mut saved, 1).await.0, [2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_subscriber_is_told_that_it_lags_and_delays_nobody() {
+    let hotel = Hotel::new(false).await;
+    let room = hotel.open(false).await;
+    let mut slow = room.subscribe::<String>().await.unwrap();
+    let mut quick = room.subscribe::<String>().await.unwrap();
+    for _ in 0..10 {
+        write(&room, Ask::Burst(2000, 1)).await;
+        for _ in 0..2000 {
+            assert!(matches!(next(&mut quick).await, Some(Update::Event { .. })));
+        }
+    }
+    assert_eq!(next(&mut slow).await, Some(Update::Lagged { missed: Some(20_000 - 16_384) }));
+    assert!(matches!(next(&mut slow).await, Some(Update::Event { .. })));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_position_before_the_backlog_lags() {
+    let mut hotel = Hotel::new(false).await;
+    let room = hotel.open(false).await;
+    write(&room, Ask::Burst(1100, 1)).await;
+    hotel.deploy().await;
+    let mut events = room.subscribe::<String>().after(EventPosition::START).await.unwrap();
+    assert_eq!(next(&mut events).await, Some(Update::Lagged { missed: Some(76) }));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_event_of_another_type_is_reported() {
+    let hotel = Hotel::new(false).await;
+    let room = hotel.open(false).await;
+    let mut events = room.subscribe::<u64>().await.unwrap();
+    write(&room, Ask::Burst(1, 1)).await;
+    write(&room, Ask::Write(1)).await;
+    assert!(matches!(next(&mut events).await, Some(Update::Unreadable { .. })));
+    assert_eq!(take(&mut events, 1).await.0, [1]);
+}
+
+const NIGHT: Duration = Duration::from_secs(30);
+
+/// Emits 1, sleeps, and emits 2. Its second step fails once, after an event.
+struct Report;
+
+impl Flow for Report {
+    const KIND: &'static str = "report";
+    type Args = ();
+    type Output = ();
+
+    async fn run(&self, f: &mut FlowCx, (): &()) -> Result<()> {
+        f.step("first", async |s| s.emit(&1).map(drop)).await?;
+        f.sleep("night", NIGHT).await?;
+        f.step("second", async |s| {
+            s.emit(&(s.attempt() * 2 - 2))?;
+            if s.attempt() == 1 { Err(Error::retry("once")) } else { Ok(()) }
+        })
+        .await
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_steps_of_a_flow_emit_events_also_around_a_sleep_in_the_store() {
+    for has_store in [false, true] {
+        let store = has_store.then(|| MemoryStore::with_clock(Arc::new(TokioClock)));
+        let a = ready(Hotel::node("a", None, store.as_ref()).task(Report)).await;
+        let web = ready(Hotel::node("web", Some(&a), store.as_ref())).await;
+        let flow = web.get::<Report>("report");
+        let mut early = flow.subscribe().saved_only().await.unwrap();
+        web.run::<Report>("report", ()).await.unwrap();
+        assert_eq!(take(&mut early, 1).await.0, [1]);
+        sleep(NIGHT / 2).await;
+        let mut present = a.get::<Report>("report").subscribe().saved_only().await.unwrap();
+        let resumed = a.get::<Report>("report").subscribe().after(EventPosition::START);
+        assert_eq!(take(&mut resumed.await.unwrap(), 1).await.0, [1]);
+        sleep(NIGHT / 2).await;
+        for events in [&mut early, &mut present] {
+            assert_eq!(take(events, 1).await.0, [2]);
+            assert_eq!(next(events).await, None);
+        }
+    }
+}
