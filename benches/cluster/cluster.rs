@@ -7,6 +7,7 @@ use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, bail};
+use rustix::process::Signal;
 use tempfile::TempDir;
 use tokio::process;
 
@@ -14,6 +15,7 @@ use crate::meter::{self, Measured, ProcessEnd};
 use crate::names::{Answer, Order};
 use crate::node::{Command, Event};
 use crate::process::Process;
+use crate::rooms;
 use crate::tasks::Rhythm;
 
 /// How many nodes every figure is measured with.
@@ -227,6 +229,28 @@ impl Cluster {
     pub async fn ask(&mut self, number: usize, order: Order) -> anyhow::Result<Answer> {
         self.order(number, order).await?;
         self.answer(number).await
+    }
+
+    /// Tells a node to do something with rooms, and waits for its answer.
+    pub async fn rooms(
+        &mut self,
+        number: usize,
+        order: rooms::Order,
+    ) -> anyhow::Result<rooms::Answer> {
+        let node = self.node(number)?;
+        node.send(&Command::Rooms { order }).await?;
+        let answer = |event| match event {
+            Event::Rooms { answer } => Some(Ok(answer)),
+            Event::Refused { why } => Some(Err(anyhow!("an order has failed: {why}"))),
+            _ => None,
+        };
+        node.expect(PATIENCE, "what came of its order", answer).await?
+    }
+
+    /// Sends a node a signal that does not end it.
+    pub fn signal(&mut self, number: usize, signal: Signal) -> anyhow::Result<()> {
+        self.node(number)?.signal(signal)?;
+        Ok(())
     }
 
     /// Kills a node; when the signal was sent.

@@ -1,7 +1,7 @@
-//! How fast: four node processes on loopback, measured from outside.
+//! How fast: node processes on loopback, measured from outside.
 //!
 //! ```text
-//! cargo bench --bench cluster -- [sigkill] [sigterm] [checkpoint] [idle] [lifetime] [names] [--json PATH] [--svg PATH]
+//! cargo bench --bench cluster -- [sigkill] [sigterm] [checkpoint] [idle] [lifetime] [names] [rooms] [--json PATH] [--svg PATH]
 //! ```
 
 #![allow(unreachable_pub, reason = "a program has no callers")]
@@ -12,6 +12,7 @@ mod machine;
 mod names;
 mod node;
 mod plot;
+mod rooms;
 mod scenarios;
 mod sizes;
 mod tasks;
@@ -20,6 +21,7 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use clap::builder::PossibleValuesParser;
 use clap::{Parser, Subcommand};
 use observer::{meter, process, stdio};
 use serde_json::{Map, Value, json};
@@ -30,8 +32,8 @@ use self::machine::{Machine, ProcessorTime};
 struct Arguments {
     #[command(subcommand)]
     role: Option<Role>,
-    /// What to measure. Default: everything.
-    #[arg(value_parser = EVERYTHING)]
+    /// What to measure. Default: everything. `rooms` stands for all names that begin with it.
+    #[arg(value_parser = PossibleValuesParser::new(EVERYTHING.into_iter().chain([ROOMS])))]
     names: Vec<String>,
     /// Where to write the figures.
     #[arg(long)]
@@ -63,7 +65,7 @@ enum Role {
     Node(node::Options),
 }
 
-const EVERYTHING: [&str; 20] = [
+const EVERYTHING: [&str; 25] = [
     "sigkill",
     "sigkill-idle",
     "sigkill-many",
@@ -84,7 +86,15 @@ const EVERYTHING: [&str; 20] = [
     "names-churn",
     "names-survived",
     "mail",
+    "rooms-faults",
+    "rooms-latency",
+    "rooms-rate",
+    "rooms-fan-out",
+    "rooms-idle",
 ];
+
+/// The scenarios of tasks that serve.
+const ROOMS: &str = "rooms";
 
 /// How many names one node registers, in turn.
 const SIZES: [u64; 4] = [1_000, 10_000, 100_000, 1_000_000];
@@ -106,7 +116,13 @@ async fn main() -> anyhow::Result<ExitCode> {
     }
     let machine = serde_json::to_value(Machine::here())?;
     println!("machine: {machine}");
-    let mut names: Vec<_> = arguments.names.iter().map(String::as_str).collect();
+    let mut names = Vec::new();
+    for name in &arguments.names {
+        match name.as_str() {
+            ROOMS => names.extend(EVERYTHING.into_iter().filter(|name| name.starts_with(ROOMS))),
+            name => names.push(name),
+        }
+    }
     if names.is_empty() {
         names = EVERYTHING.to_vec();
     }
@@ -179,6 +195,11 @@ async fn measure(name: &str, tasks: u64, nodes: &[NonZeroUsize]) -> anyhow::Resu
         "names-churn" => names::churn().await,
         "names-survived" => names::survived(1_000_000).await,
         "mail" => names::mail().await,
+        "rooms-faults" => rooms::faults().await,
+        "rooms-latency" => rooms::latency().await,
+        "rooms-rate" => rooms::rate().await,
+        "rooms-fan-out" => rooms::fan_out(10_000).await,
+        "rooms-idle" => rooms::idle(20_000).await,
         _ => scenarios::idle(10_000).await,
     }
 }

@@ -17,6 +17,7 @@ use tokio::sync::mpsc;
 use crate::lifetime::{Short, run_short};
 use crate::meter::{Percentiles, StepLog};
 use crate::names::{Answer, Clerk, Order};
+use crate::rooms::{self, Checkpoints, Host, Room};
 use crate::stdio::{commands, say};
 use crate::tasks::{Beat, Forced, Latencies, Recorder, Rhythm};
 
@@ -58,6 +59,8 @@ pub enum Command {
     Flush,
     /// Something about names.
     Names { order: Order },
+    /// Something about rooms.
+    Rooms { order: rooms::Order },
 }
 
 /// From a node.
@@ -89,6 +92,10 @@ pub enum Event {
     Names {
         answer: Answer,
     },
+    /// What was asked about rooms.
+    Rooms {
+        answer: rooms::Answer,
+    },
     /// What the drain came to.
     Drained {
         report: serde_json::Value,
@@ -108,6 +115,8 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
         .revision("bench")
         .drain_budget(Duration::from_secs(25))
         .task(Short)
+        .task(Room)
+        .task(Checkpoints::default())
         .task(Beat(Arc::clone(&recorder)));
     if options.forces {
         builder =
@@ -141,6 +150,7 @@ async fn obey(
     mut commands: mpsc::Receiver<Command>,
 ) {
     let mut clerk = Clerk::new(node.names(), node.session().node.as_str());
+    let mut host = Host::new(node.clone());
     while let Some(command) = commands.recv().await {
         say(&match command {
             Command::Run { prefix, count, forced, rhythm } => {
@@ -161,6 +171,10 @@ async fn obey(
             }
             Command::Names { order } => match clerk.obey(order).await {
                 Ok(answer) => Event::Names { answer },
+                Err(error) => Event::Refused { why: error.to_string() },
+            },
+            Command::Rooms { order } => match host.obey(order).await {
+                Ok(answer) => Event::Rooms { answer },
                 Err(error) => Event::Refused { why: error.to_string() },
             },
             Command::Flush => {

@@ -1,0 +1,119 @@
+//! The room that is measured, and the checkpoint that it is compared with.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use handover::{Cx, Handle, Result, Step, Task};
+use serde::{Deserialize, Serialize};
+
+use crate::meter;
+
+/// The bytes that [`Message::Fill`] adds to a room's state.
+pub const TEXT: usize = 200;
+/// The timeout of a `call`, which equals the default of `ask`.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How a message is sent and answered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Style {
+    /// `call`, and `answer`.
+    PlainCall,
+    /// `call`, and `answer_when_saved`.
+    SavedCall,
+    /// `ask`, and `answer_when_saved`.
+    SavedAsk,
+    /// The same, and the room emits an event.
+    SavedAskWithEvent,
+}
+
+/// To a room. Each message changes the room's state.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub enum Message {
+    /// Leaves the size of the state as it is. Its event is the time.
+    Count,
+    /// Adds [`TEXT`] bytes. Its event is the time.
+    Fill,
+    /// Adds an id to the list of writes. Its event is the id.
+    Append(u64),
+    /// The answer is the list of writes.
+    Read,
+}
+
+/// A room's state.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Contents {
+    messages: u64,
+    writes: Vec<u64>,
+    text: String,
+}
+
+/// Answers calls, and emits events.
+#[derive(Debug)]
+pub struct Room;
+
+impl Task for Room {
+    const KIND: &'static str = "room";
+    type Args = ();
+    type State = Contents;
+    type Output = ();
+
+    async fn step(&self, cx: &mut Cx, (): &(), room: &mut Contents) -> Result<Step<()>> {
+        let Some(request) = cx.receive::<(Style, Message)>().await else { return Ok(Step::More) };
+        let (style, message) = request.message;
+        let (mut answer, mut event) = (Vec::new(), meter::now());
+        room.messages += 1;
+        match message {
+            Message::Count => {}
+            Message::Fill => room.text.push_str(&"x".repeat(TEXT)),
+            Message::Append(id) => {
+                room.writes.push(id);
+                event = id;
+            }
+            Message::Read => answer.clone_from(&room.writes),
+        }
+        if style == Style::SavedAskWithEvent {
+            cx.emit(&event)?;
+        }
+        match style {
+            Style::PlainCall => request.answer(answer),
+            _ => request.answer_when_saved(answer),
+        }
+        Ok(Step::More)
+    }
+}
+
+/// Sends a message once: the benchmark has no retry loop.
+pub async fn send(room: &Handle<Room>, style: Style, message: Message) -> anyhow::Result<Vec<u64>> {
+    Ok(match style {
+        Style::PlainCall | Style::SavedCall => room.call(TIMEOUT, (style, message)).await?,
+        Style::SavedAsk | Style::SavedAskWithEvent => room.ask((style, message)).await?,
+    })
+}
+
+/// Forces as many checkpoints as its argument says, and returns their durations in nanoseconds.
+/// Only one may run at a time.
+#[derive(Debug, Default)]
+pub struct Checkpoints {
+    /// When each step began. Not in the state, which must stay as small as a room's.
+    steps: Mutex<Vec<u64>>,
+}
+
+impl Task for Checkpoints {
+    const KIND: &'static str = "checkpoints";
+    type Args = u64;
+    type State = Contents;
+    type Output = Vec<u64>;
+
+    async fn step(&self, cx: &mut Cx, count: &u64, state: &mut Contents) -> Result<Step<Vec<u64>>> {
+        let mut steps = self.steps.lock().unwrap_or_else(PoisonError::into_inner);
+        steps.push(meter::now());
+        if state.messages == *count {
+            let steps = std::mem::take(&mut *steps);
+            return Ok(Step::Done(steps.windows(2).map(|pair| pair[1] - pair[0]).collect()));
+        }
+        state.messages += 1;
+        cx.checkpoint_now();
+        Ok(Step::More)
+    }
+}
