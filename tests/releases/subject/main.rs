@@ -6,6 +6,8 @@
 #[cfg(feature = "fourth")]
 mod flows;
 mod protocol;
+#[cfg(feature = "fourth")]
+mod rooms;
 mod task;
 #[path = "../../../examples/ledger_node/timing.rs"]
 mod timing;
@@ -66,6 +68,8 @@ async fn main() -> anyhow::Result<ExitCode> {
     let waiter = node.clone();
     tokio::spawn(async move { waiter.wait_ready().await.map(|()| say(&Event::Ready)) });
     let report = node.drain_on(handover::signal::term_or_int()).await;
+    #[cfg(feature = "fourth")]
+    rooms::IS_LEAVING.store(true, std::sync::atomic::Ordering::SeqCst);
     node.leave().await?;
     Ok(report.exit_code())
 }
@@ -81,7 +85,10 @@ async fn start(options: Options) -> anyhow::Result<Node> {
         .accept_delay(Duration::ZERO);
     let node = if options.web { node } else { node.task(Planned) };
     #[cfg(feature = "fourth")]
-    let node = if options.web { node } else { node.task(flows::Booking).task(flows::Digest) };
+    let node = match options.web {
+        true => node,
+        false => node.task(flows::Booking).task(flows::Digest).task(rooms::Room),
+    };
     let node = match &options.database {
         Some(url) => node.store(Postgres::connect(url).await?),
         None => node.queue(),
@@ -91,11 +98,19 @@ async fn start(options: Options) -> anyhow::Result<Node> {
 
 async fn serve(node: &Node, target: &str, call: Call) -> Answer {
     #[cfg(feature = "fourth")]
-    if let Call::FollowUp(value) = call {
-        let sending = node.get::<flows::Digest>(target).signal(NOTE, value).key(value.to_string());
-        return answer(sending.or_follow_up(()).await, is_signal_unknown);
-    } else if target.starts_with(protocol::BOOKING) {
-        return serve_kind::<flows::Booking>(node, target, call).await;
+    match call {
+        Call::FollowUp(value) => {
+            let digest = node.get::<flows::Digest>(target);
+            let sending = digest.signal(NOTE, value).key(value.to_string());
+            return answer(sending.or_follow_up(()).await, is_signal_unknown);
+        }
+        Call::Say(line) => return rooms::say(node, target, line).await,
+        Call::Lines => return rooms::lines(node, target).await,
+        Call::Follow { after, .. } => return rooms::follow(node, target, after.as_deref()).await,
+        _ if target.starts_with(protocol::BOOKING) => {
+            return serve_kind::<flows::Booking>(node, target, call).await;
+        }
+        _ => {}
     }
     serve_kind::<Planned>(node, target, call).await
 }
@@ -119,7 +134,9 @@ where
         Call::Signal(value) => {
             answer(task.signal(NOTE, value).key(value.to_string()).await, is_signal_unknown)
         }
-        Call::FollowUp(_) => Answer::Refused("this build has no `or_follow_up`".to_owned()),
+        Call::FollowUp(_) | Call::Say(_) | Call::Lines | Call::Follow { .. } => {
+            Answer::Refused("this build lacks the call".to_owned())
+        }
         Call::Why => {
             let info = node.task(target).info().await;
             Answer::Unknown(format!("{:?}", info.map(|it| (it.state, it.node, it.why.text))))

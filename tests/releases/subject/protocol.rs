@@ -54,6 +54,15 @@ pub enum Call {
     /// A signal for the run of a digest, or else for its next run.
     FollowUp(u64),
     MoveTo(String),
+    /// A saved call that appends this line to a room, and starts the room. The line is its key.
+    Say(u64),
+    /// A saved call that reads a room's lines.
+    Lines,
+    /// Reads a room's saved events for a moment, after a position or from the start.
+    Follow {
+        follower: u64,
+        after: Option<String>,
+    },
     /// Waits for the end, for at most so many milliseconds.
     Output(u64),
     /// Its answer is [`Answer::Unknown`], with the node's explanation.
@@ -76,6 +85,13 @@ pub enum Answer {
     /// The request may take effect, at any later time.
     Unknown(String),
     Ended(End),
+    /// The number of a line in its room, from 1.
+    Said(u64),
+    Lines(Vec<u64>),
+    /// Events, each with its number and its line; and the position after them.
+    Events(Vec<(u64, u64)>, Option<String>),
+    /// A call to a room or a subscription has failed, although its node was not closing.
+    Failed(String),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

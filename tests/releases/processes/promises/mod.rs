@@ -13,6 +13,7 @@ mod faults;
 mod history;
 #[path = "../../subject/protocol.rs"]
 mod protocol;
+mod rooms;
 mod round;
 
 use std::collections::BTreeMap;
@@ -151,6 +152,7 @@ fn record(
         What::Answer(_, Answer::Accepted) => Some("accepted".to_owned()),
         What::Answer(_, Answer::Refused(_)) => Some("refused".to_owned()),
         What::Answer(_, Answer::Unknown(_)) => Some("unknown".to_owned()),
+        What::Answer(_, Answer::Said(_)) => Some("saved calls".to_owned()),
         _ => None,
     });
     for word in answers.chain(check(&history).iter().map(|it| format!("{:?}", it.fault))) {

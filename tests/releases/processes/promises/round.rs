@@ -28,6 +28,8 @@ const GROUPS: usize = 2;
 /// The number of flows with undos, and of names that get signals by `or_follow_up`.
 const BOOKINGS: usize = 24;
 const DIGESTS: usize = 3;
+/// For each room, its writers' longest pause in milliseconds. With a store, the last ones often sleep.
+const ROOMS: [u64; 4] = [60, 200, 1000, 1500];
 
 /// The nodes begin with all of `builds`, and end with the last one.
 pub async fn run(topology: Topology, builds: &[Build], seed: u64, folder: &Path) -> Vec<Entry> {
@@ -43,7 +45,7 @@ pub async fn run(topology: Topology, builds: &[Build], seed: u64, folder: &Path)
         Faults { cluster: cluster.clone(), dice, database: database.as_mut(), requests };
     let (end, mut clients) = (Instant::now() + STORM, start_clients(&mut root));
     if builds.iter().all(|build| build.revision == today("subject").revision) {
-        start_flow_clients(&mut root, &mut clients, end);
+        start_newer_clients(&mut root, &mut clients, end);
     }
     let last = &builds[builds.len() - 1..];
     if builds.len() > 1 {
@@ -94,8 +96,8 @@ fn start_clients(root: &mut Client) -> JoinSet<()> {
     clients
 }
 
-/// Only today's build has these flows.
-fn start_flow_clients(root: &mut Client, clients: &mut JoinSet<()>, end: Instant) {
+/// Only today's build has these flows and rooms.
+fn start_newer_clients(root: &mut Client, clients: &mut JoinSet<()>, end: Instant) {
     for number in 0..BOOKINGS {
         let mut client = root.fork(format!("{BOOKING}{number}"));
         let delay = client.dice.millis(STORM.as_millis() as u64 - 4000);
@@ -106,6 +108,12 @@ fn start_flow_clients(root: &mut Client, clients: &mut JoinSet<()>, end: Instant
     }
     for number in 0..DIGESTS {
         clients.spawn_local(root.fork(format!("Digest-{number}")).one_digest(end));
+    }
+    // Calls and subscriptions need links.
+    if root.cluster.topology != Topology::OnlyPostgres {
+        for (number, pause_ms) in ROOMS.into_iter().enumerate() {
+            clients.spawn_local(root.fork(format!("Room-{number}")).one_room(end, pause_ms));
+        }
     }
 }
 

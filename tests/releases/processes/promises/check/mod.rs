@@ -9,6 +9,7 @@
 mod commands;
 mod ends;
 mod follow_ups;
+mod rooms;
 mod signals;
 pub mod tests;
 mod undos;
@@ -43,6 +44,12 @@ pub enum Fault {
     IgnoredCommand,
     LostSignal,
     RepeatedSignal,
+    /// A call to a room, or a subscription, has returned an error.
+    FailedCall,
+    LostWrite,
+    RepeatedWrite,
+    /// A subscriber has skipped or repeated an event, or has read one that was not saved.
+    WrongEvent,
     /// An undo is missing, out of order, or part of a run that finished.
     WrongUndo,
     /// No request explains what has happened, or only a refused one.
@@ -65,6 +72,7 @@ pub fn check(history: &[Entry]) -> Vec<Violation> {
         violations.extend(found.map(|(fault, text)| Violation { task: name.into(), fault, text }));
     }
     violations.extend(follow_ups::check(history, &round));
+    violations.extend(rooms::check(history, &round));
     violations
 }
 

@@ -3,10 +3,13 @@
 use super::super::history::{Entry, What};
 use super::super::protocol::Command::{Cancel, Pause, Resume, Retry};
 use super::super::protocol::{Answer, Call, Command, Effect, End, Plan, Request};
-use super::Fault::{IgnoredCommand, LostSignal, RepeatedSignal, Stalled, Uncaused, WrongUndo};
+use super::Fault::{
+    FailedCall, IgnoredCommand, LostSignal, LostWrite, RepeatedSignal, RepeatedWrite, Stalled,
+    Uncaused, WrongEvent, WrongUndo,
+};
 use super::{Fault, check, signals_at_the_end};
 
-pub const ALL: [(&str, fn()); 13] = [
+pub const ALL: [(&str, fn()); 16] = [
     ("step_long_after_a_stop", step_long_after_a_stop),
     ("step_of_a_task_that_was_stopped_while_queued", step_of_a_task_that_was_stopped_while_queued),
     ("step_after_a_command_by_filter", step_after_a_command_by_filter),
@@ -20,6 +23,9 @@ pub const ALL: [(&str, fn()); 13] = [
     ("booking_of_a_cancelled_flow", booking_of_a_cancelled_flow),
     ("wrong_undo", wrong_undo),
     ("lost_or_repeated_follow_up", lost_or_repeated_follow_up),
+    ("lost_or_repeated_line", lost_or_repeated_line),
+    ("failed_call", failed_call),
+    ("missed_or_wrong_event", missed_or_wrong_event),
 ];
 
 const OK: Answer = Answer::Accepted;
@@ -218,4 +224,53 @@ fn lost_or_repeated_follow_up() {
     read.clone().effect(3, mailed(1, 0)).has(&[]);
     read.clone().effect(3, mailed(2, 0)).has(&[RepeatedSignal]);
     read.effect(3, mailed(1, 1)).has(&[RepeatedSignal]);
+}
+
+/// A room that has acknowledged 7 as its first line, and has given this answer to the line 8.
+fn room(answer: Answer) -> History {
+    History::starting(Call::Say(7), Answer::Said(1)).call(2, 3, Call::Say(8), answer)
+}
+
+impl History {
+    fn lines(self, lines: &[u64]) -> Self {
+        self.call(20, 21, Call::Lines, Answer::Lines(lines.to_vec()))
+    }
+
+    fn follow(self, follower: u64, events: &[(u64, u64)]) -> Self {
+        let answer = Answer::Events(events.to_vec(), None);
+        self.call(10, 11, Call::Follow { follower, after: None }, answer)
+    }
+}
+
+fn lost_or_repeated_line() {
+    let both = || room(Answer::Said(2));
+    both().lines(&[7, 8]).has(&[]);
+    both().lines(&[7]).has(&[LostWrite]);
+    both().lines(&[8, 7]).has(&[LostWrite]);
+    both().lines(&[7, 8, 8]).has(&[RepeatedWrite]);
+    both().lines(&[7, 8, 9]).has(&[Uncaused]);
+    room(UNKNOWN).lines(&[7]).has(&[]);
+    room(UNKNOWN).lines(&[7, 8]).has(&[]);
+    let repeated = |number| both().call(5, 6, Call::Say(7), Answer::Said(number)).lines(&[7, 8]);
+    repeated(1).has(&[]);
+    repeated(2).has(&[LostWrite]);
+}
+
+fn failed_call() {
+    let error = || Answer::Failed(String::new());
+    room(error()).has(&[FailedCall]);
+    room(UNKNOWN).has(&[]);
+    room(UNKNOWN).call(5, 6, Call::Follow { follower: 0, after: None }, error()).has(&[FailedCall]);
+    room(UNKNOWN).call(5, 6, Call::Lines, UNKNOWN).log(99, What::Settled).has(&[Stalled]);
+}
+
+fn missed_or_wrong_event() {
+    let begun = || room(Answer::Said(2)).lines(&[7, 8]).follow(0, &[(1, 7)]);
+    begun().has(&[]);
+    begun().log(99, What::Settled).has(&[Stalled]);
+    begun().follow(0, &[(2, 8)]).log(99, What::Settled).has(&[]);
+    begun().follow(1, &[(2, 8)]).has(&[WrongEvent]);
+    begun().follow(0, &[(1, 7), (2, 8)]).has(&[WrongEvent]);
+    begun().follow(0, &[(2, 9)]).has(&[WrongEvent]);
+    begun().follow(0, &[(2, 8), (3, 9)]).has(&[WrongEvent]);
 }
