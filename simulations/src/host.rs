@@ -416,6 +416,7 @@ async fn drain(site: Arc<Site>, node: Node, life: Life) {
         let left = left.map(ToString::to_string).collect();
         site.told().unclean.push((life.clone(), left, format!("{report:?}")));
     }
+    site.workload.iter().for_each(|workload| workload.note_leaving(&life));
     // Peers that did not hear the goodbye find out by themselves.
     if let Err(error) = node.leave().await {
         tracing::info!(target: "simulations", %life, %error, "left");

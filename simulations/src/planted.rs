@@ -65,6 +65,22 @@ pub(crate) enum Planted {
     UndosDropped,
     /// Sagas call two steps in the opposite order, and so undo them in the wrong one.
     UndosSwapped,
+    /// Rooms answer before their state is saved.
+    AnswersUnsaved,
+    /// The client repeats its calls to rooms without a key.
+    CallKeysDropped,
+    /// Casts are acknowledged, and never sent.
+    CastsDropped,
+    /// Every second cast is acknowledged, and sent after the next one.
+    CastsDelayed,
+    /// Subscribers reconnect without their last position.
+    PositionsDropped,
+    /// Subscribers ignore all updates.
+    EventsDropped,
+    /// Subscribers ignore that events were rolled back.
+    RollbacksIgnored,
+    /// The subscribers of saved events subscribe to all events.
+    UnsavedEventsRead,
 }
 
 #[cfg(test)]

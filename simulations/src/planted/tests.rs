@@ -160,6 +160,7 @@ fn every_invariant_notices_the_fault_that_breaks_it() {
     {
         noticed.extend(super::bugs::caught_by());
         noticed.extend(WORKLOAD_CASES.map(|(_, invariant, _)| invariant));
+        noticed.extend(ROOM_CASES.map(|(_, invariant, _)| invariant));
         noticed.sort();
         noticed.dedup();
         assert_eq!(noticed, Invariant::ALL, "one was never put to the test");
@@ -167,7 +168,9 @@ fn every_invariant_notices_the_fault_that_breaks_it() {
 }
 
 /// A fault in the workload's harness, an invariant that it breaks, and words of the violation.
-const WORKLOAD_CASES: [(Planted, Invariant, &str); 23] = [
+type Case = (Planted, Invariant, &'static str);
+
+const WORKLOAD_CASES: [Case; 23] = [
     (Planted::WrongResult, Invariant::W1, "has the output"),
     (Planted::NoSchedule, Invariant::W1, "has not ended"),
     (Planted::NoSchedule, Invariant::W2, "has waited for its start"),
@@ -193,22 +196,68 @@ const WORKLOAD_CASES: [(Planted, Invariant, &str); 23] = [
     (Planted::CommandsDropped, Invariant::W8, "after its cancel"),
 ];
 
+const ROOM_CASES: [Case; 10] = [
+    (Planted::AnswersUnsaved, Invariant::W10, "has lost the write"),
+    (Planted::CallKeysDropped, Invariant::W10, "twice in its state"),
+    (Planted::CastsDropped, Invariant::W10, "has lost the cast"),
+    (Planted::CastsDropped, Invariant::W2, "has not served the write"),
+    (Planted::CastsDelayed, Invariant::W10, "before the cast"),
+    (Planted::PositionsDropped, Invariant::W11, "events the entry"),
+    (Planted::EventsDropped, Invariant::W2, "has left the follower"),
+    (Planted::EventsDropped, Invariant::W11, "has missed the event"),
+    (Planted::RollbacksIgnored, Invariant::W11, "of all events the entry"),
+    (Planted::UnsavedEventsRead, Invariant::W11, "of saved events a rollback"),
+];
+
 #[test]
 #[ignore = "slow unless optimised: cargo test --profile checked --bin simulations -- --ignored"]
 fn each_rule_of_the_workload_notices_the_fault_that_breaks_it() {
-    let violations = |planted, seed| {
+    assert_noticed(&WORKLOAD_CASES, |planted| {
         // Without timeouts, steps that hang would soon hold all slots.
         let slots = if planted == Some(Planted::NoTimeouts) { 10 } else { 1 };
         let text = WORKLOAD.replace("max_running = 1", &format!("max_running = {slots}"));
         // Priorities matter only in a long queue.
         let jobs = if planted == Some(Planted::PrioritiesReversed) { 120 } else { 40 };
-        let text = text.replace("jobs = 40", &format!("jobs = {jobs}"));
-        let mut scenario = Scenario::parse("planted", &text).unwrap();
+        text.replace("jobs = 40", &format!("jobs = {jobs}"))
+    });
+}
+
+/// Two minutes of rooms, without a fault.
+const ROOMS: &str = "
+about = 'rooms'
+nodes = 3
+minutes = 2
+finish_minutes = 3
+replicas = 2
+[workload]
+jobs = 0
+max_running = 100
+[tasks]
+count = 0
+[network]
+tick_ms = 20
+[timing]
+gossip_interval_ms = 1000
+";
+
+#[test]
+#[ignore = "slow unless optimised: cargo test --profile checked --bin simulations -- --ignored"]
+fn each_rule_for_rooms_notices_the_fault_that_breaks_it() {
+    let crashes = "[[fault]]\nkind = 'crash'\nat = 60\nevery = 15\nlasts = 2\nnode = 'any'";
+    assert_noticed(&ROOM_CASES, |planted| {
+        format!("{ROOMS}{}", if planted == Some(Planted::AnswersUnsaved) { crashes } else { "" })
+    });
+}
+
+/// Each case is noticed within three seeds of its scenario, and without a fault those seeds pass.
+fn assert_noticed(cases: &[Case], scenario: fn(Option<Planted>) -> String) {
+    let violations = |planted, seed| {
+        let mut scenario = Scenario::parse("planted", &scenario(planted)).unwrap();
         scenario.planted = planted;
         world::run(&scenario, seed).verdict.violations
     };
     thread::scope(|scope| {
-        for cases in WORKLOAD_CASES.chunk_by(|one, other| one.0 == other.0) {
+        for cases in cases.chunk_by(|one, other| one.0 == other.0) {
             scope.spawn(move || {
                 let mut missed = cases.to_vec();
                 for seed in 1..=3 {

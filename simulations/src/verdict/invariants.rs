@@ -94,6 +94,10 @@ pub(crate) enum Invariant {
     W8,
     /// A saga undoes all of its work, in order, or finishes and undoes none.
     W9,
+    /// A room answers each call, and keeps each acknowledged write once and each sender's casts in order.
+    W10,
+    /// A subscriber ends with exactly the events of its room's final state.
+    W11,
     /// What is sent again brings nobody back.
     X2,
     /// Another cluster's nodes stay strangers.
@@ -105,7 +109,7 @@ pub(crate) enum Invariant {
 }
 
 impl Invariant {
-    pub(crate) const ALL: [Self; 45] = [
+    pub(crate) const ALL: [Self; 47] = [
         Self::L2,
         Self::L3,
         Self::L4,
@@ -147,6 +151,8 @@ impl Invariant {
         Self::W7,
         Self::W8,
         Self::W9,
+        Self::W10,
+        Self::W11,
         Self::X2,
         Self::X4,
         Self::X5,
@@ -196,6 +202,8 @@ impl Invariant {
             Self::W7 => "W7 timeouts and attempts are right",
             Self::W8 => "W8 commands take effect",
             Self::W9 => "W9 a saga is finished or undone",
+            Self::W10 => "W10 a room keeps each write once",
+            Self::W11 => "W11 subscribers see the room's events",
             Self::X2 => "X2 a replayed packet revives no node",
             Self::X4 => "X4 another cluster stays unknown",
             Self::X5 => "X5 no input causes a panic",
@@ -235,17 +243,15 @@ impl Invariant {
         // As long as machines are away, at least.
         let replays = |fault: &Fault| fault.ago.is_some() && fault.lasts > Some(60.0);
         let has_workload = scenario.workload.is_some();
+        let has_only_rooms = scenario.workload.is_some_and(|it| it.jobs == 0);
         match self {
-            Self::W1
-            | Self::W2
-            | Self::W3
-            | Self::W4
-            | Self::W5
-            | Self::W7
-            | Self::W8
-            | Self::W9 => has_workload,
+            Self::W2 | Self::W10 | Self::W11 => has_workload,
+            Self::W1 | Self::W3 | Self::W4 | Self::W5 | Self::W7 | Self::W8 | Self::W9 => {
+                has_workload && !has_only_rooms
+            }
             Self::W6 => has_workload && scenario.mode == Mode::External,
-            Self::L4 | Self::V5Start => true,
+            Self::L4 => !has_only_rooms,
+            Self::V5Start => true,
             Self::X5 => scenario.nodes > 1,
             Self::G1 => !scenario.promises.is_empty(),
             // A promise states what its scenario must exercise.

@@ -14,7 +14,7 @@ use super::facts::{Activity, Command, Commanded, End, Facts, Phase};
 use super::model::Model;
 use super::plan::{Intervention, Job, Queueing};
 use super::script::Scripted;
-use super::{SECOND, Workload, controls, digests, flows, follow_ups, sagas};
+use super::{SECOND, Workload, controls, digests, flows, follow_ups, rooms, sagas};
 use crate::clock;
 use crate::fabric::Nanos;
 use crate::observer::Life;
@@ -41,6 +41,7 @@ enum Errand {
     Job(JobRequest),
     /// A call for the probe with this name.
     Aimed(String, Shot),
+    Room(rooms::Errand),
 }
 
 #[derive(Clone, Debug)]
@@ -210,11 +211,16 @@ impl Request {
         Self(Errand::Aimed(name, shot))
     }
 
+    pub(super) const fn for_room(errand: rooms::Errand) -> Self {
+        Self(Errand::Room(errand))
+    }
+
     /// Makes the call, and tells the model the answer.
     pub(crate) async fn make(self, workload: Arc<Workload>, node: Node) {
         match self.0 {
             Errand::Job(request) => request.make(workload, node).await,
             Errand::Aimed(name, shot) => shot.fire(&workload, &node, &name).await,
+            Errand::Room(errand) => errand.make(&workload, &node).await,
         }
     }
 }

@@ -16,8 +16,12 @@ const RECOVERY: Nanos = 20 * SECOND;
 pub(super) struct Health {
     /// Since when all nodes are ready and no fault is in effect. Rules about time apply only then.
     pub(super) calm_since: Option<Nanos>,
+    /// No fault is in effect, other than drains.
+    pub(super) is_clean: bool,
     /// Nodes may take each other for dead, so tasks and the queue may have two copies.
     pub(super) is_partitioned: bool,
+    /// The cause of that is the network, and not only a stalled process.
+    pub(super) is_split: bool,
     /// A failover is about to lose what the store accepts, or has just done so.
     pub(super) store_forgets: bool,
     /// The store does not answer one node, or any.
@@ -30,7 +34,10 @@ impl Health {
         let faults: Vec<&Happening> = timeline.happenings.iter().filter(in_effect).collect();
         let is_calm = all_ready && faults.is_empty();
         self.calm_since = is_calm.then(|| self.calm_since.unwrap_or(now));
+        self.is_clean = faults.iter().all(|fault| fault.kind == FaultKind::Drain);
         self.is_partitioned = faults.iter().any(|fault| partitions(fault.kind));
+        let stalls = |kind| matches!(kind, FaultKind::Pause | FaultKind::Suspend);
+        self.is_split = faults.iter().any(|fault| partitions(fault.kind) && !stalls(fault.kind));
         self.store_forgets = faults.iter().any(|fault| fault.kind == FaultKind::Failover);
         self.is_store_away = faults.iter().any(|fault| {
             // A request that was sent just before the store's return has yet to time out.

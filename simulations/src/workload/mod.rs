@@ -14,6 +14,7 @@ mod follow_ups;
 mod health;
 mod model;
 mod plan;
+mod rooms;
 mod sagas;
 mod script;
 mod waits;
@@ -23,7 +24,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use handover::{Mode, Node, NodeBuilder};
+use handover::{Mode, Node, NodeBuilder, Running};
 use handover_schedule::jiff::Timestamp;
 use handover_schedule::{Missed, ScheduleError, Schedules, Times};
 use rand::rngs::SmallRng;
@@ -40,6 +41,7 @@ use self::flows::{Accounts, Book};
 use self::follow_ups::{Indexes, Refresh};
 use self::model::{Cluster, Model};
 use self::plan::{Job, Queueing, Script};
+use self::rooms::{Rooms, RunRoom, TaskRoom};
 use self::sagas::{Sagas, Transfer, Trip};
 use self::script::Scripted;
 use crate::clock;
@@ -65,6 +67,7 @@ const REQUESTS_PER_SECOND: u32 = 25;
 #[serde(deny_unknown_fields)]
 pub(crate) struct Settings {
     /// The number of jobs that the client submits. Children and runs of the schedule come on top.
+    /// With 0, the workload has only its rooms.
     pub(crate) jobs: u32,
     /// `NodeBuilder::max_running` of each node.
     max_running: u32,
@@ -75,10 +78,7 @@ pub(crate) struct Settings {
 impl Settings {
     /// Refuses what the model cannot judge.
     pub(crate) fn check(self, scenario: &Scenario) -> Result<()> {
-        ensure!(
-            self.jobs > 0 && self.max_running > 0,
-            "workload: jobs and max_running are at least 1"
-        );
+        ensure!(self.max_running > 0, "workload: max_running is at least 1");
         ensure!(
             scenario.tasks.count == 0,
             "workload: set tasks.count = 0, the jobs need the slots"
@@ -122,6 +122,10 @@ impl Workload {
 
     /// Draws the jobs, which arrive until `end`.
     pub(crate) fn plan(&self, rng: &mut SmallRng, end: Nanos) {
+        self.model().rooms = Rooms::draw(rng, end);
+        if self.settings.jobs == 0 {
+            return;
+        }
         let jobs = plan::draw(rng, self.settings.jobs as usize, end).into_iter().enumerate();
         let task = |(number, job)| (format!("job-{number:03}"), Facts { job, ..Facts::default() });
         self.model().tasks.extend(jobs.map(task));
@@ -146,6 +150,8 @@ impl Workload {
             .task(Trip(self.clone()))
             .task(Transfer(self.clone()))
             .task(Collect(self.clone()))
+            .task(TaskRoom(self.clone(), life.clone()))
+            .task(Running(RunRoom(self.clone(), life.clone())))
             .task(schedules())
             .max_running(self.settings.max_running + extra);
         let node = self.settings.max_names.into_iter().fold(node, NodeBuilder::max_names);
@@ -154,7 +160,8 @@ impl Workload {
 
     /// Starts the schedule, as every process of a service does.
     pub(crate) async fn start_schedule(self: Arc<Self>, node: Node) {
-        while !self.plants(Planted::NoSchedule) && schedules().start(&node).await.is_err() {
+        let has_schedule = self.settings.jobs > 0 && !self.plants(Planted::NoSchedule);
+        while has_schedule && schedules().start(&node).await.is_err() {
             sleep(Duration::from_secs(1)).await;
         }
     }
@@ -164,7 +171,13 @@ impl Workload {
         let mut model = self.model();
         let (now, all_ready) = (model.now(), ready.len() == model.cluster.nodes);
         model.health.update(now, timeline, all_ready);
+        model.note_faults_for_rooms();
         model.ready = ready.into_iter().collect();
+    }
+
+    /// A process has drained, and closes its node.
+    pub(crate) fn note_leaving(&self, life: &Life) {
+        self.model().rooms.leaving.insert(life.clone());
     }
 
     /// Whether [`Self::observe`] is needed in each tick.
@@ -181,12 +194,17 @@ impl Workload {
         rng: &mut SmallRng,
     ) -> Vec<(Life, Request)> {
         let mut model = self.model();
-        expect_scheduled_run(&mut model);
+        if self.settings.jobs > 0 {
+            expect_scheduled_run(&mut model);
+        }
         model.check_waits();
         model.forget_dead_callers(alive);
         let now = model.now();
         model.probes.add_due(now, next_fault);
-        self.client().requests(&mut model, alive, rng)
+        let mut requests = self.client().requests(&mut model, alive, rng);
+        let errands = model.room_errands(alive, next_fault).into_iter();
+        requests.extend(errands.map(|(life, errand)| (life, Request::for_room(errand))));
+        requests
     }
 
     /// Called in each tick. Returns the requests that are aimed at a transition.
@@ -206,6 +224,7 @@ impl Workload {
             && model.probes.are_settled()
             && model.sagas.are_settled()
             && model.digests.are_complete()
+            && model.rooms.are_closed()
             && model.tasks.values().all(|task| model.is_settled(task))
     }
 
@@ -214,7 +233,8 @@ impl Workload {
         let mut model = self.model();
         model.check_settled();
         for (subject, (second, requests)) in database.busiest_seconds() {
-            model.findings.check(Invariant::W6, &subject, requests <= REQUESTS_PER_SECOND, || {
+            let most = REQUESTS_PER_SECOND + rooms::requests_for_messages(&subject);
+            model.findings.check(Invariant::W6, &subject, requests <= most, || {
                 format!("has sent the store {requests} requests in second {second}")
             });
         }

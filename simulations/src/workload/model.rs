@@ -15,6 +15,7 @@ use super::flows::Accounts;
 use super::follow_ups::Indexes;
 use super::health::Health;
 use super::plan::{Action, Job, Script};
+use super::rooms::Rooms;
 use super::sagas::Sagas;
 use super::waits::Watch;
 use super::{GOSSIP, PATIENCE, SECOND};
@@ -93,6 +94,7 @@ pub(super) struct Model {
     pub(super) probes: Probes,
     pub(super) sagas: Sagas,
     pub(super) digests: Digests,
+    pub(super) rooms: Rooms,
     pub(super) findings: Findings,
     pub(super) steps: u64,
     /// The last time at which steps may have held all slots of some node.
@@ -119,6 +121,7 @@ impl Model {
             probes: Probes::default(),
             sagas: Sagas::default(),
             digests: Digests::default(),
+            rooms: Rooms::default(),
             findings: Findings::default(),
             steps: 0,
             node_full: None,

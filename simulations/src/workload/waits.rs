@@ -85,6 +85,7 @@ impl Model {
         self.check_probes(is_calm && is_free && !is_node_full);
         self.check_sagas(is_calm && is_free && !is_node_full);
         self.check_digests(is_calm && is_free && !is_node_full);
+        self.check_rooms(is_free && !is_node_full);
         if self.is_calm_for(PATIENCE) {
             let unstarted = self
                 .tasks
@@ -242,6 +243,7 @@ impl Model {
         self.check_probes_settled();
         self.check_sagas_settled();
         self.check_digests_complete();
+        self.check_rooms_closed();
         for (name, task) in &self.tasks {
             let (is_settled, phase) = (self.is_settled(task), task.phase(self.now()));
             self.findings.check(Invariant::W1, name, is_settled, || {

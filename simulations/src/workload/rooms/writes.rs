@@ -1,0 +1,263 @@
+//! The rules for calls and casts: none fails, and none that was acknowledged is lost or reordered.
+
+use handover::MailError;
+
+use super::{Faults, Room};
+use crate::fabric::Nanos;
+use crate::observer::Life;
+use crate::verdict::{Invariant, seconds};
+use crate::workload::model::{Findings, Model};
+use crate::workload::{GOSSIP, SECOND};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Sort {
+    /// With the library's own key, so the client never repeats it.
+    Call,
+    /// The client repeats it through another node if its process ends.
+    KeyedCall,
+    Cast,
+    /// The keyed call that ends the room.
+    Close,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Write {
+    sort: Sort,
+    /// The first step that handles it fails.
+    pub(super) fails: bool,
+    /// The client sends it again after its answer, as if that had been lost.
+    pub(super) repeats: bool,
+    /// When the client is to send this call, unless a process has been told to.
+    pub(super) due: Option<Nanos>,
+    /// The process that sends it, until that has its answer.
+    caller: Option<Life>,
+    /// When it was first sent, and when last.
+    sent: Option<(Nanos, Nanos)>,
+    /// When it was last handled.
+    handled: Option<Nanos>,
+    /// The entries that callers got as answers, each with the time.
+    answers: Vec<(usize, Nanos)>,
+    /// When this cast was accepted.
+    accepted: Option<Nanos>,
+    /// The last cast that its process had had accepted before.
+    follows: Option<usize>,
+}
+
+impl Write {
+    pub(super) fn new(sort: Sort, at: Nanos) -> Self {
+        let (fails, repeats, caller, sent, handled, answers, accepted, follows) =
+            Default::default();
+        let due = (sort != Sort::Cast).then_some(at);
+        Self { sort, fails, repeats, due, caller, sent, handled, answers, accepted, follows }
+    }
+
+    pub(super) fn assign(&mut self, life: &Life) {
+        (self.due, self.caller) = (None, Some(life.clone()));
+    }
+
+    /// Returns whether the step is to fail.
+    pub(super) fn handled(&mut self, now: Nanos) -> bool {
+        self.handled = Some(now);
+        std::mem::take(&mut self.fails)
+    }
+
+    pub(super) fn forget_dead_caller(&mut self, alive: &[Life], now: Nanos) {
+        if self.caller.take_if(|life| !alive.contains(life)).is_some() {
+            self.repeat(now);
+        }
+    }
+
+    fn repeat(&mut self, at: Nanos) {
+        self.due = matches!(self.sort, Sort::KeyedCall | Sort::Close).then_some(at);
+    }
+
+    /// Whether this is an accepted cast that no fault has met before it was handled and saved.
+    fn is_promised_cast(&self, faults: &Faults, now: Nanos) -> bool {
+        let safe = self.handled.map_or(now, |at| at + GOSSIP);
+        let is_clean = |(sent, _)| !faults.unclean.overlap(sent, safe);
+        self.accepted.is_some() && self.sent.is_some_and(is_clean)
+    }
+
+    /// Since when the library has owed the answer to this call, or the delivery of this cast.
+    fn owed(&self, faults: &Faults, now: Nanos) -> Option<Nanos> {
+        let is_unread = self.handled.is_none() && self.is_promised_cast(faults, now);
+        self.sent.filter(|_| self.caller.is_some() || is_unread).map(|(_, last)| last)
+    }
+}
+
+impl Room {
+    /// When a call was first answered.
+    pub(super) fn started(&self) -> Option<Nanos> {
+        self.answers().map(|(_, at)| at).min()
+    }
+
+    /// The acknowledged entries, each with the time.
+    pub(super) fn answers(&self) -> impl Iterator<Item = (usize, Nanos)> {
+        self.writes.iter().flat_map(|it| it.answers.iter().copied())
+    }
+
+    fn close(&self) -> Option<&Write> {
+        self.writes.last().filter(|it| it.sort == Sort::Close)
+    }
+
+    /// When the call that ends the room was first sent, if a step has handled it.
+    pub(super) fn closing_since(&self) -> Option<Nanos> {
+        self.close().filter(|it| it.handled.is_some())?.sent.map(|(first, _)| first)
+    }
+
+    pub(super) fn may_close(&self, faults: &Faults, now: Nanos) -> bool {
+        let is_over = |it: &Write| {
+            let is_late = it.owed(faults, now).is_none_or(|at| faults.is_overdue(at, now));
+            it.due.is_none() && it.caller.is_none() && is_late
+        };
+        self.close().is_none() && self.writes.iter().all(is_over)
+    }
+
+    /// The last entry of the final state, once the call that ends the room has returned.
+    pub(super) fn last_entry(&self) -> Option<usize> {
+        let close = self.close().filter(|it| it.due.is_none() && it.caller.is_none())?;
+        let handled = || self.entries.iter().rposition(|it| it.write + 1 == self.writes.len());
+        close.answers.last().map(|(entry, _)| *entry).or_else(handled)
+    }
+
+    fn has_failed(&self, write: usize) -> bool {
+        self.entries.iter().any(|it| it.write == write && it.is_undone)
+    }
+
+    /// Called once a second.
+    pub(super) fn check_pending_writes(&self, name: &str, faults: &Faults, found: &mut Findings) {
+        let now = found.now;
+        for (number, write) in self.writes.iter().enumerate() {
+            let Some(since) = write.owed(faults, now) else { continue };
+            found.check(Invariant::W2, name, !faults.is_overdue(since, now), || {
+                format!("has not served the write {number} of {}: {write:?}", seconds(since))
+            });
+        }
+    }
+
+    /// Judges the writes by the room's final state.
+    pub(super) fn check_writes(
+        &self,
+        name: &str,
+        state: &[usize],
+        faults: &Faults,
+        found: &mut Findings,
+    ) {
+        let place = |write: usize| state.iter().position(|it| self.entries[*it].write == write);
+        let undone = state.iter().find(|it| self.entries[**it].is_undone);
+        found.check(Invariant::W10, name, undone.is_none(), || {
+            format!("has kept the entry {undone:?} of a step that failed")
+        });
+        for (number, write) in self.writes.iter().enumerate() {
+            for &(entry, at) in &write.answers {
+                let is_kept = state.contains(&entry) || self.may_lose(entry, at, state, faults);
+                found.check(Invariant::W10, name, is_kept, || {
+                    let (at, entry) = (seconds(at), (entry, &self.entries[entry]));
+                    format!("has lost the write {number}, acknowledged at {at} as {entry:?}")
+                });
+            }
+            if !write.is_promised_cast(faults, found.now) || self.has_failed(number) {
+                continue;
+            }
+            found.check(Invariant::W10, name, place(number).is_some(), || {
+                format!("has lost the cast {number}: {write:?}")
+            });
+            let now = found.now;
+            let before = write.follows.filter(|it| self.writes[*it].is_promised_cast(faults, now));
+            if let Some((earlier, own)) = before.and_then(place).zip(place(number)) {
+                found.check(Invariant::W10, name, earlier < own, || {
+                    format!("has read the cast {number} before the cast {before:?}")
+                });
+            }
+        }
+    }
+
+    /// Whether a fault excuses that the final state lacks an entry which was acknowledged at this time.
+    ///
+    /// A failover does. A partition without a store does only if the other side has had a rival: a
+    /// second run, or a copy on another node that has handled a write of its own after the fork. A
+    /// stall excuses only the former: an owner that wakes after a takeover must acknowledge nothing.
+    fn may_lose(&self, entry: usize, at: Nanos, state: &[usize], faults: &Faults) -> bool {
+        let (lost, made) = (self.state_at(entry), self.entries[entry].at);
+        let Some((own, rival)) = lost.iter().zip(state).find(|(own, kept)| own != kept) else {
+            return false;
+        };
+        let (own, rival) = (&self.entries[*own], &self.entries[*rival]);
+        let is_concurrent = rival.at <= at || faults.split.overlap(rival.at, rival.at);
+        faults.failover.overlap(made, at)
+            || (own.run != rival.run && faults.lax.overlap(made, at))
+            || (own.by != rival.by && is_concurrent && faults.split.overlap(made, at))
+    }
+}
+
+impl Model {
+    pub(super) fn write_sent(&mut self, name: &str, number: usize, by: &Life) -> Option<Sort> {
+        let (now, room) = (self.now(), self.rooms.open.get_mut(name)?);
+        let write = &mut room.writes[number];
+        write.sent = Some((write.sent.map_or(now, |(first, _)| first), now));
+        write.follows = room.last_casts.get(by).copied();
+        Some(write.sort)
+    }
+
+    /// A call fails only because its step has failed, or because its caller's node closes.
+    pub(super) fn call_answered(
+        &mut self,
+        name: &str,
+        number: usize,
+        by: &Life,
+        answer: &Result<usize, MailError>,
+    ) {
+        let (now, is_leaving) = (self.now(), self.rooms.leaving.contains(by));
+        let Some(room) = self.rooms.open.get_mut(name) else { return };
+        let has_failed = room.has_failed(number);
+        let write = &mut room.writes[number];
+        write.caller = None;
+        let is_right = match answer {
+            Ok(entry) => {
+                write.answers.push((*entry, now));
+                if std::mem::take(&mut write.repeats) {
+                    write.repeat(now + 2 * SECOND);
+                }
+                room.entries.get(*entry).is_some_and(|it| it.write == number)
+            }
+            Err(MailError::Ended { .. }) if has_failed => true,
+            Err(_) => {
+                // Keys end with the run.
+                let is_repeat = write.sent.is_some_and(|(first, last)| first < last);
+                let has_ended = write.sort == Sort::Close && write.handled.is_some() && is_repeat;
+                if !has_ended {
+                    write.repeat(now + SECOND);
+                }
+                is_leaving || has_ended
+            }
+        };
+        self.findings.check(Invariant::W10, name, is_right, || {
+            format!("answers the call {number} of {by} with {answer:?}")
+        });
+    }
+
+    /// A cast waits only 5 s for its task to run, so a fault or a full node may refuse it.
+    pub(super) fn cast_answered(
+        &mut self,
+        name: &str,
+        number: usize,
+        by: &Life,
+        answer: &Result<(), MailError>,
+    ) {
+        let (now, faults) = (self.now(), &self.rooms.faults);
+        let Some(room) = self.rooms.open.get_mut(name) else { return };
+        let write = &mut room.writes[number];
+        write.caller = None;
+        if answer.is_ok() {
+            write.accepted = Some(now);
+            room.last_casts.insert(by.clone(), number);
+        }
+        let sent = write.sent.map_or(now, |(at, _)| at);
+        let is_excused = self.rooms.leaving.contains(by)
+            || faults.unclean.overlap(sent, now)
+            || faults.full.overlap(sent, now);
+        self.findings.check(Invariant::W10, name, answer.is_ok() || is_excused, || {
+            format!("refuses the cast {number} of {by} with {answer:?}")
+        });
+    }
+}
