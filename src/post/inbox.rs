@@ -23,6 +23,10 @@ pub(crate) struct Inbox {
     /// The present step has looked for a message.
     was_read: AtomicBool,
     has_left: AtomicBool,
+    /// The task waits to move, and gets no new messages meanwhile.
+    is_held: AtomicBool,
+    /// It gets those that have arrived after all, because an open request may depend on them.
+    is_reopened: AtomicBool,
     /// None unless the task may become a row when it is idle.
     idleness: Mutex<Option<Box<Idleness>>>,
 }
@@ -44,6 +48,8 @@ impl Inbox {
             turn: tokio::sync::Mutex::new(()),
             was_read: AtomicBool::new(false),
             has_left: AtomicBool::new(false),
+            is_held: AtomicBool::new(false),
+            is_reopened: AtomicBool::new(false),
             idleness: Mutex::new(None),
         }
     }
@@ -95,7 +101,21 @@ impl Inbox {
         }
     }
 
+    /// The next message for a task that is told to end its step, if it is to serve on.
+    pub(crate) fn receive_while_leaving<M: Message>(&self) -> Option<Request<M>> {
+        self.is_reopened.load(Ordering::Relaxed).then(|| self.try_receive())?
+    }
+
+    /// Says whether a task that waits to move gets new messages in its next step.
+    pub(crate) fn serve_while_leaving(&self, serves: bool) {
+        self.is_held.store(!serves, Ordering::Relaxed);
+        self.is_reopened.store(serves, Ordering::Relaxed);
+    }
+
     fn take<M: Message>(&self) -> Option<Request<M>> {
+        if self.is_held.load(Ordering::Relaxed) {
+            return None;
+        }
         loop {
             let (message, reply) = self.mailbox()?.take()?;
             self.idleness().iter_mut().for_each(|it| it.restart());

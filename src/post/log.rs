@@ -142,6 +142,8 @@ pub(crate) struct Log {
     after: (u64, Era),
     entries: VecDeque<Entry>,
     bytes: usize,
+    /// The last step that has lost events to [`MOST`], and `after` as it was before that step's events.
+    overflow: Option<(u64, (u64, Era))>,
 }
 
 impl Log {
@@ -200,6 +202,9 @@ impl Log {
 
     /// The number of the last event that this step or an earlier one has emitted.
     pub(super) fn last_of(&self, step: u64) -> u64 {
+        if let Some((_, (before, _))) = self.overflow.filter(|(later, _)| *later > step) {
+            return before;
+        }
         self.first() + self.entries.partition_point(|entry| entry.step <= step) as u64
     }
 
@@ -207,6 +212,10 @@ impl Log {
         self.bytes += entry.body.len();
         self.entries.push_back(entry);
         while self.exceeds(MOST) {
+            let step = self.entries.front().map_or(0, |entry| entry.step);
+            if self.overflow.is_none_or(|(known, _)| known != step) {
+                self.overflow = Some((step, self.after));
+            }
             self.pop();
         }
     }
@@ -217,6 +226,9 @@ impl Log {
             && let Some(entry) = self.entries.pop_back()
         {
             self.bytes -= entry.body.len();
+        }
+        if let Some((_, before)) = self.overflow.take_if(|(_, before)| before.0 == number) {
+            self.after = before;
         }
     }
 
@@ -261,7 +273,9 @@ impl Log {
 
     /// The events that follow `after`, up to `last`.
     pub(super) fn page(&self, after: u64, last: u64) -> Page {
-        let EventPosition { number: after, era, .. } = self.position(after);
+        let EventPosition { number, era, .. } = self.position(after);
+        let before_overflow = self.overflow.map(|(_, before)| before).filter(|it| it.0 == last);
+        let (after, era) = before_overflow.unwrap_or((number, era));
         let mut events: Vec<(Era, Vec<Bytes>)> = Vec::new();
         for entry in (after + 1..=last).map_while(|number| self.get(number)) {
             match events.last_mut() {
@@ -325,6 +339,19 @@ mod tests {
         let mut log = Log::new(7);
         (0..20_000).for_each(|value| _ = emit(&mut log, Era(1, 0), value));
         assert_eq!((log.first(), log.last()), (20_000 - 16_384, 20_000));
+    }
+
+    #[test]
+    fn a_step_that_overflows_the_log_is_rolled_back_whole() {
+        let mut log = Log::new(7);
+        let kept = emit(&mut log, Era(1, 0), 0);
+        for _ in 0..20_000 {
+            log.push(Entry { era: Era(1, 0), body: Bytes::new(), step: 1, at: Time::ZERO });
+        }
+        let seen = log.position(log.last());
+        assert_eq!((log.last_of(0), log.page(1, 1).after), (1, 1));
+        log.truncate(log.last_of(0));
+        assert_eq!((log.position(log.last()), log.locate(seen)), (kept, Located::RolledBack(1)));
     }
 
     #[derive(Clone, Debug)]

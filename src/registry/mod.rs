@@ -140,6 +140,11 @@ impl Registry {
         self.waiters.subscribe(name)
     }
 
+    /// Has those who wait for a change of one name look again.
+    pub(crate) fn touch(&self, name: &Name) {
+        self.waiters.notify(name);
+    }
+
     /// Ends all watches.
     pub(crate) fn close(&self) {
         self.waiters.close();

@@ -14,7 +14,7 @@ use sha2::{Digest, Sha256};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{Instrument, Span};
@@ -65,6 +65,8 @@ pub(crate) struct Shared {
     pub(crate) stopping: CancellationToken,
     /// Cancelled when a step has been ended for a transfer: no further step begins here.
     pub(crate) leaves: CancellationToken,
+    /// How long a move waits for open calls.
+    pub(crate) stop_grace: Duration,
     pub(crate) slots: Slots,
     /// Its slot of `max_running`.
     pub(crate) seat: Seat,
@@ -145,6 +147,28 @@ impl Shared {
             // Its loop is gone, and so is this step in a moment.
             Err(_) => std::future::pending().await,
         }
+    }
+
+    /// As [`Shared::leaving`], for a wait that then fails its step. A move first gives the step time
+    /// to answer its open calls.
+    pub(crate) async fn yields(&self) {
+        self.leaving().await;
+        let desk = self.inbox.desk();
+        let moves = matches!(self.orders.borrow().halt, Some(Halt::WithSlot(_)));
+        if !moves || self.spec.kind.is_internal() || !desk.is_serving() {
+            return;
+        }
+        let rest = (desk.leaving_since() + self.stop_grace).since(self.clock.boot());
+        let answered = async {
+            loop {
+                let change = desk.change();
+                if !desk.is_serving() {
+                    break;
+                }
+                change.await;
+            }
+        };
+        let _ = Box::pin(timeout(rest, answered)).await;
     }
 
     /// Waits for a transfer slot inside the step, where the task still answers its messages.
@@ -366,7 +390,7 @@ impl Cx {
             let next = std::pin::pin!(self.shared.inbox.receive());
             tokio::select! {
                 biased;
-                () = self.leaving() => return None,
+                () = self.leaving() => return self.shared.inbox.receive_while_leaving(),
                 received = self.unless_paused(next) => if let Some(request) = received {
                     return request;
                 },

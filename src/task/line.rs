@@ -450,8 +450,13 @@ mod tests {
         let writing = ("r1".into(), Throttle::default());
         let office = Offices::default().open(&Scope::Tasks, Arc::default());
         let Spec { name, run, .. } = spec("script", "a");
-        let owner =
-            DeskOwner { name, run: run.uuid, lease: lease(epoch), clock: Arc::new(SystemClock) };
+        let owner = DeskOwner {
+            stopping: Default::default(),
+            name,
+            run: run.uuid,
+            lease: lease(epoch),
+            clock: Arc::new(SystemClock),
+        };
         let inbox = Inbox::new(office, owner);
         Line::new(
             spec("script", "a"),

@@ -109,7 +109,13 @@ impl Prober {
     fn idle_cx(&self, spec: Spec, header: &Header) -> Cx {
         let lease = Lease { epoch: header.position.epoch, session: header.writer.clone() };
         let (name, clock) = (spec.name.clone(), Arc::clone(&self.clock));
-        let owner = DeskOwner { name, run: spec.run.uuid, lease: lease.clone(), clock };
+        let owner = DeskOwner {
+            stopping: CancellationToken::new(),
+            name,
+            run: spec.run.uuid,
+            lease: lease.clone(),
+            clock,
+        };
         let shared = Shared {
             inbox: Inbox::new(Arc::clone(&self.office), owner),
             spec,
@@ -121,6 +127,7 @@ impl Prober {
             progress: Mutex::default(),
             stopping: CancellationToken::new(),
             leaves: CancellationToken::new(),
+            stop_grace: Duration::ZERO,
             slots: Slots::new(1, Handle::current()),
             seat: Capacity::new(1).exempt(),
             life: CancellationToken::new(),

@@ -228,7 +228,9 @@ impl Runner {
             let (permit, orders) = (self.permit.subscribe(), orders.subscribe());
             Gate::new(mode, self.config.closure_grace, permit, orders, Arc::clone(clock))
         });
+        let stopping = CancellationToken::new();
         let owner = DeskOwner {
+            stopping: stopping.clone(),
             name: name.clone(),
             run: spec.run.uuid,
             lease: lease.clone(),
@@ -242,7 +244,8 @@ impl Runner {
             drain: self.drain.subscribe(),
             orders: ordered.clone(),
             progress: Mutex::new(reported),
-            stopping: CancellationToken::new(),
+            stopping,
+            stop_grace: self.config.closure_grace,
             leaves: CancellationToken::new(),
             slots: self.slots.clone(),
             seat: match spec.takes_place() {
@@ -678,7 +681,6 @@ impl Runner {
 
 impl Drop for Entry {
     fn drop(&mut self) {
-        self.shared.inbox.desk().stopping();
         self.shared.stopping.cancel();
         self.shared.life.cancel();
     }

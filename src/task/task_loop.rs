@@ -123,10 +123,8 @@ pub(crate) struct TaskLoop {
     /// The loop has returned to the runtime during its last step, or has only just been spawned.
     has_yielded: bool,
     scrutiny: Scrutiny,
-    /// Since when the task would have stopped, but for its open calls.
-    serving_since: Option<Time>,
-    /// A step has begun since then.
-    has_served_on: bool,
+    /// Set once the task would have stopped, but for its open calls: whether a step has begun since.
+    has_served_on: Option<bool>,
 }
 
 struct Meters {
@@ -218,8 +216,7 @@ impl TaskLoop {
             warned: false,
             has_yielded: true,
             scrutiny,
-            serving_since: None,
-            has_served_on: false,
+            has_served_on: None,
         })
     }
 
@@ -408,6 +405,7 @@ impl TaskLoop {
         });
         let mut may_warn = !self.warned;
         let result = loop {
+            let served = shared.inbox.desk().change();
             let (halt, ordered) = obey(&mut self.wires, &mut self.line, &mut self.awaited);
             let cut = match halt {
                 Some(Halt::By(time)) => Some(self.wires.until(time)),
@@ -433,6 +431,8 @@ impl TaskLoop {
                     return Attempt::Cut;
                 }
                 () = changed(&mut self.wires.permit), if uncommitted && !permitted => {}
+                // A caller or a subscriber may have begun to wait for the commit.
+                () = served, if uncommitted && !wait.is_zero() => {}
                 room = room(&self.wires.events, wait), if uncommitted && permitted => {
                     // The permit may have lapsed while there was no room.
                     if self.wires.is_permitted()
@@ -647,9 +647,6 @@ fn obey(wires: &mut Wires, line: &mut Line, awaited: &mut Option<Position>) -> (
     drop(orders);
     if *awaited <= acknowledged {
         *awaited = None;
-    }
-    if halt.is_some() {
-        line.desk().stopping();
     }
     acknowledged.into_iter().for_each(|position| line.acknowledged(position));
     (halt, commits)

@@ -92,7 +92,7 @@ async fn give_up(shared: &Shared, began: Instant) -> Infallible {
     sleep_until(began + PATIENCE).await;
     // Not sooner: parents that start children would give their slots to more parents.
     let _idle = Waiting::new(shared, Wait::LongCall);
-    shared.leaving().await;
+    shared.yields().await;
     let _yielded = Yielded::new(&shared.yielded);
     pending().await
 }

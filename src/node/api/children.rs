@@ -148,7 +148,7 @@ impl Cx {
         let output = tokio::select! {
             biased;
             // First, or a loop over many children that have ended would never yield.
-            () = self.leaving() => return Err(Error::moved()),
+            () = self.shared().yields() => return Err(Error::moved()),
             output = self.unless_cancelled(child.output()) => output,
         };
         self.until_resumed().await?;
@@ -168,7 +168,7 @@ impl Cx {
         let _waiting = self.waiting(Wait::Child(ChildWait { name: name.clone(), for_room: false }));
         tokio::select! {
             biased;
-            () = self.leaving() => Err(Error::moved()),
+            () = self.shared().yields() => Err(Error::moved()),
             output = child.wait_for_output() => match output {
                 Err(OutputError::Unknown) => Ok(None),
                 Err(OutputError::Closed(closed)) => Err(closed.into()),

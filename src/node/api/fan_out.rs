@@ -138,7 +138,7 @@ impl Cx {
             };
             tokio::select! {
                 biased;
-                () = self.leaving(), if starting.is_terminated() => return Err(Error::moved()),
+                () = self.shared().yields(), if starting.is_terminated() => return Err(Error::moved()),
                 Some((index, result)) = outputs.next() => {
                     under_way.remove(&index);
                     if failed.take_if(|failed| *failed == index).is_some() {

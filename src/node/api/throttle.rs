@@ -163,7 +163,7 @@ impl Cx {
         tokio::select! {
             biased;
             result = turn => result,
-            () = async { sleep(PATIENCE).await; self.leaving().await } => Err(Error::moved()),
+            () = async { sleep(PATIENCE).await; self.shared().yields().await } => Err(Error::moved()),
         }
     }
 

@@ -24,8 +24,9 @@ const WAKE_AGAIN: Duration = Duration::from_millis(500);
 
 /// For how long a keyed call is repeated at most, and so for how long its task must keep the key.
 const REPEAT: Duration = Duration::from_secs(600);
-/// The receipt of a longer answer is confirmed at once, and not only with the next call.
-const CONFIRM: usize = 4 << 10;
+/// The receipt of an answer is confirmed at once, and not only with the next call, if the answer has
+/// more bytes than this, or if its call's number is further above the floor.
+const CONFIRM: (usize, u64) = (4 << 10, 512);
 
 /// The answer to [`Backend::wake`].
 pub(crate) enum Wake {
@@ -108,9 +109,11 @@ pub(crate) fn deliver_within<'a>(
         let delivery = deliver(backend, task, (errand, ticket), body, (&mut standing, &mut doubt));
         match (timeout(patience, delivery).await.unwrap_or(Err(standing)), doubt) {
             (Ok((answer, from)), _) => {
-                let is_large = matches!(&answer, Body::Encoded(bytes) if bytes.len() > CONFIRM);
-                if let Some(ticket) =
-                    ticket.filter(|_| is_large && office.serves(&from) == Some(true))
+                let is_large = matches!(&answer, Body::Encoded(bytes) if bytes.len() > CONFIRM.0);
+                // An older call that stays open keeps the floor from confirming this one.
+                let is_due = |ticket: &Ticket| is_large || ticket.number - ticket.floor > CONFIRM.1;
+                if let Some(ticket) = ticket.filter(is_due)
+                    && office.serves(&from) == Some(true)
                 {
                     office.confirm(&from, &task.name, &ticket);
                 }
@@ -189,6 +192,7 @@ async fn deliver(
                         }
                         _ => answered(pin!(office.call(way.to, way.name, body, ticket))).await,
                     };
+                    let mut is_full = false;
                     match (sent, copy) {
                         (Ok(answer), _) => return Ok((answer, on)),
                         (Err(Undeliverable::Untaken(back)), _) => body = back,
@@ -197,9 +201,13 @@ async fn deliver(
                         {
                             (body, *doubt) = (Body::Encoded(copy), Some(way.undeliverable(error)));
                         }
+                        // All calls that have waited for a takeover arrive at once.
+                        (Err(Undeliverable::Refused(Undelivered::Full)), Some(copy)) => {
+                            (body, is_full) = (Body::Encoded(copy), true);
+                        }
                         (Err(error), _) => return Err(way.undeliverable(error)),
                     }
-                    *standing = not_found(task);
+                    *standing = if is_full { MailError::Full { name } } else { not_found(task) };
                 } else {
                     // Its node may have died. The message was not sent there.
                     *standing = way.unreachable();
@@ -226,7 +234,10 @@ async fn deliver(
             return Err(standing.clone());
         }
         // Only here: a message that is on its way would be served again after a repeated step.
-        answered(pin!(yielding_since(began, pin!(sleep(wait))))).await;
+        match doubt.is_some() && errand == Errand::Ask(None) {
+            true => answered(pin!(sleep(wait))).await,
+            false => answered(pin!(yielding_since(began, pin!(sleep(wait))))).await,
+        }
         wait = (wait * 2).min(longest);
     }
 }

@@ -207,7 +207,15 @@ impl Control {
                     self.deltas.outgoing.answered(&from, name, *position);
                 }
                 self.peers.rerouted |= message.may_reroute();
+                let retired: Vec<Name> = match &*message {
+                    Message::Retired { tombstones } | Message::ArchivePage { tombstones, .. } => {
+                        tombstones.iter().map(|it| it.name.clone()).collect()
+                    }
+                    _ => Vec::new(),
+                };
                 self.feed(Event::Message { from, message: *message });
+                // A task may have woken and slept again before gossip has shown it here.
+                retired.iter().for_each(|name| self.board.registry.touch(name));
             }
             Some(Wire::Names(scope, message)) => self.on_names_message(from, scope, message),
             Some(Wire::RelayedNames { from: writer, to, scope, message }) => {

@@ -16,7 +16,13 @@ const MAX_WAITERS: usize = 1024;
 const BATCH: u32 = 64;
 
 /// Who gets the answer to a request.
-pub(in crate::post) enum Caller {
+pub(in crate::post) struct Caller {
+    to: To,
+    /// The request came while the task waited to move.
+    is_late: bool,
+}
+
+enum To {
     Plain(Reply),
     /// The waiters of the call with this key and this id.
     Keyed(u128, u64),
@@ -48,8 +54,7 @@ impl Desk {
         let mut state = self.lock();
         state.count_message();
         if reply.ticket.is_none() && !state.papers.as_deref().is_some_and(Papers::is_full) {
-            state.unanswered += 1;
-            return Some(Caller::Plain(reply));
+            return Some(state.open(To::Plain(reply)));
         }
         drop(state);
         let admitted = self.edit(|state, outgoing| self.admit_keyed(state, reply, outgoing));
@@ -78,8 +83,7 @@ impl Desk {
                 return Err(reply);
             }
             let id = papers.keys.add(&ticket, reply, step, self.clock.wall_ms());
-            state.unanswered += 1;
-            return Ok(Some(Caller::Keyed(ticket.key, id)));
+            return Ok(Some(state.open(To::Keyed(ticket.key, id))));
         };
         if !call.waiters.is_empty() {
             if call.waiters.len() >= MAX_WAITERS {
@@ -106,12 +110,13 @@ impl Desk {
 
     /// The task has answered a request, or has dropped it.
     pub(in crate::post) fn settle(&self, caller: Caller, answer: Option<(Body, Release)>) {
-        let (caller, answer) = match (caller, answer) {
-            (Caller::Plain(reply), answer @ (None | Some((_, Release::AtOnce)))) => {
+        let Caller { to, is_late } = caller;
+        let (caller, answer) = match (to, answer) {
+            (To::Plain(reply), answer @ (None | Some((_, Release::AtOnce)))) => {
                 reply.send(answer.map(|(answer, _)| answer).ok_or(Undelivered::Ended));
                 let mut state = self.lock();
-                state.unanswered -= 1;
-                if state.status != Status::Running {
+                state.settle(is_late);
+                if state.leaving_since.is_some() {
                     self.changed.notify_waiters();
                 }
                 return;
@@ -122,15 +127,15 @@ impl Desk {
             self.context.losses.report(Loss::Refused, self.name.as_str(), 1, why);
         }
         self.edit(|state, outgoing| {
-            state.unanswered -= 1;
+            state.settle(is_late);
             let (step, status) = (state.step + 1, state.status);
             let papers = self.papers(state);
             let needs_save = matches!(answer, Some((_, Release::WhenSaved)));
             let replies = match caller {
-                Caller::Plain(reply) => vec![reply],
+                To::Plain(reply) => vec![reply],
                 // Its step may have been dropped. The rollback or the close tells the callers.
-                Caller::Keyed(..) if answer.is_none() && status == Status::Stopping => return,
-                Caller::Keyed(key, id) => {
+                To::Keyed(..) if answer.is_none() && status == Status::Stopping => return,
+                To::Keyed(key, id) => {
                     let Some(call) = papers.keys.get(key).filter(|call| call.id == id) else {
                         return;
                     };
@@ -177,6 +182,12 @@ impl Desk {
         state.papers.as_ref().is_some_and(|it| it.held.iter().any(|held| held.step > state.step))
     }
 
+    /// Whether a request is open that came before the task began to wait for its move.
+    pub(crate) fn has_early_request(&self) -> bool {
+        let state = self.lock();
+        state.unanswered > state.late
+    }
+
     /// Whether a caller waits for something that only a further step, or the task's code, can give.
     pub(crate) fn is_serving(&self) -> bool {
         let has_requests = self.lock().unanswered > 0;
@@ -185,6 +196,16 @@ impl Desk {
 }
 
 impl State {
+    fn open(&mut self, to: To) -> Caller {
+        let is_late = self.leaving_since.is_some();
+        (self.unanswered, self.late) = (self.unanswered + 1, self.late + usize::from(is_late));
+        Caller { to, is_late }
+    }
+
+    fn settle(&mut self, is_late: bool) {
+        (self.unanswered, self.late) = (self.unanswered - 1, self.late - usize::from(is_late));
+    }
+
     fn count_message(&mut self) {
         if let Some(received) = self.papers.as_mut().and_then(|papers| papers.batch.as_mut()) {
             *received += 1;

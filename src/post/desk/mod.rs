@@ -15,6 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
+use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use self::answers::Held;
@@ -33,6 +34,7 @@ use crate::rules::branch::Header;
 use crate::rules::ids::Name;
 use crate::rules::lease::{Epoch, Lease};
 use crate::rules::limits;
+use crate::rules::time::Time;
 
 /// The most bytes that an encoded attachment takes beside its keys and events.
 const OVERHEAD: usize = 256;
@@ -43,12 +45,15 @@ pub(crate) struct DeskOwner {
     pub(crate) run: Uuid,
     pub(crate) lease: Lease,
     pub(crate) clock: SharedClock,
+    /// Cancelled when the loop is told to stop.
+    pub(crate) stopping: CancellationToken,
 }
 
 pub(crate) struct Desk {
     name: Name,
     run: Uuid,
     clock: SharedClock,
+    stopping: CancellationToken,
     context: Arc<Context>,
     state: Mutex<State>,
     changed: Notify,
@@ -57,7 +62,8 @@ pub(crate) struct Desk {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Status {
     Running,
-    /// The loop was told to stop, and may drop its step.
+    /// The loop was told to stop. A dropped request may belong to a dropped step, so a keyed call
+    /// is repeated elsewhere.
     Stopping,
     /// No step follows. The answers that are held wait for the record of the run's end.
     Ending,
@@ -79,6 +85,9 @@ struct State {
     saved: u64,
     /// The calls that the task has received, and has neither answered nor dropped.
     unanswered: usize,
+    /// Those of them that came after `leaving_since`.
+    late: usize,
+    leaving_since: Option<Time>,
     /// None until the task has a key, an event, a subscriber or a saved answer: most never do.
     papers: Option<Box<Papers>>,
 }
@@ -114,7 +123,7 @@ struct Outgoing {
 
 impl Desk {
     pub(super) fn new(owner: DeskOwner, context: Arc<Context>) -> Arc<Self> {
-        let DeskOwner { name, run, lease, clock } = owner;
+        let DeskOwner { name, run, lease, clock, stopping } = owner;
         let seed = lease.session.nonce.as_u64_pair().1 ^ context.next_number().rotate_left(32);
         let state = State {
             status: Status::Running,
@@ -126,12 +135,15 @@ impl Desk {
             committed: 0,
             saved: 0,
             unanswered: 0,
+            late: 0,
+            leaving_since: None,
             papers: None,
         };
         Arc::new(Self {
             name,
             run,
             clock,
+            stopping,
             context,
             state: Mutex::new(state),
             changed: Notify::new(),
@@ -232,12 +244,9 @@ impl Desk {
         self.edit(State::roll_back);
     }
 
-    /// From now on a dropped request may belong to a dropped step, so a keyed call is repeated elsewhere.
-    pub(crate) fn stopping(&self) {
-        let mut state = self.lock();
-        if state.status == Status::Running {
-            state.status = Status::Stopping;
-        }
+    /// Notes that the task would stop now, but for its open calls. Returns since when that is so.
+    pub(crate) fn leaving_since(&self) -> Time {
+        *self.lock().leaving_since.get_or_insert_with(|| self.clock.boot())
     }
 
     /// The run ends: with its last step if that has `succeeded`, and otherwise with the kept step.
@@ -344,6 +353,9 @@ impl Desk {
     /// Changes the state, and then tells the callers, the subscribers and the loop.
     fn edit<T>(&self, change: impl FnOnce(&mut State, &mut Outgoing) -> T) -> T {
         let (mut state, mut outgoing) = (self.lock(), Outgoing::default());
+        if state.status == Status::Running && self.stopping.is_cancelled() {
+            state.status = Status::Stopping;
+        }
         let result = change(&mut state, &mut outgoing);
         debug_assert!(state.kept <= state.step, "a state is kept after its step");
         self.serve_followers(&mut state, &mut outgoing);

@@ -238,7 +238,7 @@ impl Cx {
             let _waiting = self.waiting(Wait::Signals(names.clone()));
             tokio::select! {
                 biased;
-                () = self.leaving() => return Err(Error::moved()),
+                () = self.shared().yields() => return Err(Error::moved()),
                 () = reader.arrived(&names) => {}
                 () = sleep(left) => {}
             }

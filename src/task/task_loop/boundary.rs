@@ -1,5 +1,7 @@
 //! The time between two steps: commits, sleeps, pauses, and the wait for a slot.
 
+use std::sync::Arc;
+
 use futures_util::future::{BoxFuture, OptionFuture};
 use tokio::time::{sleep, timeout};
 
@@ -27,7 +29,9 @@ impl TaskLoop {
         }
         // The task keeps its place at the gate through the rounds of this loop.
         let (mut has_entered, mut delay) = (is_in_flight, None);
+        let desk = Arc::clone(self.cx.shared().inbox.desk());
         loop {
+            let served = desk.change();
             if let Some(sleep) = &mut asleep {
                 sleep.until = self.manners.timeouts.cap(sleep.due);
             }
@@ -54,7 +58,7 @@ impl TaskLoop {
             let leaving = halt.is_some();
             let urgency = if steps_on || is_idle { Urgency::Unhurried } else { Urgency::Stalled };
             // A task that serves its last calls takes its slot after them.
-            if leaving && (self.serving_since.is_some() || self.takes_slot()) {
+            if leaving && (self.has_served_on.is_some() || self.takes_slot()) {
                 return Ok(Next::Stop);
             }
             if let Some(sleep) = asleep.as_mut().filter(|_| sleeps && !leaving)
@@ -127,6 +131,7 @@ impl TaskLoop {
                 biased;
                 () = changed(&mut self.wires.orders) => {}
                 () = changed(&mut self.wires.permit), if held => {}
+                () = served, if commit_at.is_some() => {}
                 Some(()) = OptionFuture::from(delay.as_mut()) => delay = None,
                 Some(()) = OptionFuture::from(self.turn.as_mut()) => self.turn = None,
                 () = self.wires.slots.reserve(&self.spec.name, len, urgency), if leaving => {}

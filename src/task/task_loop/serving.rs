@@ -14,6 +14,11 @@ use crate::task::orders::{Halt, changed};
 
 /// How long a task that stops for another reason than a move waits for its answers to be saved.
 const LAST_SAVE: Duration = Duration::from_secs(1);
+/// A task that waits to move gets no new messages, so that it can finish. If a request is still open
+/// after this time, others must not wait with it. The last part of the wait is as quiet.
+const QUIET: Duration = Duration::from_millis(250);
+/// The interval at which such a task looks at its mailbox and its sleep.
+const LOOK: Duration = Duration::from_millis(25);
 /// How long the end of a run waits for the nodes that follow it to fetch its last events.
 const LAST_EVENTS: Duration = Duration::from_secs(1);
 
@@ -33,28 +38,34 @@ impl TaskLoop {
     pub(super) async fn serves_on(&mut self, asleep: Option<Sleep>) -> bool {
         let shared = std::sync::Arc::clone(self.cx.shared());
         let desk = shared.inbox.desk();
-        if self.serving_since.is_none() {
+        if self.has_served_on.is_none() {
             // The library's own tasks hold requests that their callers repeat.
             if self.spec.kind.is_internal() || !(desk.is_serving() || desk.is_waited_for()) {
                 return false;
             }
-            shared.inbox.leave();
+            self.has_served_on = Some(false);
             shared.leaves.cancel();
             self.wires.slots.lend(&self.spec.name);
         }
-        let began = *self.serving_since.get_or_insert(self.wires.now());
+        let began = desk.leaving_since();
         loop {
             let change = desk.change();
             let (may_step, until) = self.time_to_serve(began);
-            let is_serving = may_step && desk.is_serving();
-            if self.wires.now() >= until || !(is_serving || desk.is_waited_for()) {
+            let (is_serving, now) = (may_step && desk.is_serving(), self.wires.now());
+            if now >= until || !(is_serving || desk.is_waited_for()) {
                 break;
             }
+            let is_slow = now >= began + QUIET && now + QUIET < until && desk.has_early_request();
+            shared.inbox.serve_while_leaving(is_slow);
+            let has_message = is_slow && !shared.inbox.is_empty();
             let is_due = desk.wants_commit() && self.line.is_uncommitted();
-            let wakes_at = asleep.map(|it| it.until).filter(|at| *at > self.wires.now());
+            let is_awake = asleep.is_none_or(|sleep| {
+                sleep.until <= now || desk.waits_for_step() || (has_message && sleep.ends_on_call)
+            });
             let is_free = self.held_by().is_none() && shared.paused_by().is_none();
-            if is_serving && is_free && !is_due && (wakes_at.is_none() || desk.waits_for_step()) {
-                if let Some(pause) = self.pace.next_pause().filter(|_| self.has_served_on) {
+            if is_serving && is_free && !is_due && is_awake {
+                let pauses = self.has_served_on == Some(true) && !has_message;
+                if let Some(pause) = self.pace.next_pause().filter(|_| pauses) {
                     let _ = timeout(pause, change).await;
                 }
                 if !desk.is_serving() {
@@ -63,11 +74,11 @@ impl TaskLoop {
                 if !shared.seat.take(Rank::Begun) {
                     shared.seat.overdraw();
                 }
-                self.has_served_on = true;
+                self.has_served_on = Some(true);
                 self.prepare_signals(asleep);
                 return true;
             }
-            let wait = self.wires.until(wakes_at.map_or(until, |at| at.min(until)));
+            let wait = self.wires.until(until).min(LOOK);
             let may_commit = is_due && self.wires.is_permitted();
             tokio::select! {
                 biased;

@@ -58,6 +58,18 @@ struct State {
     live_round: u64,
     end: Option<End>,
     readers: BTreeMap<u64, Place>,
+    /// The number of readers that take only saved events.
+    saved_readers: usize,
+}
+
+/// Where a batch comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    /// The task's running loop, or the last loop of a run that has ended.
+    Current,
+    /// The last loop that gossip knows, which has ended.
+    Stopped,
+    Row,
 }
 
 /// How a feed has ended.
@@ -167,6 +179,15 @@ impl Reader {
     }
 }
 
+impl State {
+    /// Drops the events beyond the backlog that all readers have had.
+    fn trim(&mut self) {
+        let positions = self.readers.values().filter_map(|place| place.position);
+        let slowest = positions.map(|it| it.number()).min().unwrap_or(u64::MAX);
+        self.log.iter_mut().for_each(|log| log.trim(|number, _| number <= slowest));
+    }
+}
+
 impl Place {
     /// Moves on by one item, but not beyond the event `last`.
     fn advance(&mut self, log: &Log, last: u64, trusts_log: bool) -> Option<Item> {
@@ -201,15 +222,18 @@ impl Place {
 
 impl Drop for Reader {
     fn drop(&mut self) {
-        self.feed.buffer.lock().readers.remove(&self.round);
+        let mut state = self.feed.buffer.lock();
+        let place = state.readers.remove(&self.round);
+        state.saved_readers -= usize::from(place.is_some_and(|place| place.saved_only));
     }
 }
 
 impl Feeds {
     /// Adds a reader to the feed of the task's run, and asks for a round.
     fn join(&self, node: &Arc<Inner>, task: &TaskRef, place: Place) -> Reader {
-        let run =
-            task.uuid().or_else(|| task.entry().filter(|it| !it.expired).map(|it| it.run.uuid));
+        let run = task
+            .uuid()
+            .or_else(|| task.entry().filter(|it| !it.state.is_ended()).map(|it| it.run.uuid));
         let mut feeds = self.lock();
         let known = feeds.get(&task.name).and_then(Weak::upgrade);
         let fits = |state: &State| {
@@ -222,7 +246,11 @@ impl Feeds {
             let _source = AbortOnDropHandle::new(tokio::spawn(source));
             let feed =
                 Arc::new(Feed { node: Arc::clone(node), name: task.name.clone(), buffer, _source });
-            feeds.insert(task.name.clone(), Arc::downgrade(&feed));
+            // A handle of an earlier run must not displace the feed of the present one.
+            let is_later = |state: &State| state.end.is_none() && state.run > run;
+            if !known.as_ref().is_some_and(|known| known.buffer.read(is_later)) {
+                feeds.insert(task.name.clone(), Arc::downgrade(&feed));
+            }
             feed
         });
         // Before `known`, whose drop may need the lock.
@@ -230,6 +258,7 @@ impl Feeds {
         let mut state = feed.buffer.lock();
         state.wanted_round += 1;
         let round = state.wanted_round;
+        state.saved_readers += usize::from(place.saved_only);
         state.readers.insert(round, place);
         drop(state);
         feed.buffer.wanted.notify_waiters();
@@ -252,26 +281,33 @@ impl Drop for Feed {
 
 impl Buffer {
     /// Adds a batch that was asked for in `round`.
-    fn absorb(&self, batch: Batch, round: u64, is_final: bool) {
-        self.write(|state| {
-            let is_live = batch.closed.is_none() || is_final;
-            let log = state.log.get_or_insert_default();
-            // A loop that has ended, or a checkpoint, may be older than what the readers have.
-            if !is_live && !log.is_extended_by(&batch.page) {
-                return;
-            }
-            log.absorb(batch.page, 0, Time::ZERO);
-            state.saved = batch.saved.min(log.last());
-            if is_live {
-                state.live_round = round;
-            }
-            let mut slowest = u64::MAX;
-            for place in state.readers.values_mut() {
-                let position = place.position.get_or_insert_with(|| log.position(batch.inherited));
-                slowest = slowest.min(position.number());
-            }
-            log.trim(|number, _| number <= slowest);
-        });
+    fn absorb(&self, batch: Batch, round: u64, origin: Origin) {
+        let mut state = self.lock();
+        let State { log, saved, live_round, readers, .. } = &mut *state;
+        let before = log.as_ref().map(|log| (log.position(log.last()), *saved));
+        let log = log.get_or_insert_default();
+        // A row may be older than what the readers have.
+        if origin == Origin::Row && !log.is_extended_by(&batch.page) {
+            return;
+        }
+        log.absorb(batch.page, 0, Time::ZERO);
+        *saved = batch.saved.min(log.last());
+        // Without news, the round is for new readers only.
+        let has_news = before != Some((log.position(log.last()), *saved));
+        let first = if has_news { 0 } else { *live_round + 1 };
+        if origin == Origin::Current {
+            *live_round = round;
+        }
+        let mut wakers = Vec::new();
+        for (_, place) in readers.range_mut(first..) {
+            place.position.get_or_insert_with(|| log.position(batch.inherited));
+            wakers.extend(place.waker.take());
+        }
+        if has_news {
+            state.trim();
+        }
+        drop(state);
+        wakers.into_iter().for_each(Waker::wake);
     }
 
     /// Changes the state, and wakes the readers.

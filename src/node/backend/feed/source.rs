@@ -7,14 +7,15 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
-use super::{Buffer, End};
+use super::{Buffer, End, Origin};
 use crate::msgpack;
 use crate::node::backend::Inner;
 use crate::node::backend::task::TaskRef;
-use crate::post::{Batch, EventPosition, Fetch, Purpose, Undeliverable};
+use crate::post::{Batch, EventPosition, Fetch, Log, Purpose, Undeliverable};
 use crate::registry::{Entry, TaskState};
 use crate::rules::ids::SessionId;
 use crate::rules::lease::Epoch;
+use crate::store::{Status, Summary};
 
 /// A fetch is renewed after this time. The task's node forgets a much older one.
 const RENEW: Duration = Duration::from_secs(30);
@@ -24,8 +25,8 @@ const RETRY: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(50
 const LAST_EVENTS: Duration = Duration::from_secs(5);
 /// The time limit for a question to the store.
 const STORE: Duration = Duration::from_secs(10);
-/// The interval at which the row is read while nodes without a link may run the task.
-const UNLINKED: Duration = Duration::from_secs(1);
+/// The interval at which the row is read while nodes without a link may run the task: after news, and at most.
+const UNLINKED: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(8)];
 
 /// What the source does after a look at the task.
 enum Next {
@@ -43,11 +44,23 @@ struct Source {
     node: Arc<Inner>,
     task: TaskRef,
     buffer: Arc<Buffer>,
-    /// Set if the last batch came from a loop that had ended, or from a checkpoint: its epoch.
-    closed: Option<Epoch>,
-    /// Gossip or the store has shown the feed's run.
-    has_seen_run: bool,
-    ended_at: Option<Instant>,
+    /// Where the last batch came from.
+    last: Option<Last>,
+    /// Gossip has shown the feed's run.
+    was_in_gossip: bool,
+    /// Gossip or the store has shown the feed's run before its end.
+    was_open: bool,
+    /// Since when the run has been over or unknown, while its last events are missing.
+    missing_since: Option<Instant>,
+    unlinked_pause: Duration,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Last {
+    Running,
+    /// A loop that had ended under this epoch.
+    Stopped(Epoch),
+    Row(Epoch),
 }
 
 /// Runs until the run or the node ends.
@@ -58,9 +71,11 @@ pub(super) async fn follow(node: Arc<Inner>, task: TaskRef, buffer: Arc<Buffer>)
         node,
         task,
         buffer: Arc::clone(&buffer),
-        closed: None,
-        has_seen_run: false,
-        ended_at: None,
+        last: None,
+        was_in_gossip: false,
+        was_open: false,
+        missing_since: None,
+        unlinked_pause: UNLINKED[0],
     };
     let mut pause = RETRY[0];
     // A node that has just started knows no tasks yet.
@@ -101,7 +116,7 @@ pub(super) async fn follow(node: Arc<Inner>, task: TaskRef, buffer: Arc<Buffer>)
             }
             Next::Rest | Next::RestInactive => {
                 buffer.sync(round);
-                source.node.backend.may_have_unlinked().then_some(UNLINKED)
+                source.pause_for_unlinked()
             }
         };
         let rested = async {
@@ -129,21 +144,40 @@ fn whereabouts(entry: &Entry) -> (Uuid, &SessionId, Epoch, TaskState, bool) {
 impl Source {
     /// Cancel-safe.
     async fn look(&mut self, entry: Option<&Entry>, round: u64, is_synced: bool) -> Next {
-        let bound = self.buffer.read(|state| state.run);
-        let Some(entry) = entry.filter(|it| bound.is_some() || !it.expired) else {
-            return self.look_in_store(round).await;
-        };
-        if !self.is_our_run(entry.run.uuid) {
-            return self.replaced();
+        let Some(entry) = entry else { return self.look_in_store(None, round).await };
+        let bound = self.run();
+        match bound {
+            Some(run) if run == entry.run.uuid => {}
+            // Our run follows that one. The ids of runs begin with their time.
+            Some(run) if run > entry.run.uuid && !self.was_in_gossip => {
+                return self.look_in_store(None, round).await;
+            }
+            Some(_) => return self.replaced(),
+            None if entry.expired => return self.look_in_store(None, round).await,
+            None => {}
         }
+        if entry.state.is_ended() {
+            // The store or the queue may have a retry or the next run, which gossip does not show.
+            let has_followed = self.was_in_gossip && self.was_open;
+            let row = if has_followed { None } else { self.describe().await.flatten() };
+            let is_ours = |row: &Summary| bound.is_none_or(|run| run == row.run);
+            // The queue learns of an end later than gossip.
+            let is_later = |row: &Summary| entry.in_store || row.run != entry.run.uuid;
+            return match row.filter(|it| !it.status.is_ended() && is_ours(it) && is_later(it)) {
+                Some(row) => self.read_row(&row, None, round).await,
+                None => self.read_last_events(entry, round).await,
+            };
+        }
+        self.bind(entry.run.uuid);
+        (self.was_in_gossip, self.was_open, self.missing_since) = (true, true, None);
         match entry.state {
             TaskState::Running => self.follow_loop(entry, round, is_synced).await,
-            TaskState::Waiting => self.look_in_store(round).await,
-            state if state.is_ended() => self.read_last_events(entry, round).await,
+            TaskState::Waiting => self.look_in_store(Some(entry), round).await,
             TaskState::Paused | TaskState::Parked | TaskState::Quarantined => {
-                match self.fetch(entry, false).await {
-                    Ok(batch) => self.absorb(batch, round, false),
-                    Err(_) => _ = self.look_in_store(round).await,
+                match timeout(LAST_EVENTS, self.fetch(entry, false)).await {
+                    Ok(Ok(batch)) => self.absorb(batch, round, false),
+                    _ if entry.in_store => _ = self.look_in_store(Some(entry), round).await,
+                    _ => {}
                 }
                 Next::Rest
             }
@@ -151,20 +185,26 @@ impl Source {
         }
     }
 
-    /// Binds the feed to the first run that it sees.
-    fn is_our_run(&mut self, run: Uuid) -> bool {
-        let is_ours = *self.buffer.lock().run.get_or_insert(run) == run;
-        self.has_seen_run |= is_ours;
-        is_ours
+    fn run(&self) -> Option<Uuid> {
+        self.buffer.read(|state| state.run)
     }
 
-    /// The name has another run by now.
-    fn replaced(&self) -> Next {
-        Next::End(match (self.closed, self.has_seen_run) {
-            (Some(_), _) => End::Complete,
-            (None, true) => End::Incomplete,
-            (None, false) => End::Empty,
+    /// Binds the feed to the first run that it sees.
+    fn bind(&self, run: Uuid) {
+        self.buffer.lock().run.get_or_insert(run);
+    }
+
+    /// The run is over, and nothing more can be learned of it.
+    const fn replaced(&self) -> Next {
+        Next::End(match (self.last, self.was_open) {
+            (Some(Last::Stopped(_)), _) => End::Complete,
+            (_, true) => End::Incomplete,
+            (_, false) => End::Empty,
         })
+    }
+
+    fn has_been_missing_for(&mut self, time: Duration) -> bool {
+        self.missing_since.get_or_insert_with(Instant::now).elapsed() >= time
     }
 
     async fn follow_loop(&mut self, entry: &Entry, round: u64, is_synced: bool) -> Next {
@@ -176,99 +216,137 @@ impl Source {
             Ok(Ok(batch)) => {
                 self.absorb(batch, round, false);
                 // Gossip is about to say what has become of a loop that has ended.
-                if self.closed.is_none() { Next::Continue } else { Next::Retry }
+                if self.last == Some(Last::Running) { Next::Continue } else { Next::Retry }
             }
             Ok(Err(_)) => Next::Retry,
             Err(_) => {
-                self.buffer.lock().live_round = 0;
+                self.buffer.lock().trim();
                 Next::Retry
             }
         }
     }
 
     async fn read_last_events(&mut self, entry: &Entry, round: u64) -> Next {
-        if self.closed >= Some(entry.epoch) {
+        self.bind(entry.run.uuid);
+        if matches!(self.last, Some(Last::Stopped(epoch)) if epoch >= entry.epoch) {
             return Next::End(End::Complete);
         }
         let office = &self.node.local.board.tasks;
-        let was_live = self.closed.is_none() && self.buffer.read(|state| state.live_round > 0);
-        let is_gone = !office.reaches(&entry.session) && office.serves(&entry.session).is_none();
-        let is_older = office.serves(&entry.session) == Some(false);
-        let is_late = self.ended_at.get_or_insert_with(Instant::now).elapsed() >= LAST_EVENTS;
+        let serves = office.serves(&entry.session);
+        let is_gone = !office.reaches(&entry.session) && serves.is_none();
+        let is_late = self.has_been_missing_for(LAST_EVENTS);
+        let was_at_rest = matches!(self.last, Some(Last::Row(_) | Last::Stopped(_)));
         Next::End(match timeout(LAST_EVENTS, self.fetch(entry, false)).await {
             Ok(Ok(batch)) => {
                 self.absorb(batch, round, true);
                 End::Complete
             }
-            Ok(Err(Undeliverable::Untaken(_))) if !was_live => End::Empty,
-            _ if is_older => End::Empty,
+            Ok(Err(Undeliverable::Untaken(_))) if self.last != Some(Last::Running) => End::Empty,
+            _ if serves == Some(false) => End::Empty,
             Ok(Err(Undeliverable::NoWay)) | Err(_) if !is_gone && !is_late => return Next::Retry,
+            _ if was_at_rest && entry.state == TaskState::Cancelled => End::Empty,
             _ => End::Incomplete,
         })
     }
 
-    /// For a task that no node has, as far as gossip knows.
-    async fn look_in_store(&mut self, round: u64) -> Next {
-        let (node, name) = (Arc::clone(&self.node), self.task.name.clone());
-        let known = self.buffer.read(|state| state.run);
-        let Ok(Ok(row)) = timeout(STORE, node.backend.describe(&name, None)).await else {
-            return Next::Retry;
-        };
-        let Some(row) = row else {
-            if self.has_seen_run
-                && self.ended_at.get_or_insert_with(Instant::now).elapsed() >= node.local.hearsay()
-            {
-                return self.replaced();
+    /// None if the store or the queue does not answer.
+    async fn describe(&self) -> Option<Option<Summary>> {
+        timeout(STORE, self.node.backend.describe(&self.task.name, None)).await.ok()?.ok()
+    }
+
+    /// For a task without a loop, as far as gossip knows.
+    async fn look_in_store(&mut self, entry: Option<&Entry>, round: u64) -> Next {
+        let Some(row) = self.describe().await else { return Next::Retry };
+        let hearsay = self.node.local.hearsay();
+        let row = match (row, self.run()) {
+            (Some(row), Some(run)) if row.run < run && !self.was_open => {
+                self.has_not_begun();
+                return Next::RestInactive;
             }
-            self.has_not_begun();
-            return if self.has_seen_run { Next::Retry } else { Next::Rest };
+            (Some(row), Some(run)) if row.run != run => return self.replaced(),
+            (Some(row), _) => row,
+            (None, None) => {
+                self.has_not_begun();
+                return Next::RestInactive;
+            }
+            (None, Some(_)) if self.has_been_missing_for(hearsay) => return self.replaced(),
+            // Gossip may not have brought a run that has just started.
+            (None, Some(_)) => {
+                self.has_not_begun();
+                return Next::Retry;
+            }
         };
-        if !self.is_our_run(row.run) {
-            return self.replaced();
+        if !row.status.is_ended() {
+            return self.read_row(&row, entry, round).await;
         }
-        let is_current = self.task.entry().is_some_and(|it| self.closed >= Some(it.epoch))
+        self.bind(row.run);
+        if row.status == Status::Cancelled && self.last != Some(Last::Running) {
+            return Next::End(End::Empty);
+        }
+        // Gossip is about to name the node that has the last events.
+        let was_awaited = self.was_open || self.buffer.read(|state| state.log.is_some());
+        match (was_awaited, self.has_been_missing_for(hearsay)) {
+            (true, false) => Next::Retry,
+            (true, true) => Next::End(End::Incomplete),
+            (false, _) => Next::End(End::Empty),
+        }
+    }
+
+    /// Takes the events from the row of a run that has not ended.
+    async fn read_row(&mut self, row: &Summary, entry: Option<&Entry>, round: u64) -> Next {
+        self.bind(row.run);
+        (self.was_open, self.missing_since) = (true, None);
+        let has_epoch = |entry: &Entry| matches!(self.last, Some(Last::Stopped(epoch) | Last::Row(epoch)) if epoch >= entry.epoch);
+        let is_current = entry.is_some_and(has_epoch)
             && self.buffer.read(|it| it.log.as_ref().is_some_and(|log| log.last() == it.saved))
-            && !node.backend.may_have_unlinked();
-        if row.status.is_ended() {
-            let has_no_loop =
-                row.status == crate::store::Status::Cancelled && self.closed.is_some();
-            return Next::End(match (has_no_loop, known) {
-                (true, _) => End::Complete,
-                (false, Some(_)) if self.closed.is_some() => End::Incomplete,
-                (false, _) => End::Empty,
-            });
+            && !self.node.backend.may_have_unlinked();
+        if is_current {
+            return Next::RestInactive;
         }
-        if !is_current {
-            match timeout(STORE, node.backend.stored_checkpoint(&name, row.run)).await {
-                Ok(Ok(Some((header, state)))) => {
-                    self.absorb(Batch::stored(header, state), round, false);
+        match timeout(STORE, self.node.backend.stored_checkpoint(&row.name, row.run)).await {
+            Ok(Ok(Some((header, state)))) => {
+                let (epoch, saved) = (header.position.epoch, self.buffer.read(|state| state.saved));
+                self.buffer.absorb(Batch::stored(header, state), round, Origin::Row);
+                self.last = Some(Last::Row(epoch));
+                if self.buffer.read(|state| state.saved != saved) {
+                    self.unlinked_pause = UNLINKED[0];
                 }
-                Ok(Ok(None)) => self.has_not_begun(),
-                _ => return Next::Retry,
             }
+            Ok(Ok(None)) => self.has_not_begun(),
+            _ => return Next::Retry,
         }
         Next::RestInactive
     }
 
+    /// The time until the row is read again, if a node without a link may run the task.
+    fn pause_for_unlinked(&mut self) -> Option<Duration> {
+        let next = (self.unlinked_pause * 2).min(UNLINKED[1]);
+        let pause = std::mem::replace(&mut self.unlinked_pause, next);
+        self.node.backend.may_have_unlinked().then_some(pause)
+    }
+
     /// Readers that come now get the run's events from the first one.
     fn has_not_begun(&self) {
-        self.buffer.write(|state| {
-            if state.log.is_none() {
-                state.log = Some(crate::post::Log::default());
+        if self.buffer.read(|state| state.log.is_none()) {
+            self.buffer.write(|state| {
+                state.log = Some(Log::default());
                 for place in state.readers.values_mut() {
                     place.position.get_or_insert(EventPosition::START);
                 }
-            }
-        });
+            });
+        }
     }
 
-    /// Completes when a run that no node has is cancelled, or else never. Cancel-safe.
+    /// Completes when a run that no node has may have been cancelled. Cancel-safe.
     async fn until_ended(&self) {
-        let Some(run) = self.buffer.read(|state| state.run) else { return pending().await };
-        let task = TaskRef::stored(&self.task.node, self.task.name.clone(), run);
-        if !matches!(self.node.backend.ended_record(&task).await, Ok(Some(_))) {
-            sleep(RENEW).await;
+        let began = Instant::now();
+        if let Some(run) = self.run() {
+            let task = TaskRef::stored(&self.task.node, self.task.name.clone(), run);
+            if matches!(self.node.backend.ended_record(&task).await, Ok(Some(_))) {
+                return sleep(RETRY[1].saturating_sub(began.elapsed())).await;
+            }
         }
+        sleep(RENEW).await;
     }
 
     async fn fetch(&self, entry: &Entry, waits: bool) -> Result<Batch, Undeliverable> {
@@ -280,7 +358,7 @@ impl Source {
             run: entry.run.uuid,
             epoch: entry.epoch,
             after: state.log.as_ref().map_or(EventPosition::START, |log| log.position(log.last())),
-            saved: state.readers.values().any(|it| it.saved_only).then_some(state.saved),
+            saved: (state.saved_readers > 0).then_some(state.saved),
             waits,
         });
         let answer = office.request(&entry.session, &entry.name, Purpose::Fetch(fetch)).await?;
@@ -288,8 +366,14 @@ impl Source {
         msgpack::decode(&answer).map_err(|_| Undeliverable::NoWay)
     }
 
+    /// Adds a batch of a loop. It `is_final` if the run has ended.
     fn absorb(&mut self, batch: Batch, round: u64, is_final: bool) {
-        (self.closed, self.ended_at) = (batch.closed, None);
-        self.buffer.absorb(batch, round, is_final);
+        let is_current = batch.closed.is_none() || is_final;
+        self.last = Some(batch.closed.map_or(Last::Running, Last::Stopped));
+        self.buffer.absorb(
+            batch,
+            round,
+            if is_current { Origin::Current } else { Origin::Stopped },
+        );
     }
 }

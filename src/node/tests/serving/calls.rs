@@ -184,3 +184,83 @@ async fn the_state_of_a_task_with_many_events_can_be_inspected() {
         assert_eq!(data.state, Some(serde_json::json!([7])), "{:?}", data.notes);
     }
 }
+
+/// Holds a call with `true` until one with `false` comes.
+struct Barrier;
+
+impl Run for Barrier {
+    const KIND: &'static str = "barrier";
+    type Args = ();
+    type State = ();
+    type Output = ();
+
+    async fn run(&self, cx: &mut RunCx<()>, (): &()) -> Result<()> {
+        let mut waiting = Vec::new();
+        loop {
+            match cx.receive::<bool>().await {
+                Some(request) if request.message => waiting.push(request),
+                Some(request) => waiting.drain(..).chain([request]).for_each(|it| it.answer(())),
+                None => {}
+            }
+            cx.checkpoint(&()).await?;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_task_that_waits_to_move_gets_the_message_that_its_open_request_needs() {
+    let node = |id, seed| ready(builder(id, seeds_of(seed), Arc::default()).task(Running(Barrier)));
+    let a = node("a", None).await;
+    let task = a.run::<Running<Barrier>>("barrier", ()).await.unwrap();
+    let _b = node("b", Some(&a)).await;
+    let later = async |ms| sleep(Duration::from_millis(ms)).await;
+    let (held, opening, report) = tokio::join!(
+        task.call::<_, ()>(SOON, true),
+        async { (later(500).await, task.call::<_, ()>(Duration::from_millis(200), false).await).1 },
+        async { (later(100).await, a.drain().await).1 },
+    );
+    assert_eq!((held, opening, report.moved), (Ok(()), Ok(()), 1));
+}
+
+/// Answers each call after a child has ended.
+struct Proxy;
+
+impl Task for Proxy {
+    const KIND: &'static str = "proxy";
+    type Args = ();
+    type State = ();
+    type Output = ();
+
+    async fn step(&self, cx: &mut Cx, (): &(), (): &mut ()) -> Result<Step<()>> {
+        let Some(request) = cx.receive::<()>().await else { return Ok(Step::More) };
+        let slow = cx.child::<Count>("slow", CountTo { end: 1, pause_ms: 700 }).await?;
+        request.answer(cx.wait(&slow).await?.at);
+        Ok(Step::More)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_step_with_an_open_call_does_not_yield_its_wait_to_a_move() {
+    let may_end = || Arc::new(AtomicBool::new(true));
+    let node = |id, seed| ready(builder(id, seeds_of(seed), may_end()).task(Proxy));
+    let a = node("a", None).await;
+    let task = a.run::<Proxy>("proxy", ()).await.unwrap();
+    let _b = node("b", Some(&a)).await;
+    let moving = async { (sleep(Duration::from_millis(100)).await, task.move_to("b").await).1 };
+    let (answer, moved) = tokio::join!(task.call::<_, u64>(SOON, ()), moving);
+    assert_eq!(answer, Ok(1));
+    moved.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn more_calls_than_a_mailbox_holds_wait_for_a_takeover() {
+    let mut hotel = Hotel::new(false).await;
+    let room = hotel.open(false).await;
+    hotel.crash().await;
+    let calls = (0..1500)
+        .map(|number| tokio::spawn(room.ask::<_, Vec<u64>>(Ask::Slow(number, 1)).into_future()));
+    for answer in futures_util::future::join_all(calls).await {
+        answer.unwrap().unwrap();
+    }
+    assert_eq!(hotel.read().await.len(), 1500);
+}

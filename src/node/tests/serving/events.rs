@@ -163,3 +163,53 @@ async fn the_steps_of_a_flow_emit_events_also_around_a_sleep_in_the_store() {
         }
     }
 }
+
+/// Emits its argument, and then fails the run if that is 0.
+struct Brief;
+
+impl Task for Brief {
+    const KIND: &'static str = "brief";
+    type Args = u64;
+    type State = ();
+    type Output = ();
+
+    async fn step(&self, cx: &mut Cx, number: &u64, (): &mut ()) -> Result<Step<()>> {
+        cx.emit(number)?;
+        if *number > 0 {
+            return Ok(Step::Done(()));
+        }
+        sleep(Duration::from_secs(1)).await;
+        cx.emit(number)?;
+        Err(Error::fatal("a bug"))
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_events_of_the_step_that_fails_the_run_are_rolled_back() {
+    let a = ready(Hotel::node("a", None, None).task(Brief)).await;
+    let web = ready(Hotel::node("web", Some(&a), None)).await;
+    let task = web.get::<Brief>("brief");
+    let mut at_once = task.subscribe::<u64>().await.unwrap();
+    let mut saved = task.subscribe::<u64>().saved_only().await.unwrap();
+    web.run::<Brief>("brief", 0).await.unwrap();
+    take(&mut at_once, 1).await;
+    let rest: Vec<_> = timeout(SOON, at_once.collect()).await.unwrap();
+    assert_eq!(rest.last(), Some(&Update::RolledBack { to: EventPosition::START }));
+    assert_eq!(next(&mut saved).await, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_subscription_by_name_follows_the_queued_run_and_not_the_one_before() {
+    let store = MemoryStore::with_clock(Arc::new(TokioClock));
+    let a = ready(Hotel::node("a", None, Some(&store)).task(Brief)).await;
+    let web = ready(Hotel::node("web", Some(&a), Some(&store))).await;
+    for number in 1..4 {
+        let mut how = crate::store::Enqueue::default().again();
+        how.not_before_ms = Some(crate::clock::Clock::wall_ms(&TokioClock) + 2000);
+        let task = web.enqueue::<Brief>("brief", number, how).await.unwrap();
+        let mut events = web.get::<Brief>("brief").subscribe().await.unwrap();
+        assert_eq!(take(&mut events, 1).await.0, [number]);
+        assert_eq!(next(&mut events).await, None);
+        task.output().await.unwrap();
+    }
+}
