@@ -243,9 +243,9 @@ gossip_interval_ms = 1000
 #[test]
 #[ignore = "slow unless optimised: cargo test --profile checked --bin simulations -- --ignored"]
 fn each_rule_for_rooms_notices_the_fault_that_breaks_it() {
-    let crashes = "[[fault]]\nkind = 'crash'\nat = 60\nevery = 15\nlasts = 2\nnode = 'any'";
+    const CRASHES: &str = "[[fault]]\nkind = 'crash'\nat = 60\nevery = 15\nlasts = 2\nnode = 'any'";
     assert_noticed(&ROOM_CASES, |planted| {
-        format!("{ROOMS}{}", if planted == Some(Planted::AnswersUnsaved) { crashes } else { "" })
+        format!("{ROOMS}{}", if planted == Some(Planted::AnswersUnsaved) { CRASHES } else { "" })
     });
 }
 

@@ -122,7 +122,7 @@ impl Workload {
 
     /// Draws the jobs, which arrive until `end`.
     pub(crate) fn plan(&self, rng: &mut SmallRng, end: Nanos) {
-        self.model().rooms = Rooms::draw(rng, end);
+        self.model().rooms = Rooms::draw(rng, end, self.settings.jobs > 0);
         if self.settings.jobs == 0 {
             return;
         }

@@ -12,7 +12,7 @@ use crate::observer::Life;
 use crate::planted::Planted;
 use crate::workload::{SECOND, Workload};
 
-/// With a store, about half of the pauses in a room's traffic make it a row.
+/// With a store, most pauses in a room's traffic make it a row.
 const IDLE: Duration = Duration::from_secs(6);
 /// The time for which a `Run` holds a request, so that moves meet unanswered ones.
 const WORK: Duration = Duration::from_millis(30);

@@ -40,6 +40,8 @@ pub(super) struct Rooms {
     rng: Option<SmallRng>,
     /// No traffic begins after this time.
     end: Nanos,
+    /// The average number of seconds between two bursts of a room.
+    every: u32,
     faults: Faults,
     /// The processes that close their nodes, which ends their calls and streams.
     pub(super) leaving: BTreeSet<Life>,

@@ -21,8 +21,8 @@ use crate::workload::model::Model;
 const PREFIX: &str = "room-";
 /// The time for which a room gets traffic.
 const LIFE: Range<Nanos> = 40 * SECOND..160 * SECOND;
-/// The average number of seconds between two bursts of a room.
-const EVERY: u32 = 15;
+/// The seconds between two bursts: without jobs, and beside them, where rooms should cost little.
+const EVERY: [u32; 2] = [15, 30];
 /// The number of calls in a burst, and of its casts.
 const BURST: usize = 4;
 /// A burst's calls are spread over this time.
@@ -46,8 +46,9 @@ pub(in crate::workload) fn requests_for_messages(task: &str) -> u32 {
 }
 
 impl Rooms {
-    pub(in crate::workload) fn draw(rng: &mut SmallRng, end: Nanos) -> Self {
-        Self { rng: Some(SmallRng::from_rng(rng)), end, ..Self::default() }
+    pub(in crate::workload) fn draw(rng: &mut SmallRng, end: Nanos, has_jobs: bool) -> Self {
+        let every = EVERY[usize::from(has_jobs)];
+        Self { rng: Some(SmallRng::from_rng(rng)), end, every, ..Self::default() }
     }
 
     fn open_due(&mut self, now: Nanos) {
@@ -73,7 +74,9 @@ impl Model {
     ) -> Vec<(Life, Errand)> {
         let (now, is_calm) = (self.now(), self.is_calm_for(0));
         self.rooms.open_due(now);
-        let Rooms { open, rng: Some(rng), faults, .. } = &mut self.rooms else { return Vec::new() };
+        let Rooms { open, rng: Some(rng), faults, every, .. } = &mut self.rooms else {
+            return Vec::new();
+        };
         let fault =
             next_fault.filter(|at| (now..now + SECOND).contains(&at.saturating_sub(SPREAD)));
         let mut errands = Vec::new();
@@ -85,7 +88,7 @@ impl Model {
                 room.writes.extend(closes.then(|| Write::new(Sort::Close, now)));
             } else if let Some(at) = fault {
                 room.add_burst(at.saturating_sub(rng.random_range(0..SPREAD)), rng, &mut verbs);
-            } else if rng.random_ratio(1, EVERY) {
+            } else if rng.random_ratio(1, *every) {
                 let at = now + rng.random_range(0..SECOND);
                 room.add_burst(at, rng, &mut verbs);
                 let to = self.ready.iter().choose(rng).filter(|_| rng.random_ratio(1, 3));
