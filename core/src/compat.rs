@@ -76,9 +76,11 @@ impl Members {
         self.without(feature).next().is_none()
     }
 
-    /// For each peer that is not gone and whose record has arrived, whether it has a feature.
+    /// For each peer whose record has arrived, whether it has a feature. Omits those that are gone and lack it.
     pub fn support(&self, feature: Feature) -> impl Iterator<Item = (&SessionId, bool)> {
-        let known = self.iter().filter(|(_, peer)| peer.gone.is_none() && peer.record.is_some());
+        let known = self.iter().filter(move |(_, peer)| {
+            peer.supports(feature) || (peer.gone.is_none() && peer.record.is_some())
+        });
         known.map(move |(session, peer)| (session, peer.supports(feature)))
     }
 

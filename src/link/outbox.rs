@@ -392,7 +392,7 @@ mod tests {
         let (mut complete, mut frame) = (Vec::new(), Vec::new());
         outbox.push(Class::Bulk, message(2 * frame::FRAME)).unwrap();
         for _ in 0..16 {
-            while outbox.push(Class::Mail, message(frame::MAX_MAIL)).is_ok() {}
+            while outbox.push(Class::Mail, message(64 << 10)).is_ok() {}
             frame.clear();
             assert!(outbox.pack(&mut frame));
             assembler.feed(&frame, &mut complete).unwrap();

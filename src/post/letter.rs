@@ -4,6 +4,7 @@ use std::fmt::Display;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
 
 use super::desk::Fetch;
 use crate::rules::ids::{Name, SessionId};
@@ -81,6 +82,9 @@ pub(crate) enum Purpose {
     /// A call that may be repeated.
     #[serde(rename = "k")]
     Keyed(Ticket),
+    /// Asks for the answer that a run has given to this key before it ended.
+    #[serde(rename = "r")]
+    Recall(Uuid, u128),
     /// A caller has the answer to its call with this number.
     #[serde(rename = "c")]
     Confirm(u64, u64),

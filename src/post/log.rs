@@ -123,6 +123,13 @@ pub(crate) struct Page {
     events: Vec<(Era, Vec<Bytes>)>,
 }
 
+impl Page {
+    /// The number of its last event.
+    pub(crate) fn last(&self) -> u64 {
+        self.after + self.events.iter().map(|(_, bodies)| bodies.len() as u64).sum::<u64>()
+    }
+}
+
 /// Where a subscriber's position stands in a [`Log`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Located {

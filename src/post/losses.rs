@@ -55,4 +55,14 @@ impl Losses {
         drop(all);
         tracing::warn!(target: "handover::node", name, messages, unsaid, "a message was not delivered: {}", one_line(cause));
     }
+
+    /// Logs the losses that no line has named yet. Call it when the node closes.
+    pub(super) fn flush(&self) {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let messages: usize = all.iter_mut().map(|(_, unlogged)| std::mem::take(unlogged)).sum();
+        drop(all);
+        if messages > 0 {
+            tracing::warn!(target: "handover::node", messages, "further messages were not delivered, for the reasons in earlier warnings");
+        }
+    }
 }

@@ -208,7 +208,7 @@ impl Offices {
         let _ = self.line.way.set((me, mailer));
     }
 
-    /// For each present peer whose record has arrived, whether it has `Feature::Serving`.
+    /// For each peer, whether it has `Feature::Serving`. Without those that are gone and lack it.
     pub(crate) fn set_peers(&self, peers: BTreeMap<SessionId, bool>) {
         self.line.context.set_peers(peers);
     }

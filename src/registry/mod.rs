@@ -145,6 +145,11 @@ impl Registry {
         self.waiters.notify(name);
     }
 
+    /// The same for all names.
+    pub(crate) fn touch_all(&self) {
+        self.waiters.notify_all();
+    }
+
     /// Ends all watches.
     pub(crate) fn close(&self) {
         self.waiters.close();

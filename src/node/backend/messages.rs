@@ -12,8 +12,8 @@ use super::casts::await_earlier_casts;
 use super::task::TaskRef;
 use crate::node::shared::mail::{MailError, Way};
 use crate::node::shared::unlinked::Unlinked;
-use crate::post::{Body, Message, Ticket, Undeliverable, Undelivered};
-use crate::registry::TaskState;
+use crate::post::{Body, Message, Purpose, Ticket, Undeliverable, Undelivered};
+use crate::registry::{Entry, TaskState};
 use crate::rules::ids::{Name, SessionId};
 use crate::task::yielding::{answered, yielding_since};
 
@@ -228,7 +228,11 @@ async fn deliver(
                     && task.run.is_none()
                     && task.uuid().is_some()
                     && woken.is_none() => {}
-            Taker::Unknown | Taker::Nobody => return Err(not_found(task)),
+            Taker::Unknown | Taker::Nobody => {
+                let repeated = ticket.filter(|it| it.is_named || doubt.is_some());
+                let Some(ticket) = repeated else { return Err(not_found(task)) };
+                return answered(pin!(recall(task, ticket.key))).await;
+            }
         }
         if task.node.board.view().closed || (doubt.is_some() && began.elapsed() >= REPEAT) {
             return Err(standing.clone());
@@ -239,6 +243,22 @@ async fn deliver(
             false => answered(pin!(yielding_since(began, pin!(sleep(wait))))).await,
         }
         wait = (wait * 2).min(longest);
+    }
+}
+
+/// The answer that a run has given to a key before it ended. Only its last node may still have that.
+async fn recall(task: &TaskRef, key: u128) -> Result<(Body, SessionId), MailError> {
+    let is_meant = |entry: &Entry| entry.state.is_ended() && task.means(entry.run.uuid);
+    let Entry { name, run, session, .. } =
+        task.entry().filter(is_meant).ok_or_else(|| not_found(task))?;
+    let office = &task.node.board.tasks;
+    if !office.reaches(&session) || office.serves(&session) != Some(true) {
+        return Err(MailError::Ended { name });
+    }
+    let way = Way { office, to: &session, name: &name, now: &|| None };
+    match office.request(&session, &name, Purpose::Recall(run.uuid, key)).await {
+        Ok(answer) => Ok((answer, session)),
+        Err(error) => Err(way.undeliverable(error)),
     }
 }
 

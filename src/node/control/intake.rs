@@ -160,6 +160,7 @@ impl Control {
             LinkEvent::Up { session, address } => {
                 if self.peers.has_lost_link(&session) {
                     self.doubt_claims_of(&session);
+                    self.board.relinked();
                 }
                 self.peers.link_up(&session, address);
                 self.inspection.chronicle.linked(&session);

@@ -2,7 +2,7 @@
 
 use std::any::Any;
 use std::collections::VecDeque;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use tokio::sync::{broadcast, watch};
@@ -74,6 +74,7 @@ pub(crate) struct Board {
     pub(crate) kinds: ReportedKinds,
     /// An `Arc<dyn ScheduleSource>`. That trait names `Node`, which is built on this module.
     pub(crate) schedules: Mutex<Option<Box<dyn Any + Send>>>,
+    relinks: AtomicU64,
     view: watch::Sender<View>,
     /// None once the node has closed, which ends the readers' streams.
     events: Mutex<Option<Told>>,
@@ -115,6 +116,7 @@ impl Board {
             samples: Samples::default(),
             kinds: ReportedKinds::default(),
             schedules: Mutex::default(),
+            relinks: AtomicU64::new(0),
             view: watch::Sender::new(View {
                 state: NodeState::Joining,
                 ready: false,
@@ -136,6 +138,16 @@ impl Board {
             report: OnceLock::new(),
             goodbye: OnceLock::new(),
         }
+    }
+
+    /// How often a broken link has come up again. Nobody repeats what it missed about sleepers in a store.
+    pub(crate) fn relinks(&self) -> u64 {
+        self.relinks.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn relinked(&self) {
+        self.relinks.fetch_add(1, Ordering::AcqRel);
+        self.registry.touch_all();
     }
 
     pub(crate) fn show_drain(&self, progress: DrainProgress) {

@@ -287,6 +287,8 @@ fn no_frame_is_of_a_kind_that_the_first_release_does_not_know() {
         (words(Wire::deserialize), "c n v q a x h e m d w"),
         (words(names::Message::deserialize), "h d q r w y p k"),
         (words(crate::post::Letter::deserialize), "p a t r v"),
+        // All go only to peers with `Feature::Serving`.
+        (words(crate::post::Purpose::deserialize), "k r c e f m"),
     ] {
         assert_eq!(
             today, first,
@@ -398,7 +400,7 @@ fn no_limit_is_above_that_of_a_release_that_may_be_in_the_cluster() {
 #[test]
 fn every_enum_that_nodes_send_each_other_says_how_unknown_variants_are_read() {
     // Frames themselves: an unknown one is dropped whole, and is sent to nobody who does not know it.
-    let frames = ["Message", "Wire", "Letter", "InboxRequest"];
+    let frames = ["Message", "Wire", "Letter", "Purpose", "InboxRequest"];
     // These are in a query of a user, or in what is read from a stopped node's directory: no node sends them to another.
     let unsent = ["Sort", "Window", "BulkCommand", "AtStart"];
     // These are in a flow's state, which a build that cannot read it leaves to another build (Rule 31).

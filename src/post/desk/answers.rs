@@ -1,6 +1,7 @@
 //! A call from the moment its task receives it until its answer leaves.
 
 use bytes::Bytes;
+use uuid::Uuid;
 
 use super::keys::Outcome;
 use super::{Desk, Outgoing, Papers, State, Status};
@@ -92,11 +93,7 @@ impl Desk {
             call.waiters.push(reply);
             return Ok(None);
         }
-        let answer = match &call.outcome {
-            Outcome::Answered(answer) => Ok(answer.clone()),
-            Outcome::Forgotten => Err(Undelivered::Forgotten),
-            Outcome::Unanswered => Err(Undelivered::Ended),
-        };
+        let answer = call.outcome.answer();
         match (
             call.needs_save && call.answered > saved && call.outcome != Outcome::Unanswered,
             call.answered,
@@ -160,6 +157,16 @@ impl Desk {
                 outgoing.fail(replies, false);
             }
         });
+    }
+
+    /// Answers a repeated key after the run's end.
+    pub(in crate::post) fn recall(&self, run: Uuid, key: u128, reply: Reply) {
+        let mut state = self.lock();
+        let is_over = run == self.run && state.status == Status::Stopped;
+        let call = state.papers.as_mut().filter(|_| is_over).and_then(|it| it.keys.get(key));
+        let answer = call.map_or(Err(Undelivered::Unknown), |call| call.outcome.answer());
+        drop(state);
+        reply.send(answer.map(Body::Encoded));
     }
 
     /// A caller has received a large answer, so checkpoints need not carry it.

@@ -58,9 +58,12 @@ pub(crate) struct Batch {
     /// The events after this number were emitted by the loop that answers.
     #[serde(rename = "i")]
     pub(crate) inherited: u64,
-    /// Set if that loop emits nothing more: its epoch.
+    /// That loop's epoch.
+    #[serde(rename = "e")]
+    pub(crate) epoch: Epoch,
+    /// That loop emits nothing more.
     #[serde(rename = "c")]
-    pub(crate) closed: Option<Epoch>,
+    pub(crate) is_closed: bool,
 }
 
 pub(super) struct Follower {
@@ -79,7 +82,7 @@ impl Batch {
     pub(crate) fn stored(mut header: Header, mut state: Bytes) -> Self {
         let contents = Attachment::take(&mut header, &mut state).contents().unwrap_or_default();
         let page = of_run(contents.events, header.run.uuid);
-        Self { page, saved: u64::MAX, inherited: 0, closed: Some(header.position.epoch) }
+        Self { page, saved: u64::MAX, inherited: 0, epoch: header.position.epoch, is_closed: true }
     }
 }
 
@@ -159,7 +162,7 @@ impl Desk {
     /// Answers the fetches for which there is something new.
     pub(super) fn serve_followers(&self, state: &mut State, outgoing: &mut Outgoing) {
         let is_over = matches!(state.status, Status::Ending | Status::Stopped);
-        let closed = is_over.then_some(state.epoch);
+        let epoch = state.epoch;
         let Some(papers) = state.papers.as_deref_mut() else { return };
         let Papers { log, followers, saved_event: saved, inherited, .. } = papers;
         for follower in followers.iter_mut().filter(|it| it.reply.is_some()) {
@@ -176,9 +179,10 @@ impl Desk {
             };
             (follower.seen, follower.has_all) = (self.clock.boot(), is_over);
             let page = log.page(start, log.last());
-            outgoing
-                .batches
-                .push((reply, Batch { page, saved: *saved, inherited: *inherited, closed }));
+            outgoing.batches.push((
+                reply,
+                Batch { page, saved: *saved, inherited: *inherited, epoch, is_closed: is_over },
+            ));
         }
     }
 }

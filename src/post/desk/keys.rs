@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::post::letter::Ticket;
+use crate::post::letter::{Ticket, Undelivered};
 use crate::post::mailbox::Reply;
+use crate::rules::later::grows;
 
 /// The keys of users that a task remembers: so many, with so many bytes of answers.
 const REMEMBERED: (usize, usize) = (1024, 256 << 10);
@@ -17,6 +18,7 @@ const OVERHEAD: usize = 64;
 
 /// The outcome of a call.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub(super) enum Outcome {
     /// The task has not answered, and perhaps never will.
     #[serde(rename = "u")]
@@ -26,6 +28,8 @@ pub(super) enum Outcome {
     #[serde(rename = "f")]
     Forgotten,
 }
+
+grows!(Outcome, "u");
 
 /// A node that may still repeat a call: its id, its number for the call, and until when in Unix milliseconds.
 type Repeater = (u64, u64, u64);
@@ -63,6 +67,15 @@ pub(super) struct Keys {
 }
 
 impl Outcome {
+    /// What a repeated call gets.
+    pub(super) fn answer(&self) -> Result<Bytes, Undelivered> {
+        match self {
+            Self::Answered(answer) => Ok(answer.clone()),
+            Self::Forgotten => Err(Undelivered::Forgotten),
+            Self::Unanswered => Err(Undelivered::Ended),
+        }
+    }
+
     const fn len(&self) -> usize {
         if let Self::Answered(answer) = self { answer.len() } else { 0 }
     }
@@ -210,9 +223,9 @@ impl Keys {
         waiters
     }
 
-    /// Drops everything. Returns all waiters.
-    pub(super) fn clear(&mut self) -> Vec<Reply> {
-        std::mem::take(self).calls.into_values().flat_map(|call| call.waiters).collect()
+    /// Returns all waiters.
+    pub(super) fn take_waiters(&mut self) -> Vec<Reply> {
+        self.calls.values_mut().flat_map(|call| std::mem::take(&mut call.waiters)).collect()
     }
 
     /// The calls that the state of `step` has received, the oldest first. The newest ones take `room` first.

@@ -39,6 +39,9 @@ use crate::rules::time::Time;
 /// The most bytes that an encoded attachment takes beside its keys and events.
 const OVERHEAD: usize = 256;
 
+/// About what a key or an event takes in memory, beside its bytes.
+const ITEM: usize = 128;
+
 /// The loop that a desk belongs to.
 pub(crate) struct DeskOwner {
     pub(crate) name: Name,
@@ -268,7 +271,7 @@ impl Desk {
                     state.kept = state.step;
                     state.save(state.step, outgoing);
                 }
-                state.stop(outgoing);
+                state.stop(is_recorded, outgoing);
             }
         });
     }
@@ -276,8 +279,8 @@ impl Desk {
     /// The loop has ended. Returns false if the desk was closed before.
     pub(super) fn close(&self) -> bool {
         self.edit(|state, outgoing| {
-            if state.status != Status::Ending {
-                state.stop(outgoing);
+            if matches!(state.status, Status::Running | Status::Stopping) {
+                state.stop(false, outgoing);
             }
             !std::mem::replace(&mut state.is_closed, true)
         })
@@ -287,10 +290,11 @@ impl Desk {
     pub(super) fn remains(&self) -> Option<usize> {
         let state = self.lock();
         let papers = state.papers.as_ref()?;
-        let is_needed =
-            papers.log.last() > 0 || !papers.followers.is_empty() || !papers.held.is_empty();
-        let events = (papers.log.last() - papers.log.first()) as usize;
-        is_needed.then(|| papers.log.bytes() + events * size_of::<super::log::Entry>())
+        let (keys, answers) = papers.keys.size();
+        let items = (papers.log.last() - papers.log.first()) as usize + keys;
+        let is_awaited = !papers.followers.is_empty() || !papers.held.is_empty();
+        (papers.log.last() > 0 || keys > 0 || is_awaited)
+            .then(|| papers.log.bytes() + answers + items * ITEM)
     }
 
     /// Drops what has expired. Call it about once a second.
@@ -408,12 +412,16 @@ impl State {
         outgoing.fail(waiters, has_failed(failed));
     }
 
-    fn stop(&mut self, outgoing: &mut Outgoing) {
+    /// The keys stay only if the run `has_ended`. Otherwise they are in its checkpoint.
+    fn stop(&mut self, has_ended: bool, outgoing: &mut Outgoing) {
         self.status = Status::Stopped;
         self.roll_back(outgoing);
         if let Some(papers) = &mut self.papers {
             papers.withdraw(|_| Some(false), outgoing);
-            outgoing.fail(papers.keys.clear(), false);
+            outgoing.fail(papers.keys.take_waiters(), false);
+            if !has_ended {
+                papers.keys = Keys::default();
+            }
             papers.attachment = None;
         }
     }

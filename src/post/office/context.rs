@@ -11,7 +11,7 @@ use crate::rules::ids::{NodeId, SessionId};
 pub(crate) struct Context {
     pub(crate) losses: Arc<Losses>,
     numbers: AtomicU64,
-    /// For each present peer whose record has arrived, whether it has `Feature::Serving`.
+    /// For each peer, whether it has `Feature::Serving`. Without those that are gone and lack it.
     peers: RwLock<BTreeMap<SessionId, bool>>,
 }
 

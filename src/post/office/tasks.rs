@@ -161,6 +161,7 @@ impl Office {
     pub(crate) fn stop_forwarding(&self) {
         lock(&self.tasks.strays).is_closed = true;
         self.drop_strays(CLOSED);
+        self.line.context.losses.flush();
         self.tasks.strays_changed.notify_waiters();
     }
 
@@ -249,6 +250,7 @@ impl Office {
                 reply.send(Ok(Body::new(holds_casts)));
             }
             (Purpose::Fetch(fetch), Some(desk)) => desk.fetch(from, fetch, reply),
+            (Purpose::Recall(run, key), Some(desk)) => desk.recall(run, key, reply),
             (Purpose::Confirm(caller, number), Some(desk)) => desk.confirm(caller, number),
             _ => reply.send(Err(Undelivered::Unknown)),
         }

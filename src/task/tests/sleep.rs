@@ -159,7 +159,7 @@ fn actor(length: Duration, reads: fn(u64) -> bool) -> (World, Log<Option<u64>>) 
 }
 
 #[tokio::test(start_paused = true)]
-async fn call_ends_a_long_wait_also_after_a_move_and_behind_casts() {
+async fn calls_and_casts_end_a_long_wait_also_after_a_move() {
     let (mut world, steps) = actor(Wait::LONG, |_| true);
     tokio::time::sleep(ms(10)).await;
     world.post("a", 1, true);
@@ -171,7 +171,7 @@ async fn call_ends_a_long_wait_also_after_a_move_and_behind_casts() {
     world.post("a", 2, false);
     world.post("a", 3, false);
     tokio::time::sleep(ms(10)).await;
-    assert_eq!(steps.len(), 2, "a cast wakes no task");
+    assert_eq!(steps.all()[2..], [Some(2), Some(3)]);
     world.post("a", 4, true);
     tokio::time::sleep(ms(10)).await;
     assert_eq!(steps.all()[2..], [Some(2), Some(3), Some(4)]);

@@ -46,6 +46,12 @@ struct Source {
     buffer: Arc<Buffer>,
     /// Where the last batch came from.
     last: Option<Last>,
+    /// The highest epoch of a batch.
+    epoch: Epoch,
+    /// `Board::relinks` when the feed was last known to be up to date.
+    relinks: u64,
+    /// The time until the next look for a name that has no run.
+    unknown_pause: Duration,
     /// Gossip has shown the feed's run.
     was_in_gossip: bool,
     /// Gossip or the store has shown the feed's run before its end.
@@ -72,6 +78,9 @@ pub(super) async fn follow(node: Arc<Inner>, task: TaskRef, buffer: Arc<Buffer>)
         task,
         buffer: Arc::clone(&buffer),
         last: None,
+        epoch: Epoch::default(),
+        relinks: board.relinks(),
+        unknown_pause: RETRY[1],
         was_in_gossip: false,
         was_open: false,
         missing_since: None,
@@ -85,11 +94,13 @@ pub(super) async fn follow(node: Arc<Inner>, task: TaskRef, buffer: Arc<Buffer>)
         let wanted = buffer.wanted.notified();
         let (round, is_synced) =
             buffer.read(|it| (it.wanted_round, it.synced_round == it.wanted_round));
-        let (task, entry) = (source.task.clone(), source.task.entry());
+        let (task, entry, relinks) = (source.task.clone(), source.task.entry(), board.relinks());
         // Gossip reports progress, too.
         let changed = async {
             while changes.next().await.is_ok() {
-                if task.entry().as_ref().map(whereabouts) != entry.as_ref().map(whereabouts) {
+                let has_moved =
+                    task.entry().as_ref().map(whereabouts) != entry.as_ref().map(whereabouts);
+                if has_moved || board.relinks() != relinks {
                     return true;
                 }
             }
@@ -133,6 +144,10 @@ pub(super) async fn follow(node: Arc<Inner>, task: TaskRef, buffer: Arc<Buffer>)
             () = rested => {}
         }
     };
+    let end = match end {
+        End::Empty if source.was_cut_off() => End::Incomplete,
+        end => end,
+    };
     buffer.write(|state| state.end = Some(end));
     buffer.synced.notify_waiters();
 }
@@ -175,7 +190,7 @@ impl Source {
             TaskState::Waiting => self.look_in_store(Some(entry), round).await,
             TaskState::Paused | TaskState::Parked | TaskState::Quarantined => {
                 match timeout(LAST_EVENTS, self.fetch(entry, false)).await {
-                    Ok(Ok(batch)) => self.absorb(batch, round, false),
+                    Ok(Ok(batch)) => _ = self.absorb(batch, round, false),
                     _ if entry.in_store => _ = self.look_in_store(Some(entry), round).await,
                     _ => {}
                 }
@@ -195,9 +210,9 @@ impl Source {
     }
 
     /// The run is over, and nothing more can be learned of it.
-    const fn replaced(&self) -> Next {
+    fn replaced(&self) -> Next {
         Next::End(match (self.last, self.was_open) {
-            (Some(Last::Stopped(_)), _) => End::Complete,
+            (Some(Last::Stopped(_)), _) if !self.was_cut_off() => End::Complete,
             (_, true) => End::Incomplete,
             (_, false) => End::Empty,
         })
@@ -214,9 +229,9 @@ impl Source {
         let waits = is_synced && self.buffer.read(|state| state.live_round == round);
         match timeout(RENEW, self.fetch(entry, waits)).await {
             Ok(Ok(batch)) => {
-                self.absorb(batch, round, false);
                 // Gossip is about to say what has become of a loop that has ended.
-                if self.last == Some(Last::Running) { Next::Continue } else { Next::Retry }
+                let is_live = self.absorb(batch, round, false) && self.last == Some(Last::Running);
+                if is_live { Next::Continue } else { Next::Retry }
             }
             Ok(Err(_)) => Next::Retry,
             Err(_) => {
@@ -233,7 +248,9 @@ impl Source {
         }
         let office = &self.node.local.board.tasks;
         let serves = office.serves(&entry.session);
-        let is_gone = !office.reaches(&entry.session) && serves.is_none();
+        let peers = self.node.local.board.view().peers;
+        let is_gone = !office.reaches(&entry.session)
+            && !peers.iter().any(|peer| peer.session == entry.session && peer.gone.is_none());
         let is_late = self.has_been_missing_for(LAST_EVENTS);
         let was_at_rest = matches!(self.last, Some(Last::Row(_) | Last::Stopped(_)));
         Next::End(match timeout(LAST_EVENTS, self.fetch(entry, false)).await {
@@ -266,6 +283,7 @@ impl Source {
             (Some(row), Some(run)) if row.run != run => return self.replaced(),
             (Some(row), _) => row,
             (None, None) => {
+                self.relinks = self.node.local.board.relinks();
                 self.has_not_begun();
                 return Next::RestInactive;
             }
@@ -281,7 +299,9 @@ impl Source {
         }
         self.bind(row.run);
         if row.status == Status::Cancelled && self.last != Some(Last::Running) {
-            return Next::End(End::Empty);
+            // The store may report the end before a node that has stalled notices its broken links.
+            let is_settled = self.last.is_none() || self.has_been_missing_for(hearsay);
+            return if is_settled { Next::End(End::Empty) } else { Next::Retry };
         }
         // Gossip is about to name the node that has the last events.
         let was_awaited = self.was_open || self.buffer.read(|state| state.log.is_some());
@@ -299,7 +319,9 @@ impl Source {
         let has_epoch = |entry: &Entry| matches!(self.last, Some(Last::Stopped(epoch) | Last::Row(epoch)) if epoch >= entry.epoch);
         let is_current = entry.is_some_and(has_epoch)
             && self.buffer.read(|it| it.log.as_ref().is_some_and(|log| log.last() == it.saved))
-            && !self.node.backend.may_have_unlinked();
+            && !self.node.backend.may_have_unlinked()
+            && !self.was_cut_off();
+        let relinks = self.node.local.board.relinks();
         if is_current {
             return Next::RestInactive;
         }
@@ -307,7 +329,7 @@ impl Source {
             Ok(Ok(Some((header, state)))) => {
                 let (epoch, saved) = (header.position.epoch, self.buffer.read(|state| state.saved));
                 self.buffer.absorb(Batch::stored(header, state), round, Origin::Row);
-                self.last = Some(Last::Row(epoch));
+                (self.last, self.epoch) = (Some(Last::Row(epoch)), self.epoch.max(epoch));
                 if self.buffer.read(|state| state.saved != saved) {
                     self.unlinked_pause = UNLINKED[0];
                 }
@@ -315,6 +337,7 @@ impl Source {
             Ok(Ok(None)) => self.has_not_begun(),
             _ => return Next::Retry,
         }
+        self.relinks = relinks;
         Next::RestInactive
     }
 
@@ -338,7 +361,7 @@ impl Source {
     }
 
     /// Completes when a run that no node has may have been cancelled. Cancel-safe.
-    async fn until_ended(&self) {
+    async fn until_ended(&mut self) {
         let began = Instant::now();
         if let Some(run) = self.run() {
             let task = TaskRef::stored(&self.task.node, self.task.name.clone(), run);
@@ -346,7 +369,8 @@ impl Source {
                 return sleep(RETRY[1].saturating_sub(began.elapsed())).await;
             }
         }
-        sleep(RENEW).await;
+        self.unknown_pause = (self.unknown_pause * 2).min(RENEW);
+        sleep(self.unknown_pause).await;
     }
 
     async fn fetch(&self, entry: &Entry, waits: bool) -> Result<Batch, Undeliverable> {
@@ -366,14 +390,26 @@ impl Source {
         msgpack::decode(&answer).map_err(|_| Undeliverable::NoWay)
     }
 
-    /// Adds a batch of a loop. It `is_final` if the run has ended.
-    fn absorb(&mut self, batch: Batch, round: u64, is_final: bool) {
-        let is_current = batch.closed.is_none() || is_final;
-        self.last = Some(batch.closed.map_or(Last::Running, Last::Stopped));
+    /// Adds a batch of a loop. It `is_final` if the run has ended. Returns false for a batch of a
+    /// loop that a later one has replaced, which gossip can show again after that node has stalled.
+    fn absorb(&mut self, batch: Batch, round: u64, is_final: bool) -> bool {
+        let is_current = !batch.is_closed || is_final;
+        let lacks_saved = !is_current && batch.page.last() < self.buffer.read(|state| state.saved);
+        if lacks_saved || (batch.epoch < self.epoch && !is_final) {
+            return false;
+        }
+        self.last = Some(if batch.is_closed { Last::Stopped(batch.epoch) } else { Last::Running });
+        (self.epoch, self.relinks) = (batch.epoch, self.node.local.board.relinks());
         self.buffer.absorb(
             batch,
             round,
             if is_current { Origin::Current } else { Origin::Stopped },
         );
+        true
+    }
+
+    /// Whether this node may have missed that the task ran, since its last batch.
+    fn was_cut_off(&self) -> bool {
+        self.relinks != self.node.local.board.relinks()
     }
 }

@@ -97,6 +97,12 @@ impl Control {
             Status::Sleeping(at) if !signals.is_empty() => {
                 why::waits_for_signal(&signals, Some(left(*at)))
             }
+            Status::Sleeping(at) if note.is_empty() && why::finite(left(*at)).is_none() => {
+                Why::calm(
+                    "sleeping",
+                    "sleeps in the store; if it reads messages, its next call or cast wakes it",
+                )
+            }
             Status::Sleeping(at) if note.is_empty() => Why::calm(
                 "sleeping",
                 format!("sleeps in the store; its next step begins in {}", span(left(*at))),

@@ -75,7 +75,7 @@ async fn a_call_wakes_a_sleeper_that_reads_messages_and_no_other() {
     shop.until_asleep("agent").await;
     b.get::<Planned>("agent").cast(()).await.unwrap();
     sleep(Duration::from_secs(5)).await;
-    assert_eq!(shop.status("agent").await, Some(Status::Active), "the cast waits in memory");
+    assert_eq!(shop.begun("agent"), [0, 1, 2, 3]);
 
     let unheard = b.get::<Planned>("deaf").call::<(), u32>(Duration::from_secs(3), ()).await;
     assert!(unheard.is_err());

@@ -150,9 +150,14 @@ async fn the_last_step_answers_when_the_end_is_recorded() {
         let mut hotel = Hotel::new(has_store).await;
         let room = hotel.open(false).await;
         let owner = hotel.replace_owner().await;
-        assert_eq!(write(&room, Ask::Last(1)).await, [1]);
+        let last = |key| room.ask::<_, Vec<u64>>(Ask::Last(1)).key(key);
+        assert_eq!(last("k").await.unwrap(), [1]);
+        assert_eq!(last("k").await.unwrap(), [1]);
+        assert!(matches!(last("another").await, Err(MailError::NotFound { .. })));
         owner.close().await;
         timeout(SOON, room.output()).await.unwrap().unwrap();
+        sleep(Duration::from_secs(1)).await;
+        assert!(matches!(last("k").await, Err(MailError::Ended { .. })));
         let late = room.ask::<_, Vec<u64>>(Ask::Read).or_start(false).await;
         assert!(matches!(late, Err(MailError::NotFound { .. })), "{late:?}");
     }

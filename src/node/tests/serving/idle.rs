@@ -19,6 +19,8 @@ async fn an_idle_room_is_a_row_until_its_next_message<T: crate::task::Job<Args =
     sleep(Duration::from_secs(2)).await;
     assert!(is_a_row(&hotel).await);
 
+    let why = hotel.web.task("room").why().await.unwrap().text;
+    assert!(sleeps || why.contains("its next call or cast wakes it"), "{why}");
     assert_eq!(write(&room, Ask::Write(2)).await, [1, 2]);
     sleep(IDLE * 4).await;
     assert!(is_a_row(&hotel).await);
