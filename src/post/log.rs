@@ -187,6 +187,11 @@ impl Log {
         }
     }
 
+    /// Whether the log belongs to a run, and the position to another one.
+    pub(crate) const fn is_of_another_run(&self, position: EventPosition) -> bool {
+        self.run != 0 && position.number > 0 && position.run != self.run
+    }
+
     pub(crate) fn locate(&self, position: EventPosition) -> Located {
         if position.number > 0 && position.run != self.run {
             return Located::Lagged(None);

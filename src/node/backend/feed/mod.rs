@@ -192,6 +192,7 @@ impl Place {
     /// Moves on by one item, but not beyond the event `last`.
     fn advance(&mut self, log: &Log, last: u64, trusts_log: bool) -> Option<Item> {
         let position = self.position.as_mut()?;
+        let trusts_log = trusts_log || log.is_of_another_run(*position);
         loop {
             let item = match log.locate(*position) {
                 Located::Continues => {

@@ -64,3 +64,18 @@ async fn without_a_store_an_idle_task_stays_in_memory() {
     assert_eq!(room.state(), Some(TaskState::Running));
     assert_eq!(write(&room, Ask::Write(1)).await, [1]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_position_of_an_earlier_run_lags_also_while_the_task_is_a_row() {
+    let hotel = Hotel::new(true).await;
+    let room = hotel.open(false).await;
+    let mut events = room.subscribe().await.unwrap();
+    write(&room, Ask::Last(1)).await;
+    let earlier = take(&mut events, 1).await.1;
+    room.output().await.unwrap();
+    write(&hotel.web.rerun::<Room>("room", false).await.unwrap(), Ask::Write(2)).await;
+    sleep(IDLE * 2).await;
+    let mut events = room.subscribe().after(earlier).await.unwrap();
+    assert_eq!(next(&mut events).await, Some(Update::Lagged { missed: None }));
+    assert_eq!(take(&mut events, 1).await.0, [2]);
+}
