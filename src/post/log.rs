@@ -123,13 +123,6 @@ pub(crate) struct Page {
     events: Vec<(Era, Vec<Bytes>)>,
 }
 
-impl Page {
-    /// The number of its last event.
-    pub(crate) fn last(&self) -> u64 {
-        self.after + self.events.iter().map(|(_, bodies)| bodies.len() as u64).sum::<u64>()
-    }
-}
-
 /// Where a subscriber's position stands in a [`Log`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Located {
@@ -298,12 +291,12 @@ impl Log {
         Page { run: self.run, after, era, events }
     }
 
-    /// Whether a page would remove no event but the oldest ones.
-    pub(crate) fn is_extended_by(&self, page: &Page) -> bool {
-        page.after >= self.last() || {
+    /// Whether a page would take back none of the events up to this number.
+    pub(crate) fn is_kept_by(&self, page: &Page, number: u64) -> bool {
+        page.after >= number || {
             let mut other = Self::default();
             other.absorb(page.clone(), 0, Time::ZERO);
-            other.locate(self.position(self.last())) == Located::Continues
+            other.locate(self.position(number)) == Located::Continues
         }
     }
 

@@ -162,9 +162,12 @@ impl Desk {
     /// Answers a repeated key after the run's end.
     pub(in crate::post) fn recall(&self, run: Uuid, key: u128, reply: Reply) {
         let mut state = self.lock();
-        let is_over = run == self.run && state.status == Status::Stopped;
-        let call = state.papers.as_mut().filter(|_| is_over).and_then(|it| it.keys.get(key));
-        let answer = call.map_or(Err(Undelivered::Unknown), |call| call.outcome.answer());
+        let has_keys = run == self.run && state.has_ended;
+        let answer = match state.papers.as_mut().and_then(|papers| papers.keys.get(key)) {
+            _ if !has_keys => Err(Undelivered::Ended),
+            Some(call) => call.outcome.answer(),
+            None => Err(Undelivered::Unknown),
+        };
         drop(state);
         reply.send(answer.map(Body::Encoded));
     }

@@ -76,6 +76,8 @@ enum Status {
 struct State {
     status: Status,
     is_closed: bool,
+    /// The run's end is recorded.
+    has_ended: bool,
     epoch: Epoch,
     /// Tells this loop from all others.
     seed: u64,
@@ -131,6 +133,7 @@ impl Desk {
         let state = State {
             status: Status::Running,
             is_closed: false,
+            has_ended: false,
             epoch: lease.epoch,
             seed: seed.wrapping_add(lease.epoch.0),
             step: 0,
@@ -414,7 +417,7 @@ impl State {
 
     /// The keys stay only if the run `has_ended`. Otherwise they are in its checkpoint.
     fn stop(&mut self, has_ended: bool, outgoing: &mut Outgoing) {
-        self.status = Status::Stopped;
+        (self.status, self.has_ended) = (Status::Stopped, has_ended);
         self.roll_back(outgoing);
         if let Some(papers) = &mut self.papers {
             papers.withdraw(|_| Some(false), outgoing);

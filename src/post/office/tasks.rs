@@ -251,6 +251,7 @@ impl Office {
             }
             (Purpose::Fetch(fetch), Some(desk)) => desk.fetch(from, fetch, reply),
             (Purpose::Recall(run, key), Some(desk)) => desk.recall(run, key, reply),
+            (Purpose::Recall(..), None) => reply.send(Err(Undelivered::Ended)),
             (Purpose::Confirm(caller, number), Some(desk)) => desk.confirm(caller, number),
             _ => reply.send(Err(Undelivered::Unknown)),
         }

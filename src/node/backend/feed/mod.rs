@@ -288,7 +288,7 @@ impl Buffer {
         let before = log.as_ref().map(|log| (log.position(log.last()), *saved));
         let log = log.get_or_insert_default();
         // A row may be older than what the readers have.
-        if origin == Origin::Row && !log.is_extended_by(&batch.page) {
+        if origin == Origin::Row && !log.is_kept_by(&batch.page, log.last()) {
             return;
         }
         log.absorb(batch.page, 0, Time::ZERO);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
-use super::{Buffer, End, Origin};
+use super::{Buffer, End, Origin, State};
 use crate::msgpack;
 use crate::node::backend::Inner;
 use crate::node::backend::task::TaskRef;
@@ -23,6 +23,8 @@ const RENEW: Duration = Duration::from_secs(30);
 const RETRY: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(500)];
 /// How long the source tries to get the last events of a run that has ended.
 const LAST_EVENTS: Duration = Duration::from_secs(5);
+/// How long a running loop must lack saved events before they count as rolled back. A replaced loop stops sooner.
+const OUTDATED: Duration = Duration::from_secs(5);
 /// The time limit for a question to the store.
 const STORE: Duration = Duration::from_secs(10);
 /// The interval at which the row is read while nodes without a link may run the task: after news, and at most.
@@ -46,8 +48,8 @@ struct Source {
     buffer: Arc<Buffer>,
     /// Where the last batch came from.
     last: Option<Last>,
-    /// The highest epoch of a batch.
-    epoch: Epoch,
+    /// Since when batches have lacked saved events.
+    doubted_since: Option<Instant>,
     /// `Board::relinks` when the feed was last known to be up to date.
     relinks: u64,
     /// The time until the next look for a name that has no run.
@@ -61,12 +63,12 @@ struct Source {
     unlinked_pause: Duration,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(PartialEq, Eq)]
 enum Last {
     Running,
-    /// A loop that had ended under this epoch.
-    Stopped(Epoch),
-    Row(Epoch),
+    /// A loop that had ended on this node, under this epoch.
+    Stopped(SessionId, Epoch),
+    Row,
 }
 
 /// Runs until the run or the node ends.
@@ -78,7 +80,7 @@ pub(super) async fn follow(node: Arc<Inner>, task: TaskRef, buffer: Arc<Buffer>)
         task,
         buffer: Arc::clone(&buffer),
         last: None,
-        epoch: Epoch::default(),
+        doubted_since: None,
         relinks: board.relinks(),
         unknown_pause: RETRY[1],
         was_in_gossip: false,
@@ -184,13 +186,14 @@ impl Source {
             };
         }
         self.bind(entry.run.uuid);
-        (self.was_in_gossip, self.was_open, self.missing_since) = (true, true, None);
+        (self.was_in_gossip, self.was_open) = (true, true);
+        self.missing_since.take_if(|_| entry.is_active());
         match entry.state {
             TaskState::Running => self.follow_loop(entry, round, is_synced).await,
             TaskState::Waiting => self.look_in_store(Some(entry), round).await,
             TaskState::Paused | TaskState::Parked | TaskState::Quarantined => {
                 match timeout(LAST_EVENTS, self.fetch(entry, false)).await {
-                    Ok(Ok(batch)) => _ = self.absorb(batch, round, false),
+                    Ok(Ok(batch)) => _ = self.absorb(batch, entry, round),
                     _ if entry.in_store => _ = self.look_in_store(Some(entry), round).await,
                     _ => {}
                 }
@@ -211,8 +214,8 @@ impl Source {
 
     /// The run is over, and nothing more can be learned of it.
     fn replaced(&self) -> Next {
-        Next::End(match (self.last, self.was_open) {
-            (Some(Last::Stopped(_)), _) if !self.was_cut_off() => End::Complete,
+        Next::End(match (&self.last, self.was_open) {
+            (Some(Last::Stopped(..)), _) if !self.was_cut_off() => End::Complete,
             (_, true) => End::Incomplete,
             (_, false) => End::Empty,
         })
@@ -230,7 +233,7 @@ impl Source {
         match timeout(RENEW, self.fetch(entry, waits)).await {
             Ok(Ok(batch)) => {
                 // Gossip is about to say what has become of a loop that has ended.
-                let is_live = self.absorb(batch, round, false) && self.last == Some(Last::Running);
+                let is_live = self.absorb(batch, entry, round) && self.last == Some(Last::Running);
                 if is_live { Next::Continue } else { Next::Retry }
             }
             Ok(Err(_)) => Next::Retry,
@@ -243,7 +246,7 @@ impl Source {
 
     async fn read_last_events(&mut self, entry: &Entry, round: u64) -> Next {
         self.bind(entry.run.uuid);
-        if matches!(self.last, Some(Last::Stopped(epoch)) if epoch >= entry.epoch) {
+        if self.has_all_of(entry) {
             return Next::End(End::Complete);
         }
         let office = &self.node.local.board.tasks;
@@ -252,10 +255,10 @@ impl Source {
         let is_gone = !office.reaches(&entry.session)
             && !peers.iter().any(|peer| peer.session == entry.session && peer.gone.is_none());
         let is_late = self.has_been_missing_for(LAST_EVENTS);
-        let was_at_rest = matches!(self.last, Some(Last::Row(_) | Last::Stopped(_)));
+        let was_at_rest = matches!(self.last, Some(Last::Row | Last::Stopped(..)));
         Next::End(match timeout(LAST_EVENTS, self.fetch(entry, false)).await {
             Ok(Ok(batch)) => {
-                self.absorb(batch, round, true);
+                self.absorb(batch, entry, round);
                 End::Complete
             }
             Ok(Err(Undeliverable::Untaken(_))) if self.last != Some(Last::Running) => End::Empty,
@@ -316,8 +319,7 @@ impl Source {
     async fn read_row(&mut self, row: &Summary, entry: Option<&Entry>, round: u64) -> Next {
         self.bind(row.run);
         (self.was_open, self.missing_since) = (true, None);
-        let has_epoch = |entry: &Entry| matches!(self.last, Some(Last::Stopped(epoch) | Last::Row(epoch)) if epoch >= entry.epoch);
-        let is_current = entry.is_some_and(has_epoch)
+        let is_current = entry.is_some_and(|entry| self.has_all_of(entry))
             && self.buffer.read(|it| it.log.as_ref().is_some_and(|log| log.last() == it.saved))
             && !self.node.backend.may_have_unlinked()
             && !self.was_cut_off();
@@ -327,9 +329,9 @@ impl Source {
         }
         match timeout(STORE, self.node.backend.stored_checkpoint(&row.name, row.run)).await {
             Ok(Ok(Some((header, state)))) => {
-                let (epoch, saved) = (header.position.epoch, self.buffer.read(|state| state.saved));
+                let saved = self.buffer.read(|state| state.saved);
                 self.buffer.absorb(Batch::stored(header, state), round, Origin::Row);
-                (self.last, self.epoch) = (Some(Last::Row(epoch)), self.epoch.max(epoch));
+                self.last = Some(Last::Row);
                 if self.buffer.read(|state| state.saved != saved) {
                     self.unlinked_pause = UNLINKED[0];
                 }
@@ -390,22 +392,32 @@ impl Source {
         msgpack::decode(&answer).map_err(|_| Undeliverable::NoWay)
     }
 
-    /// Adds a batch of a loop. It `is_final` if the run has ended. Returns false for a batch of a
-    /// loop that a later one has replaced, which gossip can show again after that node has stalled.
-    fn absorb(&mut self, batch: Batch, round: u64, is_final: bool) -> bool {
-        let is_current = !batch.is_closed || is_final;
-        let lacks_saved = !is_current && batch.page.last() < self.buffer.read(|state| state.saved);
-        if lacks_saved || (batch.epoch < self.epoch && !is_final) {
+    /// Adds a batch from the loop that `entry` names. Returns false if the batch seems to be outdated.
+    fn absorb(&mut self, batch: Batch, entry: &Entry, round: u64) -> bool {
+        let is_final = entry.state.is_ended();
+        let keeps_saved = self.buffer.read(|State { log, saved, .. }| {
+            log.as_ref().is_none_or(|log| log.is_kept_by(&batch.page, *saved))
+        });
+        // Gossip can show an earlier loop again after its node has stalled. The epochs of a task that
+        // sleeps in a store may fall, so they do not tell.
+        let is_confirmed = |since: &mut Instant| !batch.is_closed && since.elapsed() >= OUTDATED;
+        if !keeps_saved
+            && !is_final
+            && !is_confirmed(self.doubted_since.get_or_insert_with(Instant::now))
+        {
             return false;
         }
-        self.last = Some(if batch.is_closed { Last::Stopped(batch.epoch) } else { Last::Running });
-        (self.epoch, self.relinks) = (batch.epoch, self.node.local.board.relinks());
-        self.buffer.absorb(
-            batch,
-            round,
-            if is_current { Origin::Current } else { Origin::Stopped },
-        );
+        let last = Last::Stopped(entry.session.clone(), batch.epoch);
+        self.last = Some(if batch.is_closed { last } else { Last::Running });
+        (self.doubted_since, self.relinks) = (None, self.node.local.board.relinks());
+        let origin = if !batch.is_closed || is_final { Origin::Current } else { Origin::Stopped };
+        self.buffer.absorb(batch, round, origin);
         true
+    }
+
+    /// Whether the last batch came from the end of the loop that `entry` names.
+    fn has_all_of(&self, entry: &Entry) -> bool {
+        matches!(&self.last, Some(Last::Stopped(on, epoch)) if (on, *epoch) == (&entry.session, entry.epoch))
     }
 
     /// Whether this node may have missed that the task ran, since its last batch.
