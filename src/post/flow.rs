@@ -25,6 +25,8 @@ const TOLD: u64 = WINDOW / 8;
 const MOST: u64 = WINDOW * 4;
 /// Who waits for so long for a place asks.
 const ASK_AFTER: Duration = Duration::from_millis(250);
+/// A cast that is older than this when its link breaks has arrived long before.
+const RECENT: Duration = Duration::from_secs(30);
 /// Fewer windows to one node than this are never looked through.
 const FEW: usize = 1024;
 
@@ -91,6 +93,21 @@ impl Windows {
         }
     }
 
+    /// Returns each receiver on a node that has not acknowledged recent messages, with their number.
+    /// No message is counted twice.
+    pub(super) fn take_unacknowledged(&self, session: &SessionId) -> Vec<(Name, u64)> {
+        let Some(to) = self.to.get(session) else { return Vec::new() };
+        let unacknowledged = |(name, window): (&Name, &Arc<Window>)| {
+            let recent = window.recent().take().filter(|it| it.last.elapsed() < RECENT)?;
+            let after = recent.after.max(window.taken.load(Ordering::Relaxed));
+            let count = window.sent.load(Ordering::Relaxed).saturating_sub(after);
+            (count > 0).then(|| (name.clone(), count))
+        };
+        let mut all: Vec<_> = to.names.iter().filter_map(unacknowledged).collect();
+        all.sort_unstable();
+        all
+    }
+
     /// Nobody is reached any more.
     pub(super) fn close(&self) {
         self.to.retain(|_, to| {
@@ -128,6 +145,15 @@ pub(super) struct Window {
     used: AtomicBool,
     /// When [`Window::try_place`] last said that it is time to ask.
     asked: Mutex<Option<Instant>>,
+    recent: Mutex<Option<Recent>>,
+}
+
+/// The messages since the last pause of [`RECENT`].
+struct Recent {
+    /// The number before the first of them.
+    after: u64,
+    /// When the last one was sent.
+    last: Instant,
 }
 
 impl Window {
@@ -139,7 +165,20 @@ impl Window {
             turn: Semaphore::new(1),
             used: AtomicBool::new(true),
             asked: Mutex::new(None),
+            recent: Mutex::new(None),
         }
+    }
+
+    /// Notes that the message after this number is sent now, and returns its number.
+    fn note_sent(&self, before: u64) -> u64 {
+        let (mut recent, now) = (self.recent(), Instant::now());
+        let after = recent.take().filter(|it| now - it.last < RECENT).map_or(before, |it| it.after);
+        *recent = Some(Recent { after, last: now });
+        before + 1
+    }
+
+    fn recent(&self) -> MutexGuard<'_, Option<Recent>> {
+        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The number of the next message, unless the receiver would drop that. Then, if it is time to
@@ -148,7 +187,7 @@ impl Window {
         let most = self.taken.load(Ordering::Relaxed) + MOST;
         let next = |last| (last < most).then_some(last + 1);
         let placed = self.sent.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next);
-        placed.map(|last| last + 1).map_err(|last| {
+        placed.map(|last| self.note_sent(last)).map_err(|last| {
             let mut asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
             let is_due = asked.is_none_or(|at| at.elapsed() >= ASK_AFTER);
             is_due.then(|| *asked = Some(Instant::now())).map(|()| last)
@@ -185,7 +224,7 @@ impl Turn<'_> {
                 return Err(last);
             }
         }
-        Ok(sent.fetch_add(1, Ordering::Relaxed) + 1)
+        Ok(self.window.note_sent(sent.fetch_add(1, Ordering::Relaxed)))
     }
 }
 

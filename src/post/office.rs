@@ -213,6 +213,17 @@ impl Offices {
         self.line.context.set_peers(peers);
     }
 
+    /// Reports the recent casts to a node that has died, or whose link has broken.
+    pub(crate) fn report_casts_in_doubt(&self, to: &SessionId) {
+        let cause =
+            "casts to this receiver may be lost, at most so many: the link to its node has broken";
+        for office in &self.all {
+            for (name, casts) in office.windows.take_unacknowledged(to) {
+                self.line.context.losses.report(Loss::Link, name.as_str(), casts as usize, cause);
+            }
+        }
+    }
+
     /// Those that are there and that no link leads to, each with who relays to it, if that is known.
     pub(crate) fn reroute(&self, unlinked: BTreeMap<SessionId, Option<SessionId>>) {
         let mut all = self.line.unlinked();

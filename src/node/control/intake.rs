@@ -161,6 +161,7 @@ impl Control {
                 if self.peers.has_lost_link(&session) {
                     self.doubt_claims_of(&session);
                     self.board.relinked();
+                    self.board.offices.report_casts_in_doubt(&session);
                 }
                 self.peers.link_up(&session, address);
                 self.inspection.chronicle.linked(&session);

@@ -208,6 +208,9 @@ impl Control {
     /// Nothing to tell of one that was gone before this node ever met it.
     fn on_peer_gone(&mut self, peer: SessionId, why: Gone, listed: bool) -> Option<NodeEvent> {
         self.names.feed(&*self.clock, || names::Event::Gone(peer.clone(), why));
+        if why != Gone::Left {
+            self.board.offices.report_casts_in_doubt(&peer);
+        }
         let (revision, tasks) =
             (self.machine.revision_of(&peer).map(str::to_owned), self.machine.held_by(&peer));
         match why {
