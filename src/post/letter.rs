@@ -139,7 +139,8 @@ pub(crate) enum Undelivered {
     NoWay,
     /// The task has stopped here or rolled back. Only for a keyed call, which is then repeated.
     Interrupted,
-    /// The task has handled a call with this key, and has not kept the answer.
+    /// The task has handled a call with this key, and has not kept the answer. For a fetch: the node
+    /// may have dropped the run's events.
     Forgotten,
 }
 

@@ -150,19 +150,19 @@ impl Shared {
     }
 
     /// As [`Shared::leaving`], for a wait that then fails its step. A move first gives the step time
-    /// to answer its open calls.
+    /// to answer its open calls, and to finish with the casts that it has read.
     pub(crate) async fn yields(&self) {
         self.leaving().await;
         let desk = self.inbox.desk();
         let moves = matches!(self.orders.borrow().halt, Some(Halt::WithSlot(_)));
-        if !moves || self.spec.kind.is_internal() || !desk.is_serving() {
+        if !moves || self.spec.kind.is_internal() || !desk.has_work_in_hand() {
             return;
         }
         let rest = (desk.leaving_since() + self.stop_grace).since(self.clock.boot());
         let answered = async {
             loop {
                 let change = desk.change();
-                if !desk.is_serving() {
+                if !desk.has_work_in_hand() {
                     break;
                 }
                 change.await;
@@ -378,7 +378,8 @@ impl Cx {
     ///
     /// The method also returns `None`, once, if the step should end for another reason: it has
     /// [answers that wait for its state](Request::answer_when_saved), and no message waits or it has
-    /// received 64 since; or the task [is idle](crate::Task::idle_after).
+    /// received 64 since; it has answered a [key](crate::tasks::Asking::key) from before its last
+    /// checkpoint; or the task [is idle](crate::Task::idle_after).
     ///
     /// While it waits, the task holds no slot of `max_running`, unless work from [`Cx::spawn`] or
     /// [`Cx::blocking`] is running. The step takes a slot again before any of its code continues.
@@ -386,6 +387,10 @@ impl Cx {
     pub async fn receive<M: Message>(&self) -> Option<Request<M>> {
         let _waiting = self.waiting(Wait::Message);
         loop {
+            // A pause must not keep the answers that the step holds from being saved.
+            if self.shared.paused_by().is_some() && self.shared.inbox.desk().ends_step(true) {
+                return None;
+            }
             self.until_resumed().await.ok()?;
             let next = std::pin::pin!(self.shared.inbox.receive());
             tokio::select! {

@@ -231,7 +231,7 @@ async fn deliver(
             Taker::Unknown | Taker::Nobody => {
                 let repeated = ticket.filter(|it| it.is_named || doubt.is_some());
                 let Some(ticket) = repeated else { return Err(not_found(task)) };
-                return answered(pin!(recall(task, ticket.key))).await;
+                return answered(pin!(recall(backend, task, ticket.key))).await;
             }
         }
         if task.node.board.view().closed || (doubt.is_some() && began.elapsed() >= REPEAT) {
@@ -247,10 +247,19 @@ async fn deliver(
 }
 
 /// The answer that a run has given to a key before it ended. Only its last node may still have that.
-async fn recall(task: &TaskRef, key: u128) -> Result<(Body, SessionId), MailError> {
+async fn recall(
+    backend: &dyn Backend,
+    task: &TaskRef,
+    key: u128,
+) -> Result<(Body, SessionId), MailError> {
     let is_meant = |entry: &Entry| entry.state.is_ended() && task.means(entry.run.uuid);
-    let Entry { name, run, session, .. } =
-        task.entry().filter(is_meant).ok_or_else(|| not_found(task))?;
+    let Some(Entry { name, run, session, .. }) = task.entry().filter(is_meant) else {
+        let row = backend.describe(&task.name, None).await.ok().flatten();
+        let ended = row.filter(|row| row.status.is_ended() && task.means(row.run));
+        return Err(
+            ended.map_or_else(|| not_found(task), |row| MailError::Ended { name: row.name })
+        );
+    };
     let office = &task.node.board.tasks;
     if !office.reaches(&session) || office.serves(&session) != Some(true) {
         return Err(MailError::Ended { name });

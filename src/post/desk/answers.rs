@@ -46,7 +46,9 @@ pub(super) struct Held {
 impl Desk {
     /// Notes that the task has received a cast.
     pub(in crate::post) fn admit_cast(&self) {
-        self.lock().count_message();
+        let mut state = self.lock();
+        state.count_message();
+        state.step_casts = state.step_casts.saturating_add(1);
     }
 
     /// Notes a call that the task is about to receive. None if the task must not see it: it repeats
@@ -137,6 +139,10 @@ impl Desk {
                         return;
                     };
                     call.needs_save = needs_save;
+                    // An earlier checkpoint has the key without this answer.
+                    if answer.is_some() && call.is_remembered && call.received < step {
+                        papers.batch.get_or_insert(0);
+                    }
                     let outcome = match &answer {
                         Some((Ok(answer), _)) => Outcome::Answered(answer.clone()),
                         Some((Err(_), _)) => Outcome::Forgotten,
@@ -180,7 +186,7 @@ impl Desk {
     }
 
     /// Whether the present step should end, because answers wait for its state. True once for each batch.
-    pub(in crate::post) fn ends_step(&self, is_mailbox_empty: bool) -> bool {
+    pub(crate) fn ends_step(&self, is_mailbox_empty: bool) -> bool {
         let mut state = self.lock();
         let batch = state.papers.as_mut().map(|papers| &mut papers.batch);
         batch.and_then(|it| it.take_if(|received| is_mailbox_empty || *received >= BATCH)).is_some()
@@ -202,6 +208,12 @@ impl Desk {
     pub(crate) fn is_serving(&self) -> bool {
         let has_requests = self.lock().unanswered > 0;
         has_requests || self.waits_for_step()
+    }
+
+    /// Whether a call would fail, or a cast would be lost, if the present step gave up now.
+    pub(crate) fn has_work_in_hand(&self) -> bool {
+        let has_casts = self.lock().casts_at_risk() > 0;
+        has_casts || self.is_serving()
     }
 }
 

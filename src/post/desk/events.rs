@@ -64,6 +64,9 @@ pub(crate) struct Batch {
     /// That loop emits nothing more.
     #[serde(rename = "c")]
     pub(crate) is_closed: bool,
+    /// Neither does any later loop: the run ends.
+    #[serde(rename = "l")]
+    pub(crate) is_last: bool,
 }
 
 pub(super) struct Follower {
@@ -82,7 +85,8 @@ impl Batch {
     pub(crate) fn stored(mut header: Header, mut state: Bytes) -> Self {
         let contents = Attachment::take(&mut header, &mut state).contents().unwrap_or_default();
         let page = of_run(contents.events, header.run.uuid);
-        Self { page, saved: u64::MAX, inherited: 0, epoch: header.position.epoch, is_closed: true }
+        let epoch = header.position.epoch;
+        Self { page, saved: u64::MAX, inherited: 0, epoch, is_closed: true, is_last: false }
     }
 }
 
@@ -141,6 +145,10 @@ impl Desk {
     pub(in crate::post) fn fetch(&self, session: &SessionId, fetch: Fetch, reply: Reply) {
         let now = self.clock.boot();
         self.edit(|state, outgoing| {
+            // This desk has replaced that of an earlier run. The ids of runs begin with their time.
+            if fetch.run < self.run {
+                return outgoing.answers.push((reply, Err(Undelivered::Forgotten)));
+            }
             if fetch.run != self.run || (state.is_closed && state.epoch < fetch.epoch) {
                 return outgoing.answers.push((reply, Err(Undelivered::Unknown)));
             }
@@ -162,7 +170,7 @@ impl Desk {
     /// Answers the fetches for which there is something new.
     pub(super) fn serve_followers(&self, state: &mut State, outgoing: &mut Outgoing) {
         let is_over = matches!(state.status, Status::Ending | Status::Stopped);
-        let epoch = state.epoch;
+        let (epoch, is_last) = (state.epoch, state.status == Status::Ending || state.has_ended);
         let Some(papers) = state.papers.as_deref_mut() else { return };
         let Papers { log, followers, saved_event: saved, inherited, .. } = papers;
         for follower in followers.iter_mut().filter(|it| it.reply.is_some()) {
@@ -179,10 +187,9 @@ impl Desk {
             };
             (follower.seen, follower.has_all) = (self.clock.boot(), is_over);
             let page = log.page(start, log.last());
-            outgoing.batches.push((
-                reply,
-                Batch { page, saved: *saved, inherited: *inherited, epoch, is_closed: is_over },
-            ));
+            let (saved, inherited) = (*saved, *inherited);
+            let batch = Batch { page, saved, inherited, epoch, is_closed: is_over, is_last };
+            outgoing.batches.push((reply, batch));
         }
     }
 }

@@ -41,7 +41,7 @@ pub(super) struct Call {
     /// Tells the call from an earlier one with the same key, which was rolled back.
     pub(super) id: u64,
     /// The step that has received the call.
-    received: u64,
+    pub(super) received: u64,
     /// The step that has answered it.
     pub(super) answered: u64,
     pub(super) outcome: Outcome,
@@ -49,7 +49,8 @@ pub(super) struct Call {
     pub(super) needs_save: bool,
     /// The callers that wait while the task has the request.
     pub(super) waiters: Vec<Reply>,
-    is_remembered: bool,
+    /// A user has chosen the key.
+    pub(super) is_remembered: bool,
     repeater: Option<Repeater>,
 }
 

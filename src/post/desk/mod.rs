@@ -26,6 +26,7 @@ pub(crate) use self::events::{Batch, Fetch};
 use self::keys::Keys;
 use super::letter::Undelivered;
 use super::log::{Era, Log};
+use super::losses::Loss;
 use super::mailbox::{Body, Reply};
 use super::office::Context;
 use crate::clock::SharedClock;
@@ -92,6 +93,10 @@ struct State {
     unanswered: usize,
     /// Those of them that came after `leaving_since`.
     late: usize,
+    /// The casts that the present step has read.
+    step_casts: u32,
+    /// The casts that the earlier steps after the kept one have read.
+    unkept_casts: u32,
     leaving_since: Option<Time>,
     /// None until the task has a key, an event, a subscriber or a saved answer: most never do.
     papers: Option<Box<Papers>>,
@@ -124,6 +129,7 @@ struct Papers {
 struct Outgoing {
     answers: Vec<(Reply, Result<Bytes, Undelivered>)>,
     batches: Vec<(Reply, Batch)>,
+    lost_casts: usize,
 }
 
 impl Desk {
@@ -142,6 +148,8 @@ impl Desk {
             saved: 0,
             unanswered: 0,
             late: 0,
+            step_casts: 0,
+            unkept_casts: 0,
             leaving_since: None,
             papers: None,
         };
@@ -158,6 +166,11 @@ impl Desk {
 
     pub(super) const fn name(&self) -> &Name {
         &self.name
+    }
+
+    /// The desk's run, if that has emitted events.
+    pub(super) fn run_with_events(&self) -> Option<Uuid> {
+        (self.position().number() > 0).then_some(self.run)
     }
 
     /// Completes at the next change of what the task owes.
@@ -198,8 +211,16 @@ impl Desk {
         let mut state = self.lock();
         if step > state.step {
             state.papers.iter_mut().for_each(|papers| papers.batch = None);
+            let casts = std::mem::take(&mut state.step_casts);
+            state.unkept_casts = state.unkept_casts.saturating_add(casts);
+        }
+        if kept >= step {
+            state.unkept_casts = 0;
         }
         (state.step, state.kept) = (step, kept);
+        if state.leaving_since.is_some() {
+            self.changed.notify_waiters();
+        }
     }
 
     pub(crate) fn reepoch(&self, epoch: Epoch) {
@@ -259,7 +280,7 @@ impl Desk {
     pub(crate) fn end(&self, succeeded: bool) {
         self.edit(|state, outgoing| {
             match succeeded {
-                true => state.step += 1,
+                true => (state.step, state.step_casts, state.unkept_casts) = (state.step + 1, 0, 0),
                 false => state.roll_back(outgoing),
             }
             state.status = Status::Ending;
@@ -373,6 +394,11 @@ impl Desk {
         for (reply, batch) in outgoing.batches {
             reply.send(msgpack::encode(&batch).map(Body::Encoded).map_err(Undelivered::refused));
         }
+        if outgoing.lost_casts > 0 {
+            let cause = "the step that read it was rolled back";
+            let losses = &self.context.losses;
+            losses.report(Loss::Unknown, self.name.as_str(), outgoing.lost_casts, cause);
+        }
         self.changed.notify_waiters();
         result
     }
@@ -388,6 +414,11 @@ impl Desk {
 }
 
 impl State {
+    /// The casts that a rollback would lose.
+    const fn casts_at_risk(&self) -> usize {
+        self.step_casts as usize + self.unkept_casts as usize
+    }
+
     fn save(&mut self, step: u64, outgoing: &mut Outgoing) {
         self.saved = self.saved.max(step.min(self.kept));
         let Some(papers) = &mut self.papers else { return };
@@ -402,6 +433,8 @@ impl State {
     fn roll_back(&mut self, outgoing: &mut Outgoing) {
         let (failed, kept) = (self.step + 1, self.kept);
         self.step = kept;
+        outgoing.lost_casts += self.casts_at_risk();
+        (self.step_casts, self.unkept_casts) = (0, 0);
         let Some(papers) = &mut self.papers else { return };
         if papers.log.last() > papers.log.last_of(kept) {
             papers.log.truncate(papers.log.last_of(kept));

@@ -8,6 +8,7 @@ use std::time::Duration;
 use dashmap::Entry;
 use tokio::sync::Notify;
 use tokio::time::Instant;
+use uuid::Uuid;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::Office;
@@ -47,6 +48,8 @@ struct Desks {
     /// The oldest first, each with its bytes.
     closed: VecDeque<(Arc<Desk>, usize)>,
     closed_bytes: usize,
+    /// The newest run whose events were dropped to make room. The ids of runs begin with their time.
+    dropped_until: Option<Uuid>,
 }
 
 /// The unattended mailboxes.
@@ -229,6 +232,7 @@ impl Office {
             && let Some((oldest, bytes)) = desks.closed.pop_front()
         {
             desks.closed_bytes -= bytes;
+            desks.dropped_until = desks.dropped_until.max(oldest.run_with_events());
             desks.forget(&oldest);
         }
     }
@@ -250,6 +254,11 @@ impl Office {
                 reply.send(Ok(Body::new(holds_casts)));
             }
             (Purpose::Fetch(fetch), Some(desk)) => desk.fetch(from, fetch, reply),
+            (Purpose::Fetch(fetch), None)
+                if Some(fetch.run) <= lock(&self.tasks.desks).dropped_until =>
+            {
+                reply.send(Err(Undelivered::Forgotten));
+            }
             (Purpose::Recall(run, key), Some(desk)) => desk.recall(run, key, reply),
             (Purpose::Recall(..), None) => reply.send(Err(Undelivered::Ended)),
             (Purpose::Confirm(caller, number), Some(desk)) => desk.confirm(caller, number),

@@ -27,19 +27,24 @@ pub(super) fn move_to<'a>(
             let entry = task.entry()?;
             (entry.session.node == node && entry.state == TaskState::Running).then_some(())
         };
+        let is_on_its_way = || matches!(task.state(), Some(TaskState::Running | TaskState::Moving));
         here.backend().check_move(task).await?;
         if let Err(error @ NodeError::Unanswered { .. }) = here.session_of(node.as_str()).await {
             return Err(HandleError::Node(error));
         }
         task.node.await_recent_start(name).await;
         let moving = async {
+            let mut has_begun = false;
             loop {
                 let (name, run, to) = (name.clone(), task.run, node.clone());
                 let ask = |reply| Command::Move { name, run, node: to, reply };
                 match task.node.call(ask).await? {
                     Some(Err(CallError::NoNode(why))) => return Err(not_taken(here, &node, &why)),
+                    // The task is stopping for this move, which can take as long as `stop_grace`.
+                    Some(Err(CallError::NotRunning)) if has_begun && is_on_its_way() => {}
                     answer => command_result(answer)?,
                 }
+                has_begun = true;
                 // What was said to its holder may be lost, and so may an offer.
                 for _ in 0..ASK_DEADLINE.as_millis() / RETRY.as_millis() {
                     if there().is_some() {

@@ -232,9 +232,10 @@ impl Drop for Reader {
 impl Feeds {
     /// Adds a reader to the feed of the task's run, and asks for a round.
     fn join(&self, node: &Arc<Inner>, task: &TaskRef, place: Place) -> Reader {
-        let run = task
-            .uuid()
-            .or_else(|| task.entry().filter(|it| !it.state.is_ended()).map(|it| it.run.uuid));
+        let entry = task.entry().filter(|it| !it.state.is_ended());
+        let run = task.uuid().or(entry.as_ref().map(|it| it.run.uuid));
+        let is_certain =
+            task.uuid().is_some() || !entry.as_ref().is_some_and(source::may_lose_its_name);
         let mut feeds = self.lock();
         let known = feeds.get(&task.name).and_then(Weak::upgrade);
         let fits = |state: &State| {
@@ -242,7 +243,7 @@ impl Feeds {
         };
         let feed = known.clone().filter(|feed| feed.buffer.read(fits)).unwrap_or_else(|| {
             let buffer = Arc::new(Buffer::default());
-            buffer.lock().run = run;
+            buffer.lock().run = run.filter(|_| is_certain);
             let source = source::follow(Arc::clone(node), task.clone(), Arc::clone(&buffer));
             let _source = AbortOnDropHandle::new(tokio::spawn(source));
             let feed =

@@ -67,8 +67,13 @@ struct Source {
 enum Last {
     Running,
     /// A loop that had ended on this node, under this epoch.
-    Stopped(SessionId, Epoch),
-    Row,
+    Stopped {
+        on: SessionId,
+        epoch: Epoch,
+        has_ended_run: bool,
+    },
+    /// The row. For a sleeper, with the node and the epoch that gossip showed.
+    Row(Option<(SessionId, Epoch)>),
 }
 
 /// Runs until the run or the node ends.
@@ -158,6 +163,11 @@ fn whereabouts(entry: &Entry) -> (Uuid, &SessionId, Epoch, TaskState, bool) {
     (entry.run.uuid, &entry.session, entry.epoch, entry.state, entry.expired)
 }
 
+/// Whether another node's start of the same name may win, whose run then has another id.
+pub(super) const fn may_lose_its_name(entry: &Entry) -> bool {
+    matches!(entry.state, TaskState::Starting | TaskState::Superseded)
+}
+
 impl Source {
     /// Cancel-safe.
     async fn look(&mut self, entry: Option<&Entry>, round: u64, is_synced: bool) -> Next {
@@ -171,6 +181,7 @@ impl Source {
             }
             Some(_) => return self.replaced(),
             None if entry.expired => return self.look_in_store(None, round).await,
+            None if may_lose_its_name(entry) => return Next::Retry,
             None => {}
         }
         if entry.state.is_ended() {
@@ -190,17 +201,47 @@ impl Source {
         self.missing_since.take_if(|_| entry.is_active());
         match entry.state {
             TaskState::Running => self.follow_loop(entry, round, is_synced).await,
-            TaskState::Waiting => self.look_in_store(Some(entry), round).await,
+            TaskState::Waiting => self.read_sleeper(entry, round).await,
             TaskState::Paused | TaskState::Parked | TaskState::Quarantined => {
-                match timeout(LAST_EVENTS, self.fetch(entry, false)).await {
-                    Ok(Ok(batch)) => _ = self.absorb(batch, entry, round),
-                    _ if entry.in_store => _ = self.look_in_store(Some(entry), round).await,
-                    _ => {}
-                }
-                Next::Rest
+                self.read_halted(entry, round).await
             }
             _ => Next::Retry,
         }
+    }
+
+    /// For a task that sleeps in the store.
+    async fn read_sleeper(&mut self, entry: &Entry, round: u64) -> Next {
+        // The row has only the backlog, and a loop that this feed has missed may have emitted more.
+        if self.buffer.read(|state| state.log.is_some())
+            && !self.has_read(entry)
+            && let Ok(Ok(batch)) = timeout(super::SYNC / 2, self.fetch(entry, false)).await
+        {
+            self.absorb(batch, entry, round);
+        }
+        self.look_in_store(Some(entry), round).await
+    }
+
+    /// For a task that waits for an operator.
+    async fn read_halted(&mut self, entry: &Entry, round: u64) -> Next {
+        let is_older = self.node.local.board.tasks.serves(&entry.session) == Some(false);
+        let has_failed = match timeout(LAST_EVENTS, self.fetch(entry, false)).await {
+            Ok(Ok(batch)) => {
+                self.absorb(batch, entry, round);
+                false
+            }
+            _ if entry.in_store => {
+                matches!(self.look_in_store(Some(entry), round).await, Next::Retry)
+            }
+            Ok(Err(Undeliverable::NoWay)) | Err(_) => !is_older && !self.is_gone(&entry.session),
+            Ok(Err(_)) => false,
+        };
+        if has_failed { Next::Retry } else { Next::Rest }
+    }
+
+    fn is_gone(&self, node: &SessionId) -> bool {
+        let board = &self.node.local.board;
+        !board.tasks.reaches(node)
+            && !board.view().peers.iter().any(|peer| peer.session == *node && peer.gone.is_none())
     }
 
     fn run(&self) -> Option<Uuid> {
@@ -215,7 +256,9 @@ impl Source {
     /// The run is over, and nothing more can be learned of it.
     fn replaced(&self) -> Next {
         Next::End(match (&self.last, self.was_open) {
-            (Some(Last::Stopped(..)), _) if !self.was_cut_off() => End::Complete,
+            (Some(Last::Stopped { has_ended_run: true, .. }), _) if !self.was_cut_off() => {
+                End::Complete
+            }
             (_, true) => End::Incomplete,
             (_, false) => End::Empty,
         })
@@ -249,13 +292,10 @@ impl Source {
         if self.has_all_of(entry) {
             return Next::End(End::Complete);
         }
-        let office = &self.node.local.board.tasks;
-        let serves = office.serves(&entry.session);
-        let peers = self.node.local.board.view().peers;
-        let is_gone = !office.reaches(&entry.session)
-            && !peers.iter().any(|peer| peer.session == entry.session && peer.gone.is_none());
+        let serves = self.node.local.board.tasks.serves(&entry.session);
+        let is_gone = self.is_gone(&entry.session);
         let is_late = self.has_been_missing_for(LAST_EVENTS);
-        let was_at_rest = matches!(self.last, Some(Last::Row | Last::Stopped(..)));
+        let was_at_rest = matches!(self.last, Some(Last::Row(_) | Last::Stopped { .. }));
         Next::End(match timeout(LAST_EVENTS, self.fetch(entry, false)).await {
             Ok(Ok(batch)) => {
                 self.absorb(batch, entry, round);
@@ -319,7 +359,7 @@ impl Source {
     async fn read_row(&mut self, row: &Summary, entry: Option<&Entry>, round: u64) -> Next {
         self.bind(row.run);
         (self.was_open, self.missing_since) = (true, None);
-        let is_current = entry.is_some_and(|entry| self.has_all_of(entry))
+        let is_current = entry.is_some_and(|entry| self.has_read(entry))
             && self.buffer.read(|it| it.log.as_ref().is_some_and(|log| log.last() == it.saved))
             && !self.node.backend.may_have_unlinked()
             && !self.was_cut_off();
@@ -331,7 +371,8 @@ impl Source {
             Ok(Ok(Some((header, state)))) => {
                 let saved = self.buffer.read(|state| state.saved);
                 self.buffer.absorb(Batch::stored(header, state), round, Origin::Row);
-                self.last = Some(Last::Row);
+                let sleeper = entry.filter(|it| it.state == TaskState::Waiting);
+                self.last = Some(Last::Row(sleeper.map(|it| (it.session.clone(), it.epoch))));
                 if self.buffer.read(|state| state.saved != saved) {
                     self.unlinked_pause = UNLINKED[0];
                 }
@@ -407,7 +448,8 @@ impl Source {
         {
             return false;
         }
-        let last = Last::Stopped(entry.session.clone(), batch.epoch);
+        let (on, epoch) = (entry.session.clone(), batch.epoch);
+        let last = Last::Stopped { on, epoch, has_ended_run: batch.is_last };
         self.last = Some(if batch.is_closed { last } else { Last::Running });
         (self.doubted_since, self.relinks) = (None, self.node.local.board.relinks());
         let origin = if !batch.is_closed || is_final { Origin::Current } else { Origin::Stopped };
@@ -417,7 +459,13 @@ impl Source {
 
     /// Whether the last batch came from the end of the loop that `entry` names.
     fn has_all_of(&self, entry: &Entry) -> bool {
-        matches!(&self.last, Some(Last::Stopped(on, epoch)) if (on, *epoch) == (&entry.session, entry.epoch))
+        matches!(&self.last, Some(Last::Stopped { on, epoch, .. }) if (on, *epoch) == (&entry.session, entry.epoch))
+    }
+
+    /// The same, or from the row that this loop has left.
+    fn has_read(&self, entry: &Entry) -> bool {
+        let row = Last::Row(Some((entry.session.clone(), entry.epoch)));
+        self.has_all_of(entry) || self.last == Some(row)
     }
 
     /// Whether this node may have missed that the task ran, since its last batch.

@@ -269,3 +269,42 @@ async fn more_calls_than_a_mailbox_holds_wait_for_a_takeover() {
     }
     assert_eq!(hotel.read().await.len(), 1500);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_key_keeps_the_answer_that_a_run_gives_after_its_checkpoint() {
+    let node = |id, seed| ready(builder(id, seeds_of(seed), Arc::default()).task(Running(Hall)));
+    let a = node("a", None).await;
+    a.run::<Running<Hall>>("room", true).await.unwrap();
+    let b = node("b", Some(&a)).await;
+    let hall = b.get::<Running<Hall>>("room");
+    let keyed = || hall.ask::<_, Vec<u64>>(Ask::Slow(1, 0)).key("k");
+    assert_eq!(keyed().await.unwrap(), [1]);
+    sleep(Duration::from_secs(1)).await;
+    a.close().await;
+    assert_eq!(keyed().await.unwrap(), [1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_repeated_key_of_an_ended_run_is_not_called_unhandled_by_a_new_node() {
+    let hotel = Hotel::new(true).await;
+    let last = |node: &Node| {
+        node.get::<Room>("room").ask::<_, Vec<u64>>(Ask::Last(1)).key("k").or_start(false)
+    };
+    assert_eq!(last(&hotel.web).await.unwrap(), [1]);
+    sleep(Duration::from_secs(120)).await;
+    let new = ready(Hotel::node("new", Some(&hotel.web), hotel.store.as_ref())).await;
+    let repeated = last(&new).await;
+    assert!(matches!(repeated, Err(MailError::Ended { .. })), "{repeated:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pause_of_its_kind_lets_a_run_save_the_answers_that_it_holds() {
+    let hotel = Hotel::new(false).await;
+    let hall = hotel.web.get::<Running<Hall>>("room");
+    hall.ask::<_, Vec<u64>>(Ask::Read).or_start(false).await.unwrap();
+    let pausing = async {
+        sleep(Duration::from_millis(100)).await;
+        hotel.web.pause_all(crate::controls::Target::kind("hall").unwrap(), "").await.unwrap();
+    };
+    assert_eq!(tokio::join!(write(&hall, Ask::Slow(1, 3000)), pausing).0, [1]);
+}

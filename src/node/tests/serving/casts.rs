@@ -114,3 +114,88 @@ async fn a_stuck_member_delays_neither_the_publisher_nor_the_other_members() {
     let log = std::fs::read_to_string(file.path()).unwrap();
     assert!(log.contains("too many messages wait"), "{log}");
 }
+
+/// Adds each number after a child has run for so many milliseconds.
+struct Delegator;
+
+impl Task for Delegator {
+    const KIND: &'static str = "delegator";
+    type Args = ();
+    type State = Vec<u64>;
+    type Output = ();
+
+    async fn step(&self, cx: &mut Cx, (): &(), numbers: &mut Vec<u64>) -> Result<Step<()>> {
+        let Some(request) = cx.receive::<Option<u64>>().await else { return Ok(Step::More) };
+        if let Some(pause_ms) = request.message {
+            let child = cx.child::<Count>("slow", CountTo { end: 1, pause_ms }).await?;
+            cx.wait(&child).await?;
+            numbers.push(pause_ms);
+        }
+        request.answer(numbers.clone());
+        Ok(Step::More)
+    }
+}
+
+/// Moves the task while a cast waits for its child. Returns the task's numbers, and the log.
+async fn move_during_a_cast(pause_ms: u64) -> (Vec<u64>, String) {
+    let (file, _listening) = log_of_this_thread();
+    let may_end = || Arc::new(AtomicBool::new(true));
+    let node = |id, seed| ready(builder(id, seeds_of(seed), may_end()).task(Delegator));
+    let a = node("a", None).await;
+    let task = a.run::<Delegator>("delegator", ()).await.unwrap();
+    let _b = node("b", Some(&a)).await;
+    task.cast(Some(pause_ms)).await.unwrap();
+    sleep(Duration::from_millis(100)).await;
+    task.move_to("b").await.unwrap();
+    let numbers = task.ask(None::<u64>).await.unwrap();
+    (numbers, std::fs::read_to_string(file.path()).unwrap())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_step_that_has_read_a_cast_does_not_yield_its_wait_to_a_move() {
+    let (numbers, log) = move_during_a_cast(700).await;
+    assert_eq!(numbers, [700]);
+    assert!(!log.contains("not delivered"), "{log}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cast_whose_step_outlasts_the_grace_is_logged() {
+    let (numbers, log) = move_during_a_cast(3_600_000).await;
+    assert!(numbers.is_empty());
+    assert!(log.contains("the step that read it was rolled back"), "{log}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cast_whose_step_fails_is_logged() {
+    let (file, _listening) = log_of_this_thread();
+    let hotel = Hotel::new(false).await;
+    let room = hotel.open(false).await;
+    room.cast(Ask::Unsaved(1)).await.unwrap();
+    room.cast(Ask::Fail(2)).await.unwrap();
+    assert_eq!(hotel.read().await, [1]);
+    let log = std::fs::read_to_string(file.path()).unwrap();
+    let line = log.lines().find(|line| line.contains("the step that read it was rolled back"));
+    assert!(line.is_some_and(|it| it.contains("WARN") && it.contains("messages=1")), "{log}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_sender_of_recent_casts_logs_a_crash_and_not_a_deploy() {
+    let (file, _listening) = log_of_this_thread();
+    let doubts = || {
+        let log = std::fs::read_to_string(file.path()).unwrap();
+        log.lines().filter(|it| it.contains("may be lost")).map(str::to_owned).collect::<Vec<_>>()
+    };
+    let mut hotel = Hotel::new(false).await;
+    let room = hotel.open(false).await;
+    room.cast(Ask::Write(1)).await.unwrap();
+    hotel.deploy().await;
+    hotel.read().await;
+    assert_eq!(doubts(), [""; 0]);
+
+    for number in 2..5 {
+        room.cast(Ask::Slow(number, 60_000)).await.unwrap();
+    }
+    hotel.crash().await;
+    assert_eq!(hotel.read().await, [1]);
+    assert!(matches!(&doubts()[..], [line] if line.contains("messages=3")), "{:?}", doubts());
+}

@@ -213,3 +213,85 @@ async fn a_subscription_by_name_follows_the_queued_run_and_not_the_one_before() 
         task.output().await.unwrap();
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn subscribers_follow_the_run_that_wins_when_several_nodes_start_it() {
+    let mut hosts: Vec<Node> = Vec::new();
+    for id in ["a", "b", "c"] {
+        // Nodes that agree on a place would leave the start to that node.
+        let host = Hotel::node(id, hosts.first(), None)
+            .strategy(crate::rules::placement::Strategy::Random);
+        hosts.push(ready(host.task(Room)).await);
+    }
+    sleep(Duration::from_secs(1)).await;
+    for number in 0..10 {
+        let name = format!("room/{number}");
+        let rooms: Vec<_> = hosts.iter().map(|host| host.get::<Room>(&name)).collect();
+        let mut streams = Vec::new();
+        for room in &rooms {
+            streams.push(room.subscribe().await.unwrap());
+        }
+        let write = async |(at, room): (u64, &Handle<Room>)| {
+            sleep(Duration::from_millis(at * number % 4)).await;
+            room.ask::<_, Vec<u64>>(Ask::Write(1)).or_start(false).await
+        };
+        futures_util::future::try_join_all((0..).zip(&rooms).map(write)).await.unwrap();
+        for events in &mut streams {
+            assert_eq!(take(events, 3).await.0, [1; 3]);
+        }
+    }
+}
+
+/// Emits 0, and sleeps for a night. Then it emits 1 to its argument, and ends.
+/// With `true`, it does so after each night instead.
+struct Digest;
+
+impl Task for Digest {
+    const KIND: &'static str = "digest";
+    type Args = (u64, bool);
+    type State = bool;
+    type Output = ();
+
+    async fn step(&self, cx: &mut Cx, args: &(u64, bool), slept: &mut bool) -> Result<Step<()>> {
+        if !std::mem::replace(slept, true) {
+            cx.emit(&0)?;
+            sleep(Duration::from_secs(1)).await;
+            return Ok(Step::Wait(NIGHT));
+        }
+        let (last, repeats) = *args;
+        (1..=last).try_for_each(|number| cx.emit(&number).map(drop))?;
+        Ok(if repeats { Step::Wait(NIGHT) } else { Step::Done(()) })
+    }
+}
+
+/// Returns the task's node, the subscriber's node, and the stream after its first event.
+async fn follow_digest(args: (u64, bool)) -> (Node, Node, Subscription<u64>) {
+    let store = MemoryStore::with_clock(Arc::new(TokioClock));
+    let a = ready(Hotel::node("a", None, Some(&store)).task(Digest)).await;
+    let web = ready(Hotel::node("web", Some(&a), Some(&store))).await;
+    let mut events = web.get::<Digest>("digest").subscribe().await.unwrap();
+    a.run::<Digest>("digest", args).await.unwrap();
+    take(&mut events, 1).await;
+    sleep(NIGHT).await;
+    (a, web, events)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_subscriber_gets_more_than_the_backlog_from_a_task_that_wakes_briefly() {
+    let (_a, _web, mut events) = follow_digest((2000, true)).await;
+    for _ in 0..2 {
+        assert_eq!(take(&mut events, 2000).await.0, Vec::from_iter(1..=2000));
+        sleep(NIGHT).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_does_not_end_short_in_silence_when_the_next_run_follows_at_once() {
+    let (a, _web, mut events) = follow_digest((1, false)).await;
+    a.get::<Digest>("digest").output().await.unwrap();
+    let again = crate::store::Enqueue::default().again();
+    a.enqueue::<Digest>("digest", (1, false), again).await.unwrap();
+    let update = next(&mut events).await;
+    let is_told = matches!(update, Some(Update::Event { event: 1, .. } | Update::Lagged { .. }));
+    assert!(is_told, "{update:?}");
+}
