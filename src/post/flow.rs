@@ -4,8 +4,8 @@
 //! Each such word makes up for those before it that were lost, and who waits for long asks. (Cumulative acknowledgement and
 //! a window, as TCP has; RFC 9293, 3.8.)
 
-use std::collections::HashMap;
 use std::collections::hash_map::{Entry, RandomState};
+use std::collections::{HashMap, VecDeque};
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -22,7 +22,9 @@ pub(super) const WINDOW: u64 = 256;
 /// Of so many messages one is acknowledged.
 const TOLD: u64 = WINDOW / 8;
 /// What is taken in of one node at most: it can have forgotten what it sent long ago.
-const MOST: u64 = WINDOW * 4;
+pub(super) const MOST: u64 = WINDOW * 4;
+/// The bytes of large messages in a window, so that a stuck receiver leaves its node's memory to others.
+const BYTES: usize = 32 << 20;
 /// Who waits for so long for a place asks.
 const ASK_AFTER: Duration = Duration::from_millis(250);
 /// A cast that is older than this when its link breaks has arrived long before.
@@ -98,7 +100,7 @@ impl Windows {
     pub(super) fn take_unacknowledged(&self, session: &SessionId) -> Vec<(Name, u64)> {
         let Some(to) = self.to.get(session) else { return Vec::new() };
         let unacknowledged = |(name, window): (&Name, &Arc<Window>)| {
-            let recent = window.recent().take().filter(|it| it.last.elapsed() < RECENT)?;
+            let recent = window.notes().recent.take().filter(|it| it.last.elapsed() < RECENT)?;
             let after = recent.after.max(window.taken.load(Ordering::Relaxed));
             let count = window.sent.load(Ordering::Relaxed).saturating_sub(after);
             (count > 0).then(|| (name.clone(), count))
@@ -143,9 +145,16 @@ pub(super) struct Window {
     /// One after the other.
     turn: Semaphore,
     used: AtomicBool,
+    notes: Mutex<Notes>,
+}
+
+#[derive(Default)]
+struct Notes {
     /// When [`Window::try_place`] last said that it is time to ask.
-    asked: Mutex<Option<Instant>>,
-    recent: Mutex<Option<Recent>>,
+    asked: Option<Instant>,
+    recent: Option<Recent>,
+    /// The number and the length of each large message that may still be in the mailbox.
+    large: VecDeque<(u64, usize)>,
 }
 
 /// The messages since the last pause of [`RECENT`].
@@ -164,34 +173,39 @@ impl Window {
             told: Notify::new(),
             turn: Semaphore::new(1),
             used: AtomicBool::new(true),
-            asked: Mutex::new(None),
-            recent: Mutex::new(None),
+            notes: Mutex::default(),
         }
     }
 
-    /// Notes that the message after this number is sent now, and returns its number.
-    fn note_sent(&self, before: u64) -> u64 {
-        let (mut recent, now) = (self.recent(), Instant::now());
-        let after = recent.take().filter(|it| now - it.last < RECENT).map_or(before, |it| it.after);
+    /// The number of the next message, unless `most` are waiting or it would exceed [`BYTES`]. Then
+    /// the number of the last one that was sent.
+    fn place(&self, len: usize, most: u64) -> Result<u64, u64> {
+        let Notes { recent, large, .. } = &mut *self.notes();
+        let (last, taken) = (self.sent.load(Ordering::Relaxed), self.taken.load(Ordering::Relaxed));
+        large.drain(..large.partition_point(|(number, _)| *number <= taken));
+        let is_too_long = || large.iter().map(|(_, len)| len).sum::<usize>() + len > BYTES;
+        if last >= taken + most || (is_large(len) && is_too_long()) {
+            return Err(last);
+        }
+        let (number, now) = (last + 1, Instant::now());
+        self.sent.store(number, Ordering::Relaxed);
+        large.extend(is_large(len).then_some((number, len)));
+        let after = recent.take().filter(|it| now - it.last < RECENT).map_or(last, |it| it.after);
         *recent = Some(Recent { after, last: now });
-        before + 1
+        Ok(number)
     }
 
-    fn recent(&self) -> MutexGuard<'_, Option<Recent>> {
-        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// The number of the next message, unless the receiver would drop that. Then, if it is time to
-    /// ask, the number of the last one that was sent.
-    pub(super) fn try_place(&self) -> Result<u64, Option<u64>> {
-        let most = self.taken.load(Ordering::Relaxed) + MOST;
-        let next = |last| (last < most).then_some(last + 1);
-        let placed = self.sent.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next);
-        placed.map(|last| self.note_sent(last)).map_err(|last| {
-            let mut asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
+    /// As [`Window::place`], but the error has that number only if it is time to ask.
+    pub(super) fn try_place(&self, len: usize, most: u64) -> Result<u64, Option<u64>> {
+        self.place(len, most).map_err(|last| {
+            let asked = &mut self.notes().asked;
             let is_due = asked.is_none_or(|at| at.elapsed() >= ASK_AFTER);
             is_due.then(|| *asked = Some(Instant::now())).map(|()| last)
         })
+    }
+
+    fn notes(&self) -> MutexGuard<'_, Notes> {
+        self.notes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Waits until those have a place that wanted one before. Cancel-safe.
@@ -210,27 +224,27 @@ pub(super) struct Turn<'a> {
 impl Turn<'_> {
     /// The number of the message that has the next place. If there is none for long, the number of the last one that was
     /// sent: it is time to ask. Cancel-safe: a number that is not used is one that was lost.
-    pub(super) async fn place(&self) -> Result<u64, u64> {
-        let Window { sent, taken, told, .. } = self.window;
-        let mut told = pin!(told.notified());
+    pub(super) async fn place(&self, len: usize) -> Result<u64, u64> {
+        let mut told = pin!(self.window.told.notified());
         // What is said from here on is not missed.
         told.as_mut().enable();
-        let last = sent.load(Ordering::Relaxed);
-        let is_full = || last >= taken.load(Ordering::Relaxed) + WINDOW;
-        if is_full() {
-            // Told of something else, as of the link's end, it asks as well.
-            let _ = timeout(ASK_AFTER, told).await;
-            if is_full() {
-                return Err(last);
-            }
+        if let Ok(number) = self.window.place(len, WINDOW) {
+            return Ok(number);
         }
-        Ok(self.window.note_sent(sent.fetch_add(1, Ordering::Relaxed)))
+        // Told of something else, as of the link's end, it asks as well.
+        let _ = timeout(ASK_AFTER, told).await;
+        self.window.place(len, WINDOW)
     }
 }
 
+/// Whether a message counts against [`BYTES`]. A window of smaller ones cannot exceed that.
+pub(super) const fn is_large(len: usize) -> bool {
+    len > BYTES / MOST as usize
+}
+
 /// Whether who sent it is told that it is taken out.
-pub(super) const fn is_told(number: u64) -> bool {
-    number.is_multiple_of(TOLD)
+pub(super) const fn is_told(number: u64, len: usize) -> bool {
+    number.is_multiple_of(TOLD) || is_large(len)
 }
 
 /// What waits in a mailbox, by the node that it came from.
@@ -254,8 +268,8 @@ impl Waiting {
         has_room
     }
 
-    /// It is out of the mailbox; whether its sender is to be told.
-    pub(super) fn went(&self, from: &SessionId, number: u64) -> bool {
+    /// It is out of the mailbox.
+    pub(super) fn went(&self, from: &SessionId, number: u64) {
         if let Entry::Occupied(mut held) = self.lock().entry(from.clone()) {
             let Held { messages, taken } = held.get_mut();
             (*messages, *taken) = (messages.saturating_sub(1), number);
@@ -263,7 +277,6 @@ impl Waiting {
                 held.remove();
             }
         }
-        is_told(number)
     }
 
     /// Up to which message all are out, of those that were sent up to one: it has come, or it is lost.

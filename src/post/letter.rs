@@ -74,6 +74,15 @@ pub(crate) enum Letter {
         #[serde(rename = "b")]
         letter: Bytes,
     },
+    /// One cast for several processes. Only for a node with `Feature::Serving`, and never relayed.
+    #[serde(rename = "m")]
+    Broadcast {
+        /// Their names, each with the cast's place among those of the writer to that process.
+        to: Vec<(Name, u64)>,
+        /// The message, encoded.
+        #[serde(rename = "b")]
+        body: Bytes,
+    },
 }
 
 /// What a letter to a task is, if it is not a plain call or cast.

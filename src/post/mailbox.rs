@@ -85,7 +85,7 @@ pub(super) enum Place {
     /// Of those for this node's own messages, and for all calls.
     Any(OwnedSemaphorePermit, Option<OwnedSemaphorePermit>),
     /// Of those that a writer elsewhere has: it is told.
-    Numbered(Box<Numbered>, OwnedSemaphorePermit),
+    Numbered(Box<Numbered>, Arc<OwnedSemaphorePermit>),
     /// Of a cast that has followed its task: only its memory.
     Forwarded(OwnedSemaphorePermit),
 }

@@ -1,5 +1,6 @@
 //! Finds the mailbox that a letter is for, and the call that an answer is for.
 
+mod broadcast;
 mod context;
 mod tasks;
 
@@ -12,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 use bytes::Bytes;
 use dashmap::{DashMap, Entry};
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 pub(super) use self::context::Context;
 use self::tasks::Tasks;
@@ -99,6 +100,13 @@ impl Line {
         if let Letter::Reply { call, result: Ok(_) } = letter {
             self.answer(scope, to, &Letter::Reply { call: *call, result: Err(refusal) });
         }
+    }
+
+    /// Takes a message's part of [`MEMORY`], unless that is used up.
+    fn reserve(&self, body: &Bytes) -> Option<OwnedSemaphorePermit> {
+        // It takes no more than four gigabytes, and an empty one takes room too.
+        let len = u32::try_from(body.len()).unwrap_or(u32::MAX).max(LEAST);
+        Arc::clone(&self.memory).try_acquire_many_owned(len).ok()
     }
 
     fn refused(&self, loss: Loss, name: &str, refusal: &Undelivered) {
@@ -267,6 +275,7 @@ impl Offices {
             Letter::Post { to, body, call, number, from, purpose } => {
                 office.post(by, Post { to, body, call, number, purpose }, from);
             }
+            Letter::Broadcast { to, body } => office.take_broadcast(by, to, &body),
             Letter::Ask { to, sent } => office.asked(by, to, sent),
             Letter::Taken { by: name, upto } => office.windows.taken(by, &name, upto),
             Letter::Reply { call, result } => office.answered(call, result),
@@ -364,6 +373,10 @@ struct Post {
 }
 
 impl Post {
+    fn cast(to: Name, number: u64, body: &Bytes) -> Self {
+        Self { to, body: body.clone(), call: None, number: Some(number), purpose: None }
+    }
+
     fn letter(self, from: Option<SessionId>) -> Letter {
         let Self { to, body, call, number, purpose } = self;
         Letter::Post { to, body, call, number, from, purpose }
@@ -380,11 +393,13 @@ pub(super) struct Numbered {
     of: Mailbox,
     writer: SessionId,
     number: u64,
+    len: usize,
 }
 
 impl Drop for Numbered {
     fn drop(&mut self) {
-        if self.of.waiting().went(&self.writer, self.number)
+        self.of.waiting().went(&self.writer, self.number);
+        if is_told(self.number, self.len)
             && let Some(office) = self.office.upgrade()
         {
             let (by, upto) = (self.of.name().clone(), self.number);
@@ -450,8 +465,8 @@ impl Office {
         let window = self.windows.to(to, name);
         let turn = window.turn().await;
         let number = loop {
-            match turn.place().await {
-                Ok(number) => break Some(number),
+            match turn.place(body.len()).await {
+                Ok(number) => break number,
                 Err(sent) => {
                     // The scope may have been left meanwhile.
                     self.way()?;
@@ -460,8 +475,7 @@ impl Office {
                 }
             }
         };
-        let letter =
-            Post { to: name.clone(), body, call: None, number, purpose: None }.letter(None);
+        let letter = Post::cast(name.clone(), number, &body).letter(None);
         let sent = self.mail(mailer, (to, self.line.relay_to(to)), name, &letter).await;
         // Not before: what is asked next must not overtake it.
         drop(turn);
@@ -481,33 +495,6 @@ impl Office {
         let ((_, mailer), purpose) = (self.way()?, Some(Purpose::Forwarded));
         let post = Post { to: name.clone(), body, call: None, number: None, purpose };
         self.mail(mailer, (to, self.line.relay_to(to)), name, &post.letter(None)).await
-    }
-
-    /// Sends a message without waiting. Returns false, and reports the loss, if the receiver is too far behind.
-    pub(crate) fn try_cast(&self, to: &SessionId, name: &Name, body: Bytes) -> bool {
-        let Ok((me, mailer)) = self.way() else { return false };
-        if to == me {
-            let mailbox = self.mailbox(name);
-            return mailbox.is_some_and(|it| it.try_put(Body::Encoded(body), None, None).is_ok());
-        }
-        let send = |letter: Letter| {
-            let (by, letter) = self.address((to, self.line.relay_to(to)), name, &letter).ok()?;
-            let report = |error: &SendError| self.report(Loss::Link, name, error);
-            mailer.try_send(&by, letter).inspect_err(report).ok()
-        };
-        if !mailer.knows(to) && self.line.relay_to(to).is_none() {
-            self.report(Loss::Link, name, format_args!("there is no link to {}", to.node));
-            return false;
-        }
-        let post = |number| Post { to: name.clone(), body, call: None, number, purpose: None };
-        match self.windows.to(to, name).try_place() {
-            Ok(number) => send(post(Some(number)).letter(None)).is_some(),
-            Err(ask) => {
-                ask.and_then(|sent| send(Letter::Ask { to: name.clone(), sent }));
-                self.report(Loss::Full, name, "its receiver lags: too many messages wait for it");
-                false
-            }
-        }
     }
 
     /// Sends a message and waits for the answer. Cancel-safe, but for what the process has done by then.
@@ -688,28 +675,17 @@ impl Office {
         let Post { to, body, call, number, purpose } = post;
         let mut reply = call.map(|call| reply(&to, call));
         reply.iter_mut().for_each(|reply| reply.ticket = ticket_of(purpose));
-        // It takes no more than four gigabytes, and an empty one takes room too.
-        let len = u32::try_from(body.len()).unwrap_or(u32::MAX).max(LEAST);
         loop {
-            let Ok(memory) = self.line.memory.clone().try_acquire_many_owned(len) else {
+            let Some(memory) = self.line.reserve(&body) else {
                 return mailbox.refuse_as_full(reply);
             };
-            let body = Body::Encoded(body.clone());
+            let encoded = || Body::Encoded(body.clone());
             let put = match number.filter(|_| call.is_none()) {
-                Some(number) if !mailbox.waiting().came(by, number) => {
-                    return mailbox.refuse_as_full(None);
-                }
-                Some(number) => {
-                    let (office, of) = (Arc::downgrade(self), mailbox.clone());
-                    let numbered = Box::new(Numbered { office, of, writer: by.clone(), number });
-                    mailbox
-                        .deliver(body, None, Place::Numbered(numbered, memory))
-                        .map_err(|_| Refusal::Untaken)
-                }
+                Some(number) => self.put_numbered(&mailbox, (by, number), &body, Arc::new(memory)),
                 None if follows_task => mailbox
-                    .deliver(body, None, Place::Forwarded(memory))
+                    .deliver(encoded(), None, Place::Forwarded(memory))
                     .map_err(|_| Refusal::Untaken),
-                None => mailbox.try_put(body, reply.take(), Some(memory)),
+                None => mailbox.try_put(encoded(), reply.take(), Some(memory)),
             };
             match put {
                 // The mailbox has closed in this instant.
@@ -720,6 +696,24 @@ impl Office {
                 Ok(()) | Err(Refusal::Full) => return,
             }
         }
+    }
+
+    /// Adds a cast that has a place in its writer's window.
+    fn put_numbered(
+        self: &Arc<Self>,
+        mailbox: &Mailbox,
+        (writer, number): (&SessionId, u64),
+        body: &Bytes,
+        memory: Arc<OwnedSemaphorePermit>,
+    ) -> Result<(), Refusal> {
+        if !mailbox.waiting().came(writer, number) {
+            mailbox.refuse_as_full(None);
+            return Err(Refusal::Full);
+        }
+        let (office, of, writer) = (Arc::downgrade(self), mailbox.clone(), writer.clone());
+        let numbered = Box::new(Numbered { office, of, writer, number, len: body.len() });
+        let place = Place::Numbered(numbered, memory);
+        mailbox.deliver(Body::Encoded(body.clone()), None, place).map_err(|_| Refusal::Untaken)
     }
 
     /// Who else holds a name, but for whoever has written to it.
@@ -733,7 +727,7 @@ impl Office {
     fn forward(&self, by: &SessionId, post: Post, from: Option<SessionId>) {
         let (to, call, number) = (post.to.clone(), post.call, post.number);
         // It is in no mailbox here: nobody waits for a place in one.
-        if let Some(upto) = number.filter(|number| is_told(*number)) {
+        if let Some(upto) = number.filter(|number| is_told(*number, post.body.len())) {
             self.answer(by, &Letter::Taken { by: to.clone(), upto });
         }
         let holder = self.elsewhere(by, to.as_str());

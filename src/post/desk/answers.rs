@@ -48,7 +48,7 @@ impl Desk {
     pub(in crate::post) fn admit_cast(&self) {
         let mut state = self.lock();
         state.count_message();
-        state.step_casts = state.step_casts.saturating_add(1);
+        state.casts += 1;
     }
 
     /// Notes a call that the task is about to receive. None if the task must not see it: it repeats
@@ -212,7 +212,7 @@ impl Desk {
 
     /// Whether a call would fail, or a cast would be lost, if the present step gave up now.
     pub(crate) fn has_work_in_hand(&self) -> bool {
-        let has_casts = self.lock().casts_at_risk() > 0;
+        let has_casts = self.lock().casts > 0;
         has_casts || self.is_serving()
     }
 }

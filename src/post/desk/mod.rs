@@ -93,10 +93,8 @@ struct State {
     unanswered: usize,
     /// Those of them that came after `leaving_since`.
     late: usize,
-    /// The casts that the present step has read.
-    step_casts: u32,
-    /// The casts that the earlier steps after the kept one have read.
-    unkept_casts: u32,
+    /// The casts that the task has read since its state was last kept.
+    casts: usize,
     leaving_since: Option<Time>,
     /// None until the task has a key, an event, a subscriber or a saved answer: most never do.
     papers: Option<Box<Papers>>,
@@ -148,8 +146,7 @@ impl Desk {
             saved: 0,
             unanswered: 0,
             late: 0,
-            step_casts: 0,
-            unkept_casts: 0,
+            casts: 0,
             leaving_since: None,
             papers: None,
         };
@@ -211,11 +208,9 @@ impl Desk {
         let mut state = self.lock();
         if step > state.step {
             state.papers.iter_mut().for_each(|papers| papers.batch = None);
-            let casts = std::mem::take(&mut state.step_casts);
-            state.unkept_casts = state.unkept_casts.saturating_add(casts);
         }
         if kept >= step {
-            state.unkept_casts = 0;
+            state.casts = 0;
         }
         (state.step, state.kept) = (step, kept);
         if state.leaving_since.is_some() {
@@ -280,7 +275,7 @@ impl Desk {
     pub(crate) fn end(&self, succeeded: bool) {
         self.edit(|state, outgoing| {
             match succeeded {
-                true => (state.step, state.step_casts, state.unkept_casts) = (state.step + 1, 0, 0),
+                true => (state.step, state.casts) = (state.step + 1, 0),
                 false => state.roll_back(outgoing),
             }
             state.status = Status::Ending;
@@ -414,11 +409,6 @@ impl Desk {
 }
 
 impl State {
-    /// The casts that a rollback would lose.
-    const fn casts_at_risk(&self) -> usize {
-        self.step_casts as usize + self.unkept_casts as usize
-    }
-
     fn save(&mut self, step: u64, outgoing: &mut Outgoing) {
         self.saved = self.saved.max(step.min(self.kept));
         let Some(papers) = &mut self.papers else { return };
@@ -433,8 +423,7 @@ impl State {
     fn roll_back(&mut self, outgoing: &mut Outgoing) {
         let (failed, kept) = (self.step + 1, self.kept);
         self.step = kept;
-        outgoing.lost_casts += self.casts_at_risk();
-        (self.step_casts, self.unkept_casts) = (0, 0);
+        outgoing.lost_casts += std::mem::take(&mut self.casts);
         let Some(papers) = &mut self.papers else { return };
         if papers.log.last() > papers.log.last_of(kept) {
             papers.log.truncate(papers.log.last_of(kept));

@@ -3,20 +3,22 @@
 //! A member is a name of its own under that of its group, so that everything that is true of names is true of
 //! members: who joins is seen by all, who dies has left, and a watcher misses nothing.
 
+use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::future::Future;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use bytes::Bytes;
+use futures_util::future::{join, join_all};
 use serde::Serialize;
 
 use super::processes::Process;
 use super::{Names, RegisterNameError, Registration};
 use crate::codec;
-use crate::node::shared::mail::MailError;
+use crate::node::shared::mail::{MailError, PATIENCE, Way};
 use crate::post::{Body, Loss, MAX_BODY, Message};
 use crate::registry::{NameWatch, Registered};
-use crate::rules::ids::Name;
+use crate::rules::ids::{Name, SessionId};
 use crate::rules::names::{Consent, MEMBER};
 
 impl Names {
@@ -98,12 +100,32 @@ impl Names {
     /// [`Names::try_publish`]. The count includes members on other nodes that handle no messages.
     pub async fn publish<M: Message + Clone>(&self, group: &str, message: M) -> usize {
         let members = self.members(group);
-        let casts = members.iter().map(|member| self.cast_to(member, Body::new(message.clone())));
-        join_all(casts).await.into_iter().filter(Result::is_ok).count()
+        let is_remote = |member: &Registered| member.session() != self.me();
+        let encode = || codec::encode(&message, MAX_BODY).ok();
+        let encoded = members.iter().any(is_remote).then(encode).flatten();
+        // Without an encoded message, each cast to another node reports why.
+        let (far, near): (Vec<_>, Vec<_>) =
+            members.iter().partition(|member| encoded.is_some() && is_remote(member));
+        let casts = join_all(near.iter().map(|it| self.cast_to(it, Body::new(message.clone()))));
+        let encoded = encoded.unwrap_or_default();
+        let nodes = by_node(far).into_iter().map(|members| self.publish_on(members, &encoded));
+        let (casts, counts) = join(casts, join_all(nodes)).await;
+        casts.into_iter().flatten().count() + counts.into_iter().sum::<usize>()
+    }
+
+    /// Sends a message to members on one other node, and returns to how many.
+    async fn publish_on(&self, members: (&SessionId, Vec<&Name>), body: &Bytes) -> usize {
+        let (node, office) = (members.0, self.office());
+        let (sent, others) = office.broadcast_large(members, body, PATIENCE).await;
+        let cast = async |name| {
+            let way = Way { office, to: node, name, now: &|| None };
+            way.cast(Body::Encoded(body.clone())).await
+        };
+        sent + join_all(others.into_iter().map(cast)).await.into_iter().flatten().count()
     }
 
     /// Like [`Names::publish`], but never waits. It skips each member for which 1,024 messages wait
-    /// already, and all members if the message takes more than 16 MiB.
+    /// already, or 32 MiB on another node, and all members if the message takes more than 16 MiB.
     ///
     /// A skipped member is not counted in the result, and is not told. The node logs a warning, and
     /// raises `handover_mail_dropped_total`. For a receiver that must learn what it has missed,
@@ -112,9 +134,8 @@ impl Names {
         let (members, office) = (self.members(group), self.office());
         match codec::encode(message, MAX_BODY) {
             Ok(body) => {
-                let send =
-                    |it: &&Registered| office.try_cast(it.session(), it.name(), body.clone());
-                members.iter().filter(send).count()
+                let send = |(node, names): (_, Vec<_>)| office.try_broadcast(node, &names, &body);
+                by_node(&members).into_iter().map(send).sum()
             }
             Err(error) => {
                 office.context().losses.report(Loss::Refused, group, members.len(), error);
@@ -147,4 +168,12 @@ impl Names {
         let _ = write!(name, "{random:016x}.{number:x}");
         Ok(Name::new(name)?)
     }
+}
+
+fn by_node<'a>(
+    members: impl IntoIterator<Item = &'a Registered>,
+) -> BTreeMap<&'a SessionId, Vec<&'a Name>> {
+    let mut nodes = BTreeMap::<_, Vec<_>>::new();
+    members.into_iter().for_each(|it| nodes.entry(it.session()).or_default().push(it.name()));
+    nodes
 }
