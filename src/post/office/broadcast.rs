@@ -31,7 +31,7 @@ impl Office {
         }
         if !mailer.knows(to) && self.line.relay_to(to).is_none() {
             let report = |name| {
-                self.report(Loss::Link, name, format_args!("there is no link to {}", to.node))
+                self.report(Loss::Link, name, format_args!("there is no link to {}", to.node));
             };
             names.iter().copied().for_each(report);
             return 0;
