@@ -297,6 +297,10 @@ impl Facts<'_> {
             Some(next) if account.trail.is_some() => {
                 format!("sleeps in step {step} for another {}", span(next))
             }
+            Some(next) if finite(next).is_none() => {
+                "sleeps between two steps; if it reads messages, its next call or cast wakes it"
+                    .into()
+            }
             Some(next) => format!("sleeps between two steps; step {step} begins in {}", span(next)),
             None if account.began.is_some() => {
                 format!("is running: in step {step} for {lasts}{cut}")

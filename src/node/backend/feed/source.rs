@@ -184,6 +184,10 @@ impl Source {
             None if may_lose_its_name(entry) => return Next::Retry,
             None => {}
         }
+        // One node's claim has lost. That is no end of the run, which may sleep in the store.
+        if entry.state == TaskState::Superseded {
+            return self.look_in_store(None, round).await;
+        }
         if entry.state.is_ended() {
             // The store or the queue may have a retry or the next run, which gossip does not show.
             let has_followed = self.was_in_gossip && self.was_open;
@@ -451,7 +455,11 @@ impl Source {
         let (on, epoch) = (entry.session.clone(), batch.epoch);
         let last = Last::Stopped { on, epoch, has_ended_run: batch.is_last };
         self.last = Some(if batch.is_closed { last } else { Last::Running });
-        (self.doubted_since, self.relinks) = (None, self.node.local.board.relinks());
+        self.doubted_since = None;
+        // Later loops may have followed one that has stopped.
+        if !batch.is_closed || batch.is_last || is_final {
+            self.relinks = self.node.local.board.relinks();
+        }
         let origin = if !batch.is_closed || is_final { Origin::Current } else { Origin::Stopped };
         self.buffer.absorb(batch, round, origin);
         true

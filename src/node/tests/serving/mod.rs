@@ -4,6 +4,7 @@ mod calls;
 mod casts;
 mod events;
 mod idle;
+mod missed;
 mod sizes;
 
 use super::*;
