@@ -217,7 +217,8 @@ impl Source {
     async fn read_sleeper(&mut self, entry: &Entry, round: u64) -> Next {
         // The row has only the backlog, and a loop that this feed has missed may have emitted more.
         if self.buffer.read(|state| state.log.is_some())
-            && !self.has_read(entry)
+            && !self.has_all_of(entry)
+            && !self.has_row_of(entry)
             && let Ok(Ok(batch)) = timeout(super::SYNC / 2, self.fetch(entry, false)).await
         {
             self.absorb(batch, entry, round);
@@ -363,7 +364,8 @@ impl Source {
     async fn read_row(&mut self, row: &Summary, entry: Option<&Entry>, round: u64) -> Next {
         self.bind(row.run);
         (self.was_open, self.missing_since) = (true, None);
-        let is_current = entry.is_some_and(|entry| self.has_read(entry))
+        // A loop's last batch does not suffice: after a stall, the tombstone of an earlier sleep can come last.
+        let is_current = entry.is_some_and(|entry| self.has_row_of(entry))
             && self.buffer.read(|it| it.log.as_ref().is_some_and(|log| log.last() == it.saved))
             && !self.node.backend.may_have_unlinked()
             && !self.was_cut_off();
@@ -470,10 +472,9 @@ impl Source {
         matches!(&self.last, Some(Last::Stopped { on, epoch, .. }) if (on, *epoch) == (&entry.session, entry.epoch))
     }
 
-    /// The same, or from the row that this loop has left.
-    fn has_read(&self, entry: &Entry) -> bool {
-        let row = Last::Row(Some((entry.session.clone(), entry.epoch)));
-        self.has_all_of(entry) || self.last == Some(row)
+    /// Whether the last batch came from the row, since the sleep that `entry` shows began.
+    fn has_row_of(&self, entry: &Entry) -> bool {
+        self.last == Some(Last::Row(Some((entry.session.clone(), entry.epoch))))
     }
 
     /// Whether this node may have missed that the task ran, since its last batch.
