@@ -160,12 +160,12 @@ impl Machine {
         self.env.said.state.is_fenced() || self.env.fencing.is_fenced(self.env.config.mode)
     }
 
-    /// A session's claims of tasks that the ledger has.
-    pub fn ledger_claims_of(&self, session: &SessionId) -> Vec<Claim> {
+    /// A session's claims of tasks in the mode `external`.
+    pub fn external_claims_of(&self, session: &SessionId) -> Vec<Claim> {
         let names = self.env.known.claims.names_of(session);
         let tasks = names.iter().filter_map(|name| self.tasks.get(name));
-        let stored = tasks.filter(|task| task.is_in_ledger(&self.env));
-        stored.filter_map(|task| task.claims.get(session).cloned()).collect()
+        let claims = tasks.filter_map(|task| task.claims.get(session));
+        claims.filter(|claim| claim.terms.mode == Mode::External).cloned().collect()
     }
 
     /// A session's claim of a name, as far as this node knows.

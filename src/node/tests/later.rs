@@ -286,7 +286,8 @@ fn no_frame_is_of_a_kind_that_the_first_release_does_not_know() {
         // "d" and "w" go only to peers with `Feature::Deltas`.
         (words(Wire::deserialize), "c n v q a x h e m d w"),
         (words(names::Message::deserialize), "h d q r w y p k"),
-        (words(crate::post::Letter::deserialize), "p a t r v"),
+        // "m" goes only to peers with `Feature::Serving`.
+        (words(crate::post::Letter::deserialize), "p a t r v m"),
         // All go only to peers with `Feature::Serving`.
         (words(crate::post::Purpose::deserialize), "k r c e f m"),
     ] {

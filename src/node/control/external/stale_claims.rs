@@ -38,7 +38,7 @@ impl Feeder {
     /// Compares the claims of these sessions with their rows.
     pub(super) async fn review_claims(self, sessions: BTreeSet<SessionId>) -> Option<()> {
         let claims = self.read(move |control| {
-            let claims = sessions.iter().flat_map(|it| control.machine.ledger_claims_of(it));
+            let claims = sessions.iter().flat_map(|it| control.machine.external_claims_of(it));
             claims.filter(|claim| may_be_left_behind(&claim.phase)).collect::<Vec<_>>()
         });
         let mut open: Vec<_> = claims.await?.into_iter().map(|it| (it, Verdict::Unclear)).collect();
