@@ -138,7 +138,7 @@ const TWO_CRASHES: &str = "
 about = 'two unrelated crashes'
 nodes = 2
 minutes = 2
-finish_minutes = 10
+finish_minutes = 15
 replicas = 1
 [workload]
 jobs = 100
