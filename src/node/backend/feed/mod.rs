@@ -125,10 +125,17 @@ impl Reader {
         };
         let reader = node.feeds.join(node, task, place);
         let buffer = &reader.feed.buffer;
+        // An owner that has just woken from a stall lacks the saved events of its successor.
+        let lacks_saved = |log: &Log| {
+            saved_only && after.is_some_and(|it| matches!(log.locate(it), Located::RolledBack(_)))
+        };
+        let is_ready = |state: &State| {
+            state.synced_round >= reader.round && !state.log.as_ref().is_some_and(lacks_saved)
+        };
         let synced = async {
             loop {
                 let synced = buffer.synced.notified();
-                if buffer.read(|state| state.synced_round >= reader.round || state.end.is_some()) {
+                if buffer.read(|state| is_ready(state) || state.end.is_some()) {
                     break;
                 }
                 synced.await;
