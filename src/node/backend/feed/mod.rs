@@ -54,8 +54,10 @@ struct State {
     /// Each new reader asks for a round, in which the source looks at the task anew.
     wanted_round: u64,
     synced_round: u64,
-    /// The last round in which the task's own loop has answered. Only that proves a rollback.
+    /// The last round in which the task's own loop has answered.
     live_round: u64,
+    /// The last round whose answer was [`Origin::Current`]. Only that proves a rollback.
+    trusted_round: u64,
     end: Option<End>,
     readers: BTreeMap<u64, Place>,
     /// The number of readers that take only saved events.
@@ -67,6 +69,8 @@ struct State {
 enum Origin {
     /// The task's running loop, or the last loop of a run that has ended.
     Current,
+    /// A running loop on this node, while the store does not answer. Another node may have replaced it.
+    Isolated,
     /// The last loop that gossip knows, which has ended.
     Stopped,
     Row,
@@ -162,13 +166,13 @@ impl Reader {
 
     pub(crate) fn poll(&self, cx: &mut Context<'_>) -> Poll<Option<Item>> {
         let mut state = self.feed.buffer.lock();
-        let State { log, saved, live_round, end, readers, .. } = &mut *state;
+        let State { log, saved, trusted_round, end, readers, .. } = &mut *state;
         let Some(place) = readers.get_mut(&self.round).filter(|it| !it.is_done) else {
             return Poll::Ready(None);
         };
         let is_final = matches!(end, Some(End::Complete));
         let last = if place.saved_only && !is_final { *saved } else { u64::MAX };
-        let trusts_log = *live_round >= self.round || is_final;
+        let trusts_log = *trusted_round >= self.round || is_final;
         if let Some(item) = log.as_ref().and_then(|log| place.advance(log, last, trusts_log)) {
             return Poll::Ready(Some(item));
         }
@@ -292,7 +296,7 @@ impl Buffer {
     /// Adds a batch that was asked for in `round`.
     fn absorb(&self, batch: Batch, round: u64, origin: Origin) {
         let mut state = self.lock();
-        let State { log, saved, live_round, readers, .. } = &mut *state;
+        let State { log, saved, live_round, trusted_round, readers, .. } = &mut *state;
         let before = log.as_ref().map(|log| (log.position(log.last()), *saved));
         let log = log.get_or_insert_default();
         // A row may be older than what the readers have.
@@ -303,9 +307,11 @@ impl Buffer {
         *saved = batch.saved.min(log.last());
         // Without news, the round is for new readers only.
         let has_news = before != Some((log.position(log.last()), *saved));
-        let first = if has_news { 0 } else { *live_round + 1 };
-        if origin == Origin::Current {
-            *live_round = round;
+        let first = if has_news { 0 } else { *trusted_round + 1 };
+        match origin {
+            Origin::Current => (*live_round, *trusted_round) = (round, round),
+            Origin::Isolated => *live_round = round,
+            Origin::Stopped | Origin::Row => {}
         }
         let mut wakers = Vec::new();
         for (_, place) in readers.range_mut(first..) {

@@ -462,7 +462,13 @@ impl Source {
         if !batch.is_closed || batch.is_last || is_final {
             self.relinks = self.node.local.board.relinks();
         }
-        let origin = if !batch.is_closed || is_final { Origin::Current } else { Origin::Stopped };
+        let is_own = entry.in_store && entry.session == self.node.local.session;
+        let origin = match batch.is_closed {
+            _ if is_final => Origin::Current,
+            true => Origin::Stopped,
+            false if is_own && self.node.backend.is_unavailable() => Origin::Isolated,
+            false => Origin::Current,
+        };
         self.buffer.absorb(batch, round, origin);
         true
     }
