@@ -101,7 +101,7 @@ impl Inbox {
         }
     }
 
-    /// The next message for a task that is told to end its step, if it is to serve on.
+    /// Returns the next message for a task that waits to move, if its open requests may need one.
     pub(crate) fn receive_while_leaving<M: Message>(&self) -> Option<Request<M>> {
         self.is_reopened.load(Ordering::Relaxed).then(|| self.try_receive())?
     }

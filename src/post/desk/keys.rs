@@ -68,7 +68,7 @@ pub(super) struct Keys {
 }
 
 impl Outcome {
-    /// What a repeated call gets.
+    /// Returns the answer for a repeated call.
     pub(super) fn answer(&self) -> Result<Bytes, Undelivered> {
         match self {
             Self::Answered(answer) => Ok(answer.clone()),

@@ -49,7 +49,7 @@ pub(crate) struct DeskOwner {
     pub(crate) run: Uuid,
     pub(crate) lease: Lease,
     pub(crate) clock: SharedClock,
-    /// Cancelled when the loop is told to stop.
+    /// Cancelled when the loop must stop.
     pub(crate) stopping: CancellationToken,
 }
 
@@ -91,7 +91,7 @@ struct State {
     saved: u64,
     /// The calls that the task has received, and has neither answered nor dropped.
     unanswered: usize,
-    /// Those of them that came after `leaving_since`.
+    /// The unanswered calls that came after `leaving_since`.
     late: usize,
     /// The casts that the task has read since its state was last kept.
     casts: usize,

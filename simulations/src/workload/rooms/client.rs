@@ -21,7 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 /// The time between two casts of a burst.
 const GAP: Duration = Duration::from_millis(60);
 
-/// What one process is to do for a room.
+/// The work of one process for a room.
 #[derive(Clone, Debug)]
 pub(in crate::workload) struct Errand {
     pub(super) room: String,

@@ -26,7 +26,7 @@ const BETWEEN_READS: Duration = Duration::from_secs(2);
 /// How often a row is read at most, while its task is on its way to another node.
 const READS: usize = 5;
 
-/// What a task's row says about a claim.
+/// The result of comparing a claim with its task's row.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Verdict {
     Current,
