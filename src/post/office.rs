@@ -2,20 +2,23 @@
 
 mod broadcast;
 mod context;
+mod line;
+mod routes;
 mod tasks;
 
 use std::collections::BTreeMap;
 use std::collections::hash_map::RandomState;
 use std::fmt;
 use std::hash::Hash;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use dashmap::{DashMap, Entry};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 pub(super) use self::context::Context;
+use self::line::Line;
 use self::tasks::Tasks;
 use super::flow::{Windows, is_told};
 use super::letter::{Letter, Purpose, Ticket, Undelivered};
@@ -28,163 +31,6 @@ use crate::rules::names::{Book, MEMBER, Scope};
 
 /// Mailboxes are spread over so many locks.
 const SHARDS: usize = 16;
-
-/// Of all messages from other nodes that wait for processes here, in bytes: what is over it is not taken in.
-const MEMORY: usize = 256 << 20;
-
-/// What any of them takes at least.
-const LEAST: u32 = 256;
-
-/// The longest letter that a node without `Feature::Serving` reads. It closes the link at a longer one.
-const OLD_MAX_LETTER: usize = 64 << 10;
-
-/// What all offices of a node have in common.
-struct Line {
-    /// The way to other nodes, and who this one is. Letters to others are refused before it is there.
-    way: OnceLock<(SessionId, Mailer)>,
-    /// Those that are there and that no link leads to.
-    unlinked: Mutex<BTreeMap<SessionId, Relays>>,
-    /// Numbers the calls.
-    calls: AtomicU64,
-    /// See [`Windows`].
-    forgotten: Arc<AtomicU64>,
-    /// What is left of [`MEMORY`].
-    memory: Arc<Semaphore>,
-    context: Arc<Context>,
-}
-
-/// Who passes on what is for a node.
-#[derive(Clone, Default)]
-struct Relays {
-    /// That one says that it has a link there.
-    known: Option<SessionId>,
-    /// The last letter of that node came by this one.
-    last: Option<SessionId>,
-}
-
-impl Default for Line {
-    fn default() -> Self {
-        let (way, unlinked, calls, forgotten, context) = Default::default();
-        Self { way, unlinked, calls, forgotten, context, memory: Arc::new(Semaphore::new(MEMORY)) }
-    }
-}
-
-impl Line {
-    fn encode(&self, scope: &Scope, letter: &Letter) -> Result<Bytes, Undelivered> {
-        let letter = msgpack::encode(&(scope, letter));
-        letter.map_err(Undelivered::refused)
-    }
-
-    /// Says what somebody waits for.
-    fn answer(&self, scope: &Scope, to: &SessionId, letter: &Letter) {
-        let Some((_, mailer)) = self.way.get() else {
-            return;
-        };
-        // As the question came: that way is open.
-        let relays = self.unlinked().get(to).cloned().unwrap_or_default();
-        let sent = self.encode(scope, letter).and_then(|letter| {
-            let (by, letter) = self.address(scope, (to, relays.last.or(relays.known)), letter)?;
-            Ok(mailer.answer(&by, Class::Answer, letter))
-        });
-        // Whoever waits for it learns that the link is broken, asks again, or waits in vain for as long as it wants to.
-        let (loss, refusal) = match sent {
-            Ok(Ok(())) => return,
-            // The caller's node has gone, or will ask again.
-            Ok(Err(SendError::NotLinked)) => return Loss::Link.count(1),
-            Ok(Err(error)) => {
-                (Loss::Link, Undelivered::refused(format_args!("the answer was dropped: {error}")))
-            }
-            Err(refusal) => (Loss::Refused, refusal),
-        };
-        self.refused(loss, to.node.as_str(), &refusal);
-        if let Letter::Reply { call, result: Ok(_) } = letter {
-            self.answer(scope, to, &Letter::Reply { call: *call, result: Err(refusal) });
-        }
-    }
-
-    /// Takes a message's part of [`MEMORY`], unless that is used up.
-    fn reserve(&self, body: &Bytes) -> Option<OwnedSemaphorePermit> {
-        // It takes no more than four gigabytes, and an empty one takes room too.
-        let len = u32::try_from(body.len()).unwrap_or(u32::MAX).max(LEAST);
-        Arc::clone(&self.memory).try_acquire_many_owned(len).ok()
-    }
-
-    fn refused(&self, loss: Loss, name: &str, refusal: &Undelivered) {
-        if let Undelivered::Refused(why) = refusal {
-            self.context.losses.report(loss, name, 1, why);
-        }
-    }
-
-    fn unlinked(&self) -> MutexGuard<'_, BTreeMap<SessionId, Relays>> {
-        self.unlinked.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Who passes on what is for a node, where no link leads there and that is known.
-    fn relay_to(&self, to: &SessionId) -> Option<SessionId> {
-        self.unlinked().get(to)?.known.clone()
-    }
-
-    /// To whom a letter goes first, and what that one is sent.
-    fn address(
-        &self,
-        scope: &Scope,
-        (to, by): (&SessionId, Option<SessionId>),
-        letter: Bytes,
-    ) -> Result<(SessionId, Bytes), Undelivered> {
-        let (Some(by), Some((me, _))) = (by, self.way.get()) else {
-            return self.fit(to, letter);
-        };
-        let letter = Letter::Relay { from: me.clone(), to: to.clone(), letter };
-        self.fit(&by, self.fit(to, self.encode(scope, &letter)?)?.1)
-    }
-
-    /// Refuses a letter that is too long for a node.
-    fn fit(&self, to: &SessionId, letter: Bytes) -> Result<(SessionId, Bytes), Undelivered> {
-        if letter.len() <= OLD_MAX_LETTER || self.context.serves(to) == Some(true) {
-            return Ok((to.clone(), letter));
-        }
-        Err(Undelivered::refused(format_args!(
-            "the value is too large for the node {}, which is not known to read more than 62 KiB: \
-             try again when all nodes run handover 0.3.0 or later",
-            to.node
-        )))
-    }
-
-    /// Whether that node is there, of which this one has brought a letter.
-    fn knows(&self, writer: &SessionId, by: &SessionId) -> bool {
-        let may_be_linked = self.way.get().is_some_and(|(_, mailer)| mailer.knows(writer));
-        let mut unlinked = self.unlinked();
-        if !may_be_linked && !unlinked.contains_key(writer) {
-            return false;
-        }
-        // The writer may be the first to notice that their link is broken.
-        unlinked.entry(writer.clone()).or_default().last = Some(by.clone());
-        true
-    }
-
-    /// Passes on what one node has written to another.
-    fn relay(&self, by: &SessionId, to: &SessionId, (scope, letter): (Scope, Letter), all: Bytes) {
-        let Some((_, mailer)) = self.way.get() else {
-            return;
-        };
-        let (class, call) = match letter {
-            Letter::Post { call, .. } => (Class::Mail, call),
-            // What it asks for must not overtake what it asks about.
-            Letter::Ask { .. } => (Class::Mail, None),
-            _ => (Class::Answer, None),
-        };
-        let why = match mailer.is_linked(to).then(|| mailer.answer(to, class, all)) {
-            Some(Ok(())) => return,
-            Some(Err(SendError::Full { .. })) => Undelivered::Full,
-            _ => Undelivered::NoWay,
-        };
-        let cause = "this node relays it, and has no link to that node, or a full one";
-        self.context.losses.report(Loss::Link, to.node.as_str(), 1, cause);
-        if let Some(call) = call {
-            self.answer(&scope, by, &Letter::Reply { call, result: Err(why) });
-        }
-    }
-}
 
 /// One for each scope that this node has joined: they share what links bring.
 #[derive(Default)]
@@ -234,16 +80,12 @@ impl Offices {
 
     /// Those that are there and that no link leads to, each with who relays to it, if that is known.
     pub(crate) fn reroute(&self, unlinked: BTreeMap<SessionId, Option<SessionId>>) {
-        let mut all = self.line.unlinked();
-        if all.is_empty() && unlinked.is_empty() {
+        let mut routes = self.line.routes();
+        if routes.is_empty() && unlinked.is_empty() {
             return;
         }
-        let mut before = std::mem::take(&mut *all);
-        for (session, known) in unlinked {
-            let last = before.remove(&session).and_then(|relays| relays.last);
-            all.insert(session, Relays { known, last });
-        }
-        drop(all);
+        routes.set_unlinked(unlinked);
+        drop(routes);
         let Some((_, mailer)) = self.line.way.get() else {
             return;
         };
@@ -291,6 +133,7 @@ impl Receive for Offices {
             return;
         };
         let Letter::Relay { from, to, letter } = letter else {
+            self.line.routes().note_direct(by);
             return self.deliver(by, scope, letter);
         };
         let Some((scope, letter)) = self.read(by, &letter) else {
@@ -298,7 +141,7 @@ impl Receive for Offices {
         };
         if self.line.way.get().is_some_and(|(me, _)| *me == to) {
             // Nothing binds it to its writer but the word of who relays it: of strangers nothing is taken.
-            if self.line.knows(&from, by) {
+            if self.line.accept_relayed(&from, by, &letter) {
                 self.deliver(&from, scope, letter);
             }
         } else if from == *by {
@@ -308,7 +151,7 @@ impl Receive for Offices {
 
     fn lost(&self, to: &SessionId, is_gone: bool) {
         if is_gone {
-            self.line.unlinked().remove(to);
+            self.line.routes().remove(to);
         }
         for office in &self.all {
             // Whoever waits for an answer is told.

@@ -1,0 +1,175 @@
+//! Sends letters to other nodes, directly or by a relay, for all offices of a node.
+
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+use bytes::Bytes;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::Context;
+use super::routes::Routes;
+use crate::link::{Class, Mailer, SendError};
+use crate::msgpack;
+use crate::post::letter::{Letter, Undelivered};
+use crate::post::losses::Loss;
+use crate::rules::ids::SessionId;
+use crate::rules::names::Scope;
+
+/// Of all messages from other nodes that wait for processes here, in bytes: what is over it is not taken in.
+const MEMORY: usize = 256 << 20;
+
+/// What any of them takes at least.
+const LEAST: u32 = 256;
+
+/// The longest letter that a node without `Feature::Serving` reads. It closes the link at a longer one.
+const OLD_MAX_LETTER: usize = 64 << 10;
+
+/// What all offices of a node have in common.
+pub(super) struct Line {
+    /// The way to other nodes, and who this one is. Letters to others are refused before it is there.
+    pub(super) way: OnceLock<(SessionId, Mailer)>,
+    routes: Mutex<Routes>,
+    /// Numbers the calls.
+    pub(super) calls: AtomicU64,
+    /// See [`Windows`](crate::post::flow::Windows).
+    pub(super) forgotten: Arc<AtomicU64>,
+    /// What is left of [`MEMORY`].
+    memory: Arc<Semaphore>,
+    pub(super) context: Arc<Context>,
+}
+
+impl Default for Line {
+    fn default() -> Self {
+        let (way, routes, calls, forgotten, context) = Default::default();
+        Self { way, routes, calls, forgotten, context, memory: Arc::new(Semaphore::new(MEMORY)) }
+    }
+}
+
+impl Line {
+    pub(super) fn encode(&self, scope: &Scope, letter: &Letter) -> Result<Bytes, Undelivered> {
+        let letter = msgpack::encode(&(scope, letter));
+        letter.map_err(Undelivered::refused)
+    }
+
+    /// Says what somebody waits for.
+    pub(super) fn answer(&self, scope: &Scope, to: &SessionId, letter: &Letter) {
+        let Some((_, mailer)) = self.way.get() else {
+            return;
+        };
+        let relay = self.routes().relay_for_answer(to);
+        let sent = self.encode(scope, letter).and_then(|letter| {
+            let (by, letter) = self.address(scope, (to, relay), letter)?;
+            Ok(mailer.answer(&by, Class::Answer, letter))
+        });
+        // Whoever waits for it learns that the link is broken, asks again, or waits in vain for as long as it wants to.
+        let (loss, refusal) = match sent {
+            Ok(Ok(())) => return,
+            // The caller's node has gone, or will ask again.
+            Ok(Err(SendError::NotLinked)) => return Loss::Link.count(1),
+            Ok(Err(error)) => {
+                (Loss::Link, Undelivered::refused(format_args!("the answer was dropped: {error}")))
+            }
+            Err(refusal) => (Loss::Refused, refusal),
+        };
+        self.refused(loss, to.node.as_str(), &refusal);
+        if let Letter::Reply { call, result: Ok(_) } = letter {
+            self.answer(scope, to, &Letter::Reply { call: *call, result: Err(refusal) });
+        }
+    }
+
+    /// Takes a message's part of [`MEMORY`], unless that is used up.
+    pub(super) fn reserve(&self, body: &Bytes) -> Option<OwnedSemaphorePermit> {
+        // It takes no more than four gigabytes, and an empty one takes room too.
+        let len = u32::try_from(body.len()).unwrap_or(u32::MAX).max(LEAST);
+        Arc::clone(&self.memory).try_acquire_many_owned(len).ok()
+    }
+
+    pub(super) fn refused(&self, loss: Loss, name: &str, refusal: &Undelivered) {
+        if let Undelivered::Refused(why) = refusal {
+            self.context.losses.report(loss, name, 1, why);
+        }
+    }
+
+    pub(super) fn routes(&self) -> MutexGuard<'_, Routes> {
+        self.routes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Who passes on what is for a node, where no link leads there and that is known.
+    pub(super) fn relay_to(&self, to: &SessionId) -> Option<SessionId> {
+        self.routes().relay_to(to)
+    }
+
+    /// To whom a letter goes first, and what that one is sent.
+    pub(super) fn address(
+        &self,
+        scope: &Scope,
+        (to, by): (&SessionId, Option<SessionId>),
+        letter: Bytes,
+    ) -> Result<(SessionId, Bytes), Undelivered> {
+        let (Some(by), Some((me, _))) = (by, self.way.get()) else {
+            return self.fit(to, letter);
+        };
+        let letter = Letter::Relay { from: me.clone(), to: to.clone(), letter };
+        self.fit(&by, self.fit(to, self.encode(scope, &letter)?)?.1)
+    }
+
+    /// Refuses a letter that is too long for a node.
+    fn fit(&self, to: &SessionId, letter: Bytes) -> Result<(SessionId, Bytes), Undelivered> {
+        if letter.len() <= OLD_MAX_LETTER || self.context.serves(to) == Some(true) {
+            return Ok((to.clone(), letter));
+        }
+        Err(Undelivered::refused(format_args!(
+            "the value is too large for the node {}, which is not known to read more than 62 KiB: \
+             try again when all nodes run handover 0.3.0 or later",
+            to.node
+        )))
+    }
+
+    /// Whether the writer of a letter that `by` has relayed is a peer. Notes the way for the answer.
+    pub(super) fn accept_relayed(
+        &self,
+        writer: &SessionId,
+        by: &SessionId,
+        letter: &Letter,
+    ) -> bool {
+        let may_be_linked = self.way.get().is_some_and(|(_, mailer)| mailer.knows(writer));
+        let mut routes = self.routes();
+        if !may_be_linked && !routes.contains(writer) {
+            return false;
+        }
+        // Otherwise two linked nodes would keep each other's answers on the relay.
+        if !matches!(letter, Letter::Reply { .. } | Letter::Taken { .. }) {
+            routes.note_relayed(writer, by);
+        }
+        true
+    }
+
+    /// Passes on what one node has written to another.
+    pub(super) fn relay(
+        &self,
+        by: &SessionId,
+        to: &SessionId,
+        (scope, letter): (Scope, Letter),
+        all: Bytes,
+    ) {
+        let Some((_, mailer)) = self.way.get() else {
+            return;
+        };
+        let (class, call) = match letter {
+            Letter::Post { call, .. } => (Class::Mail, call),
+            // What it asks for must not overtake what it asks about.
+            Letter::Ask { .. } => (Class::Mail, None),
+            _ => (Class::Answer, None),
+        };
+        let why = match mailer.is_linked(to).then(|| mailer.answer(to, class, all)) {
+            Some(Ok(())) => return,
+            Some(Err(SendError::Full { .. })) => Undelivered::Full,
+            _ => Undelivered::NoWay,
+        };
+        let cause = "this node relays it, and has no link to that node, or a full one";
+        self.context.losses.report(Loss::Link, to.node.as_str(), 1, cause);
+        if let Some(call) = call {
+            self.answer(&scope, by, &Letter::Reply { call, result: Err(why) });
+        }
+    }
+}
