@@ -95,6 +95,10 @@ struct Place {
     /// The subscriber knows that position, so it must be told if that is rolled back.
     is_known: bool,
     saved_only: bool,
+    /// The subscriber has named no run.
+    is_by_name: bool,
+    /// The feed has changed to another run, and the reader does not know that yet.
+    has_lost_run: bool,
     is_done: bool,
     waker: Option<Waker>,
 }
@@ -124,6 +128,8 @@ impl Reader {
             position: after,
             is_known: after.is_some(),
             saved_only,
+            is_by_name: task.uuid().is_none(),
+            has_lost_run: false,
             is_done: false,
             waker: None,
         };
@@ -170,6 +176,10 @@ impl Reader {
         let Some(place) = readers.get_mut(&self.round).filter(|it| !it.is_done) else {
             return Poll::Ready(None);
         };
+        if std::mem::take(&mut place.has_lost_run) {
+            (place.position, place.is_done) = (Some(EventPosition::START), !place.is_by_name);
+            return Poll::Ready(Some(Item::Lagged(None)));
+        }
         let is_final = matches!(end, Some(End::Complete));
         let last = if place.saved_only && !is_final { *saved } else { u64::MAX };
         let trusts_log = *trusted_round >= self.round || is_final;
@@ -191,6 +201,12 @@ impl Reader {
 }
 
 impl State {
+    /// Forgets the run's events, and begins with those of another run.
+    fn change_run(&mut self, run: Uuid) {
+        (self.run, self.log, self.saved, self.live_round) = (Some(run), None, 0, 0);
+        self.readers.values_mut().for_each(|place| place.has_lost_run = true);
+    }
+
     /// Drops the events beyond the backlog that all readers have had.
     fn trim(&mut self) {
         let positions = self.readers.values().filter_map(|place| place.position);

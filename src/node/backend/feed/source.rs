@@ -39,6 +39,8 @@ enum Next {
     Rest,
     /// The same, and until the store or the queue has the run's end.
     RestInactive,
+    /// Follows this run instead, which has the name now.
+    ChangeRun(Uuid),
     End(End),
 }
 
@@ -52,6 +54,8 @@ struct Source {
     doubted_since: Option<Instant>,
     /// `Board::relinks` when the feed was last known to be up to date.
     relinks: u64,
+    /// `Board::relinks` when the source began.
+    first_relinks: u64,
     /// The time until the next look for a name that has no run.
     unknown_pause: Duration,
     /// Gossip has shown the feed's run.
@@ -80,19 +84,7 @@ enum Last {
 pub(super) async fn follow(node: Arc<Inner>, task: TaskRef, buffer: Arc<Buffer>) {
     let (board, name) = (Arc::clone(&node.local.board), task.name.clone());
     let mut changes = board.registry.changes_of(&name);
-    let mut source = Source {
-        node,
-        task,
-        buffer: Arc::clone(&buffer),
-        last: None,
-        doubted_since: None,
-        relinks: board.relinks(),
-        unknown_pause: RETRY[1],
-        was_in_gossip: false,
-        was_open: false,
-        missing_since: None,
-        unlinked_pause: UNLINKED[0],
-    };
+    let mut source = Source::new(node, task, Arc::clone(&buffer));
     let mut pause = RETRY[0];
     // A node that has just started knows no tasks yet.
     let mut views = board.views();
@@ -123,6 +115,12 @@ pub(super) async fn follow(node: Arc<Inner>, task: TaskRef, buffer: Arc<Buffer>)
         };
         let rest = match next {
             Next::End(end) => break end,
+            Next::ChangeRun(run) => {
+                buffer.write(|state| state.change_run(run));
+                let task = TaskRef::named(&task.node, name.clone());
+                source = Source::new(Arc::clone(&source.node), task, Arc::clone(&buffer));
+                continue;
+            }
             Next::Continue => {
                 buffer.sync(round);
                 pause = RETRY[0];
@@ -155,6 +153,7 @@ pub(super) async fn follow(node: Arc<Inner>, task: TaskRef, buffer: Arc<Buffer>)
         End::Empty if source.was_cut_off() => End::Incomplete,
         end => end,
     };
+    tracing::debug!(target: "handover::task", %name, run = ?source.run(), ?end, "the event stream has ended");
     buffer.write(|state| state.end = Some(end));
     buffer.synced.notify_waiters();
 }
@@ -169,6 +168,24 @@ pub(super) const fn may_lose_its_name(entry: &Entry) -> bool {
 }
 
 impl Source {
+    fn new(node: Arc<Inner>, task: TaskRef, buffer: Arc<Buffer>) -> Self {
+        let relinks = node.local.board.relinks();
+        Self {
+            node,
+            task,
+            buffer,
+            last: None,
+            doubted_since: None,
+            relinks,
+            first_relinks: relinks,
+            unknown_pause: RETRY[1],
+            was_in_gossip: false,
+            was_open: false,
+            missing_since: None,
+            unlinked_pause: UNLINKED[0],
+        }
+    }
+
     /// Cancel-safe.
     async fn look(&mut self, entry: Option<&Entry>, round: u64, is_synced: bool) -> Next {
         let Some(entry) = entry else { return self.look_in_store(None, round).await };
@@ -260,6 +277,10 @@ impl Source {
 
     /// The run is over, and nothing more can be learned of it.
     fn replaced(&self) -> Next {
+        if let Some(rival) = self.rival() {
+            let is_settled = !may_lose_its_name(&rival);
+            return if is_settled { Next::ChangeRun(rival.run.uuid) } else { Next::Retry };
+        }
         Next::End(match (&self.last, self.was_open) {
             (Some(Last::Stopped { has_ended_run: true, .. }), _) if !self.was_cut_off() => {
                 End::Complete
@@ -267,6 +288,20 @@ impl Source {
             (_, true) => End::Incomplete,
             (_, false) => End::Empty,
         })
+    }
+
+    /// A run that the other side of a partition may have started, if a reader follows the name.
+    fn rival(&self) -> Option<Entry> {
+        let board = &self.node.local.board;
+        let entry = board.registry.get(&self.task.name)?;
+        let is_rival =
+            !entry.in_store && !entry.state.is_ended() && Some(entry.run.uuid) != self.run();
+        // Gossip can cross a healed partition before a link does.
+        let is_unlinked =
+            board.view().peers.iter().any(|peer| peer.session == entry.session && !peer.linked);
+        let was_cut_off = is_unlinked || self.first_relinks != board.relinks();
+        let is_wanted = |state: &State| state.readers.values().any(|it| it.is_by_name);
+        (is_rival && was_cut_off && self.buffer.read(is_wanted)).then_some(entry)
     }
 
     fn has_been_missing_for(&mut self, time: Duration) -> bool {

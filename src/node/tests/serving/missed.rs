@@ -1,4 +1,4 @@
-//! A node that is cut off while a room wakes and falls asleep.
+//! A node that is cut off while a room starts, or wakes and falls asleep.
 
 use std::io;
 use std::net::SocketAddr;
@@ -18,6 +18,11 @@ struct Plug {
 }
 
 impl Plug {
+    fn set_cut(&self, is_cut: bool) {
+        self.datagrams.cut.store(is_cut, Ordering::Relaxed);
+        self.has_no_streams.send_replace(is_cut);
+    }
+
     fn wrap(&self, mut stream: Box<dyn Stream>) -> Box<dyn Stream> {
         let ((near, mut far), mut is_cut) = (duplex(64 << 10), self.has_no_streams.subscribe());
         tokio::spawn(async move {
@@ -86,9 +91,83 @@ async fn a_node_that_has_missed_a_sleep_gets_the_later_events_and_drops_the_clai
     write(&room, Ask::Write(2)).await;
     sleep(IDLE * 2).await;
 
-    plug.datagrams.cut.store(false, Ordering::Relaxed);
-    plug.has_no_streams.send_replace(false);
+    plug.set_cut(false);
     assert_eq!(take(&mut events, 1).await.0, [2]);
     sleep(Duration::from_secs(15)).await;
     assert_ne!(node.get::<Room>("room").state(), Some(TaskState::Running));
+}
+
+/// Two nodes that have each declared the other dead.
+async fn partition() -> ([Node; 2], Plug) {
+    let node = |id, seed| Hotel::node(id, seed, None).task(Room).queue();
+    let (a, plug) = (ready(node("a", None)).await, Plug::default());
+    let b = ready(node("b", Some(&a)).network(Arc::new(plug.clone()))).await;
+    sleep(Duration::from_secs(1)).await;
+    plug.set_cut(true);
+    sleep(Duration::from_secs(15)).await;
+    ([a, b], plug)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_subscriber_by_name_follows_the_winner_when_both_sides_have_started_the_room() {
+    for has_subscribed_first in [false, true] {
+        let (nodes, plug) = partition().await;
+        let mut sides = Vec::new();
+        for (node, number) in nodes.iter().zip(1..) {
+            let by_name = node.get::<Room>("room");
+            let subscribe = || by_name.subscribe().after(EventPosition::START);
+            let early = if has_subscribed_first { subscribe().await.ok() } else { None };
+            let run = node.run::<Room>("room", false).await.unwrap();
+            let mut of_run = run.subscribe().await.unwrap();
+            let mut of_name = early.unwrap_or(subscribe().await.unwrap());
+            write(&run, Ask::Write(number)).await;
+            assert_eq!(take(&mut of_name, 1).await.0, [number]);
+            assert_eq!(take(&mut of_run, 1).await.0, [number]);
+            sides.push((of_name, of_run));
+        }
+        plug.set_cut(false);
+        sleep(Duration::from_secs(15)).await;
+
+        let kept = write(&nodes[0].get::<Room>("room"), Ask::Last(3)).await;
+        for ((mut of_name, mut of_run), number) in sides.into_iter().zip(1..) {
+            if kept[0] == number {
+                assert_eq!(take(&mut of_name, 1).await.0, [3]);
+                assert_eq!(take(&mut of_run, 1).await.0, [3]);
+            } else {
+                assert_eq!(next(&mut of_name).await, Some(Update::Lagged { missed: None }));
+                assert_eq!(take(&mut of_name, 2).await.0, kept);
+                assert_eq!(next(&mut of_run).await, Some(Update::Lagged { missed: None }));
+            }
+            assert_eq!((next(&mut of_name).await, next(&mut of_run).await), (None, None));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_subscriber_by_name_follows_the_other_side_when_its_own_run_has_only_been_queued() {
+    for is_queued_first in [false, true] {
+        let ([a, b], plug) = partition().await;
+        let enqueue = async || {
+            let now_ms = crate::clock::Clock::wall_ms(&TokioClock);
+            let mut how = crate::store::Enqueue::default();
+            how.not_before_ms = Some(now_ms + 3_600_000);
+            b.enqueue::<Room>("room", false, how).await.unwrap();
+        };
+        if is_queued_first {
+            enqueue().await;
+        }
+        sleep(Duration::from_secs(1)).await;
+        let room = a.run::<Room>("room", false).await.unwrap();
+        write(&room, Ask::Write(1)).await;
+        if !is_queued_first {
+            enqueue().await;
+        }
+        let mut events = b.get::<Room>("room").subscribe().await.unwrap();
+        plug.set_cut(false);
+        assert_eq!(next(&mut events).await, Some(Update::Lagged { missed: None }));
+        assert_eq!(take(&mut events, 1).await.0, [1]);
+        write(&room, Ask::Last(2)).await;
+        assert_eq!(take(&mut events, 1).await.0, [2]);
+        assert_eq!(next(&mut events).await, None);
+    }
 }
