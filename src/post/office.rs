@@ -96,18 +96,23 @@ impl Offices {
         }
     }
 
-    fn deliver(&self, by: &SessionId, scope: Scope, letter: Letter) {
+    /// `by` has written the letter, and the link to `via` has brought it.
+    fn deliver(&self, (by, via): (&SessionId, &SessionId), scope: Scope, letter: Letter) {
         let Some(office) = self.all.get(&scope).map(|office| office.clone()) else {
             // Whoever is in a scope writes only to others that are; this node has just left it, or been restarted.
             let cause = "this node is not in the scope of its receiver";
             self.line.context.losses.report(Loss::Unknown, by.node.as_str(), 1, cause);
             match letter {
                 Letter::Ask { to, sent } => {
-                    self.line.answer(&scope, by, &Letter::Taken { by: to, upto: sent });
+                    self.line.answer(
+                        &scope,
+                        (by, Some(via)),
+                        &Letter::Taken { by: to, upto: sent },
+                    );
                 }
                 Letter::Post { call: Some(call), from, .. } => {
                     let reply = Letter::Reply { call, result: Err(Undelivered::Unknown) };
-                    self.line.answer(&scope, from.as_ref().unwrap_or(by), &reply);
+                    self.line.answer(&scope, way_back((by, via), from.as_ref()), &reply);
                 }
                 _ => {}
             }
@@ -115,7 +120,7 @@ impl Offices {
         };
         match letter {
             Letter::Post { to, body, call, number, from, purpose } => {
-                office.post(by, Post { to, body, call, number, purpose }, from);
+                office.post((by, via), Post { to, body, call, number, purpose }, from);
             }
             Letter::Broadcast { to, body } => office.take_broadcast(by, to, &body),
             Letter::Ask { to, sent } => office.asked(by, to, sent),
@@ -134,7 +139,7 @@ impl Receive for Offices {
         };
         let Letter::Relay { from, to, letter } = letter else {
             self.line.routes().note_direct(by);
-            return self.deliver(by, scope, letter);
+            return self.deliver((by, by), scope, letter);
         };
         let Some((scope, letter)) = self.read(by, &letter) else {
             return;
@@ -142,7 +147,7 @@ impl Receive for Offices {
         if self.line.way.get().is_some_and(|(me, _)| *me == to) {
             // Nothing binds it to its writer but the word of who relays it: of strangers nothing is taken.
             if self.line.accept_relayed(&from, by, &letter) {
-                self.deliver(&from, scope, letter);
+                self.deliver((&from, by), scope, letter);
             }
         } else if from == *by {
             self.line.relay(by, &to, (scope, letter), message);
@@ -224,6 +229,15 @@ impl Post {
         let Self { to, body, call, number, purpose } = self;
         Letter::Post { to, body, call, number, from, purpose }
     }
+}
+
+/// The caller, and the node whose link has brought its call. A call that was forwarded `from` its
+/// caller has no way back.
+fn way_back<'a>(
+    (by, via): (&'a SessionId, &'a SessionId),
+    from: Option<&'a SessionId>,
+) -> (&'a SessionId, Option<&'a SessionId>) {
+    from.map_or((by, Some(via)), |caller| (caller, None))
 }
 
 fn ticket_of(purpose: Option<Purpose>) -> Option<Box<Ticket>> {
@@ -489,11 +503,17 @@ impl Office {
         })
     }
 
-    fn post(self: &Arc<Self>, by: &SessionId, post: Post, from: Option<SessionId>) {
+    fn post(
+        self: &Arc<Self>,
+        (by, via): (&SessionId, &SessionId),
+        post: Post,
+        from: Option<SessionId>,
+    ) {
         let reply = |name: &Name, call| {
             let (office, name) = (Arc::clone(self), name.clone());
-            let writer = from.clone().unwrap_or_else(|| by.clone());
-            Reply::new(move |result| office.reply((&writer, &name), call, result))
+            let (writer, via) = way_back((by, via), from.as_ref());
+            let (writer, via) = (writer.clone(), via.cloned());
+            Reply::new(move |result| office.reply((&writer, via.as_ref()), &name, call, result))
         };
         if let Some(purpose) = post.purpose
             && !matches!(purpose, Purpose::Keyed(_) | Purpose::Forwarded)
@@ -513,7 +533,7 @@ impl Office {
                 .filter(|_| from.is_some() || self.elsewhere(by, post.to.as_str()).is_none()),
         };
         let Some(mut mailbox) = mailbox else {
-            return self.forward(by, post, from);
+            return self.forward((by, via), post, from);
         };
         let Post { to, body, call, number, purpose } = post;
         let mut reply = call.map(|call| reply(&to, call));
@@ -567,7 +587,7 @@ impl Office {
     }
 
     /// It has moved, or the sender did not know better. Once only: two nodes could send each other a letter for ever.
-    fn forward(&self, by: &SessionId, post: Post, from: Option<SessionId>) {
+    fn forward(&self, (by, via): (&SessionId, &SessionId), post: Post, from: Option<SessionId>) {
         let (to, call, number) = (post.to.clone(), post.call, post.number);
         // It is in no mailbox here: nobody waits for a place in one.
         if let Some(upto) = number.filter(|number| is_told(*number, post.body.len())) {
@@ -588,7 +608,7 @@ impl Office {
             false => self.report(Loss::Unknown, &to, "no process has this name here"),
         }
         if let Some(call) = call {
-            self.reply((from.as_ref().unwrap_or(by), &to), call, Err(Undelivered::Unknown));
+            self.reply(way_back((by, via), from.as_ref()), &to, call, Err(Undelivered::Unknown));
         }
     }
 
@@ -598,15 +618,21 @@ impl Office {
         self.answer(by, &Letter::Taken { by: name, upto: taken.unwrap_or(sent) });
     }
 
-    fn reply(&self, (to, name): (&SessionId, &Name), call: u64, result: Result<Body, Undelivered>) {
+    fn reply(
+        &self,
+        to: (&SessionId, Option<&SessionId>),
+        name: &Name,
+        call: u64,
+        result: Result<Body, Undelivered>,
+    ) {
         let report =
             |refusal: &Undelivered| self.line.refused(Loss::Refused, name.as_str(), refusal);
         let result = result.and_then(|body| body.encoded().inspect_err(report));
-        self.answer(to, &Letter::Reply { call, result });
+        self.line.answer(&self.scope, to, &Letter::Reply { call, result });
     }
 
     fn answer(&self, to: &SessionId, letter: &Letter) {
-        self.line.answer(&self.scope, to, letter);
+        self.line.answer(&self.scope, (to, None), letter);
     }
 
     /// Whoever it was forwarded to answers as well as whom it was sent to: this node need not know of that one yet.

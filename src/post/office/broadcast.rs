@@ -109,7 +109,7 @@ impl Office {
                     }
                 }
                 (Some(mailbox), None) => mailbox.refuse_as_full(None),
-                (None, _) => self.forward(by, Post::cast(name, number, body), None),
+                (None, _) => self.forward((by, by), Post::cast(name, number, body), None),
             }
         }
     }

@@ -51,12 +51,21 @@ impl Line {
         letter.map_err(Undelivered::refused)
     }
 
-    /// Says what somebody waits for.
-    pub(super) fn answer(&self, scope: &Scope, to: &SessionId, letter: &Letter) {
+    /// Sends a letter that a peer waits for. `via` is the node whose link has brought the question, if
+    /// that is known. The answer returns that way, because the caller notices only if that way breaks.
+    pub(super) fn answer(
+        &self,
+        scope: &Scope,
+        (to, via): (&SessionId, Option<&SessionId>),
+        letter: &Letter,
+    ) {
         let Some((_, mailer)) = self.way.get() else {
             return;
         };
-        let relay = self.routes().relay_for_answer(to);
+        let relay = match via.filter(|via| mailer.is_linked(via)) {
+            Some(via) => (via != to).then(|| via.clone()),
+            None => self.routes().relay_for_answer(to),
+        };
         let sent = self.encode(scope, letter).and_then(|letter| {
             let (by, letter) = self.address(scope, (to, relay), letter)?;
             Ok(mailer.answer(&by, Class::Answer, letter))
@@ -73,7 +82,7 @@ impl Line {
         };
         self.refused(loss, to.node.as_str(), &refusal);
         if let Letter::Reply { call, result: Ok(_) } = letter {
-            self.answer(scope, to, &Letter::Reply { call: *call, result: Err(refusal) });
+            self.answer(scope, (to, via), &Letter::Reply { call: *call, result: Err(refusal) });
         }
     }
 
@@ -137,7 +146,7 @@ impl Line {
         if !may_be_linked && !routes.contains(writer) {
             return false;
         }
-        // Otherwise two linked nodes would keep each other's answers on the relay.
+        // An answer does not set the way, or two linked nodes would keep answering through the relay.
         if !matches!(letter, Letter::Reply { .. } | Letter::Taken { .. }) {
             routes.note_relayed(writer, by);
         }
@@ -169,7 +178,7 @@ impl Line {
         let cause = "this node relays it, and has no link to that node, or a full one";
         self.context.losses.report(Loss::Link, to.node.as_str(), 1, cause);
         if let Some(call) = call {
-            self.answer(&scope, by, &Letter::Reply { call, result: Err(why) });
+            self.answer(&scope, (by, Some(by)), &Letter::Reply { call, result: Err(why) });
         }
     }
 }

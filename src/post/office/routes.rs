@@ -54,7 +54,7 @@ impl Routes {
         self.0.get(peer)?.relay.clone()
     }
 
-    /// An answer returns the way that the question came: the caller notices only if that way breaks.
+    /// The way of the peer's last question, for an answer that has no way of its own.
     pub(super) fn relay_for_answer(&self, peer: &SessionId) -> Option<SessionId> {
         let route = self.0.get(peer)?;
         route.last.as_ref().or(route.relay.as_ref()).cloned()
