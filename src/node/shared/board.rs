@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use tokio::sync::{broadcast, watch};
+use tokio::time::Instant;
 
 use super::command::Goodbye;
 use super::controls::CurrentControls;
@@ -75,6 +76,7 @@ pub(crate) struct Board {
     /// An `Arc<dyn ScheduleSource>`. That trait names `Node`, which is built on this module.
     pub(crate) schedules: Mutex<Option<Box<dyn Any + Send>>>,
     relinks: AtomicU64,
+    last_relink: Mutex<Option<Instant>>,
     view: watch::Sender<View>,
     /// None once the node has closed, which ends the readers' streams.
     events: Mutex<Option<Told>>,
@@ -117,6 +119,7 @@ impl Board {
             kinds: ReportedKinds::default(),
             schedules: Mutex::default(),
             relinks: AtomicU64::new(0),
+            last_relink: Mutex::default(),
             view: watch::Sender::new(View {
                 state: NodeState::Joining,
                 ready: false,
@@ -145,7 +148,12 @@ impl Board {
         self.relinks.load(Ordering::Acquire)
     }
 
+    pub(crate) fn last_relink(&self) -> Option<Instant> {
+        *self.last_relink.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub(crate) fn relinked(&self) {
+        *self.last_relink.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
         self.relinks.fetch_add(1, Ordering::AcqRel);
         self.registry.touch_all();
     }

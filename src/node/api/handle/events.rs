@@ -62,8 +62,9 @@ pub struct Subscribing<E> {
 /// The events of one run of a task, in order. The stream ends with the run, or when this node
 /// closes. Like a [`Handle`], it keeps its node alive. `next` is cancel-safe.
 ///
-/// Without a store, each side of a partition can start its own run of a name, and one of them loses.
-/// A subscription by name then gets [`Update::Lagged`], and the winner's events from the first one.
+/// One case spans two runs: without a store, each side of a partition can start its own run of a name,
+/// and one of them loses. A subscription by name then gets [`Update::Lagged`] and, if the winner has
+/// not ended, that run's events from number 1.
 #[must_use = "a stream does nothing unless you poll it"]
 pub struct Subscription<E> {
     reader: Reader,

@@ -258,7 +258,7 @@ impl Drop for Reader {
 
 impl Feeds {
     /// Adds a reader to the feed of the task's run, and asks for a round.
-    fn join(&self, node: &Arc<Inner>, task: &TaskRef, place: Place) -> Reader {
+    fn join(&self, node: &Arc<Inner>, task: &TaskRef, mut place: Place) -> Reader {
         let entry = task.entry().filter(|it| !it.state.is_ended());
         let run = task.uuid().or(entry.as_ref().map(|it| it.run.uuid));
         let is_certain =
@@ -285,6 +285,8 @@ impl Feeds {
         // Before `known`, whose drop may need the lock.
         drop(feeds);
         let mut state = feed.buffer.lock();
+        // The source may have changed its run since `fits`.
+        place.has_lost_run = task.uuid().zip(state.run).is_some_and(|(own, run)| own != run);
         state.wanted_round += 1;
         let round = state.wanted_round;
         state.saved_readers += usize::from(place.saved_only);

@@ -15,6 +15,7 @@ use crate::post::{Batch, EventPosition, Fetch, Log, Purpose, Undeliverable};
 use crate::registry::{Entry, TaskState};
 use crate::rules::ids::SessionId;
 use crate::rules::lease::Epoch;
+use crate::rules::mode::Mode;
 use crate::store::{Status, Summary};
 
 /// A fetch is renewed after this time. The task's node forgets a much older one.
@@ -29,6 +30,9 @@ const OUTDATED: Duration = Duration::from_secs(5);
 const STORE: Duration = Duration::from_secs(10);
 /// The interval at which the row is read while nodes without a link may run the task: after news, and at most.
 const UNLINKED: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(8)];
+
+/// For this time after a broken link is back, another run of the name may be one from across a partition.
+const HEALING: Duration = Duration::from_secs(60);
 
 /// What the source does after a look at the task.
 enum Next {
@@ -54,8 +58,6 @@ struct Source {
     doubted_since: Option<Instant>,
     /// `Board::relinks` when the feed was last known to be up to date.
     relinks: u64,
-    /// `Board::relinks` when the source began.
-    first_relinks: u64,
     /// The time until the next look for a name that has no run.
     unknown_pause: Duration,
     /// Gossip has shown the feed's run.
@@ -169,15 +171,13 @@ pub(super) const fn may_lose_its_name(entry: &Entry) -> bool {
 
 impl Source {
     fn new(node: Arc<Inner>, task: TaskRef, buffer: Arc<Buffer>) -> Self {
-        let relinks = node.local.board.relinks();
         Self {
+            relinks: node.local.board.relinks(),
             node,
             task,
             buffer,
             last: None,
             doubted_since: None,
-            relinks,
-            first_relinks: relinks,
             unknown_pause: RETRY[1],
             was_in_gossip: false,
             was_open: false,
@@ -196,7 +196,7 @@ impl Source {
             Some(run) if run > entry.run.uuid && !self.was_in_gossip => {
                 return self.look_in_store(None, round).await;
             }
-            Some(_) => return self.replaced(),
+            Some(_) => return self.replaced(None),
             None if entry.expired => return self.look_in_store(None, round).await,
             None if may_lose_its_name(entry) => return Next::Retry,
             None => {}
@@ -275,33 +275,37 @@ impl Source {
         self.buffer.lock().run.get_or_insert(run);
     }
 
-    /// The run is over, and nothing more can be learned of it.
-    fn replaced(&self) -> Next {
-        if let Some(rival) = self.rival() {
-            let is_settled = !may_lose_its_name(&rival);
-            return if is_settled { Next::ChangeRun(rival.run.uuid) } else { Next::Retry };
+    /// The run is over, and nothing more can be learned of it. `queued` is the name's open run in the queue.
+    fn replaced(&self, queued: Option<Uuid>) -> Next {
+        let has_last_events = matches!(self.last, Some(Last::Stopped { has_ended_run: true, .. }));
+        if has_last_events && !self.was_cut_off() {
+            return Next::End(End::Complete);
         }
-        Next::End(match (&self.last, self.was_open) {
-            (Some(Last::Stopped { has_ended_run: true, .. }), _) if !self.was_cut_off() => {
-                End::Complete
-            }
-            (_, true) => End::Incomplete,
-            (_, false) => End::Empty,
-        })
+        let end = Next::End(if self.was_open { End::Incomplete } else { End::Empty });
+        self.follow_rival(queued).unwrap_or(end)
     }
 
-    /// A run that the other side of a partition may have started, if a reader follows the name.
-    fn rival(&self) -> Option<Entry> {
+    /// Changes to a run that the other side of a partition may have started, if a reader follows the name.
+    fn follow_rival(&self, queued: Option<Uuid>) -> Option<Next> {
         let board = &self.node.local.board;
-        let entry = board.registry.get(&self.task.name)?;
-        let is_rival =
-            !entry.in_store && !entry.state.is_ended() && Some(entry.run.uuid) != self.run();
+        let entry = board
+            .registry
+            .get(&self.task.name)
+            .filter(|it| !it.in_store && !it.state.is_ended() && Some(it.run.uuid) != self.run());
         // Gossip can cross a healed partition before a link does.
-        let is_unlinked =
-            board.view().peers.iter().any(|peer| peer.session == entry.session && !peer.linked);
-        let was_cut_off = is_unlinked || self.first_relinks != board.relinks();
-        let is_wanted = |state: &State| state.readers.values().any(|it| it.is_by_name);
-        (is_rival && was_cut_off && self.buffer.read(is_wanted)).then_some(entry)
+        let is_unlinked = |entry: &Entry| {
+            board.view().peers.iter().any(|peer| peer.session == entry.session && !peer.linked)
+        };
+        let is_healing = entry.as_ref().is_some_and(is_unlinked)
+            || board.last_relink().is_some_and(|at| at.elapsed() < HEALING);
+        if !is_healing || !self.buffer.read(|it| it.readers.values().any(|it| it.is_by_name)) {
+            return None;
+        }
+        match entry {
+            Some(entry) if may_lose_its_name(&entry) => Some(Next::Retry),
+            Some(entry) => Some(Next::ChangeRun(entry.run.uuid)),
+            None => queued.map(Next::ChangeRun),
+        }
     }
 
     fn has_been_missing_for(&mut self, time: Duration) -> bool {
@@ -363,14 +367,17 @@ impl Source {
                 self.has_not_begun();
                 return Next::RestInactive;
             }
-            (Some(row), Some(run)) if row.run != run => return self.replaced(),
+            (Some(row), Some(run)) if row.run != run => {
+                let is_queued = self.node.local.mode != Mode::External && !row.status.is_ended();
+                return self.replaced(is_queued.then_some(row.run));
+            }
             (Some(row), _) => row,
             (None, None) => {
                 self.relinks = self.node.local.board.relinks();
                 self.has_not_begun();
                 return Next::RestInactive;
             }
-            (None, Some(_)) if self.has_been_missing_for(hearsay) => return self.replaced(),
+            (None, Some(_)) if self.has_been_missing_for(hearsay) => return self.replaced(None),
             // Gossip may not have brought a run that has just started.
             (None, Some(_)) => {
                 self.has_not_begun();

@@ -97,6 +97,12 @@ async fn a_node_that_has_missed_a_sleep_gets_the_later_events_and_drops_the_clai
     assert_ne!(node.get::<Room>("room").state(), Some(TaskState::Running));
 }
 
+async fn enqueue_in(node: &Node, delay: Duration) {
+    let mut how = crate::store::Enqueue::default();
+    how.not_before_ms = Some(crate::clock::Clock::wall_ms(&TokioClock) + delay.as_secs() * 1000);
+    node.enqueue::<Room>("room", false, how).await.unwrap();
+}
+
 /// Two nodes that have each declared the other dead.
 async fn partition() -> ([Node; 2], Plug) {
     let node = |id, seed| Hotel::node(id, seed, None).task(Room).queue();
@@ -147,20 +153,14 @@ async fn a_subscriber_by_name_follows_the_winner_when_both_sides_have_started_th
 async fn a_subscriber_by_name_follows_the_other_side_when_its_own_run_has_only_been_queued() {
     for is_queued_first in [false, true] {
         let ([a, b], plug) = partition().await;
-        let enqueue = async || {
-            let now_ms = crate::clock::Clock::wall_ms(&TokioClock);
-            let mut how = crate::store::Enqueue::default();
-            how.not_before_ms = Some(now_ms + 3_600_000);
-            b.enqueue::<Room>("room", false, how).await.unwrap();
-        };
         if is_queued_first {
-            enqueue().await;
+            enqueue_in(&b, HOUR).await;
         }
         sleep(Duration::from_secs(1)).await;
         let room = a.run::<Room>("room", false).await.unwrap();
         write(&room, Ask::Write(1)).await;
         if !is_queued_first {
-            enqueue().await;
+            enqueue_in(&b, HOUR).await;
         }
         let mut events = b.get::<Room>("room").subscribe().await.unwrap();
         plug.set_cut(false);
@@ -169,5 +169,28 @@ async fn a_subscriber_by_name_follows_the_other_side_when_its_own_run_has_only_b
         write(&room, Ask::Last(2)).await;
         assert_eq!(take(&mut events, 1).await.0, [2]);
         assert_eq!(next(&mut events).await, None);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn subscribers_by_name_follow_the_room_that_both_sides_have_queued() {
+    for delay in [20, 100].map(Duration::from_secs) {
+        let (nodes, plug) = partition().await;
+        let mut streams = Vec::new();
+        for node in &nodes {
+            enqueue_in(node, delay).await;
+            streams.push(node.get::<Room>("room").subscribe::<u64>().await.unwrap());
+        }
+        plug.set_cut(false);
+        sleep(delay + Duration::from_secs(5)).await;
+        write(&nodes[0].get::<Room>("room"), Ask::Last(1)).await;
+        for mut events in streams {
+            let mut first = next(&mut events).await;
+            if first == Some(Update::Lagged { missed: None }) {
+                first = next(&mut events).await;
+            }
+            assert!(matches!(first, Some(Update::Event { event: 1, .. })), "{delay:?}: {first:?}");
+            assert_eq!(next(&mut events).await, None);
+        }
     }
 }
