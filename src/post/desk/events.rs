@@ -55,10 +55,7 @@ pub(crate) struct Batch {
     /// The number of the last saved event.
     #[serde(rename = "s")]
     pub(crate) saved: u64,
-    /// The events after this number were emitted by the loop that answers.
-    #[serde(rename = "i")]
-    pub(crate) inherited: u64,
-    /// That loop's epoch.
+    /// The epoch of the loop that answers.
     #[serde(rename = "e")]
     pub(crate) epoch: Epoch,
     /// That loop emits nothing more.
@@ -86,7 +83,7 @@ impl Batch {
         let contents = Attachment::take(&mut header, &mut state).contents().unwrap_or_default();
         let page = of_run(contents.events, header.run.uuid);
         let epoch = header.position.epoch;
-        Self { page, saved: u64::MAX, inherited: 0, epoch, is_closed: true, is_last: false }
+        Self { page, saved: u64::MAX, epoch, is_closed: true, is_last: false }
     }
 }
 
@@ -172,7 +169,7 @@ impl Desk {
         let is_over = matches!(state.status, Status::Ending | Status::Stopped);
         let (epoch, is_last) = (state.epoch, state.status == Status::Ending || state.has_ended);
         let Some(papers) = state.papers.as_deref_mut() else { return };
-        let Papers { log, followers, saved_event: saved, inherited, .. } = papers;
+        let Papers { log, followers, saved_event: saved, .. } = papers;
         for follower in followers.iter_mut().filter(|it| it.reply.is_some()) {
             let Fetch { after, saved: known, waits, .. } = follower.fetch;
             let is_current =
@@ -187,8 +184,7 @@ impl Desk {
             };
             (follower.seen, follower.has_all) = (self.clock.boot(), is_over);
             let page = log.page(start, log.last());
-            let (saved, inherited) = (*saved, *inherited);
-            let batch = Batch { page, saved, inherited, epoch, is_closed: is_over, is_last };
+            let batch = Batch { page, saved: *saved, epoch, is_closed: is_over, is_last };
             outgoing.batches.push((reply, batch));
         }
     }

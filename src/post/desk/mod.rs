@@ -110,8 +110,6 @@ struct Papers {
     log: Log,
     /// None until the first event after a start or a rollback.
     era: Option<Era>,
-    /// The number of the last event that this loop has started with.
-    inherited: u64,
     /// The number of the last event that is saved.
     saved_event: u64,
     followers: Vec<Follower>,
@@ -192,7 +190,6 @@ impl Desk {
             log.absorb(events::of_run(events, self.run), step, self.clock.boot());
             Box::new(Papers {
                 keys: Keys::restore(keys, step),
-                inherited: log.last(),
                 saved_event: if is_saved { log.last() } else { saved.min(log.last()) },
                 log,
                 promised,

@@ -77,7 +77,7 @@ impl<T> Handle<T> {
     /// The subscription gets every event that is emitted after the `await` has returned, through
     /// the task's moves and crashes. The task need not exist yet, and is neither started nor woken.
     /// The `await` takes one round trip to the task. If the task does not answer within 2 s, the
-    /// stream may begin with some earlier events.
+    /// stream may begin with earlier events, or with [`Update::Lagged`] for those before the backlog.
     ///
     /// A slow subscriber delays nobody. It gets [`Update::Lagged`] once it is 16,384 events or
     /// 32 MiB behind.

@@ -124,7 +124,7 @@ impl Reader {
         after: Option<EventPosition>,
         saved_only: bool,
     ) -> Self {
-        let place = Place {
+        let place = || Place {
             position: after,
             is_known: after.is_some(),
             saved_only,
@@ -133,7 +133,7 @@ impl Reader {
             is_done: false,
             waker: None,
         };
-        let reader = node.feeds.join(node, task, place);
+        let reader = node.feeds.join(node, task, place());
         let buffer = &reader.feed.buffer;
         // An owner that has just woken from a stall lacks the saved events of its successor.
         let lacks_saved = |log: &Log| {
@@ -152,6 +152,10 @@ impl Reader {
             }
         };
         let _ = timeout(SYNC, synced).await;
+        if buffer.read(|state| state.log.as_ref().is_some_and(lacks_saved)) {
+            // That owner may have stopped since its answer, so only a new round proves the rollback.
+            return node.feeds.join(node, task, place());
+        }
         let mut state = buffer.lock();
         let (last, has_ended) =
             (state.log.as_ref().map(|log| log.position(log.last())), state.end.is_some());
@@ -333,7 +337,8 @@ impl Buffer {
         }
         let mut wakers = Vec::new();
         for (_, place) in readers.range_mut(first..) {
-            place.position.get_or_insert_with(|| log.position(batch.inherited));
+            // Any of these events may have been emitted since the reader has subscribed.
+            place.position.get_or_insert(EventPosition::START);
             wakers.extend(place.waker.take());
         }
         if has_news {

@@ -194,3 +194,21 @@ async fn subscribers_by_name_follow_the_room_that_both_sides_have_queued() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_subscriber_that_began_while_cut_off_gets_the_events_from_before_a_takeover() {
+    let (mut hotel, plug) = (Hotel::new(false).await, Plug::default());
+    let room = hotel.open(false).await;
+    let node = Hotel::node("cut-off", Some(&hotel.web), None);
+    let node = ready(node.network(Arc::new(plug.clone()))).await;
+    until("it knows the room", || node.get::<Room>("room").state().is_some()).await;
+    plug.has_no_streams.send_replace(true);
+    sleep(Duration::from_millis(100)).await;
+    let mut events = node.get::<Room>("room").subscribe().await.unwrap();
+    assert_eq!(events.position(), None);
+    write(&room, Ask::Write(1)).await;
+    hotel.crash().await;
+    write(&room, Ask::Write(2)).await;
+    plug.set_cut(false);
+    assert_eq!(take(&mut events, 2).await.0, [1, 2]);
+}
