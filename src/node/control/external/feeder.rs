@@ -41,7 +41,7 @@ const AT_ONCE: usize = 256;
 /// Every so many beats the runs that nobody holds are looked at again, in case gossip has dropped one.
 const REVIEW: u32 = 60;
 /// The same review, this many beats after a failed poll or claim. That request may still reach the store, and give this
-/// node runs that the node never learns of.
+/// node runs that the node never learns of. Also after a task has lost to another claim.
 const REVIEW_AFTER_FAILURE: u32 = 4;
 /// Every so many beats a node checks whether nodes without a link to it have got its tasks.
 const REVIEW_UNLINKED: u32 = 10;
@@ -119,8 +119,8 @@ struct Beats {
     may_have_late_poll: bool,
     /// The time of the last failed write, as of the last beat.
     write_failed_at: Option<Instant>,
-    /// Bit N is set if a write failed N beats ago.
-    failed_writes: u32,
+    /// Bit N is set if a write failed, or a task lost to another claim, N beats ago.
+    setbacks: u32,
     /// Peers would take this node for dead if a firewall refused in its name.
     may_seem_dead: bool,
     has_tasks: bool,
@@ -343,9 +343,10 @@ impl Feeder {
                 has_tasks,
                 it.shutdown.draining.is_some(),
                 if may_review { it.take_relinked() } else { BTreeSet::new() },
+                it.external.as_mut().is_some_and(|it| std::mem::take(&mut it.has_lost_task)),
             )
         };
-        let (heard, silence_floor, older, known_dead, has_tasks, is_draining, relinked) =
+        let (heard, silence_floor, older, known_dead, has_tasks, is_draining, relinked, has_lost) =
             self.read(view).await?;
         (state.may_seem_dead, state.has_tasks) = (known_dead && heard.len() > 1, has_tasks);
         let patience = u32::try_from(silence_floor.as_secs()).unwrap_or(u32::MAX).max(2);
@@ -365,8 +366,8 @@ impl Feeder {
         (next.evict, next.again) = (roll.evict, has_failed_over || state.until_review == 0);
         let failed_at = self.client.write_failed_at();
         let has_failed = std::mem::replace(&mut state.write_failed_at, failed_at) != failed_at;
-        state.failed_writes = (state.failed_writes << 1) | u32::from(has_failed);
-        next.again |= (state.failed_writes >> REVIEW_AFTER_FAILURE) & 1 == 1;
+        state.setbacks = (state.setbacks << 1) | u32::from(has_failed || has_lost);
+        next.again |= (state.setbacks >> REVIEW_AFTER_FAILURE) & 1 == 1;
         let is_alone = heard.iter().filter(|(_, it)| **it == Heard::Present).count() == 1;
         // Only the store can give the stopped tasks to those nodes, which need not wait for the others.
         next.again |= is_draining && is_alone && roll.is_cut;

@@ -43,6 +43,8 @@ pub(crate) struct Stored {
     ends_drain: bool,
     /// The peers whose links have come back since the feeder last reviewed claims.
     relinked: BTreeSet<SessionId>,
+    /// A task has lost to another claim since the last beat.
+    has_lost_task: bool,
     /// Leads the answers of writes back to the control loop.
     commands: mpsc::WeakSender<Command>,
     feeder: AbortOnDropHandle<()>,
@@ -78,6 +80,7 @@ impl Stored {
             freed,
             ends_drain: false,
             relinked: BTreeSet::new(),
+            has_lost_task: false,
             commands,
             feeder: AbortOnDropHandle::new(tokio::spawn(feeder.run())),
             _reader: AbortOnDropHandle::new(tokio::spawn(async move { reader.read_all().await })),
@@ -134,6 +137,11 @@ impl Control {
     /// A task has given up its slot, so the feeder may take more work.
     pub(super) fn tell_feeder_of_slot(&self) {
         self.external.iter().for_each(|stored| stored.freed.notify_one());
+    }
+
+    /// A task has stopped for another claim, whose node may never claim the row: it may have put the task to sleep.
+    pub(crate) fn tell_feeder_of_loss(&mut self) {
+        self.external.iter_mut().for_each(|stored| stored.has_lost_task = true);
     }
 
     /// The drain has nothing left to move. It ends now, or once the store has the last states.

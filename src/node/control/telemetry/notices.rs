@@ -106,7 +106,12 @@ impl Control {
                 NodeEvent::Unstoppable { name }
             }
             Notice::StepCut(cut) => self.on_step_cut(cut),
-            Notice::Ended { name, phase } => self.on_task_ended(name, &phase),
+            Notice::Ended { name, phase } => {
+                if phase == Phase::Superseded {
+                    self.tell_feeder_of_loss();
+                }
+                self.on_task_ended(name, &phase)
+            }
             Notice::Conflict { name, kept, stopped } => {
                 return self.on_conflict(name, kept, stopped);
             }
