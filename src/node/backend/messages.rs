@@ -19,8 +19,9 @@ use crate::task::yielding::{answered, yielding_since};
 
 /// How long a message waits before it is tried again: at first, and at most.
 const RETRY: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(50)];
-/// The interval at which a message asks the store to wake a task that no node has.
-const WAKE_AGAIN: Duration = Duration::from_millis(500);
+/// The shortest and the longest interval at which a message asks the store to wake a task that no node
+/// has. Between them it is a quarter of the wait so far, because callers pile up behind a queued task.
+const WAKE_AGAIN: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(4)];
 
 /// For how long a keyed call is repeated at most, and so for how long its task must keep the key.
 const REPEAT: Duration = Duration::from_secs(600);
@@ -153,7 +154,8 @@ async fn deliver(
         // Gossip does not report a retry or a later run on a node without a link.
         let may_be_stale = task.active().is_none() && backend.may_have_unlinked();
         if may_be_stale || matches!(taker, Taker::Unknown | Taker::Asleep) {
-            if woken.as_ref().is_none_or(|(_, asked)| asked.elapsed() >= WAKE_AGAIN)
+            let interval = (began.elapsed() / 4).clamp(WAKE_AGAIN[0], WAKE_AGAIN[1]);
+            if woken.as_ref().is_none_or(|(_, asked)| asked.elapsed() >= interval)
                 && let Some(answer) = backend.wake(task).await
             {
                 (woken, wait) = (Some((answer, Instant::now())), RETRY[0]);
