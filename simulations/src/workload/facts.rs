@@ -131,6 +131,8 @@ pub(super) struct Facts {
     /// A time at which the task had surely not started.
     pub(super) unstarted_at: Nanos,
     pub(super) first_step: Option<Nanos>,
+    /// When the other side of a partition began the run too. If that copy wins, its start counts.
+    pub(super) second_start: Option<Nanos>,
     /// The open step of each copy, and since when it does that.
     pub(super) open: BTreeMap<Life, (Activity, Nanos)>,
     /// The last step that has ended, and where.
@@ -203,7 +205,8 @@ impl Facts {
     /// The latest time at which the run times out. A retry lifts the limit, and a pause moves it.
     pub(super) fn deadline(&self) -> Option<Nanos> {
         let first_step = self.first_step.filter(|_| self.job.has_deadline && self.retries == 0)?;
-        self.pause_sent.is_none().then_some(first_step + nanos(RUN_TIMEOUT) + self.paused_for)
+        let start = self.second_start.unwrap_or(first_step);
+        self.pause_sent.is_none().then_some(start + nanos(RUN_TIMEOUT) + self.paused_for)
     }
 
     /// Whether the run can have timed out by now.

@@ -214,6 +214,9 @@ impl Model {
         let is_lax = self.is_lax();
         let task = self.tasks.entry(name.to_owned()).or_default();
         task.is_exempt |= is_lax && (task.first_step.is_none() || task.accepted.is_none());
+        if is_lax && task.is_exempt && task.first_step.is_some() && position == 0 {
+            task.second_start.get_or_insert(now);
+        }
         task.first_step.get_or_insert(now);
         (task.is_requeued, task.is_held) = (false, false);
         // In a partition, the step may be that of a second copy, while the first one naps on.
