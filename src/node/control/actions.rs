@@ -32,8 +32,23 @@ const LAST_WORDS: Duration = Duration::from_millis(100);
 impl Control {
     /// Carries out everything that has been decided.
     pub(crate) fn act(&mut self) {
+        let mut given_up = Vec::new();
         while let Some(action) = self.machine.poll() {
+            match &action {
+                Action::Publish(claim) if !claim.phase.is_held() => {
+                    given_up.push(claim.name.clone())
+                }
+                Action::Retract(name) => given_up.push(name.clone()),
+                _ => {}
+            }
             self.carry_out(action);
+        }
+        // An end that has not become the name's owner by now has lost. Another owner before that
+        // proves nothing: a run that finishes here wins over a copy that has taken it over.
+        for name in given_up {
+            if !self.machine.own(&name).is_some_and(|own| own.claim().phase.is_held()) {
+                self.board.tasks.run_ended(&name, false);
+            }
         }
     }
 
@@ -283,9 +298,8 @@ impl Control {
             let before = self.board.registry.get(name).and_then(|entry| entry.ran_on);
             self.telemetry.tally.owned(self.clock.boot(), name, claim, before.as_ref());
         }
-        match claim.filter(|claim| claim.session == self.me) {
-            Some(claim) if !claim.phase.is_terminal() => {}
-            own => self.board.tasks.run_ended(name, own.is_some()),
+        if claim.is_some_and(|claim| claim.session == self.me && claim.phase.is_terminal()) {
+            self.board.tasks.run_ended(name, true);
         }
         self.board.registry.set(name, claim, revision);
     }

@@ -212,3 +212,35 @@ async fn a_subscriber_that_began_while_cut_off_gets_the_events_from_before_a_tak
     plug.set_cut(false);
     assert_eq!(take(&mut events, 2).await.0, [1, 2]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_last_step_answers_when_its_end_wins_over_a_takeover() {
+    for heals_after in [0, 50, 150].map(Duration::from_millis) {
+        let (mut patient, plug) = (timing(), Plug::default());
+        (patient.silence_floor, patient.alone_after) =
+            (Duration::from_secs(15), Duration::from_secs(15));
+        patient.dead_node_grace = Duration::from_secs(60);
+        patient.address_book = Duration::from_secs(120);
+        let owner = Hotel::node("owner", None, None).task(Room).timing(patient);
+        let owner = ready(owner.network(Arc::new(plug.clone()))).await;
+        let room = owner.run::<Room>("room", false).await.unwrap();
+        let heir = ready(Hotel::node("heir", Some(&owner), None).task(Room)).await;
+        write(&room, Ask::Write(1)).await;
+        let mut events = room.subscribe().saved_only().await.unwrap();
+        plug.set_cut(true);
+        let host = || heir.get::<Room>("room").entry().map(|it| (it.session, it.state));
+        let taken_over = Some((heir.session().clone(), TaskState::Running));
+        until("the heir has it", || host() == taken_over).await;
+
+        // Without a link, the end waits for its replica while gossip brings the heir's claim.
+        let heal = async {
+            sleep(heals_after).await;
+            plug.datagrams.cut.store(false, Ordering::Relaxed);
+            sleep(Duration::from_secs(3)).await;
+            plug.set_cut(false);
+        };
+        let (answer, ()) = tokio::join!(write(&room, Ask::Last(2)), heal);
+        assert_eq!((answer, take(&mut events, 1).await.0), (vec![1, 2], vec![2]));
+        until("it has finished", || host().is_some_and(|it| it.1 == TaskState::Finished)).await;
+    }
+}
