@@ -56,7 +56,7 @@ struct State {
     synced_round: u64,
     /// The last round in which the task's own loop has answered.
     live_round: u64,
-    /// The last round whose answer was [`Origin::Current`]. Only that proves a rollback.
+    /// The last round whose answer was [`Origin::Current`] or [`Origin::Asleep`]. Only those prove a rollback.
     trusted_round: u64,
     end: Option<End>,
     readers: BTreeMap<u64, Place>,
@@ -73,7 +73,10 @@ enum Origin {
     Isolated,
     /// The last loop that gossip knows, which has ended.
     Stopped,
+    /// The row of a task that may be running.
     Row,
+    /// The row of a task that slept after the round had begun. No loop has a later saved event.
+    Asleep,
 }
 
 /// How a feed has ended.
@@ -152,7 +155,7 @@ impl Reader {
             }
         };
         let _ = timeout(SYNC, synced).await;
-        if buffer.read(|state| state.log.as_ref().is_some_and(lacks_saved)) {
+        if buffer.read(|state| state.end.is_none() && state.log.as_ref().is_some_and(lacks_saved)) {
             // That owner may have stopped since its answer, so only a new round proves the rollback.
             return node.feeds.join(node, task, place());
         }
@@ -205,6 +208,15 @@ impl Reader {
 }
 
 impl State {
+    /// Whether a reader has a position that the log lacks, and waits for the proof of a rollback.
+    fn awaits_proof(&self) -> bool {
+        let untrusting = self.readers.range(self.trusted_round + 1..);
+        let mut positions = untrusting.filter_map(|(_, place)| place.position);
+        self.log
+            .as_ref()
+            .is_some_and(|log| positions.any(|it| log.locate(it) != Located::Continues))
+    }
+
     /// Forgets the run's events, and begins with those of another run.
     fn change_run(&mut self, run: Uuid) {
         (self.run, self.log, self.saved, self.live_round) = (Some(run), None, 0, 0);
@@ -321,8 +333,13 @@ impl Buffer {
         let State { log, saved, live_round, trusted_round, readers, .. } = &mut *state;
         let before = log.as_ref().map(|log| (log.position(log.last()), *saved));
         let log = log.get_or_insert_default();
-        // A row may be older than what the readers have.
-        if origin == Origin::Row && !log.is_kept_by(&batch.page, log.last()) {
+        // A row may be older than what the readers have. After a failover, so may a sleeper's.
+        let must_keep = match origin {
+            Origin::Row => Some(log.last()),
+            Origin::Asleep => Some(*saved),
+            _ => None,
+        };
+        if must_keep.is_some_and(|number| !log.is_kept_by(&batch.page, number)) {
             return;
         }
         log.absorb(batch.page, 0, Time::ZERO);
@@ -333,6 +350,7 @@ impl Buffer {
         match origin {
             Origin::Current => (*live_round, *trusted_round) = (round, round),
             Origin::Isolated => *live_round = round,
+            Origin::Asleep => *trusted_round = round,
             Origin::Stopped | Origin::Row => {}
         }
         let mut wakers = Vec::new();

@@ -316,7 +316,10 @@ impl Source {
         if self.node.local.board.tasks.serves(&entry.session) == Some(false) {
             return Next::Rest;
         }
-        let waits = is_synced && self.buffer.read(|state| state.live_round == round);
+        let may_prove = !self.is_isolated(entry);
+        let is_current =
+            |state: &State| state.live_round == round && !(may_prove && state.awaits_proof());
+        let waits = is_synced && self.buffer.read(is_current);
         match timeout(RENEW, self.fetch(entry, waits)).await {
             Ok(Ok(batch)) => {
                 // Gossip is about to say what has become of a loop that has ended.
@@ -406,9 +409,12 @@ impl Source {
     async fn read_row(&mut self, row: &Summary, entry: Option<&Entry>, round: u64) -> Next {
         self.bind(row.run);
         (self.was_open, self.missing_since) = (true, None);
+        let origin =
+            if matches!(row.status, Status::Sleeping(_)) { Origin::Asleep } else { Origin::Row };
         // A loop's last batch does not suffice: after a stall, the tombstone of an earlier sleep can come last.
         let is_current = entry.is_some_and(|entry| self.has_row_of(entry))
             && self.buffer.read(|it| it.log.as_ref().is_some_and(|log| log.last() == it.saved))
+            && !self.buffer.read(State::awaits_proof)
             && !self.node.backend.may_have_unlinked()
             && !self.was_cut_off();
         let relinks = self.node.local.board.relinks();
@@ -418,7 +424,7 @@ impl Source {
         match timeout(STORE, self.node.backend.stored_checkpoint(&row.name, row.run)).await {
             Ok(Ok(Some((header, state)))) => {
                 let saved = self.buffer.read(|state| state.saved);
-                self.buffer.absorb(Batch::stored(header, state), round, Origin::Row);
+                self.buffer.absorb(Batch::stored(header, state), round, origin);
                 let sleeper = entry.filter(|it| it.state == TaskState::Waiting);
                 self.last = Some(Last::Row(sleeper.map(|it| (it.session.clone(), it.epoch))));
                 if self.buffer.read(|state| state.saved != saved) {
@@ -504,15 +510,21 @@ impl Source {
         if !batch.is_closed || batch.is_last || is_final {
             self.relinks = self.node.local.board.relinks();
         }
-        let is_own = entry.in_store && entry.session == self.node.local.session;
         let origin = match batch.is_closed {
             _ if is_final => Origin::Current,
             true => Origin::Stopped,
-            false if is_own && self.node.backend.is_unavailable() => Origin::Isolated,
+            false if self.is_isolated(entry) => Origin::Isolated,
             false => Origin::Current,
         };
         self.buffer.absorb(batch, round, origin);
         true
+    }
+
+    /// Whether the loop runs on this node, and the store could not report a successor.
+    fn is_isolated(&self, entry: &Entry) -> bool {
+        entry.in_store
+            && entry.session == self.node.local.session
+            && self.node.backend.is_unavailable()
     }
 
     /// Whether the last batch came from the end of the loop that `entry` names.

@@ -295,3 +295,25 @@ async fn a_stream_does_not_end_short_in_silence_when_the_next_run_follows_at_onc
     let is_told = matches!(update, Some(Update::Event { event: 1, .. } | Update::Lagged { .. }));
     assert!(is_told, "{update:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_subscriber_that_resumes_on_a_sleeping_room_learns_of_a_rollback() {
+    for has_other_subscriber in [false, true] {
+        let mut hotel = Hotel::new(true).await;
+        let room = hotel.open(false).await;
+        let mut events = room.subscribe().await.unwrap();
+        write(&room, Ask::Write(1)).await;
+        let to = take(&mut events, 1).await.1;
+        write(&room, Ask::Unsaved(2)).await;
+        let lost = take(&mut events, 1).await.1;
+        let _other = has_other_subscriber.then_some(events);
+        hotel.crash().await;
+        write(&room, Ask::Write(3)).await;
+        sleep(IDLE * 2).await;
+        assert_eq!(room.state(), Some(TaskState::Waiting));
+
+        let mut resumed = room.subscribe().after(lost).await.unwrap();
+        assert_eq!(next(&mut resumed).await, Some(Update::RolledBack { to }));
+        assert_eq!(take(&mut resumed, 1).await.0, [3]);
+    }
+}
