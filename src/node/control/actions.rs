@@ -36,7 +36,7 @@ impl Control {
         while let Some(action) = self.machine.poll() {
             match &action {
                 Action::Publish(claim) if !claim.phase.is_held() => {
-                    given_up.push(claim.name.clone())
+                    given_up.push(claim.name.clone());
                 }
                 Action::Retract(name) => given_up.push(name.clone()),
                 _ => {}

@@ -98,8 +98,8 @@ async fn a_node_that_has_missed_a_sleep_gets_the_later_events_and_drops_the_clai
 }
 
 async fn enqueue_in(node: &Node, delay: Duration) {
-    let mut how = crate::store::Enqueue::default();
-    how.not_before_ms = Some(crate::clock::Clock::wall_ms(&TokioClock) + delay.as_secs() * 1000);
+    let not_before_ms = Some(crate::clock::Clock::wall_ms(&TokioClock) + delay.as_secs() * 1000);
+    let how = crate::store::Enqueue { not_before_ms, ..Default::default() };
     node.enqueue::<Room>("room", false, how).await.unwrap();
 }
 
