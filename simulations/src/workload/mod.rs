@@ -233,7 +233,7 @@ impl Workload {
         let mut model = self.model();
         model.check_settled();
         for (subject, (second, requests)) in database.busiest_seconds() {
-            let most = REQUESTS_PER_SECOND + rooms::requests_for_messages(&subject);
+            let most = REQUESTS_PER_SECOND + model.rooms.requests_for_messages(&subject);
             model.findings.check(Invariant::W6, &subject, requests <= most, || {
                 format!("has sent the store {requests} requests in second {second}")
             });

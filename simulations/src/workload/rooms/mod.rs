@@ -23,7 +23,6 @@ pub(super) use self::client::Errand;
 use self::followers::Follower;
 pub(super) use self::kinds::{RunRoom, TaskRoom};
 use self::plan::Style;
-pub(super) use self::plan::requests_for_messages;
 use self::writes::Write;
 use super::model::Model;
 use super::{PATIENCE, SECOND};
@@ -35,6 +34,8 @@ use crate::verdict::Invariant;
 pub(super) struct Rooms {
     /// The rooms that have not been judged yet, by name.
     open: BTreeMap<String, Room>,
+    /// For each room, the most calls that were open at once.
+    most_calls: BTreeMap<String, usize>,
     /// The number of rooms so far.
     count: usize,
     rng: Option<SmallRng>,

@@ -39,13 +39,15 @@ pub(super) enum Style {
     Run,
 }
 
-/// The requests to the store that a task's messages may add in one second. Each message of a burst may
-/// read its sleeping room's row, wake the room, and have a commit of its own.
-pub(in crate::workload) fn requests_for_messages(task: &str) -> u32 {
-    if task.starts_with(PREFIX) { 3 * 2 * BURST as u32 } else { 0 }
-}
-
 impl Rooms {
+    /// The requests to the store that a task's messages may add in one second. Each message may start
+    /// or wake its room, read the room's row, and have a commit of its own. After a fault, the calls
+    /// of several bursts are open at once.
+    pub(in crate::workload) fn requests_for_messages(&self, task: &str) -> u32 {
+        let calls = self.most_calls.get(task).map_or(BURST, |most| BURST.max(*most));
+        if task.starts_with(PREFIX) { 3 * (calls + BURST) as u32 } else { 0 }
+    }
+
     pub(in crate::workload) fn draw(rng: &mut SmallRng, end: Nanos, has_jobs: bool) -> Self {
         let every = EVERY[usize::from(has_jobs)];
         Self { rng: Some(SmallRng::from_rng(rng)), end, every, ..Self::default() }

@@ -209,7 +209,11 @@ impl Model {
     ) {
         let (now, is_leaving) = (self.now(), self.rooms.leaving.contains(by));
         let Some(room) = self.rooms.open.get_mut(name) else { return };
+        let most = self.rooms.most_calls.entry(name.to_owned()).or_default();
+        *most = room.writes.iter().filter(|it| it.caller.is_some()).count().max(*most);
         let has_failed = room.has_failed(number);
+        let was_remote = room.entries.iter().any(|it| it.write == number && it.by != *by);
+        let may_be_cut_off = was_remote && self.health.is_partitioned;
         let write = &mut room.writes[number];
         write.caller = None;
         let is_right = match answer {
@@ -222,9 +226,11 @@ impl Model {
             }
             Err(MailError::Ended { .. }) if has_failed => true,
             Err(_) => {
-                // Keys end with the run.
+                // Keys end with the run. Only its last node keeps the last answers.
                 let is_repeat = write.sent.is_some_and(|(first, last)| first < last);
-                let has_ended = write.sort == Sort::Close && write.handled.is_some() && is_repeat;
+                let has_ended = write.sort == Sort::Close
+                    && write.handled.is_some()
+                    && (is_repeat || may_be_cut_off);
                 if !has_ended {
                     write.repeat(now + SECOND);
                 }
