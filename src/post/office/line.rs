@@ -15,16 +15,16 @@ use crate::post::losses::Loss;
 use crate::rules::ids::SessionId;
 use crate::rules::names::Scope;
 
-/// Of all messages from other nodes that wait for processes here, in bytes: what is over it is not taken in.
+/// The limit in bytes for all waiting messages from other nodes. Further messages are refused.
 const MEMORY: usize = 256 << 20;
 
-/// What any of them takes at least.
+/// The fewest bytes that a message counts for.
 const LEAST: u32 = 256;
 
 /// The longest letter that a node without `Feature::Serving` reads. It closes the link at a longer one.
 const OLD_MAX_LETTER: usize = 64 << 10;
 
-/// What all offices of a node have in common.
+/// The state that all offices of a node share.
 pub(super) struct Line {
     /// The way to other nodes, and who this one is. Letters to others are refused before it is there.
     pub(super) way: OnceLock<(SessionId, Mailer)>,
@@ -33,7 +33,7 @@ pub(super) struct Line {
     pub(super) calls: AtomicU64,
     /// See [`Windows`](crate::post::flow::Windows).
     pub(super) forgotten: Arc<AtomicU64>,
-    /// What is left of [`MEMORY`].
+    /// The unused part of [`MEMORY`].
     memory: Arc<Semaphore>,
     pub(super) context: Arc<Context>,
 }
@@ -70,7 +70,7 @@ impl Line {
             let (by, letter) = self.address(scope, (to, relay), letter)?;
             Ok(mailer.answer(&by, Class::Answer, letter))
         });
-        // Whoever waits for it learns that the link is broken, asks again, or waits in vain for as long as it wants to.
+        // If the answer is lost, the caller notices the broken link, asks again, or times out.
         let (loss, refusal) = match sent {
             Ok(Ok(())) => return,
             // The caller's node has gone, or will ask again.
@@ -103,7 +103,7 @@ impl Line {
         self.routes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Who passes on what is for a node, where no link leads there and that is known.
+    /// The relay for a node that has no link to this one, if a relay is known.
     pub(super) fn relay_to(&self, to: &SessionId) -> Option<SessionId> {
         self.routes().relay_to(to)
     }
@@ -166,7 +166,7 @@ impl Line {
         };
         let (class, call) = match letter {
             Letter::Post { call, .. } => (Class::Mail, call),
-            // What it asks for must not overtake what it asks about.
+            // The question must not overtake the casts that it asks about.
             Letter::Ask { .. } => (Class::Mail, None),
             _ => (Class::Answer, None),
         };
