@@ -99,6 +99,7 @@ impl Claims {
             .filter(|claim| {
                 claim.run == newest && (claim.phase.is_held() || claim.phase.is_terminal())
             })
+            .filter(|claim| !self.is_failure_below_release(claim))
             .max_by(|a, b| a.order(b))
             .or_else(|| {
                 let top = self.top()?;
@@ -107,6 +108,16 @@ impl Claims {
                     .max_by(|a, b| a.order(b))
                     .or(Some(top))
             })
+    }
+
+    /// Whether a later claim of a failed run was released. The run then continues (Rule 9), and needs its checkpoints.
+    fn is_failure_below_release(&self, claim: &Claim) -> bool {
+        let is_release = |other: &Claim| {
+            matches!(other.phase, Phase::Released | Phase::Transferred { .. })
+                && other.run == claim.run
+                && other.epoch > claim.epoch
+        };
+        claim.phase == Phase::Failed && self.iter().any(is_release)
     }
 
     /// The claim that a name stands for by now: the highest that holds it or has ended, and does not

@@ -825,6 +825,37 @@ fn a_takeover_without_a_state_continues_from_the_failure_that_it_revokes() {
     }
 }
 
+/// Rule 9: a paused task is claimed for its resume. The claimant steps back for the former owner, which is about to
+/// publish a failure. That owner revokes the failure for the claim, and hears of the release next.
+#[test]
+fn a_claim_that_is_released_above_a_failure_costs_no_state() {
+    let setup = Setup { timing: Timing { retention: S * 600, ..short() }, ..durable() };
+    for seed in 0..3 {
+        let (mut world, owner, others) = World::owned(seed, 3, &setup);
+        world.isolate(&owner);
+        world.want(&others[0], "a", Want::Pause);
+        world.run_for(S * 4);
+        let (_, done) = world.acknowledged[&name("a")];
+        world.failing.insert((name("a"), owner.clone()));
+        world.run_for(MS * 100);
+        world.failing.clear();
+        let healed = world.now;
+        world.heal();
+        let mut probe = world.clone();
+        while probe.claim_of(&owner, "a").unwrap().phase != Phase::Failed {
+            probe.run_for(MS / 10);
+        }
+        for lead in (0..12).map(|halves| MS / 2 * halves) {
+            let mut world = world.clone();
+            world.run_for(probe.now.since(healed) - lead);
+            world.want(&others[0], "a", Want::Run);
+            world.run_for(S * 8);
+            let from = world.since("a", healed).first().map(|first| first.from_seq);
+            assert!(from >= Some(done), "seed {seed}, {lead:?} before: from {from:?} of {done}");
+        }
+    }
+}
+
 /// Rule 9: until the owner has stepped over it, a failure above it is an end for nobody.
 #[test]
 fn a_failure_above_a_live_claim_is_told_to_nobody() {
