@@ -403,9 +403,10 @@ impl AsyncWrite for SimStream {
     ) -> Poll<io::Result<usize>> {
         let now = self.fabric.now();
         let mut state = self.fabric.lock();
-        let latency = state.latency();
-        let Some(pipe) = state.pipes.get_mut(&self.outgoing).filter(|pipe| !pipe.writer_gone)
-        else {
+        // A killed process can write while its tasks are dropped, in an order that no seed decides. It must draw nothing.
+        let is_open = state.pipes.get(&self.outgoing).is_some_and(|pipe| !pipe.writer_gone);
+        let latency = is_open.then(|| state.latency());
+        let (Some(latency), Some(pipe)) = (latency, state.pipes.get_mut(&self.outgoing)) else {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         };
         if pipe.reader_gone && !pipe.silent {
@@ -448,5 +449,32 @@ impl AsyncWrite for SimStream {
             state.finish(self.outgoing, now);
         }
         Poll::Ready(Ok(()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use tokio::io::AsyncWriteExt;
+
+    use super::*;
+    use crate::scenario::Weather;
+
+    #[test]
+    fn a_write_of_a_killed_process_changes_no_later_latency() {
+        let next_latency = |writes: usize| {
+            let fabric = Arc::new(Fabric::new(1, Weather::default(), Arc::default()));
+            let (killed, peer) = (Ipv4Addr::new(10, 0, 0, 1), ([10, 0, 0, 2], 7946).into());
+            let _listener = Acceptor::listen(&fabric, peer);
+            let Dialled::Connected(mut stream) = fabric.dial(killed, peer) else {
+                panic!("the peer listens");
+            };
+            fabric.exit(killed);
+            for _ in 0..writes {
+                assert!(matches!(stream.write(b"late").now_or_never(), Some(Err(_))));
+            }
+            fabric.lock().latency()
+        };
+        assert_eq!(next_latency(0), next_latency(1));
     }
 }
