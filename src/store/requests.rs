@@ -150,6 +150,10 @@ pub struct Offer {
 /// The right is valid while the record names this session and lease. It is also valid if the store
 /// has lost the claim, which means that the record's epoch belongs to an earlier generation and is
 /// not above this epoch.
+///
+/// A store should refuse a right whose epoch is of the present generation and below the record's,
+/// even if session and lease match. A delayed claim has then returned the record to a copy that
+/// was replaced. The epoch is zero in a release whose claim has had no answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Held {
     /// The value of [`Claim::lease`] in the claim.

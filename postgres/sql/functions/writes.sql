@@ -231,8 +231,8 @@ begin
             reply := (r.at, 'holds', t.epoch, null, null, null, null, null);
         elsif (case
             when r.lease is null then same_generation and t.held and r.op <> 'cancelled'
-            -- A claim after a sleep may have the same lease as the claim before.
-            when is_owner then r.op = 'sleep' and r.epoch >> 40 = generation and r.epoch < t.epoch
+            -- A claim after a sleep, or a delayed one, may have the same lease as the claim before.
+            when is_owner then r.epoch >> 40 = generation and r.epoch < t.epoch
             else (t.owner, t.lease) is distinct from (me, r.lease) and (same_generation or t.epoch > r.epoch)
         end) then
             reply.answer := 'held';

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use handover::store::{
-    Action, Answer, Change, Checkpoint, Command, End, Enqueue, Filter, Held, Ledger, Poll, Sleep,
-    State, Store, Work, Write,
+    Action, Answer, Change, Checkpoint, Command, End, Enqueue, Filter, Held, Ledger, MemoryStore,
+    Poll, Sleep, State, Store, Work, Write,
 };
 use handover::{Kind, Name};
 use handover_postgres::Postgres;
@@ -98,6 +98,35 @@ async fn review_recovers_a_sleeper_that_a_delayed_claim_has_taken() {
         write(&store, claimant, claim(None)).await;
         let review = Poll { beat: true, again: true, ..room(9) };
         assert_eq!(store.assign(claimant, &review).await.unwrap().polled.runs.len(), 1);
+    }
+}
+
+/// Another session has run the task meanwhile. The first copy knows nothing of that state.
+#[needs::postgres]
+#[tokio::test]
+async fn delayed_claim_does_not_renew_the_right_of_a_replaced_copy() {
+    let server = Server::new().await;
+    let (postgres, memory) = (server.store().await, MemoryStore::default());
+    for store in [&postgres as &dyn Store, &memory] {
+        let name = Name::new("t").unwrap();
+        let send = async |session, change| {
+            let write = Write { name: name.clone(), run: Uuid::max(), change };
+            store.write(session, &[write]).await.unwrap().remove(0)
+        };
+        let state = |text: &'static str| Checkpoint { seq: 1, bytes: text.into() };
+        let replaced = Held { lease: 1, epoch: epoch(send("a", claim(None)).await) };
+        let held = Held { lease: 1, epoch: epoch(send("b", claim(Some("a"))).await) };
+        let sleep = Action::Sleep(Sleep::new(held, state("acknowledged"), Duration::MAX));
+        let command = Command::new(name.clone(), Uuid::max(), sleep);
+        store.ledger().unwrap().apply("b", &[command]).await.unwrap();
+        send("a", claim(None)).await;
+
+        let keep = Change::Keep { held: replaced, checkpoint: Some(state("old")), release: false };
+        for change in [keep, finish(replaced)] {
+            assert_eq!(send("a", change).await, Answer::HeldBy("a".into()));
+        }
+        let answer = send("b", claim(None)).await;
+        assert!(matches!(answer, Answer::HoldsFrom(_, it) if it == Some(state("acknowledged"))));
     }
 }
 

@@ -169,14 +169,10 @@ impl Tables {
 
     fn sleep(&mut self, me: &str, name: &Name, sleep: &Sleep) -> Answer {
         let Some(row) = self.rows.get_mut(name) else { return Answer::OtherRun };
-        if let Some((_, last)) = row.sure_owner(&self.epochs).filter(|(by, _)| by == me) {
-            if row.lease_is_void {
-                return Answer::Holds(last.epoch);
-            }
-            // A claim after the sleep may have the same lease as the claim before.
-            if self.epochs.is_present(sleep.held.epoch) && sleep.held.epoch < last.epoch {
-                return Answer::HeldBy(me.to_owned());
-            }
+        if let Some((_, last)) = row.sure_owner(&self.epochs).filter(|(by, _)| by == me)
+            && row.lease_is_void
+        {
+            return Answer::Holds(last.epoch);
         }
         let epoch = match row.confirm(me, sleep.held, &mut self.epochs) {
             Ok(epoch) => epoch,

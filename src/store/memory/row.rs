@@ -323,7 +323,13 @@ impl Row {
             return Err(Answer::Ended(end.clone(), None));
         }
         let is_sure = self.sure_owner(epochs).is_some();
+        // A release has no epoch while its claim is unanswered.
+        let is_comparable = epochs.is_present(mine.epoch) && mine.epoch != Epoch::default();
         let epoch = match &self.owner {
+            // A claim after a sleep, or a delayed one, may have the same lease as the claim before.
+            Some((by, held)) if is_comparable && held.epoch > mine.epoch => {
+                return Err(Answer::HeldBy(by.clone()));
+            }
             Some((by, held)) if by == me && held.lease == mine.lease && !self.lease_is_void => {
                 if is_sure {
                     held.epoch
