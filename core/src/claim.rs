@@ -401,6 +401,11 @@ impl Claim {
         higher.run > self.run && higher.run.number == number && number < u64::MAX
     }
 
+    /// Whether this run has begun, and is a later job than that of `other` (Rule 8).
+    pub const fn succeeds(&self, other: &Self) -> bool {
+        self.checkpointed && self.run.number > other.run.number
+    }
+
     /// Whether this merely asks for the job that `other` has a checkpoint of, from before a restart (Rule 14).
     pub fn yields_to(&self, other: &Self) -> bool {
         other.checkpointed && self.run != other.run && self.never_began(other.run)

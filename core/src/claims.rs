@@ -104,7 +104,7 @@ impl Claims {
             .or_else(|| {
                 let top = self.top()?;
                 self.iter()
-                    .filter(|claim| claim.phase.has_begun())
+                    .filter(|claim| claim.phase.has_begun() && !top.succeeds(claim))
                     .max_by(|a, b| a.order(b))
                     .or(Some(top))
             })

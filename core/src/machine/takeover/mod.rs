@@ -137,7 +137,8 @@ impl Task {
         };
         let top = claims().max_by(|a, b| a.order(b))?;
         // A run that was only asked for, or that its node has let go of, does not come before one that was at work.
-        let at_work = |c: &&Claim| c.run != top.run && c.phase.has_begun();
+        // A dead node's claim of an earlier job only looks as if it were.
+        let at_work = |c: &&Claim| c.run != top.run && c.phase.has_begun() && !top.succeeds(c);
         let at_work = claims().filter(|c| !top.has_won() && at_work(c));
         let top = at_work.max_by(|a, b| a.order(b)).unwrap_or(top);
         if self.claims.ended().is_some() || self.kept_end(env, top).is_some() {

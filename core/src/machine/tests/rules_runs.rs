@@ -613,3 +613,26 @@ fn a_call_whose_answer_is_lost_is_told_of_the_run_that_has_started() {
     assert_eq!(world.runner("a"), worker);
     assert!(matches!(world.nodes[&front].replies.get(&call), Some(Ok(_))));
 }
+
+/// Rule 8: the dead node's claim says that the first run still runs.
+#[test]
+fn a_released_run_is_taken_over_although_a_node_died_in_the_run_before() {
+    for seed in 0..4 {
+        let (mut world, owner, _) = World::owned(seed, 4, &Setup::default());
+        world.crash(&owner);
+        world.run_for(S * 15);
+        let taker = world.runner("a");
+        world.want(&taker, "a", Want::Cancel);
+        world.run_for(S * 5);
+        world.start_kind(&taker, "a", "count", true);
+        world.run_for(S * 5);
+        let second = world.runner("a");
+        let run = world.claim_of(&second, "a").unwrap().run;
+        world.drain(&second, Duration::ZERO);
+        world.give(&second, Event::DrainNow);
+        world.run_for(S * 10);
+        let on = world.running("a");
+        assert!(on.len() == 1 && on[0] != second, "seed {seed}: {on:?}");
+        assert_eq!(world.claim_of(&on[0], "a").unwrap().run, run, "seed {seed}");
+    }
+}
