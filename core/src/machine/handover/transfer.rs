@@ -96,6 +96,16 @@ impl Task {
             && self.candidates(env, &local.spec, version, &hand.tried).is_empty()
     }
 
+    /// Raises the epoch above that of an open offer. The target releases its claim once the offer is withdrawn, and a
+    /// failure below that release would be no end (Rule 9).
+    pub(crate) fn outrank_offer(&mut self, env: &mut Env) {
+        let Some(local) = &mut self.local else { return };
+        if let Some(hand) = &local.hand {
+            local.draft.epoch = hand.epoch.next();
+            self.publish(env);
+        }
+    }
+
     /// Takes an open offer back.
     pub(crate) fn withdraw_offer(&mut self, env: &mut Env) {
         let Some(local) = &mut self.local else { return };

@@ -58,6 +58,26 @@ fn a_run_whose_retries_ran_out_goes_on_from_its_last_state_when_somebody_retries
     }
 }
 
+/// Rule 9: the target of the withdrawn offer releases a claim with a higher epoch than the owner's.
+#[test]
+fn a_run_that_fails_in_its_last_step_before_a_handover_stays_failed() {
+    for seed in 0..6 {
+        let (mut world, owner, others) = World::owned(seed, 3, &durable());
+        world.run_for(Duration::from_millis(seed * 8));
+        world.failing.insert((name("a"), owner.clone()));
+        match seed % 2 {
+            0 => world.drain(&owner, S * 25),
+            _ => drop(world.move_to(&owner, "a", &others[0].node)),
+        }
+        world.run_for(S * 3);
+        world.failing.clear();
+        let [only] = &world.stretches[..] else { panic!("seed {seed}: {:?}", world.stretches) };
+        let done = only.to_seq;
+        assert_eq!(world.owner(&others[1], "a").unwrap().phase, Phase::Failed, "seed {seed}");
+        assert_goes_on(&mut world, &others[1], done, &format!("seed {seed}"));
+    }
+}
+
 #[test]
 fn pause_that_came_too_late_for_the_last_attempt_does_not_stop_the_retry() {
     for seed in 0..4 {
