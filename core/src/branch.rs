@@ -240,6 +240,10 @@ pub struct Header {
     /// The wait before the next step. A node of 466079c or older drops it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wait: Option<Wait>,
+    /// The `Step::Wait` in which the run has failed. A retry ignores it, and a revoked failure continues it (Rule 9).
+    /// A node of 0.2.0 or older drops it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ended_wait: Option<Wait>,
     /// The signals that the state has read or waits for. A node of 466079c or older drops them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signals: Option<Arc<Marks>>,
@@ -279,6 +283,7 @@ impl PartialEq for Header {
             progress,
             start: _,
             wait: _,
+            ended_wait: _,
             signals: _,
             trail: _,
             children: _,

@@ -48,6 +48,7 @@ pub(crate) fn header(task: &str, epoch: u64, seq: u64, writer: &str, state: &[u8
         progress: None,
         start: None,
         wait: None,
+        ended_wait: None,
         signals: None,
         trail: None,
         children: None,

@@ -136,10 +136,12 @@ impl Line {
         self.wait = Some((wait, wall_ms));
     }
 
-    /// Takes the wait out of the kept state, so that a retry of the run begins at once.
-    pub(crate) const fn drop_wait(&mut self) {
-        if let Some((header, _)) = &mut self.kept {
-            header.wait = None;
+    /// Ends the wait of the kept state, so that a retry of the run begins at once.
+    pub(crate) fn drop_wait(&mut self) {
+        if let Some((header, _)) = &mut self.kept
+            && let Some(wait) = header.wait.take()
+        {
+            header.ended_wait = (!wait.is_backoff && wait.failed == 0).then_some(wait);
         }
     }
 
@@ -180,6 +182,7 @@ impl Line {
             progress,
             start: self.start,
             wait: self.wait.map(|(wait, _)| wait),
+            ended_wait: None,
             signals: None,
             trail: None,
             children: None,

@@ -28,6 +28,7 @@ fn first(epoch: u64, by: u8, seq: u64) -> Header {
         progress: None,
         start: None,
         wait: None,
+        ended_wait: None,
         signals: None,
         trail: None,
         children: None,

@@ -53,6 +53,7 @@ fn checkpoint_headers_are_read_and_written_alike() {
     let header = Header {
         start: Some(RunStart { unix_ms: 4, retried: true }),
         wait: Some(Wait { ms: 9000, listens: true, failed: 3, is_backoff: false }),
+        ended_wait: None,
         signals: Some(Arc::new(Marks { read: vec![-1], again: vec![2], awaited: vec![name("s")] })),
         trail: Some(Arc::new(Trail(vec![step]))),
         children: None,

@@ -385,6 +385,7 @@ mod tests {
             progress: Some(Progress { done: 1, total: 2, note: text(note) }),
             start: None,
             wait: None,
+            ended_wait: None,
             signals: None,
             trail: None,
             children: None,

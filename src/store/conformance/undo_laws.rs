@@ -135,6 +135,7 @@ impl Case<'_> {
             progress: None,
             start: None,
             wait: None,
+            ended_wait: None,
             signals: None,
             trail: None,
             children: None,

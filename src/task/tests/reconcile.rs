@@ -64,6 +64,7 @@ fn branch(by: &str, epoch: u64, seq: u64, done: Option<u64>, state: Vec<u8>) -> 
         state_version: 2,
         start: None,
         wait: None,
+        ended_wait: None,
         signals: None,
         trail: None,
         children: None,

@@ -93,10 +93,12 @@ async fn endless_wait_ends_at_the_run_timeout_and_leaves_no_wait_for_a_retry() {
         header.wait,
         Some(Wait { ms: u64::MAX, listens: false, failed: 0, is_backoff: false })
     );
+    let wait = header.wait;
     world.resume(2, header, state);
     let Event::Ended { last: Some(last), .. } = world.last().await else { panic!() };
     assert_about(steps.all()[0].elapsed(), HOUR / 2);
-    assert_eq!(crate::task::unpack_last(&last).unwrap().unwrap().0.wait, None);
+    let (last, _) = crate::task::unpack_last(&last).unwrap().unwrap();
+    assert_eq!((last.wait, last.ended_wait), (None, wait));
 }
 
 #[tokio::test(start_paused = true)]

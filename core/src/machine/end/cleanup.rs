@@ -245,6 +245,7 @@ impl Task {
             return;
         }
         if let Some(spec) = self.spec_of(header.run).filter(|_| header.describes(&state)).cloned() {
+            let header = Header { wait: header.ended_wait, ended_wait: None, ..header };
             self.keep(env, &spec, header, state, None);
             self.keep_run(env);
         }

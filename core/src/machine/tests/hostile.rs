@@ -69,6 +69,7 @@ fn header() -> impl Strategy<Value = Header> {
             progress: None,
             start: None,
             wait: None,
+            ended_wait: None,
             signals: None,
             trail: None,
             children: None,

@@ -7,6 +7,7 @@ use uuid::Uuid;
 
 use super::rules_claims::{publish, run, short};
 use super::world::{Disk, MS, Setup, World, name};
+use crate::branch::Wait;
 use crate::claim::{Claim, Phase, Want};
 use crate::ids::{NodeId, SessionId};
 use crate::io::{Event, Notice};
@@ -854,6 +855,22 @@ fn a_claim_that_is_released_above_a_failure_costs_no_state() {
             assert!(from >= Some(done), "seed {seed}, {lead:?} before: from {from:?} of {done}");
         }
     }
+}
+
+/// Rule 9: only a retry ends the wait in which a run has timed out.
+#[test]
+fn a_revoked_failure_continues_its_wait() {
+    let (mut world, owner, _) = World::owned(1, 1, &durable());
+    let newest = |world: &World| {
+        let runs = world.nodes[&owner].disk.runs.values();
+        runs.flat_map(|run| &run.checkpoints).max_by_key(|(it, _)| it.position).unwrap().clone()
+    };
+    let (mut header, state) = newest(&world);
+    let wait = Some(Wait::new(S * 60, false));
+    (header.position.seq, header.ended_wait) = (1000, wait);
+    world.give(&owner, Event::LoadedLastState { header, state });
+    world.run_for(MS * 5);
+    assert_eq!(newest(&world).0.wait, wait);
 }
 
 /// Rule 9: until the owner has stepped over it, a failure above it is an end for nobody.

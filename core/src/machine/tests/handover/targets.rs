@@ -117,6 +117,7 @@ fn a_receiver_that_cannot_run_it_after_all_refuses_before_the_task_stops() {
         progress: None,
         start: None,
         wait: None,
+        ended_wait: None,
         signals: None,
         trail: None,
         children: None,

@@ -295,6 +295,7 @@ impl Cluster {
             progress: Some(Progress { done: copy.seq, total: 100, note: String::new() }),
             start: None,
             wait: None,
+            ended_wait: None,
             signals: None,
             trail: None,
             children: None,

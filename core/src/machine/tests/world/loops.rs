@@ -196,6 +196,7 @@ impl World {
             progress: Some(Progress { done: task.seq, total: task.goal, note: String::new() }),
             start: None,
             wait: None,
+            ended_wait: None,
             signals: None,
             trail: None,
             attachment: None,
