@@ -417,7 +417,13 @@ impl Task {
     }
 
     /// Runs it: the claim says so first (L6).
-    pub(crate) fn start(&mut self, env: &mut Env, from: io::Origin) {
+    pub(crate) fn start(&mut self, env: &mut Env, mut from: io::Origin) {
+        // A retry ends every earlier wait, also in the copy of a node that had not heard of the retry.
+        if let io::Origin::Checkpoint { header, .. } = &mut from
+            && self.claims.retried(header.run) >= Some(header.position.epoch)
+        {
+            (header.wait, header.ended_wait) = (None, None);
+        }
         let header = from.header().cloned();
         let Some(local) = &self.local else { return };
         // Others may know of later owners than I did when I claimed it: what is written from now on must

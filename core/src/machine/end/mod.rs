@@ -227,7 +227,7 @@ impl Task {
     /// Ends a run here: stored and replicated first, published and told then.
     pub(crate) fn end(&mut self, env: &mut Env, phase: Phase, output: Option<Bytes>, note: String) {
         if phase == Phase::Failed {
-            self.outrank_offer(env);
+            self.outrank_offers(env);
         }
         self.withdraw_offer(env);
         // Or another node's run would go on to do the same again. What has failed here may not fail there (Rule 9).

@@ -96,12 +96,15 @@ impl Task {
             && self.candidates(env, &local.spec, version, &hand.tried).is_empty()
     }
 
-    /// Raises the epoch above that of an open offer. The target releases its claim once the offer is withdrawn, and a
-    /// failure below that release would be no end (Rule 9).
-    pub(crate) fn outrank_offer(&mut self, env: &mut Env) {
+    /// Raises the epoch above this node's offers: the open one, and those whose targets have released their claims. A
+    /// failure below such a release would be no end (Rule 9).
+    pub(crate) fn outrank_offers(&mut self, env: &mut Env) {
         let Some(local) = &mut self.local else { return };
-        if let Some(hand) = &local.hand {
-            local.draft.epoch = hand.epoch.next();
+        let is_release = |it: &&Claim| it.run == local.draft.run && it.phase == Phase::Released;
+        let released = self.claims.iter().filter(is_release).map(|it| it.epoch);
+        let highest = released.chain(local.hand.as_ref().map(|hand| hand.epoch)).max();
+        if let Some(highest) = highest.filter(|it| *it > local.draft.epoch) {
+            local.draft.epoch = highest.next();
             self.publish(env);
         }
     }

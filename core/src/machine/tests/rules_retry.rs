@@ -2,8 +2,11 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use super::rules_claims::short;
-use super::world::{Disk, Setup, Trip, World, name};
+use super::world::{Disk, MS, Setup, Trip, World, name};
+use crate::branch::{Header, Wait};
 use crate::claim::{Desired, Phase, Want};
 use crate::ids::SessionId;
 use crate::io::{Action, CallError, Event};
@@ -61,13 +64,19 @@ fn a_run_whose_retries_ran_out_goes_on_from_its_last_state_when_somebody_retries
 /// Rule 9: the target of the withdrawn offer releases a claim with a higher epoch than the owner's.
 #[test]
 fn a_run_that_fails_in_its_last_step_before_a_handover_stays_failed() {
-    for seed in 0..6 {
+    for seed in 0..9 {
         let (mut world, owner, others) = World::owned(seed, 3, &durable());
-        world.run_for(Duration::from_millis(seed * 8));
+        world.run_for(MS * 4 * seed as u32);
         world.failing.insert((name("a"), owner.clone()));
-        match seed % 2 {
+        match seed % 3 {
             0 => world.drain(&owner, S * 25),
-            _ => drop(world.move_to(&owner, "a", &others[0].node)),
+            1 => drop(world.move_to(&owner, "a", &others[0].node)),
+            // The drain withdraws the offer before the step ends.
+            _ => {
+                world.drain(&owner, S * 25);
+                world.run_for(MS * 5);
+                world.give(&owner, Event::DrainNow);
+            }
         }
         world.run_for(S * 3);
         world.failing.clear();
@@ -76,6 +85,21 @@ fn a_run_that_fails_in_its_last_step_before_a_handover_stays_failed() {
         assert_eq!(world.owner(&others[1], "a").unwrap().phase, Phase::Failed, "seed {seed}");
         assert_goes_on(&mut world, &others[1], done, &format!("seed {seed}"));
     }
+}
+
+/// A holder of the failure can hear of the claim before it hears of the retry, and then restores the wait.
+#[test]
+fn a_retried_run_continues_no_wait_from_before_its_failure() {
+    let (mut world, owner, others, _) = failed(0, &durable());
+    let ends = world.nodes[&owner].disk.runs.values().filter_map(|run| run.end.clone()?.1);
+    let (header, state): (Header, Bytes) = rmp_serde::from_slice(&ends.last().unwrap()).unwrap();
+    let (run, wait) = (header.run, Some(Wait::new(Wait::ENDLESS, false)));
+    let last = Some((Header { wait, ..header }, state));
+    world.give(&others[0], Event::Retry { call: 0, name: name("a"), run, last });
+    world.run_until(S, "runs", |world| !world.running("a").is_empty());
+    let machine = &world.nodes[&others[0]].machine;
+    let resumed = machine.at("a").local.as_ref().unwrap().latest.as_ref().unwrap();
+    assert_eq!(resumed.wait, None);
 }
 
 #[test]
