@@ -140,7 +140,8 @@ impl Reader {
         let buffer = &reader.feed.buffer;
         // An owner that has just woken from a stall lacks the saved events of its successor.
         let lacks_saved = |log: &Log| {
-            saved_only && after.is_some_and(|it| matches!(log.locate(it), Located::RolledBack(_)))
+            let located = after.filter(|it| !log.is_of_another_run(*it)).map(|it| log.locate(it));
+            saved_only && matches!(located, Some(Located::RolledBack(_) | Located::Lagged(None)))
         };
         let is_ready = |state: &State| {
             state.synced_round >= reader.round && !state.log.as_ref().is_some_and(lacks_saved)
