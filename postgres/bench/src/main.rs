@@ -5,11 +5,13 @@
 //! cd postgres/bench; SERVER=postgres://postgres@127.0.0.1:5432 cargo run --release -- [PART[=SIZE]]...
 //! ```
 //!
-//! Without arguments, all parts run. `--features all-peers` adds apalis and `underway` to `queues`.
+//! Without arguments, all parts run. `--features all-peers` adds apalis and `underway` to the `queues` parts.
 //!
 //! | part | measures | default size |
 //! |---|---|---|
 //! | `queues` | latency, and jobs a second with concurrent inserts and from a filled queue | 3 rounds |
+//! | `queues-delayed` | the same, if each answer of the database takes 1 ms longer | 3 rounds |
+//! | `queues-three` | the same with three workers, without and with that delay | 3 rounds |
 //! | `snapshot` | jobs a second beside an open snapshot | 600 seconds for each system |
 //! | `commits` | the user's commits that start a task, with and without `NOTIFY` | |
 //! | `churn` | rate, memory and drain of three nodes that run short tasks | 1,000,000 tasks |
@@ -25,6 +27,7 @@ mod checkpoint;
 mod cluster;
 mod commits;
 mod console;
+mod delay;
 mod flows;
 mod gaps;
 mod lifecycle;
@@ -36,8 +39,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use handover_postgres::tokio_postgres::{self, Client, NoTls};
 
-const PARTS: [&str; 11] = [
+const PARTS: [&str; 13] = [
     "queues",
+    "queues-delayed",
+    "queues-three",
     "snapshot",
     "commits",
     "churn",
@@ -50,14 +55,19 @@ const PARTS: [&str; 11] = [
     "console",
 ];
 
+/// A round trip to a database in another zone of the same region.
+const DELAY: Duration = Duration::from_millis(1);
+
 #[tokio::main]
 async fn main() -> Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     match arguments[..] {
         ["node", url, ref seed @ ..] => return cluster::node(url, seed.first().copied()).await,
-        ["system", name] => return queues::measure(name).await,
-        ["system", name, seconds] => return queues::beside_snapshot(name, seconds.parse()?).await,
+        ["system", name, workers] => return queues::measure(name, workers.parse()?).await,
+        ["beside-snapshot", name, seconds] => {
+            return queues::beside_snapshot(name, seconds.parse()?).await;
+        }
         _ => {}
     }
     for argument in if arguments.is_empty() { &PARTS[..] } else { &arguments } {
@@ -66,7 +76,12 @@ async fn main() -> Result<()> {
             None => (*argument, None),
         };
         match part {
-            "queues" => queues::compare(size.unwrap_or(3)).await?,
+            "queues" => queues::compare(size.unwrap_or(3), 1, None).await?,
+            "queues-delayed" => queues::compare(size.unwrap_or(3), 1, Some(DELAY)).await?,
+            "queues-three" => {
+                queues::compare(size.unwrap_or(3), 3, None).await?;
+                queues::compare(size.unwrap_or(3), 3, Some(DELAY)).await?;
+            }
             "snapshot" => queues::compare_beside_snapshot(size.unwrap_or(600)).await?,
             "commits" => commits::compare().await?,
             "churn" => lifecycle::churn(size.unwrap_or(1_000_000)).await?,
@@ -89,9 +104,13 @@ async fn connect(url: &str) -> Result<Client> {
     Ok(client)
 }
 
+fn server() -> Result<String> {
+    std::env::var("SERVER").context("set SERVER, a URL without a database")
+}
+
 /// The URL of an empty database.
 async fn fresh_database(name: &str) -> Result<String> {
-    let server = std::env::var("SERVER").context("set SERVER, a URL without a database")?;
+    let server = server()?;
     let admin = connect(&format!("{server}/postgres")).await?;
     admin.batch_execute(&format!("drop database if exists bench_{name} with (force)")).await?;
     admin.batch_execute(&format!("create database bench_{name}")).await?;

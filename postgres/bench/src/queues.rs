@@ -1,5 +1,5 @@
-//! Every system is asked for the same: jobs that do nothing, each inserted in a transaction of its own, with one worker process
-//! that runs a hundred at once.
+//! Every system is asked for the same: jobs that do nothing, each inserted in a transaction of its own, with workers that
+//! each run a hundred at once.
 
 use std::time::{Duration, Instant};
 
@@ -11,30 +11,37 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::systems::{self, Began, NAMES, System};
-use crate::{connect, fresh_database, spread};
+use crate::{connect, delay, fresh_database, server, spread};
 
 const ONE_BY_ONE: u32 = 200;
 const MANY: u32 = 5000;
 pub(crate) const PRODUCERS: usize = 16;
 
-/// Each system runs in a process of its own.
-pub(crate) async fn compare(rounds: u64) -> Result<()> {
+/// Each system runs in a process of its own, with all its workers.
+pub(crate) async fn compare(rounds: u64, workers: usize, delay: Option<Duration>) -> Result<()> {
+    println!("workers: {workers}, delay: {:?}", delay.unwrap_or_default());
+    let server = server()?;
+    let server = match delay {
+        Some(delay) => delay::in_front_of(&server, delay)?,
+        None => server,
+    };
     for name in NAMES.repeat(rounds as usize) {
-        in_process(&[name], 120).await?;
+        in_process(&server, ["system", name, &workers.to_string()], 120).await?;
     }
     Ok(())
 }
 
 pub(crate) async fn compare_beside_snapshot(seconds: u64) -> Result<()> {
     for name in ["handover", "river"] {
-        in_process(&[name, &seconds.to_string()], seconds + 60).await?;
+        in_process(&server()?, ["beside-snapshot", name, &seconds.to_string()], seconds + 60)
+            .await?;
     }
     Ok(())
 }
 
-async fn in_process(arguments: &[&str], seconds: u64) -> Result<()> {
-    let (name, mut process) = (arguments[0], Command::new(std::env::current_exe()?));
-    let status = process.arg("system").args(arguments).kill_on_drop(true).status();
+async fn in_process(server: &str, arguments: [&str; 3], seconds: u64) -> Result<()> {
+    let (name, mut process) = (arguments[1], Command::new(std::env::current_exe()?));
+    let status = process.env("SERVER", server).args(arguments).kill_on_drop(true).status();
     match timeout(Duration::from_secs(seconds), status).await {
         Ok(status) => ensure!(status?.success(), "{name} has failed"),
         Err(_) => println!("{name}: not done after {seconds} s"),
@@ -42,7 +49,7 @@ async fn in_process(arguments: &[&str], seconds: u64) -> Result<()> {
     Ok(())
 }
 
-/// A system with its worker, on an empty database.
+/// A system with its workers, on an empty database.
 struct Bench {
     system: System,
     db: Client,
@@ -51,11 +58,11 @@ struct Bench {
 }
 
 impl Bench {
-    async fn start(name: &str) -> Result<Self> {
+    async fn start(name: &str, workers: usize) -> Result<Self> {
         let url = fresh_database("queue").await?;
         let ((times, beginnings), is_open) = (mpsc::unbounded_channel(), watch::Sender::new(true));
-        let system =
-            systems::start(name, &url, Began { times, is_open: is_open.subscribe() }).await?;
+        let began = Began { times, is_open: is_open.subscribe() };
+        let system = systems::start(name, &url, began, workers).await?;
         sleep(Duration::from_secs(1)).await;
         Ok(Self { system, db: connect(&url).await?, beginnings, is_open })
     }
@@ -79,8 +86,8 @@ impl Bench {
     }
 }
 
-pub(crate) async fn measure(name: &str) -> Result<()> {
-    let (mut bench, mut waits) = (Bench::start(name).await?, Vec::new());
+pub(crate) async fn measure(name: &str, workers: usize) -> Result<()> {
+    let (mut bench, mut waits) = (Bench::start(name, workers).await?, Vec::new());
     for id in 0..ONE_BY_ONE {
         sleep(Duration::from_millis(20)).await;
         (bench.system.insert)(id).await?;
@@ -105,7 +112,7 @@ pub(crate) async fn measure(name: &str) -> Result<()> {
 
 /// Inserts jobs as fast as the worker begins them, while a transaction prevents vacuum.
 pub(crate) async fn beside_snapshot(name: &str, seconds: u64) -> Result<()> {
-    let Bench { system, db, mut beginnings, is_open: _is_open } = Bench::start(name).await?;
+    let Bench { system, db, mut beginnings, is_open: _is_open } = Bench::start(name, 1).await?;
     db.batch_execute(&format!("begin isolation level repeatable read; {}", system.finished))
         .await?;
     let backlog = Semaphore::new(MANY as usize);

@@ -1,4 +1,4 @@
-//! Each system with its worker, set up to react as fast as its settings allow.
+//! Each system with its workers, set up to react as fast as its settings allow.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -47,12 +47,23 @@ struct Nothing {
     id: u32,
 }
 
-pub(crate) async fn start(name: &str, url: &str, began: Began) -> Result<System> {
+pub(crate) async fn start(name: &str, url: &str, began: Began, workers: usize) -> Result<System> {
+    if name == "handover" {
+        return handover(url, began, workers).await;
+    }
+    for worker in 1..workers {
+        peer(name, url, began.clone(), worker).await?;
+    }
+    peer(name, url, began, 0).await
+}
+
+/// Starts one worker, which outlives the result.
+async fn peer(name: &str, url: &str, began: Began, worker: usize) -> Result<System> {
+    let id = format!("bench-{worker}");
     match name {
-        "handover" => handover(url, began).await,
-        "river" => river(url, began).await,
+        "river" => river(url, began, id).await,
         #[cfg(feature = "all-peers")]
-        "apalis" => apalis(url, began).await,
+        "apalis" => apalis(url, began, id).await,
         #[cfg(feature = "all-peers")]
         "underway" => underway(url, began).await,
         _ => bail!("no system is called {name}"),
@@ -79,17 +90,25 @@ impl handover::Task for Note {
 }
 
 /// Through connections of the user's, as the peers insert; `Node::enqueue` would write in batches.
-async fn handover(url: &str, began: Began) -> Result<System> {
-    let store = handover_postgres::Postgres::connect(url).await?;
-    let node = handover::Node::builder("bench").revision("1").max_running(AT_ONCE as u32);
-    let node = node.store(store).task(Note(began)).start().await?;
-    node.wait_ready().await?;
+async fn handover(url: &str, began: Began, workers: usize) -> Result<System> {
+    let mut nodes = Vec::<handover::Node>::new();
+    for worker in 0..workers {
+        let mut node = handover::Node::builder("bench").node_id(format!("bench-{worker}"));
+        if let Some(first) = nodes.first() {
+            node = node.seeds(first.address());
+        }
+        let store = handover_postgres::Postgres::connect(url).await?;
+        let node = node.revision("1").max_running(AT_ONCE as u32).store(store);
+        let node = node.task(Note(began.clone())).start().await?;
+        node.wait_ready().await?;
+        nodes.push(node);
+    }
     let clients =
         futures_util::future::try_join_all((0..PRODUCERS).map(|_| crate::connect(url))).await?;
     // A pool, as the peers have: no insert queues behind another while a connection is free.
     let clients = Arc::new(Mutex::new(clients));
     let insert = Box::new(move |id: u32| -> BoxFuture<'static, Result<()>> {
-        let (_alive, clients) = (&node, clients.clone());
+        let (_alive, clients) = (&nodes, clients.clone());
         Box::pin(async move {
             let client = clients.lock().await.pop().context("no connection is free")?;
             handover_postgres::start::<Note>(&client, &id.to_string(), &Nothing { id }).await?;
@@ -100,7 +119,7 @@ async fn handover(url: &str, began: Began) -> Result<System> {
     Ok(System { insert, finished: "select count(*) from handover.tasks where stage = 'finished'" })
 }
 
-async fn river(url: &str, began: Began) -> Result<System> {
+async fn river(url: &str, began: Began, id: String) -> Result<System> {
     use riverqueue::{BoxError, Client, Job, QueueConfig, WorkContext, WorkOutcome, Workers};
     let pool =
         riverqueue::sqlx::postgres::PgPoolOptions::new().max_connections(POOL).connect(url).await?;
@@ -111,7 +130,7 @@ async fn river(url: &str, began: Began) -> Result<System> {
     })?;
     // The default is 100 ms.
     let client = Client::builder(pool).workers(workers).fetch_cooldown(Duration::from_millis(1));
-    let client = client.queue("default", QueueConfig::new(AT_ONCE)).build()?;
+    let client = client.id(id).queue("default", QueueConfig::new(AT_ONCE)).build()?;
     client.start()?.detach();
     let insert = Box::new(move |id| -> BoxFuture<'static, Result<()>> {
         let client = client.clone();
@@ -121,7 +140,7 @@ async fn river(url: &str, began: Began) -> Result<System> {
 }
 
 #[cfg(feature = "all-peers")]
-async fn apalis(url: &str, began: Began) -> Result<System> {
+async fn apalis(url: &str, began: Began, id: String) -> Result<System> {
     use apalis::prelude::*;
     use apalis_postgres::{Config, PostgresStorage};
     let pool =
@@ -134,9 +153,7 @@ async fn apalis(url: &str, began: Began) -> Result<System> {
         .with_pubsub()
         .poll_with_strategy(Strategy::new().interval(Duration::from_millis(100)));
     let work = move |_: Nothing| began.clone().run().map(Ok::<_, BoxDynError>);
-    tokio::spawn(
-        WorkerBuilder::new("bench").backend(backend).concurrency(AT_ONCE).build(work).run(),
-    );
+    tokio::spawn(WorkerBuilder::new(id).backend(backend).concurrency(AT_ONCE).build(work).run());
     let insert = Box::new(move |id| -> BoxFuture<'static, Result<()>> {
         let mut storage = storage.clone();
         Box::pin(async move { Ok(storage.push(Nothing { id }).await?) })
