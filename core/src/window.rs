@@ -51,7 +51,15 @@ impl TransferWindow {
 
     /// Gives the task a slot for a state of `len` bytes, or corrects the size of its slot.
     pub fn charge(&mut self, name: &Name, len: usize) {
-        let charge = self.overhead + len;
+        self.set(name, self.overhead + len);
+    }
+
+    /// Like [`TransferWindow::charge`], but eight such transfers share one slot.
+    pub fn charge_lightly(&mut self, name: &Name, len: usize) {
+        self.set(name, self.overhead.div_ceil(WIDE_SLOTS / SLOTS) + len);
+    }
+
+    fn set(&mut self, name: &Name, charge: usize) {
         self.used += charge;
         self.used -= self.charged.insert(name.clone(), charge).unwrap_or(0);
     }

@@ -107,12 +107,12 @@ impl Slots {
         }
     }
 
-    /// Corrects the size of the task's slot, if it has one.
-    pub(crate) fn resize(&self, name: &Name, len: usize) {
-        self.change(|state| {
-            if state.window.contains(name) {
-                state.window.charge(name, len);
-            }
+    /// Corrects the size of the task's slot, if it has one. Eight light transfers share a slot.
+    pub(crate) fn resize(&self, name: &Name, len: usize, is_light: bool) {
+        self.change(|state| match (state.window.contains(name), is_light) {
+            (false, _) => {}
+            (true, false) => state.window.charge(name, len),
+            (true, true) => state.window.charge_lightly(name, len),
         });
     }
 

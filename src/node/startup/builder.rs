@@ -383,6 +383,7 @@ impl NodeBuilder {
 
     /// Sets how many tasks with small states are handed over concurrently. The minimum is 1.
     /// Default: 16. A drain whose handovers have queued for a second uses at least 128 slots.
+    /// With a store, eight tasks whose last steps took 500 ms or more share one slot.
     ///
     /// Transfers are limited by size: a new transfer starts while less than 16 MiB is in flight.
     /// Each transfer counts as the size of its state plus 16 MiB divided by `slots`. A task keeps

@@ -107,7 +107,7 @@ impl TaskLoop {
             match self.keep() {
                 Ok(()) => {
                     self.line.rewrite_for_older_node();
-                    self.wires.slots.resize(&self.spec.name, self.line.kept_len());
+                    self.resize_slot();
                     self.hand_over().await;
                 }
                 // Where it goes on it gets as far again, and is parked at the step that cannot be kept.

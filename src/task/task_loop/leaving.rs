@@ -14,6 +14,10 @@ use crate::task::orders::{Halt, changed};
 /// the grace that a drain gives after its budget.
 const SHORT_STEP: Duration = Duration::from_millis(100);
 
+/// With a store, more tasks with such steps move at once. They have few chances to leave before
+/// they must stop and queue, and the store serves a large batch faster than many small ones.
+const LONG_STEP: Duration = Duration::from_millis(500);
+
 /// The first and the longest pause after a step that took less than the first. Such a step may
 /// have ended early because the node drains, and must not be repeated as fast as it can.
 const PAUSE: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(32)];
@@ -88,6 +92,12 @@ impl TaskLoop {
         }
         self.line.deposit(self.wires.now());
         Ok(())
+    }
+
+    /// Charges the task's slot for the state that it hands over.
+    pub(super) fn resize_slot(&self) {
+        let is_light = self.wires.hold.is_some() && self.pace.last >= LONG_STEP;
+        self.wires.slots.resize(&self.spec.name, self.line.kept_len(), is_light);
     }
 
     pub(super) fn takes_slot(&self) -> bool {
