@@ -203,7 +203,7 @@ impl Strategy {
 /// The newest revision is that of the node that has had its revision for the shortest time: it gets
 /// a rollback right, whose label is older but whose nodes are the newest. Numbers of deploys, where
 /// they are given, go before that.
-fn of_newest_revision<'a>(candidates: &[Candidate<'a>]) -> Vec<Candidate<'a>> {
+pub(crate) fn of_newest_revision<'a>(candidates: &[Candidate<'a>]) -> Vec<Candidate<'a>> {
     let newest = candidates.iter().max_by_key(|c| (c.record.rollout, c.record.since_ms, c.session));
     let newest = newest.map(|candidate| candidate.revision());
     let has = |candidate: &&Candidate<'_>| Some(candidate.revision()) == newest;

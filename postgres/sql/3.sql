@@ -140,6 +140,13 @@ alter table handover.tasks add dismissed boolean not null default false;
 alter table handover.tasks add undo text;
 -- The length of the run's ended pauses, which its time limit does not count.
 alter table handover.tasks add paused_ms bigint;
+-- A poll made the run's first claim, which has the lease 0.
+alter table handover.tasks add was_claimed_by_poll boolean not null default false;
+-- The Unix milliseconds at which the generation began, if that is known.
+alter table handover.meta add generation_ms bigint;
+
+-- Its successor has more parameters, with defaults.
+drop function handover.take(text, integer, text[], integer[], boolean, integer[], bigint[]);
 
 ---------------------------------------------------------------------------------------------------
 -- New and changed functions, copied from the folder `functions`
@@ -1228,7 +1235,8 @@ begin
         perform handover.catch_up_sequences();
     end if;
     update handover.meta set generation = given, generation_offset = given - coalesce(timeline, 1), server = handover.server(),
-        system_identifier = handover.system_identifier();
+        system_identifier = handover.system_identifier(),
+        generation_ms = case when given <> m.generation then handover.unix_ms(clock_timestamp()) else m.generation_ms end;
     -- The node refuses every lower generation from now on, so a crash must not take this one back.
     if current_setting('synchronous_commit') = 'off' then
         perform set_config('synchronous_commit', 'local', true);
@@ -1307,7 +1315,8 @@ end $$;
 
 -- Makes blocked runs ready, for the keys in handover.freed and those whose turn has come. Only the
 -- runs that could start now become ready, and only the first 500 of a line, so that a pause of the
--- key has few runs to block again. Returns whether more keys wait.
+-- key has few runs to block again. Returns whether more keys wait, or null if there was no key, and
+-- so no need for the lock of the limits.
 create or replace function handover.unblock() returns boolean language plpgsql as $$
 <<this>>
 declare
@@ -1330,7 +1339,7 @@ declare
 begin
     select (select min(id) from handover.freed), (select min(unblock_us) from handover.start_turns) <= now_us into first_id, has_turns;
     if first_id is null and has_turns is not true then
-        return false;
+        return null;
     end if;
     perform handover.lock_limits();
     with taken as (
@@ -1483,15 +1492,18 @@ begin
 end $$;
 
 -- Makes `me` the keeper of waiting runs. For a kind with an entry in `floors`, the search begins at
--- that number, and covers only the priority in `priorities`: see poll_2.
+-- that number, and covers only the priority in `priorities`: see poll_3. It also claims up to
+-- `claims` runs of each kind, with the lease 0: see `Ledger::assign_and_claim`.
 create or replace function handover.take(
     me text, room integer, kinds text[], rooms integer[], takes_large boolean, priorities integer[], floors bigint[],
-    out names text[], out has_more boolean
+    claims integer[] default null, a_revision text default null, generation bigint default null, generation_ms bigint default null,
+    out names text[], out has_more boolean, out has_claimed boolean
 ) language plpgsql as $$
 declare
     next record;
     chosen text[];
     chosen_keys text[];
+    claimed text[];
     -- The number of started runs for each key, with the chosen runs.
     counts jsonb := '{}';
     started bigint;
@@ -1510,18 +1522,23 @@ begin
     loop
         chosen := '{}';
         chosen_keys := '{}';
+        claimed := '{}';
         full_kind := null;
         for next in
             select c.*, k.at from unnest(kinds, rooms, priorities, floors) with ordinality k (kind, free, priority, floor, at),
                 lateral (
                     select * from (
-                        select name, priority, number, limit_key, limit_max from handover.tasks t
+                        select name, priority, number, limit_key, limit_max, run, queued_ms,
+                            owner is null and command_version is null and not (paused or retried) as is_new
+                        from handover.tasks t
                         where k.floor is null and t.stage = 'ready' and t.kind = k.kind and (takes_large or not is_large)
                         order by priority desc, number limit least(k.free, room) for no key update skip locked
                     ) from_head
                     union all
                     select * from (
-                        select name, priority, number, limit_key, limit_max from handover.tasks t
+                        select name, priority, number, limit_key, limit_max, run, queued_ms,
+                            owner is null and command_version is null and not (paused or retried) as is_new
+                        from handover.tasks t
                         where k.floor is not null and t.stage = 'ready' and t.kind = k.kind and t.priority = k.priority and t.number >= k.floor
                         order by number limit least(k.free, room) for no key update skip locked
                     ) from_floor
@@ -1558,14 +1575,28 @@ begin
                     refills := refills || next.limit_key::text;
                 end if;
                 chosen_keys := chosen_keys || next.limit_key::text;
+            -- A failover may have lost the claim of an older run, whose node still runs it.
+            elsif claims[next.at] > 0 and next.is_new and least(next.queued_ms, handover.time_ms(null, next.run)) > coalesce(generation_ms, 0) then
+                claimed := claimed || next.name::text;
+                claims[next.at] := claims[next.at] - 1;
             end if;
             chosen := chosen || next.name::text;
             rooms[next.at] := rooms[next.at] - 1;
         end loop;
+        names := names || chosen;
+        room := room - cardinality(chosen);
+        -- The lock of the limits must not wait for a disk or a standby, so such a poll claims nothing.
+        if claimed <> '{}' and has_controls is null then
+            update handover.tasks
+            set stage = 'started', keeper = me, owner = me, lease = 0, epoch = (generation << 40) + nextval('handover.epochs'),
+                held = true, revision = a_revision, was_claimed_by_poll = true
+            where name = any (claimed);
+            has_claimed := true;
+            exit when claimed = chosen;
+            chosen := array(select unnest(chosen) except select unnest(claimed));
+        end if;
         if chosen <> '{}' then
             update handover.tasks set stage = 'started', keeper = me where name = any (chosen);
-            names := names || chosen;
-            room := room - cardinality(chosen);
         end if;
         exit when full_kind is null;
         budget := budget - 250 - handover.block(full_kind);
@@ -1616,245 +1647,18 @@ begin
     return budget <= 0;
 end $$;
 
--- Serves a poll of a node that knows this version of the schema. The rows, by `what`:
---   'generation'  number_
---   'controls'    number_ is the version of the controls
---   'beat'        text_ is the session, number_ its counter
---   'cancelled'   text_ is the name, with run_
---   'pause', 'resume' or 'cancel'   a command for the run text_ with run_; number_ is its version
---   'clock'       number_ is the Unix time in microseconds
---   'ended'       text_ is a name that this node watches
---   'signalled'   text_ is the name
---   'unawaited'   text_ is a sleeper that has received a signal for which it did not wait
---   'unread'      text_ is a name whose run, of kind_, has ended with number_ unread signals
---   'next'        number_ is the milliseconds until the next poll
---   'skipped'     number_ is the dead index entries that the search for ready runs has read
---   'run'         text_ is the name, number_ its place in the queue, with all other columns
--- While an old snapshot prevents vacuum, every started run leaves a dead entry at the head of the
--- queue. A node that has read many of them passes `priorities` and `floors` for a while, to continue
--- where it stopped.
+-- The poll of nodes that know only version 2. It claims nothing.
 create or replace function handover.poll_2(
     me text, beats boolean, evict text[], again boolean, room integer, kinds text[], rooms integer[],
     priorities integer[], floors bigint[], version integer default 2, seen bigint default 0
 ) returns table (
     what text, text_ text, number_ bigint, run_ uuid, kind_ text, args_ bytea, json_ text, nodes_ bytea, priority_ integer, retried_ boolean,
     key_ text, waited_ms_ bigint
-) language plpgsql set lock_timeout = '2s' set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
-declare
-    generation bigint;
-    names text[] := '{}';
-    had_room boolean := room > 0;
-    resumed record;
-    resumed_count integer;
-    paused_kinds text[];
-    taken record;
-    promoted integer;
-    has_chores boolean;
-    has_notices boolean;
-    is_command boolean;
-    commanded text[];
-    has_signals boolean;
-    has_ends boolean;
-    first_later timestamptz;
-    has_more boolean := false;
-    next_ms bigint := handover.until_skipped_work();
-    entries bigint;
+) language plpgsql as $$
 begin
-    -- Nothing here has to outlast a crash, and the next claim flushes it anyway.
-    perform set_config('synchronous_commit', 'off', true);
-    generation := handover.checked_generation(seen);
-    what := 'generation';
-    number_ := generation;
-    return next;
-    -- One statement finds the usual case, in which there is none of this to do.
-    select (select min(id) from handover.chores) is not null, exists (select from handover.notices where keeper = me),
-        (select min(id) from handover.signalled) is not null, (select controls_version from handover.meta),
-        array(select name from handover.controls where topic = 'paused_kind'),
-        exists (select from handover.notices where keeper = handover.waiter(me))
-    into has_chores, has_notices, has_signals, number_, paused_kinds, has_ends;
-    what := 'controls';
-    return next;
-    if has_chores then
-        has_more := handover.do_chores();
-    end if;
-    if beats then
-        what := 'beat';
-        for text_, number_ in select * from handover.beat(me, version) loop
-            return next;
-        end loop;
-        perform handover.note_kinds(me, kinds, rooms), handover.delete_expired();
-    end if;
-    if evict <> '{}' then
-        delete from handover.sessions
-        where session in (select session from handover.sessions where session = any (evict) for update skip locked);
-        update handover.tasks set keeper = null, held = false where name = any (array(
-            select name from handover.tasks where stage = 'started' and wake_at is null and keeper = any (evict)
-            for no key update skip locked));
-        -- Nodes without a link to the session have no other way to learn that its runs are free.
-        perform handover.notify() where found;
-    end if;
-    if again then
-        update handover.tasks set keeper = null, held = false where name = any (array(
-            select name from handover.tasks
-            where stage = 'started' and wake_at is null and keeper = me and not (held and epoch >> 40 = generation)
-            for no key update skip locked));
-    end if;
-    -- A chore may have left a notice.
-    if has_notices or has_chores then
-        what := 'cancelled';
-        for text_, run_, is_command in
-            delete from handover.notices n where keeper = me and ctid = any (array(
-                select ctid from handover.notices where keeper = me for update skip locked))
-            returning name, run, n.is_command
-        loop
-            if is_command then
-                commanded := commanded || text_;
-            else
-                return next;
-            end if;
-        end loop;
-        -- An older node reads no commands, but stops a run that has ended.
-        if version < 3 and commanded is not null then
-            perform handover.obey_cancellations(null, array(
-                select name from handover.tasks where name = any (commanded) and command = 'cancel' and undo is null for update skip locked));
-            -- The next poll tries the locked rows again.
-            insert into handover.notices (keeper, name, run, is_command)
-            select me, name, run, true from handover.tasks where name = any (commanded) and command = 'cancel' and keeper = me
-                and undo is null;
-        end if;
-    end if;
-    if has_ends or has_chores then
-        what := 'ended';
-        for text_ in select handover.fetch_ends(me) loop
-            return next;
-        end loop;
-    end if;
-    if has_signals then
-        for what, text_, number_, kind_ in select * from handover.deliver_signals_3(me, kinds) loop
-            if what = 'next' then
-                next_ms := least(next_ms, number_);
-            else
-                return next;
-            end if;
-        end loop;
-    end if;
-
-    what := 'woken';
-    if version > 1 and 0 = any (rooms) then
-        -- Sleepers wait for a slot on a full node, because its tasks may never end. 64 is MAX_WOKEN.
-        for text_ in
-            select c.name from unnest(kinds, rooms) k (kind, free), lateral (
-                select name from handover.tasks t
-                where wake_at <= case when k.kind = any (paused_kinds) then 'epoch' else now() end and t.kind = k.kind
-                    and (version > 2 or undo is null)
-                order by wake_at limit 64 for no key update skip locked
-            ) c where k.free = 0
-        loop
-            names := names || text_;
-            return next;
-        end loop;
-    end if;
-    if room > 0 then
-        -- Runs whose nodes are gone come first, and then the sleepers that are due.
-        for resumed in
-            select c.name, c.wake_at, k.at from unnest(kinds, rooms) with ordinality k (kind, free, at), lateral (
-                select * from (
-                    select name, wake_at from handover.tasks t
-                    where stage = 'started' and wake_at is null and keeper is null and t.kind = k.kind and (version > 1 or not is_large)
-                        and (version > 2 or undo is null)
-                    limit least(k.free, room) for no key update skip locked
-                ) orphans
-                union all
-                select * from (
-                    select name, wake_at from handover.tasks t
-                    where wake_at <= case when k.kind = any (paused_kinds) then 'epoch' else now() end and t.kind = k.kind
-                        and (version > 1 or not is_large) and (version > 2 or undo is null)
-                    order by wake_at limit least(k.free, room) for no key update skip locked
-                ) sleepers
-                limit least(k.free, room)
-            ) c order by c.wake_at nulls first limit room
-        loop
-            names := names || resumed.name::text;
-            rooms[resumed.at] := rooms[resumed.at] - 1;
-            room := room - 1;
-            if resumed.wake_at is not null then
-                text_ := resumed.name;
-                return next;
-            end if;
-        end loop;
-    end if;
-    resumed_count := cardinality(names);
-    if names <> '{}' then
-        update handover.tasks set keeper = me, wake_at = null where name = any (names);
-    end if;
-    if had_room or version > 1 then
-        select least(next_ms, ceil(date_part('epoch', min(first.wake_at) - clock_timestamp()) * 1000)),
-            (select min(not_before) from handover.tasks where stage = 'later')
-        into next_ms, first_later
-        from unnest(kinds) k, lateral (
-            select wake_at from handover.tasks where kind = k and wake_at > now() order by wake_at limit 1) first
-        where k <> all (paused_kinds);
-    end if;
-    if had_room then
-        if first_later <= now() then
-            with due as (
-                update handover.tasks set stage = handover.waiting_stage(null, limit_key) where name = any (array(
-                    select name from handover.tasks where stage = 'later' and not_before <= now() order by not_before limit 2000
-                    for no key update skip locked))
-                returning limit_key
-            ), freed as (
-                insert into handover.freed (limit_key) select distinct limit_key from due where limit_key is not null
-            )
-            select count(*) into promoted from due;
-            first_later := (select min(not_before) from handover.tasks where stage = 'later');
-        end if;
-        -- A run that is overdue and was not promoted is locked by a transaction, which may stay open for long.
-        next_ms := least(next_ms, case when promoted < 2000 and first_later <= now() then 1000
-            else ceil(date_part('epoch', first_later - clock_timestamp()) * 1000) end);
-    end if;
-    if room > 0 or beats then
-        has_more := handover.unblock() or has_more;
-    end if;
-    if room > 0 then
-        for at in 1 .. cardinality(kinds) loop
-            if kinds[at] = any (paused_kinds) then
-                rooms[at] := 0;
-            end if;
-        end loop;
-        entries := pg_stat_get_xact_tuples_returned('handover.tasks_ready'::regclass)
-            - pg_stat_get_xact_tuples_fetched('handover.tasks_ready'::regclass);
-        taken := handover.take(me, room, kinds, rooms, version > 1, priorities, floors);
-        names := names || taken.names;
-        has_more := has_more or taken.has_more;
-        next_ms := least(next_ms, ((select min(unblock_us) from handover.start_turns) - handover.now_us()) / 1000 + 1);
-        what := 'skipped';
-        number_ := pg_stat_get_xact_tuples_returned('handover.tasks_ready'::regclass)
-            - pg_stat_get_xact_tuples_fetched('handover.tasks_ready'::regclass) - entries;
-        return next;
-    end if;
-    if has_more or next_ms is not null then
-        what := 'next';
-        number_ := case when has_more then 0 else greatest(0, next_ms) end;
-        return next;
-    end if;
-    if version > 2 then
-        if commanded is not null or resumed_count > 0 or again then
-            for what, text_, number_, run_ in select * from handover.commands_for(me, commanded, names[:resumed_count], again) loop
-                return next;
-            end loop;
-        end if;
-        what := 'clock';
-        number_ := handover.now_us();
-        return next;
-    end if;
     return query
-    select 'run', t.name collate "default", case when t.owner is null then t.number end, t.run, t.kind collate "default",
-        case when not t.is_large then t.args end, case when not t.is_large then t.args_json::text end, t.nodes, t.priority, t.retried,
-        t.limit_key collate "default",
-        case when n.at > resumed_count then greatest(0, handover.unix_ms(clock_timestamp()) - handover.due_ms(t.queued_ms, t.run, t.not_before)) end
-    from unnest(names) with ordinality n (name, at),
-        lateral (select * from handover.tasks t where t.name = n.name collate "C" limit 1) t
-    order by n.at;
+    select p.what, p.text_, p.number_, p.run_, p.kind_, p.args_, p.json_, p.nodes_, p.priority_, p.retried_, p.key_, p.waited_ms_
+    from handover.poll_3(me, beats, evict, again, room, kinds, rooms, priorities, floors, version, seen, null, null) p;
 end $$;
 
 -- For users: cancels a task, its follow-up and its attached descendants. Returns false if the task
@@ -2060,7 +1864,7 @@ begin
 end $$;
 
 -- Wakes the sleepers that have their signal, and settles the signals of ended runs. `kinds` are those
--- that this poll can start. The rows are those of handover.poll_2.
+-- that this poll can start. The rows are those of handover.poll_3.
 create or replace function handover.deliver_signals_3(me text, kinds text[]) returns table (what text, name_ text, number_ bigint, kind_ text)
 language plpgsql as $$
 declare
@@ -2246,33 +2050,32 @@ begin
     select a_name, a_run, id, signal, value, value_json, size from dropped order by number on conflict do nothing;
 end $$;
 
--- Runs when a run ends, by whichever route. The role that cancels may have no right to signals.
-create or replace function handover.close_inbox() returns trigger
-language plpgsql security definer set search_path = pg_catalog, pg_temp
-set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
+-- Deals with the signals of a run that has just ended. `holder` is its last owner and lease.
+create or replace function handover.close_inbox(a_name text, a_run uuid, a_kind text, is_cancelled boolean, holder text)
+returns void language plpgsql as $$
 declare
-    both_ constant uuid[] := array[new.run, handover.any_run()];
+    both_ constant uuid[] := array[a_run, handover.any_run()];
 begin
     -- A user's older snapshot may lack signals, so a poll always looks.
-    if new.stage <> 'cancelled' or current_setting('transaction_isolation') = 'read committed' then
-        if not exists (select from handover.signals where name = new.name and run = any (both_) and not is_consumed) then
-            return null;
+    if not is_cancelled or current_setting('transaction_isolation') = 'read committed' then
+        if not exists (select from handover.signals where name = a_name and run = any (both_) and not is_consumed) then
+            return;
         end if;
-        perform handover.consume_signals(new.name, new.run, array(
-            select id from handover.signals
-            where name = new.name and run = any (both_) and not is_consumed and read_by = new.owner || '/' || new.lease));
-        if new.stage = 'cancelled' then
-            perform handover.drop_forwarded(new.name, new.run);
-        elsif exists (select from handover.signals where name = new.name and run = handover.any_run() and for_run = new.run and is_consumed) then
+        perform handover.consume_signals(a_name, a_run, array(
+            select id from handover.signals where name = a_name and run = any (both_) and not is_consumed and read_by = holder));
+        -- The next run may have the same owner and lease as an earlier holder of this one.
+        update handover.signals set read_by = null where name = a_name and run = handover.any_run() and not is_consumed and read_by is not null;
+        if is_cancelled then
+            perform handover.drop_forwarded(a_name, a_run);
+        elsif exists (select from handover.signals where name = a_name and run = handover.any_run() and for_run = a_run and is_consumed) then
             -- A run that reads forwarded signals is worth starting again for the rest.
-            update handover.signals set has_started = false where name = new.name and run = handover.any_run() and not is_consumed;
+            update handover.signals set has_started = false where name = a_name and run = handover.any_run() and not is_consumed;
         end if;
-        if not exists (select from handover.signals where name = new.name and run = any (both_) and not is_consumed) then
-            return null;
+        if not exists (select from handover.signals where name = a_name and run = any (both_) and not is_consumed) then
+            return;
         end if;
     end if;
-    insert into handover.signalled (name, run, ended_kind) values (new.name, new.run, new.kind);
-    return null;
+    insert into handover.signalled (name, run, ended_kind) values (a_name, a_run, a_kind);
 end $$;
 
 -- Deals with the signals of a run that has ended or is gone, and starts the next run if a forwarded
@@ -2415,7 +2218,8 @@ begin
     -- A version from 2^40 on is a time. See `Summary::paused_for`.
     update handover.tasks
     set paused_ms = coalesce(paused_ms, 0) + greatest(0, coalesce(a_version, handover.now_us()) - command_version) / 1000
-    where name = any (names) and command = 'pause' and owner is not null and command_version >> 40 > 0 and a_command <> 'cancel';
+    where name = any (names) and command = 'pause' and command_version >> 40 > 0 and a_command <> 'cancel'
+        and owner is not null and not (was_claimed_by_poll and lease is null and state is null);
     if a_command = 'pause' then
         with dequeued as (
             update handover.tasks set stage = 'started', paused = true, wake_at = handover.never(), listens = false, awaits = null
@@ -2857,7 +2661,10 @@ begin
         update handover.tasks row_
         set stage = 'started', owner = me, epoch = k.epoch, held = k.op not in ('release', 'sleep'), retried = false,
             keeper = case when k.op <> 'sleep' then me end,
-            lease = case when k.op <> 'sleep' then k.lease end,
+            -- A poll's claim that goes back without a state must not count as a crash.
+            lease = case when k.op = 'sleep' then null
+                when k.op = 'release' and k.lease = 0 and row_.was_claimed_by_poll and k.seq is null and row_.state is null then null
+                else k.lease end,
             wake_at = case when k.op <> 'sleep' then null when row_.cancelling is not null then 'epoch'
                 else clock_timestamp() + (k.more->>'delay_s')::float8 * interval '1 second' end,
             undo = coalesce(case when k.seq is not null then k.more->>'undo' end, row_.undo),
@@ -2880,6 +2687,7 @@ begin
         perform handover.finish(array_agg(name), array_agg(op), array_agg(data[at]), array_agg(more->>'error'),
             array_agg(handover.retention(more)))
         from unnest(ended);
+        perform handover.close_inboxes(array(select name::text from unnest(ended)));
         -- A finished run keeps its last progress, and a flow its record, in the place of its state.
         if exists (select from unnest(ended) e where e.op = 'finished' and states[e.at] is not null) then
             update handover.tasks row_ set state = states[e.at] from unnest(ended) e
@@ -2989,6 +2797,394 @@ create or replace function handover.waiter(session text) returns text language s
     select 'waiter ' || session
 $$;
 
+-- Serves a poll of a node that knows this version of the schema. The rows, by `what`:
+--   'generation'  number_
+--   'controls'    number_ is the version of the controls
+--   'beat'        text_ is the session, number_ its counter
+--   'cancelled'   text_ is the name, with run_
+--   'pause', 'resume' or 'cancel'   a command for the run text_ with run_; number_ is its version
+--   'clock'       number_ is the Unix time in microseconds
+--   'ended'       text_ is a name that this node watches
+--   'signalled'   text_ is the name
+--   'unawaited'   text_ is a sleeper that has received a signal for which it did not wait
+--   'unread'      text_ is a name whose run, of kind_, has ended with number_ unread signals
+--   'claim'       text_ is the name, with run_ and epoch_, of a run that an earlier poll has claimed
+--   'next'        number_ is the milliseconds until the next poll
+--   'skipped'     number_ is the dead index entries that the search for ready runs has read
+--   'run'         text_ is the name, number_ its place in the queue, with all other columns; epoch_ is
+--                 null unless this poll has claimed the run
+-- While an old snapshot prevents vacuum, every started run leaves a dead entry at the head of the
+-- queue. A node that has read many of them passes `priorities` and `floors` for a while, to continue
+-- where it stopped.
+create or replace function handover.poll_3(
+    me text, beats boolean, evict text[], again boolean, room integer, kinds text[], rooms integer[],
+    priorities integer[], floors bigint[], version integer, seen bigint, claims integer[], a_revision text
+) returns table (
+    what text, text_ text, number_ bigint, run_ uuid, kind_ text, args_ bytea, json_ text, nodes_ bytea, priority_ integer, retried_ boolean,
+    key_ text, waited_ms_ bigint, epoch_ bigint
+) language plpgsql set lock_timeout = '2s' set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
+declare
+    generation bigint;
+    generation_ms bigint;
+    durability text := current_setting('synchronous_commit');
+    has_claimed boolean;
+    has_blocked_keys boolean;
+    names text[] := '{}';
+    had_room boolean := room > 0;
+    resumed record;
+    resumed_count integer;
+    paused_kinds text[];
+    taken record;
+    promoted integer;
+    has_chores boolean;
+    has_notices boolean;
+    is_command boolean;
+    commanded text[];
+    has_signals boolean;
+    has_ends boolean;
+    first_later timestamptz;
+    has_more boolean := false;
+    next_ms bigint := handover.until_skipped_work();
+    entries bigint;
+begin
+    -- Only a claim has to outlast a crash.
+    perform set_config('synchronous_commit', 'off', true);
+    generation := handover.checked_generation(seen);
+    what := 'generation';
+    number_ := generation;
+    return next;
+    -- One statement finds the usual case, in which there is none of this to do.
+    select (select min(id) from handover.chores) is not null, exists (select from handover.notices where keeper = me),
+        (select min(id) from handover.signalled) is not null, m.controls_version, m.generation_ms,
+        array(select name from handover.controls where topic = 'paused_kind'),
+        exists (select from handover.notices where keeper = handover.waiter(me))
+    into has_chores, has_notices, has_signals, number_, generation_ms, paused_kinds, has_ends from handover.meta m;
+    what := 'controls';
+    return next;
+    if has_chores then
+        has_more := handover.do_chores();
+    end if;
+    if beats then
+        what := 'beat';
+        for text_, number_ in select * from handover.beat(me, version) loop
+            return next;
+        end loop;
+        perform handover.note_kinds(me, kinds, rooms), handover.delete_expired();
+    end if;
+    if evict <> '{}' then
+        delete from handover.sessions
+        where session in (select session from handover.sessions where session = any (evict) for update skip locked);
+        update handover.tasks set keeper = null, held = false where name = any (array(
+            select name from handover.tasks where stage = 'started' and wake_at is null and keeper = any (evict)
+            for no key update skip locked));
+        -- Nodes without a link to the session have no other way to learn that its runs are free.
+        perform handover.notify() where found;
+    end if;
+    if again then
+        update handover.tasks set keeper = null, held = false where name = any (array(
+            select name from handover.tasks
+            where stage = 'started' and wake_at is null and keeper = me and not (held and epoch >> 40 = generation)
+            for no key update skip locked));
+        what := 'claim';
+        for text_, run_, epoch_ in
+            select name, run, epoch from handover.tasks
+            where claims is not null and stage = 'started' and wake_at is null and keeper = me and held and lease = 0 and state is null
+        loop
+            return next;
+        end loop;
+    end if;
+    -- A chore may have left a notice.
+    if has_notices or has_chores then
+        what := 'cancelled';
+        for text_, run_, is_command in
+            delete from handover.notices n where keeper = me and ctid = any (array(
+                select ctid from handover.notices where keeper = me for update skip locked))
+            returning name, run, n.is_command
+        loop
+            if is_command then
+                commanded := commanded || text_;
+            else
+                return next;
+            end if;
+        end loop;
+        -- An older node reads no commands, but stops a run that has ended.
+        if version < 3 and commanded is not null then
+            perform handover.obey_cancellations(null, array(
+                select name from handover.tasks where name = any (commanded) and command = 'cancel' and undo is null for update skip locked));
+            -- The next poll tries the locked rows again.
+            insert into handover.notices (keeper, name, run, is_command)
+            select me, name, run, true from handover.tasks where name = any (commanded) and command = 'cancel' and keeper = me
+                and undo is null;
+        end if;
+    end if;
+    if has_ends or has_chores then
+        what := 'ended';
+        for text_ in select handover.fetch_ends(me) loop
+            return next;
+        end loop;
+    end if;
+    if has_signals then
+        for what, text_, number_, kind_ in select * from handover.deliver_signals_3(me, kinds) loop
+            if what = 'next' then
+                next_ms := least(next_ms, number_);
+            else
+                return next;
+            end if;
+        end loop;
+    end if;
+
+    what := 'woken';
+    if version > 1 and 0 = any (rooms) then
+        -- Sleepers wait for a slot on a full node, because its tasks may never end. 64 is MAX_WOKEN.
+        for text_ in
+            select c.name from unnest(kinds, rooms) k (kind, free), lateral (
+                select name from handover.tasks t
+                where wake_at <= case when k.kind = any (paused_kinds) then 'epoch' else now() end and t.kind = k.kind
+                    and (version > 2 or undo is null)
+                order by wake_at limit 64 for no key update skip locked
+            ) c where k.free = 0
+        loop
+            names := names || text_;
+            return next;
+        end loop;
+    end if;
+    if room > 0 then
+        -- Runs whose nodes are gone come first, and then the sleepers that are due.
+        for resumed in
+            select c.name, c.wake_at, k.at from unnest(kinds, rooms) with ordinality k (kind, free, at), lateral (
+                select * from (
+                    select name, wake_at from handover.tasks t
+                    where stage = 'started' and wake_at is null and keeper is null and t.kind = k.kind and (version > 1 or not is_large)
+                        and (version > 2 or undo is null)
+                    limit least(k.free, room) for no key update skip locked
+                ) orphans
+                union all
+                select * from (
+                    select name, wake_at from handover.tasks t
+                    where wake_at <= case when k.kind = any (paused_kinds) then 'epoch' else now() end and t.kind = k.kind
+                        and (version > 1 or not is_large) and (version > 2 or undo is null)
+                    order by wake_at limit least(k.free, room) for no key update skip locked
+                ) sleepers
+                limit least(k.free, room)
+            ) c order by c.wake_at nulls first limit room
+        loop
+            names := names || resumed.name::text;
+            rooms[resumed.at] := rooms[resumed.at] - 1;
+            room := room - 1;
+            if resumed.wake_at is not null then
+                text_ := resumed.name;
+                return next;
+            end if;
+        end loop;
+    end if;
+    resumed_count := cardinality(names);
+    if names <> '{}' then
+        update handover.tasks set keeper = me, wake_at = null where name = any (names);
+    end if;
+    if had_room or version > 1 then
+        select least(next_ms, ceil(date_part('epoch', min(first.wake_at) - clock_timestamp()) * 1000)),
+            (select min(not_before) from handover.tasks where stage = 'later')
+        into next_ms, first_later
+        from unnest(kinds) k, lateral (
+            select wake_at from handover.tasks where kind = k and wake_at > now() order by wake_at limit 1) first
+        where k <> all (paused_kinds);
+    end if;
+    if had_room then
+        if first_later <= now() then
+            with due as (
+                update handover.tasks set stage = handover.waiting_stage(null, limit_key) where name = any (array(
+                    select name from handover.tasks where stage = 'later' and not_before <= now() order by not_before limit 2000
+                    for no key update skip locked))
+                returning limit_key
+            ), freed as (
+                insert into handover.freed (limit_key) select distinct limit_key from due where limit_key is not null
+            )
+            select count(*) into promoted from due;
+            first_later := (select min(not_before) from handover.tasks where stage = 'later');
+        end if;
+        -- A run that is overdue and was not promoted is locked by a transaction, which may stay open for long.
+        next_ms := least(next_ms, case when promoted < 2000 and first_later <= now() then 1000
+            else ceil(date_part('epoch', first_later - clock_timestamp()) * 1000) end);
+    end if;
+    if room > 0 or beats then
+        has_blocked_keys := handover.unblock();
+        has_more := has_more or has_blocked_keys is true;
+    end if;
+    if room > 0 then
+        for at in 1 .. cardinality(kinds) loop
+            if kinds[at] = any (paused_kinds) then
+                rooms[at] := 0;
+            end if;
+        end loop;
+        entries := pg_stat_get_xact_tuples_returned('handover.tasks_ready'::regclass)
+            - pg_stat_get_xact_tuples_fetched('handover.tasks_ready'::regclass);
+        taken := handover.take(me, room, kinds, rooms, version > 1, priorities, floors,
+            case when has_blocked_keys is null then claims end, a_revision, generation, generation_ms);
+        has_claimed := taken.has_claimed;
+        names := names || taken.names;
+        has_more := has_more or taken.has_more;
+        next_ms := least(next_ms, ((select min(unblock_us) from handover.start_turns) - handover.now_us()) / 1000 + 1);
+        what := 'skipped';
+        number_ := pg_stat_get_xact_tuples_returned('handover.tasks_ready'::regclass)
+            - pg_stat_get_xact_tuples_fetched('handover.tasks_ready'::regclass) - entries;
+        return next;
+    end if;
+    if has_more or next_ms is not null then
+        what := 'next';
+        number_ := case when has_more then 0 else greatest(0, next_ms) end;
+        return next;
+    end if;
+    if version > 2 then
+        if commanded is not null or resumed_count > 0 or again then
+            for what, text_, number_, run_ in select * from handover.commands_for(me, commanded, names[:resumed_count], again) loop
+                return next;
+            end loop;
+        end if;
+        what := 'clock';
+        number_ := handover.now_us();
+        return next;
+    end if;
+    if has_claimed then
+        -- An epoch that a crash of the server took back would be given twice.
+        perform set_config('synchronous_commit', case when durability = 'off' then 'local' else durability end, true);
+    end if;
+    return query
+    select 'run', t.name collate "default", case when t.owner is null or (n.at > resumed_count and t.held) then t.number end, t.run, t.kind collate "default",
+        case when not t.is_large then t.args end, case when not t.is_large then t.args_json::text end, t.nodes, t.priority, t.retried,
+        t.limit_key collate "default",
+        case when n.at > resumed_count then greatest(0, handover.unix_ms(clock_timestamp()) - handover.due_ms(t.queued_ms, t.run, t.not_before)) end,
+        case when n.at > resumed_count and t.held and has_claimed then t.epoch end
+    from unnest(names) with ordinality n (name, at),
+        lateral (select * from handover.tasks t where t.name = n.name collate "C" limit 1) t
+    order by n.at;
+end $$;
+
+-- A call of version 1's poll_1 that waited for this migration still calls this.
+create or replace function handover.take_1(me text, room integer, kinds text[], rooms integer[], out names text[], out has_more boolean)
+language sql as $$
+    select names, has_more from handover.take(me, room, kinds, rooms, false, null, null)
+$$;
+
+-- Serves each request in which a holder finishes a run that has no key and no waiter, and returns
+-- their positions in the batch. The result is that of handover.checkpoint, in about half the time.
+create or replace function handover.finish_plain_runs(
+    me text, generation bigint, ops text[], names text[], runs uuid[], leases bigint[], epochs bigint[],
+    states bytea[], outputs bytea[], more text[]
+) returns integer[] language plpgsql as $$
+declare
+    positions integer[];
+    ended text[];
+begin
+    with rows_ as (
+        update handover.tasks t
+        set stage = 'finished', output = e.output, state = e.state, error = null, dismissed = false, keeper = null, held = false,
+            undo = null, delete_after = clock_timestamp() + handover.retention(e.more_::jsonb),
+            quarantine = null, cancelling = null, command = null, ended_ms = handover.unix_ms(clock_timestamp())
+        from (
+            select w.*, row_.ctid as place
+            from unnest(ops, names, runs, leases, epochs, states, outputs, more) with ordinality w (op, name, run, lease, epoch, state, output, more_, at),
+                lateral (
+                    select ctid from handover.tasks r
+                    where r.name = w.name collate "C" and (r.run, r.owner, r.lease, r.epoch) = (w.run, me, w.lease, w.epoch)
+                        and r.held and r.delete_after is null and r.limit_key is null and r.waiters is null
+                    for update skip locked
+                ) row_
+            where w.op = 'finished' and w.epoch >> 40 = generation offset 0
+        ) e
+        where t.ctid = e.place
+        returning e.at, e.name
+    )
+    select array_agg(at), array_agg(name) into positions, ended from rows_;
+    -- With a new snapshot, which has all that was committed before the rows were locked.
+    insert into handover.chores (what, name) select 'follow_up', name from handover.follow_ups where name = any (ended);
+    perform handover.close_inboxes(ended);
+    return positions;
+end $$;
+
+-- The same for runs that have finished or failed. Few have signals, so one search serves them all.
+create or replace function handover.close_inboxes(names text[]) returns void language plpgsql as $$
+begin
+    perform handover.close_inbox(t.name, t.run, t.kind, false, t.owner || '/' || t.lease)
+    from unnest(array(select distinct name from handover.signals where name = any (names) and not is_consumed)) s (name),
+        lateral (select name, run, kind, owner, lease from handover.tasks where name = s.name collate "C" limit 1) t;
+end $$;
+
+-- Runs when a run is cancelled, by whichever route. The role that cancels may have no right to signals.
+create or replace function handover.close_cancelled_inbox() returns trigger
+language plpgsql security definer set search_path = pg_catalog, pg_temp
+set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
+begin
+    perform handover.close_inbox(new.name, new.run, new.kind, true, new.owner || '/' || new.lease);
+    return null;
+end $$;
+
+-- The entry point for a batch. Here and in poll_3 each statement is planned once. A plan from the
+-- time of an empty table must use the indexes too.
+create or replace function handover.write_2(
+    me text, ops text[], names text[], runs uuid[], leases bigint[], epochs bigint[], seqs bigint[],
+    states bytea[], data bytea[], nodes bytea[], more text[], seen bigint
+) returns table (answer text, epoch bigint, text_ text, run uuid, seq bigint, state bytea, output bytea)
+language plpgsql set lock_timeout = '2s' set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
+declare
+    generation bigint := handover.checked_generation(seen);
+    creates handover.request[];
+    claims handover.request[];
+    checkpoints handover.request[];
+    commands handover.request[];
+    created handover.reply[];
+    finished integer[];
+begin
+    if not pg_try_advisory_xact_lock(1751215717, hashtext(me)) then
+        perform handover.await_previous_write(me);
+    end if;
+    -- An epoch that a crash of the server took back would be given twice.
+    if current_setting('synchronous_commit') = 'off' then
+        perform set_config('synchronous_commit', 'local', true);
+    end if;
+    -- An empty batch returns once all earlier commits are durable. Only a commit that writes waits
+    -- for the disk and for a synchronous standby.
+    if cardinality(ops) = 0 then
+        insert into handover.notices (keeper, name, run) values (me, '', gen_random_uuid());
+        delete from handover.notices where keeper = me and name = '';
+    end if;
+    if 'finished' = any (ops) then
+        finished := handover.finish_plain_runs(me, generation, ops, names, runs, leases, epochs, states, data, more);
+        if cardinality(finished) = cardinality(ops) then
+            return query select 'finished', null::bigint, null, null::uuid, null::bigint, null::bytea, unnest(data);
+            return;
+        end if;
+    end if;
+    select
+        array_agg(r) filter (where op in ('enqueue', 'start')
+            or (op = 'claim' and w.run is distinct from (select t.run from handover.tasks t where t.name = w.name collate "C"))),
+        array_agg(r) filter (where op = 'claim'),
+        array_agg(r) filter (where op in ('keep', 'release', 'sleep', 'finished', 'failed', 'cancelled')),
+        array_agg(r) filter (where op in ('pause', 'wake', 'mark_paused', 'resume', 'cancel', 'retry', 'signal', 'consume'))
+    into creates, claims, checkpoints, commands
+    from unnest(ops, names, runs, leases, epochs, seqs, more) with ordinality w (op, name, run, lease, epoch, seq, more_, at),
+        lateral (select (at, op, name, w.run, lease, w.epoch, w.seq, more_::jsonb)::handover.request offset 0) made (r)
+    where (at = any (finished)) is not true;
+    if creates is not null then
+        created := handover.create_runs(me, creates, data, nodes);
+        claims := (select array_agg(c) from unnest(claims) c
+            where c.at <> all (array(select at from unnest(created) m where m.answer = 'busy')));
+    end if;
+    return query
+    select r.answer, r.epoch, r.text_, r.run, r.seq, r.state, r.output from (
+        select * from unnest(created) m where ops[m.at] <> 'claim' or m.answer = 'busy'
+        union all
+        select at, 'finished', null, null, null, null, null, data[at] from unnest(finished) at
+        union all
+        select * from handover.claim(me, generation, claims) where claims is not null
+        union all
+        select * from handover.checkpoint(me, generation, checkpoints, states, data) where checkpoints is not null
+        union all
+        select (one).* from (
+            select case when c.op in ('signal', 'consume') then handover.change_inbox(c, data[c.at]) else handover.command(generation, c) end
+            from unnest(commands) c offset 0) served (one)
+    ) r order by r.at;
+end $$;
+
 ---------------------------------------------------------------------------------------------------
 -- Triggers
 
@@ -3002,8 +3198,8 @@ create trigger drop_deleted_deltas after delete on handover.tasks for each row
     when (octet_length(old.state) = 0) execute function handover.drop_deltas();
 create trigger drop_all_deltas after truncate on handover.tasks execute function handover.drop_deltas();
 
-create trigger close_inbox after update of delete_after on handover.tasks
-    for each row when (old.delete_after is null and new.delete_after is not null) execute function handover.close_inbox();
+create trigger close_cancelled_inbox after update of delete_after on handover.tasks
+    for each row when (new.stage = 'cancelled' and old.delete_after is null) execute function handover.close_cancelled_inbox();
 
 ---------------------------------------------------------------------------------------------------
 -- Rights. A role that could make a call with version 1 or 2 can still make it.

@@ -7,7 +7,7 @@ use handover::store::{
     Action, Admitted, Assigned, Command, Limit, MAX_INLINE_ARGS, Record, Stage, StoredSignal,
     Unread, Waits, Work,
 };
-use handover::{Kind, Name};
+use handover::{Epoch, Kind, Name};
 use tokio_postgres::Row;
 
 use crate::floors::Floors;
@@ -16,7 +16,7 @@ use crate::store::Unreadable;
 use crate::writes::end;
 
 pub(crate) const POLL: &str =
-    "select * from handover.poll_2($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)";
+    "select * from handover.poll_3($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13)";
 
 /// The limit is `MAX_PAYLOAD`.
 pub(crate) const CHECKPOINT: &str = "select seq, state from (
@@ -58,6 +58,12 @@ pub(crate) fn assigned(
             "cancelled" => {
                 if let Ok(name) = Name::new(row.try_get::<_, &str>("text_")?) {
                     assigned.cancelled.push((name, row.try_get("run_")?));
+                }
+            }
+            "claim" => {
+                if let Ok(name) = Name::new(row.try_get::<_, &str>("text_")?) {
+                    let run = row.try_get("run_")?;
+                    assigned.earlier_claims.extend(epoch(row)?.map(|epoch| (name, run, epoch)));
                 }
             }
             "clock" => assigned.clock_us = number()?,
@@ -109,7 +115,12 @@ fn admitted(row: &Row) -> Result<Admitted, Unreadable> {
     let mut admitted = Admitted::default();
     admitted.key = row.try_get::<_, Option<&str>>("key_")?.and_then(|key| Name::new(key).ok());
     admitted.waited = unsigned(row, "waited_ms_")?.map(Duration::from_millis);
+    admitted.epoch = epoch(row)?;
     Ok(admitted)
+}
+
+fn epoch(row: &Row) -> Result<Option<Epoch>, Unreadable> {
+    Ok(unsigned(row, "epoch_")?.map(Epoch))
 }
 
 pub(crate) fn record(row: &Row) -> Result<Record, Unreadable> {

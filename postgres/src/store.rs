@@ -184,6 +184,7 @@ impl Postgres {
         session: &str,
         poll: &Poll,
         uses_ledger: bool,
+        claims: Option<(&str, &[usize])>,
     ) -> Result<Assigned, StoreError> {
         let count = |count: usize| i32::try_from(count).unwrap_or(i32::MAX);
         let (kinds, rooms): (Vec<&str>, Vec<i32>) =
@@ -192,7 +193,10 @@ impl Postgres {
         let floor = |(kind, _): &_| self.floors().of(kind).filter(|_| !is_full_search).unzip();
         let (priorities, floors): (Vec<_>, Vec<_>) = poll.kinds.iter().map(floor).unzip();
         let version: i32 = if uses_ledger { 3 } else { 1 };
-        let params: [Param<'_>; 11] = [
+        let revision = claims.map(|(revision, _)| writes::text(revision));
+        let claims: Option<Vec<i32>> =
+            claims.map(|(_, claims)| claims.iter().copied().map(count).collect());
+        let params: [Param<'_>; 13] = [
             (&session, Type::TEXT),
             (&poll.beat, Type::BOOL),
             (&poll.evict, Type::TEXT_ARRAY),
@@ -204,11 +208,16 @@ impl Postgres {
             (&floors, Type::INT8_ARRAY),
             (&version, Type::INT4),
             (&self.dialer.newest.get(), Type::INT8),
+            (&claims, Type::INT4_ARRAY),
+            (&revision, Type::TEXT),
         ];
         let rows = self.query(&self.polls, polls::POLL, &params).await?;
         let assigned = polls::assigned(&rows, &mut self.floors(), is_full_search, uses_ledger);
         let assigned = assigned.map_err(unreadable)?;
         self.dialer.newest.note_generation(writes::signed(assigned.polled.generation));
+        for epoch in assigned.admitted.iter().filter_map(|it| it.epoch) {
+            self.dialer.newest.note(writes::signed(epoch.0));
+        }
         Ok(assigned)
     }
 
@@ -270,7 +279,7 @@ impl Store for Postgres {
     }
 
     async fn poll(&self, session: &str, poll: &Poll) -> Result<Polled, StoreError> {
-        Ok(self.poll_as(session, poll, false).await?.polled)
+        Ok(self.poll_as(session, poll, false, None).await?.polled)
     }
 
     async fn read(&self, name: &Name) -> Result<Option<Record>, StoreError> {
@@ -329,7 +338,17 @@ impl Ledger for Postgres {
     }
 
     async fn assign(&self, session: &str, poll: &Poll) -> Result<Assigned, StoreError> {
-        self.poll_as(session, poll, true).await
+        self.poll_as(session, poll, true, None).await
+    }
+
+    async fn assign_and_claim(
+        &self,
+        session: &str,
+        revision: &str,
+        poll: &Poll,
+        claims: &[usize],
+    ) -> Result<Assigned, StoreError> {
+        self.poll_as(session, poll, true, Some((revision, claims))).await
     }
 
     async fn describe(&self, name: &Name) -> Result<Option<Summary>, StoreError> {

@@ -313,9 +313,22 @@ impl Ledger for Connection {
     }
 
     async fn assign(&self, session: &str, poll: &Poll) -> Result<Assigned, StoreError> {
+        self.assign_and_claim(session, "", poll, &[]).await
+    }
+
+    async fn assign_and_claim(
+        &self,
+        session: &str,
+        revision: &str,
+        poll: &Poll,
+        claims: &[usize],
+    ) -> Result<Assigned, StoreError> {
         let (records, session, poll) =
             (self.database.records.clone(), session.to_owned(), poll.clone());
-        let assigned = self.call(async move { records.assign(&session, &poll).await }).await;
+        let (revision, claims) = (revision.to_owned(), claims.to_vec());
+        let request =
+            async move { records.assign_and_claim(&session, &revision, &poll, &claims).await };
+        let assigned = self.call(request).await;
         // A node with few slots fetches a backlog run by run. Such a poll is a request about its run.
         match assigned.as_ref().ok().and_then(|it| it.polled.runs.first()) {
             Some((name, ..)) => self.database.count(name.as_str()),

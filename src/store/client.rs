@@ -2,6 +2,7 @@
 
 mod batcher;
 mod ends;
+pub(crate) mod poll_claims;
 mod reads;
 mod sleepers;
 
@@ -16,6 +17,7 @@ use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use self::ends::Ends;
+use self::poll_claims::PollClaims;
 use self::reads::Reads;
 use super::heartbeats::Heartbeats;
 use super::pace::Pace;
@@ -72,6 +74,7 @@ pub(crate) struct Client {
     queued: Notify,
     reads: Reads,
     ends: Ends,
+    poll_claims: PollClaims,
     sight: watch::Sender<Sight>,
 }
 
@@ -157,6 +160,7 @@ impl Client {
             queued,
             reads,
             ends,
+            poll_claims: PollClaims::default(),
             sight,
         }
     }
@@ -221,6 +225,11 @@ impl Client {
     /// Whether a write of this name is not answered yet.
     pub(crate) fn has_pending(&self, name: &Name) -> bool {
         self.lock().writes.contains_key(name)
+    }
+
+    /// Whether fewer names than `count` have writes that are not answered.
+    pub(crate) fn has_fewer_writes_than(&self, count: usize) -> bool {
+        self.lock().writes.len() < count
     }
 
     /// Whether all writes are answered.
@@ -324,10 +333,14 @@ impl Client {
         }
     }
 
-    pub(crate) async fn poll(&self, poll: &Poll) -> Result<Assigned, StoreError> {
+    /// `claims` is as in [`Ledger::assign_and_claim`].
+    pub(crate) async fn poll(&self, poll: &Poll, claims: &[usize]) -> Result<Assigned, StoreError> {
         let sent = self.clock.boot();
         let polled = match self.store.ledger() {
-            Some(ledger) => patiently(PATIENCE, ledger.assign(&self.session, poll)).await,
+            Some(ledger) => {
+                let request = ledger.assign_and_claim(&self.session, &self.revision, poll, claims);
+                patiently(PATIENCE, request).await
+            }
             None => patiently(PATIENCE, self.store.poll(&self.session, poll))
                 .await
                 .map(|polled| Assigned { polled, ..Assigned::default() }),
@@ -337,6 +350,13 @@ impl Client {
             self.sleeper_news.report(assigned);
         }
         self.note(0, polled.as_ref().err());
+        if let Err(error) = &polled
+            && claims.iter().any(|claims| *claims > 0)
+        {
+            // The poll may be waiting for a standby. No other one follows it until a write commits.
+            self.note(1, Some(error));
+            self.queued.notify_one();
+        }
         self.ends.report(polled.as_ref().ok());
         polled
     }

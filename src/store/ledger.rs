@@ -12,6 +12,7 @@ use super::{
 };
 use crate::rules::controls::{ControlChange, Controls};
 use crate::rules::ids::{Kind, Name};
+use crate::rules::lease::Epoch;
 use crate::rules::rates::{Permits, Rate};
 
 /// The maximum size of a task's arguments, and of its output, with a [`Ledger`]: 1 MiB.
@@ -64,6 +65,29 @@ pub trait Ledger: Send + Sync {
     /// # Errors
     /// The same as for `Store::poll`.
     async fn assign(&self, session: &str, poll: &Poll) -> Result<Assigned, StoreError>;
+
+    /// Like [`Ledger::assign`], but may also claim the runs that it starts, which saves each of them
+    /// a write. `claims` has the maximum number for each of [`Poll::kinds`], and a missing number is
+    /// 0. The default claims nothing, which is always correct.
+    ///
+    /// Such a claim is a [`Claim`](super::Claim) under `revision` with the lease 0. It must be durable
+    /// before the answer, which names it in [`Admitted::epoch`]. Claim only a run that has never had
+    /// a claim or a command, and that was created after the last failover, which may have lost a
+    /// claim. With [`Poll::again`], fill in [`Assigned::earlier_claims`]. If the claim is released
+    /// without a checkpoint, the next claim counts no crash.
+    ///
+    /// # Errors
+    /// The same as for `Store::poll`.
+    async fn assign_and_claim(
+        &self,
+        session: &str,
+        revision: &str,
+        poll: &Poll,
+        claims: &[usize],
+    ) -> Result<Assigned, StoreError> {
+        let _ = (revision, claims);
+        self.assign(session, poll).await
+    }
 
     /// Describes the run of a task name.
     ///
@@ -531,6 +555,9 @@ pub struct Assigned {
     pub ended: Vec<Name>,
     /// More about each of the [assigned runs](Polled::runs), in the same order.
     pub admitted: Vec<Admitted>,
+    /// The runs without a checkpoint that this session still holds by a claim of an earlier
+    /// [poll](Ledger::assign_and_claim), whose answer may have been lost. Only with [`Poll::again`].
+    pub earlier_claims: Vec<(Name, Uuid, Epoch)>,
     /// A number that differs after each change of the [controls](Ledger::controls), also if a
     /// failover has lost changes.
     pub controls_version: u64,
@@ -564,6 +591,8 @@ pub struct Admitted {
     /// How long the run was due, if this poll has started it. A run is due from the latest of its
     /// creation, its start time and its retry.
     pub waited: Option<Duration>,
+    /// The epoch of the claim, if this poll has [claimed](Ledger::assign_and_claim) the run.
+    pub epoch: Option<Epoch>,
 }
 
 /// A run, without its arguments, checkpoint and output.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
+use uuid::Uuid;
 
 use super::last::Ending;
 use super::orders::{Halt, Orders};
@@ -17,6 +18,7 @@ use crate::rules::claim::Spec;
 use crate::rules::ids::{Name, SessionId};
 use crate::rules::lease::Epoch;
 use crate::rules::time::Time;
+use crate::store::client::poll_claims::held_by_poll;
 use crate::store::client::{Client, session_text};
 use crate::store::{
     Action, Answer, Change, Checkpoint, Claim, Command, End, Held, Offer, Sleep, Work, Write,
@@ -26,6 +28,8 @@ use crate::store::{
 #[derive(Clone, Debug)]
 pub(crate) struct Arrival {
     pub(crate) client: Arc<Client>,
+    /// The epoch of a poll's claim, which spares the task its own.
+    pub(crate) poll_claim: Option<Epoch>,
     /// A session that has handed it over, or has died.
     pub(crate) over: Option<SessionId>,
     /// The only evidence that `over` has died is that its port refuses connections.
@@ -69,6 +73,9 @@ impl Hold {
         stopping: CancellationToken,
     ) -> Arc<Self> {
         let lease = orders.borrow().lease.epoch;
+        if arrival.poll_claim.is_some() {
+            orders.send_modify(|orders| orders.token = arrival.poll_claim);
+        }
         Arc::new(Self {
             is_sole: AtomicBool::new(arrival.is_sole),
             arrival,
@@ -94,6 +101,9 @@ impl Hold {
         over: Option<String>,
         revives: bool,
     ) -> (Answer, bool) {
+        if let Some(epoch) = self.arrival.poll_claim {
+            return (Answer::Holds(epoch), false);
+        }
         let offer = has.map(|header| Offer {
             writer: (!self.arrival.foreign).then(|| session_text(&header.writer)),
             lease: header.position.epoch.0,
@@ -158,6 +168,11 @@ impl Hold {
     /// Whether the store may still have this loop as the task's holder.
     pub(super) fn needs_release(&self) -> bool {
         self.orders.borrow().token.is_some() || self.is_claiming.load(Ordering::Acquire)
+    }
+
+    /// Whether this loop has, or is asking for, the right to run `run`.
+    pub(super) fn holds(&self, run: Uuid) -> bool {
+        self.spec.run.uuid == run && self.needs_release()
     }
 
     /// Gives the right up, with the last state. Does not wait.
@@ -288,7 +303,11 @@ impl Hold {
     }
 
     fn held(&self) -> Held {
-        Held { lease: self.lease.0, epoch: self.orders.borrow().token.unwrap_or_default() }
+        let epoch = self.orders.borrow().token.unwrap_or_default();
+        match self.arrival.poll_claim {
+            Some(_) => held_by_poll(epoch),
+            None => Held { lease: self.lease.0, epoch },
+        }
     }
 
     fn write(&self, change: Change) -> Write {

@@ -372,6 +372,16 @@ impl Runner {
         self.tasks.values().any(|entry| entry.hold.is_some() && !entry.is_over())
     }
 
+    /// The machine has given up the name, so its ended loop counts as idle no more.
+    pub(crate) fn leave_seat(&self, name: &Name) {
+        self.tasks.get(name).filter(|it| it.is_over()).inspect(|it| it.shared.seat.leave());
+    }
+
+    /// Whether a task's loop has, or is asking for, the store's right to run `run`.
+    pub(crate) fn holds(&self, name: &Name, run: uuid::Uuid) -> bool {
+        self.tasks.get(name).and_then(|it| it.hold.as_ref()).is_some_and(|hold| hold.holds(run))
+    }
+
     /// Asks the external store whether it still accepts each task.
     pub(crate) fn check_holds(&self) {
         self.tasks.values().filter_map(|entry| entry.hold.as_ref()).for_each(Hold::recheck);
@@ -658,7 +668,9 @@ impl Runner {
         if self.tasks.len() > self.swept * 2 {
             // The last event may still wait for the control loop, which needs the hold to release the task.
             let is_held = |entry: &Entry| entry.hold.as_ref().is_some_and(|it| it.needs_release());
-            self.tasks.retain(|_, entry| !entry.told.load(Ordering::Acquire) || is_held(entry));
+            let is_counted = |entry: &Entry| entry.shared.seat.is_idle() == Some(true);
+            self.tasks
+                .retain(|_, it| !it.told.load(Ordering::Acquire) || is_held(it) || is_counted(it));
             self.swept = self.tasks.len();
         }
     }
@@ -720,7 +732,12 @@ async fn supervised(
         shared.inbox.desk().ended(false);
     }
     shared.inbox.close();
-    shared.seat.leave();
+    // The machine counts a task until its end is published. So a task that has given up its slot for its
+    // end stays idle until then, or the machine would refuse the task that was fetched for that slot.
+    let is_done = matches!(*last, Event::Ended { outcome: Outcome::Done(_), .. });
+    if !(is_done && shared.seat.is_idle() == Some(true)) {
+        shared.seat.leave();
+    }
     over.store(true, Ordering::Release);
     if let Ok(room) = events.reserve().await {
         room.send(*last);

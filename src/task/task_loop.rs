@@ -125,6 +125,8 @@ pub(crate) struct TaskLoop {
     scrutiny: Scrutiny,
     /// Set once the task would have stopped, but for its open calls: whether a step has begun since.
     has_served_on: Option<bool>,
+    /// When the store let this loop begin a run that had no state.
+    began_anew: Option<Time>,
 }
 
 struct Meters {
@@ -217,6 +219,7 @@ impl TaskLoop {
             has_yielded: true,
             scrutiny,
             has_served_on: None,
+            began_anew: None,
         })
     }
 

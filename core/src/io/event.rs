@@ -133,6 +133,13 @@ pub enum Event {
         /// The task.
         spec: Spec,
     },
+    /// A poll of the store has claimed a new run for this node. The run starts here, or is refused.
+    RunHere {
+        /// Matches the reply.
+        call: u64,
+        /// The task.
+        spec: Spec,
+    },
     /// The user pauses, resumes or cancels.
     Want {
         /// Matches the reply.

@@ -66,6 +66,10 @@ impl Machine {
                 let caller = Caller::Waking(call);
                 self.on(&spec.name.clone(), |task, env| task.on_run(env, caller, spec, true));
             }
+            Event::RunHere { call, spec } => {
+                let caller = Caller::Claimed(call);
+                self.on(&spec.name.clone(), |task, env| task.on_run(env, caller, spec, true));
+            }
             Event::Want { call, name, run, want } => {
                 self.on(&name, |task, env| task.on_want(env, call, run, want));
             }

@@ -181,6 +181,8 @@ pub(crate) enum Caller {
     Here(u64),
     /// A call on this node for a task that has slept in the store.
     Waking(u64),
+    /// A call on this node for a run that its poll has claimed in the store.
+    Claimed(u64),
     /// A call on another node.
     There(SessionId, u64),
 }

@@ -154,7 +154,7 @@ end $$;
 -- A call of version 1's poll_1 that waited for this migration still calls this.
 create or replace function handover.take_1(me text, room integer, kinds text[], rooms integer[], out names text[], out has_more boolean)
 language sql as $$
-    select * from handover.take(me, room, kinds, rooms, false, null, null)
+    select names, has_more from handover.take(me, room, kinds, rooms, false, null, null)
 $$;
 
 -- Rows: ('generation', number), ('beat', session, number), ('run', …), and ('next', milliseconds).
@@ -166,6 +166,20 @@ begin
     select p.what, p.text_, p.number_, p.run_, p.kind_, p.args_, p.json_, p.nodes_
     from handover.poll_2(me, beats, evict, again, room, kinds, rooms, null, null, 1) p
     where p.what in ('generation', 'beat', 'next', 'run');
+end $$;
+
+-- The poll of nodes that know only version 2. It claims nothing.
+create or replace function handover.poll_2(
+    me text, beats boolean, evict text[], again boolean, room integer, kinds text[], rooms integer[],
+    priorities integer[], floors bigint[], version integer default 2, seen bigint default 0
+) returns table (
+    what text, text_ text, number_ bigint, run_ uuid, kind_ text, args_ bytea, json_ text, nodes_ bytea, priority_ integer, retried_ boolean,
+    key_ text, waited_ms_ bigint
+) language plpgsql as $$
+begin
+    return query
+    select p.what, p.text_, p.number_, p.run_, p.kind_, p.args_, p.json_, p.nodes_, p.priority_, p.retried_, p.key_, p.waited_ms_
+    from handover.poll_3(me, beats, evict, again, room, kinds, rooms, priorities, floors, version, seen, null, null) p;
 end $$;
 
 -- The counts for nodes that know only version 2.

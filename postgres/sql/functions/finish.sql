@@ -32,6 +32,42 @@ begin
     end if;
 end $$;
 
+-- Serves each request in which a holder finishes a run that has no key and no waiter, and returns
+-- their positions in the batch. The result is that of handover.checkpoint, in about half the time.
+create or replace function handover.finish_plain_runs(
+    me text, generation bigint, ops text[], names text[], runs uuid[], leases bigint[], epochs bigint[],
+    states bytea[], outputs bytea[], more text[]
+) returns integer[] language plpgsql as $$
+declare
+    positions integer[];
+    ended text[];
+begin
+    with rows_ as (
+        update handover.tasks t
+        set stage = 'finished', output = e.output, state = e.state, error = null, dismissed = false, keeper = null, held = false,
+            undo = null, delete_after = clock_timestamp() + handover.retention(e.more_::jsonb),
+            quarantine = null, cancelling = null, command = null, ended_ms = handover.unix_ms(clock_timestamp())
+        from (
+            select w.*, row_.ctid as place
+            from unnest(ops, names, runs, leases, epochs, states, outputs, more) with ordinality w (op, name, run, lease, epoch, state, output, more_, at),
+                lateral (
+                    select ctid from handover.tasks r
+                    where r.name = w.name collate "C" and (r.run, r.owner, r.lease, r.epoch) = (w.run, me, w.lease, w.epoch)
+                        and r.held and r.delete_after is null and r.limit_key is null and r.waiters is null
+                    for update skip locked
+                ) row_
+            where w.op = 'finished' and w.epoch >> 40 = generation offset 0
+        ) e
+        where t.ctid = e.place
+        returning e.at, e.name
+    )
+    select array_agg(at), array_agg(name) into positions, ended from rows_;
+    -- With a new snapshot, which has all that was committed before the rows were locked.
+    insert into handover.chores (what, name) select 'follow_up', name from handover.follow_ups where name = any (ended);
+    perform handover.close_inboxes(ended);
+    return positions;
+end $$;
+
 -- A follow-up that an open transaction has locked is being requested again, after the cancellation.
 create or replace function handover.drop_follow_ups(names text[]) returns void language plpgsql as $$
 begin

@@ -83,32 +83,48 @@ begin
     select a_name, a_run, id, signal, value, value_json, size from dropped order by number on conflict do nothing;
 end $$;
 
--- Runs when a run ends, by whichever route. The role that cancels may have no right to signals.
-create or replace function handover.close_inbox() returns trigger
-language plpgsql security definer set search_path = pg_catalog, pg_temp
-set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
+-- Deals with the signals of a run that has just ended. `holder` is its last owner and lease.
+create or replace function handover.close_inbox(a_name text, a_run uuid, a_kind text, is_cancelled boolean, holder text)
+returns void language plpgsql as $$
 declare
-    both_ constant uuid[] := array[new.run, handover.any_run()];
+    both_ constant uuid[] := array[a_run, handover.any_run()];
 begin
     -- A user's older snapshot may lack signals, so a poll always looks.
-    if new.stage <> 'cancelled' or current_setting('transaction_isolation') = 'read committed' then
-        if not exists (select from handover.signals where name = new.name and run = any (both_) and not is_consumed) then
-            return null;
+    if not is_cancelled or current_setting('transaction_isolation') = 'read committed' then
+        if not exists (select from handover.signals where name = a_name and run = any (both_) and not is_consumed) then
+            return;
         end if;
-        perform handover.consume_signals(new.name, new.run, array(
-            select id from handover.signals
-            where name = new.name and run = any (both_) and not is_consumed and read_by = new.owner || '/' || new.lease));
-        if new.stage = 'cancelled' then
-            perform handover.drop_forwarded(new.name, new.run);
-        elsif exists (select from handover.signals where name = new.name and run = handover.any_run() and for_run = new.run and is_consumed) then
+        perform handover.consume_signals(a_name, a_run, array(
+            select id from handover.signals where name = a_name and run = any (both_) and not is_consumed and read_by = holder));
+        -- The next run may have the same owner and lease as an earlier holder of this one.
+        update handover.signals set read_by = null where name = a_name and run = handover.any_run() and not is_consumed and read_by is not null;
+        if is_cancelled then
+            perform handover.drop_forwarded(a_name, a_run);
+        elsif exists (select from handover.signals where name = a_name and run = handover.any_run() and for_run = a_run and is_consumed) then
             -- A run that reads forwarded signals is worth starting again for the rest.
-            update handover.signals set has_started = false where name = new.name and run = handover.any_run() and not is_consumed;
+            update handover.signals set has_started = false where name = a_name and run = handover.any_run() and not is_consumed;
         end if;
-        if not exists (select from handover.signals where name = new.name and run = any (both_) and not is_consumed) then
-            return null;
+        if not exists (select from handover.signals where name = a_name and run = any (both_) and not is_consumed) then
+            return;
         end if;
     end if;
-    insert into handover.signalled (name, run, ended_kind) values (new.name, new.run, new.kind);
+    insert into handover.signalled (name, run, ended_kind) values (a_name, a_run, a_kind);
+end $$;
+
+-- The same for runs that have finished or failed. Few have signals, so one search serves them all.
+create or replace function handover.close_inboxes(names text[]) returns void language plpgsql as $$
+begin
+    perform handover.close_inbox(t.name, t.run, t.kind, false, t.owner || '/' || t.lease)
+    from unnest(array(select distinct name from handover.signals where name = any (names) and not is_consumed)) s (name),
+        lateral (select name, run, kind, owner, lease from handover.tasks where name = s.name collate "C" limit 1) t;
+end $$;
+
+-- Runs when a run is cancelled, by whichever route. The role that cancels may have no right to signals.
+create or replace function handover.close_cancelled_inbox() returns trigger
+language plpgsql security definer set search_path = pg_catalog, pg_temp
+set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
+begin
+    perform handover.close_inbox(new.name, new.run, new.kind, true, new.owner || '/' || new.lease);
     return null;
 end $$;
 

@@ -111,7 +111,8 @@ begin
         perform handover.catch_up_sequences();
     end if;
     update handover.meta set generation = given, generation_offset = given - coalesce(timeline, 1), server = handover.server(),
-        system_identifier = handover.system_identifier();
+        system_identifier = handover.system_identifier(),
+        generation_ms = case when given <> m.generation then handover.unix_ms(clock_timestamp()) else m.generation_ms end;
     -- The node refuses every lower generation from now on, so a crash must not take this one back.
     if current_setting('synchronous_commit') = 'off' then
         perform set_config('synchronous_commit', 'local', true);

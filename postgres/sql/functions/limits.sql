@@ -120,7 +120,8 @@ $$;
 
 -- Makes blocked runs ready, for the keys in handover.freed and those whose turn has come. Only the
 -- runs that could start now become ready, and only the first 500 of a line, so that a pause of the
--- key has few runs to block again. Returns whether more keys wait.
+-- key has few runs to block again. Returns whether more keys wait, or null if there was no key, and
+-- so no need for the lock of the limits.
 create or replace function handover.unblock() returns boolean language plpgsql as $$
 <<this>>
 declare
@@ -143,7 +144,7 @@ declare
 begin
     select (select min(id) from handover.freed), (select min(unblock_us) from handover.start_turns) <= now_us into first_id, has_turns;
     if first_id is null and has_turns is not true then
-        return false;
+        return null;
     end if;
     perform handover.lock_limits();
     with taken as (

@@ -1,15 +1,18 @@
 -- A node's poll, which assigns runs to the node and does the chores that are due.
 
 -- Makes `me` the keeper of waiting runs. For a kind with an entry in `floors`, the search begins at
--- that number, and covers only the priority in `priorities`: see poll_2.
+-- that number, and covers only the priority in `priorities`: see poll_3. It also claims up to
+-- `claims` runs of each kind, with the lease 0: see `Ledger::assign_and_claim`.
 create or replace function handover.take(
     me text, room integer, kinds text[], rooms integer[], takes_large boolean, priorities integer[], floors bigint[],
-    out names text[], out has_more boolean
+    claims integer[] default null, a_revision text default null, generation bigint default null, generation_ms bigint default null,
+    out names text[], out has_more boolean, out has_claimed boolean
 ) language plpgsql as $$
 declare
     next record;
     chosen text[];
     chosen_keys text[];
+    claimed text[];
     -- The number of started runs for each key, with the chosen runs.
     counts jsonb := '{}';
     started bigint;
@@ -28,18 +31,23 @@ begin
     loop
         chosen := '{}';
         chosen_keys := '{}';
+        claimed := '{}';
         full_kind := null;
         for next in
             select c.*, k.at from unnest(kinds, rooms, priorities, floors) with ordinality k (kind, free, priority, floor, at),
                 lateral (
                     select * from (
-                        select name, priority, number, limit_key, limit_max from handover.tasks t
+                        select name, priority, number, limit_key, limit_max, run, queued_ms,
+                            owner is null and command_version is null and not (paused or retried) as is_new
+                        from handover.tasks t
                         where k.floor is null and t.stage = 'ready' and t.kind = k.kind and (takes_large or not is_large)
                         order by priority desc, number limit least(k.free, room) for no key update skip locked
                     ) from_head
                     union all
                     select * from (
-                        select name, priority, number, limit_key, limit_max from handover.tasks t
+                        select name, priority, number, limit_key, limit_max, run, queued_ms,
+                            owner is null and command_version is null and not (paused or retried) as is_new
+                        from handover.tasks t
                         where k.floor is not null and t.stage = 'ready' and t.kind = k.kind and t.priority = k.priority and t.number >= k.floor
                         order by number limit least(k.free, room) for no key update skip locked
                     ) from_floor
@@ -76,14 +84,28 @@ begin
                     refills := refills || next.limit_key::text;
                 end if;
                 chosen_keys := chosen_keys || next.limit_key::text;
+            -- A failover may have lost the claim of an older run, whose node still runs it.
+            elsif claims[next.at] > 0 and next.is_new and least(next.queued_ms, handover.time_ms(null, next.run)) > coalesce(generation_ms, 0) then
+                claimed := claimed || next.name::text;
+                claims[next.at] := claims[next.at] - 1;
             end if;
             chosen := chosen || next.name::text;
             rooms[next.at] := rooms[next.at] - 1;
         end loop;
+        names := names || chosen;
+        room := room - cardinality(chosen);
+        -- The lock of the limits must not wait for a disk or a standby, so such a poll claims nothing.
+        if claimed <> '{}' and has_controls is null then
+            update handover.tasks
+            set stage = 'started', keeper = me, owner = me, lease = 0, epoch = (generation << 40) + nextval('handover.epochs'),
+                held = true, revision = a_revision, was_claimed_by_poll = true
+            where name = any (claimed);
+            has_claimed := true;
+            exit when claimed = chosen;
+            chosen := array(select unnest(chosen) except select unnest(claimed));
+        end if;
         if chosen <> '{}' then
             update handover.tasks set stage = 'started', keeper = me where name = any (chosen);
-            names := names || chosen;
-            room := room - cardinality(chosen);
         end if;
         exit when full_kind is null;
         budget := budget - 250 - handover.block(full_kind);
@@ -204,21 +226,27 @@ end $$;
 --   'signalled'   text_ is the name
 --   'unawaited'   text_ is a sleeper that has received a signal for which it did not wait
 --   'unread'      text_ is a name whose run, of kind_, has ended with number_ unread signals
+--   'claim'       text_ is the name, with run_ and epoch_, of a run that an earlier poll has claimed
 --   'next'        number_ is the milliseconds until the next poll
 --   'skipped'     number_ is the dead index entries that the search for ready runs has read
---   'run'         text_ is the name, number_ its place in the queue, with all other columns
+--   'run'         text_ is the name, number_ its place in the queue, with all other columns; epoch_ is
+--                 null unless this poll has claimed the run
 -- While an old snapshot prevents vacuum, every started run leaves a dead entry at the head of the
 -- queue. A node that has read many of them passes `priorities` and `floors` for a while, to continue
 -- where it stopped.
-create or replace function handover.poll_2(
+create or replace function handover.poll_3(
     me text, beats boolean, evict text[], again boolean, room integer, kinds text[], rooms integer[],
-    priorities integer[], floors bigint[], version integer default 2, seen bigint default 0
+    priorities integer[], floors bigint[], version integer, seen bigint, claims integer[], a_revision text
 ) returns table (
     what text, text_ text, number_ bigint, run_ uuid, kind_ text, args_ bytea, json_ text, nodes_ bytea, priority_ integer, retried_ boolean,
-    key_ text, waited_ms_ bigint
+    key_ text, waited_ms_ bigint, epoch_ bigint
 ) language plpgsql set lock_timeout = '2s' set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
 declare
     generation bigint;
+    generation_ms bigint;
+    durability text := current_setting('synchronous_commit');
+    has_claimed boolean;
+    has_blocked_keys boolean;
     names text[] := '{}';
     had_room boolean := room > 0;
     resumed record;
@@ -237,7 +265,7 @@ declare
     next_ms bigint := handover.until_skipped_work();
     entries bigint;
 begin
-    -- Nothing here has to outlast a crash, and the next claim flushes it anyway.
+    -- Only a claim has to outlast a crash.
     perform set_config('synchronous_commit', 'off', true);
     generation := handover.checked_generation(seen);
     what := 'generation';
@@ -245,10 +273,10 @@ begin
     return next;
     -- One statement finds the usual case, in which there is none of this to do.
     select (select min(id) from handover.chores) is not null, exists (select from handover.notices where keeper = me),
-        (select min(id) from handover.signalled) is not null, (select controls_version from handover.meta),
+        (select min(id) from handover.signalled) is not null, m.controls_version, m.generation_ms,
         array(select name from handover.controls where topic = 'paused_kind'),
         exists (select from handover.notices where keeper = handover.waiter(me))
-    into has_chores, has_notices, has_signals, number_, paused_kinds, has_ends;
+    into has_chores, has_notices, has_signals, number_, generation_ms, paused_kinds, has_ends from handover.meta m;
     what := 'controls';
     return next;
     if has_chores then
@@ -275,6 +303,13 @@ begin
             select name from handover.tasks
             where stage = 'started' and wake_at is null and keeper = me and not (held and epoch >> 40 = generation)
             for no key update skip locked));
+        what := 'claim';
+        for text_, run_, epoch_ in
+            select name, run, epoch from handover.tasks
+            where claims is not null and stage = 'started' and wake_at is null and keeper = me and held and lease = 0 and state is null
+        loop
+            return next;
+        end loop;
     end if;
     -- A chore may have left a notice.
     if has_notices or has_chores then
@@ -390,7 +425,8 @@ begin
             else ceil(date_part('epoch', first_later - clock_timestamp()) * 1000) end);
     end if;
     if room > 0 or beats then
-        has_more := handover.unblock() or has_more;
+        has_blocked_keys := handover.unblock();
+        has_more := has_more or has_blocked_keys is true;
     end if;
     if room > 0 then
         for at in 1 .. cardinality(kinds) loop
@@ -400,7 +436,9 @@ begin
         end loop;
         entries := pg_stat_get_xact_tuples_returned('handover.tasks_ready'::regclass)
             - pg_stat_get_xact_tuples_fetched('handover.tasks_ready'::regclass);
-        taken := handover.take(me, room, kinds, rooms, version > 1, priorities, floors);
+        taken := handover.take(me, room, kinds, rooms, version > 1, priorities, floors,
+            case when has_blocked_keys is null then claims end, a_revision, generation, generation_ms);
+        has_claimed := taken.has_claimed;
         names := names || taken.names;
         has_more := has_more or taken.has_more;
         next_ms := least(next_ms, ((select min(unblock_us) from handover.start_turns) - handover.now_us()) / 1000 + 1);
@@ -424,11 +462,16 @@ begin
         number_ := handover.now_us();
         return next;
     end if;
+    if has_claimed then
+        -- An epoch that a crash of the server took back would be given twice.
+        perform set_config('synchronous_commit', case when durability = 'off' then 'local' else durability end, true);
+    end if;
     return query
-    select 'run', t.name collate "default", case when t.owner is null then t.number end, t.run, t.kind collate "default",
+    select 'run', t.name collate "default", case when t.owner is null or (n.at > resumed_count and t.held) then t.number end, t.run, t.kind collate "default",
         case when not t.is_large then t.args end, case when not t.is_large then t.args_json::text end, t.nodes, t.priority, t.retried,
         t.limit_key collate "default",
-        case when n.at > resumed_count then greatest(0, handover.unix_ms(clock_timestamp()) - handover.due_ms(t.queued_ms, t.run, t.not_before)) end
+        case when n.at > resumed_count then greatest(0, handover.unix_ms(clock_timestamp()) - handover.due_ms(t.queued_ms, t.run, t.not_before)) end,
+        case when n.at > resumed_count and t.held and has_claimed then t.epoch end
     from unnest(names) with ordinality n (name, at),
         lateral (select * from handover.tasks t where t.name = n.name collate "C" limit 1) t
     order by n.at;

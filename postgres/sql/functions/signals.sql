@@ -86,7 +86,7 @@ begin
 end $$;
 
 -- Wakes the sleepers that have their signal, and settles the signals of ended runs. `kinds` are those
--- that this poll can start. The rows are those of handover.poll_2.
+-- that this poll can start. The rows are those of handover.poll_3.
 create or replace function handover.deliver_signals_3(me text, kinds text[]) returns table (what text, name_ text, number_ bigint, kind_ text)
 language plpgsql as $$
 declare

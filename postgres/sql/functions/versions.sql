@@ -25,7 +25,8 @@ begin
     -- A version from 2^40 on is a time. See `Summary::paused_for`.
     update handover.tasks
     set paused_ms = coalesce(paused_ms, 0) + greatest(0, coalesce(a_version, handover.now_us()) - command_version) / 1000
-    where name = any (names) and command = 'pause' and owner is not null and command_version >> 40 > 0 and a_command <> 'cancel';
+    where name = any (names) and command = 'pause' and command_version >> 40 > 0 and a_command <> 'cancel'
+        and owner is not null and not (was_claimed_by_poll and lease is null and state is null);
     if a_command = 'pause' then
         with dequeued as (
             update handover.tasks set stage = 'started', paused = true, wake_at = handover.never(), listens = false, awaits = null

@@ -289,7 +289,10 @@ begin
         update handover.tasks row_
         set stage = 'started', owner = me, epoch = k.epoch, held = k.op not in ('release', 'sleep'), retried = false,
             keeper = case when k.op <> 'sleep' then me end,
-            lease = case when k.op <> 'sleep' then k.lease end,
+            -- A poll's claim that goes back without a state must not count as a crash.
+            lease = case when k.op = 'sleep' then null
+                when k.op = 'release' and k.lease = 0 and row_.was_claimed_by_poll and k.seq is null and row_.state is null then null
+                else k.lease end,
             wake_at = case when k.op <> 'sleep' then null when row_.cancelling is not null then 'epoch'
                 else clock_timestamp() + (k.more->>'delay_s')::float8 * interval '1 second' end,
             undo = coalesce(case when k.seq is not null then k.more->>'undo' end, row_.undo),
@@ -312,6 +315,7 @@ begin
         perform handover.finish(array_agg(name), array_agg(op), array_agg(data[at]), array_agg(more->>'error'),
             array_agg(handover.retention(more)))
         from unnest(ended);
+        perform handover.close_inboxes(array(select name::text from unnest(ended)));
         -- A finished run keeps its last progress, and a flow its record, in the place of its state.
         if exists (select from unnest(ended) e where e.op = 'finished' and states[e.at] is not null) then
             update handover.tasks row_ set state = states[e.at] from unnest(ended) e
@@ -337,7 +341,7 @@ begin
     end if;
 end $$;
 
--- The entry point for a batch. Here and in poll_2 each statement is planned once. A plan from the
+-- The entry point for a batch. Here and in poll_3 each statement is planned once. A plan from the
 -- time of an empty table must use the indexes too.
 create or replace function handover.write_2(
     me text, ops text[], names text[], runs uuid[], leases bigint[], epochs bigint[], seqs bigint[],
@@ -351,6 +355,7 @@ declare
     checkpoints handover.request[];
     commands handover.request[];
     created handover.reply[];
+    finished integer[];
 begin
     if not pg_try_advisory_xact_lock(1751215717, hashtext(me)) then
         perform handover.await_previous_write(me);
@@ -365,6 +370,13 @@ begin
         insert into handover.notices (keeper, name, run) values (me, '', gen_random_uuid());
         delete from handover.notices where keeper = me and name = '';
     end if;
+    if 'finished' = any (ops) then
+        finished := handover.finish_plain_runs(me, generation, ops, names, runs, leases, epochs, states, data, more);
+        if cardinality(finished) = cardinality(ops) then
+            return query select 'finished', null::bigint, null, null::uuid, null::bigint, null::bytea, unnest(data);
+            return;
+        end if;
+    end if;
     select
         array_agg(r) filter (where op in ('enqueue', 'start')
             or (op = 'claim' and w.run is distinct from (select t.run from handover.tasks t where t.name = w.name collate "C"))),
@@ -373,7 +385,8 @@ begin
         array_agg(r) filter (where op in ('pause', 'wake', 'mark_paused', 'resume', 'cancel', 'retry', 'signal', 'consume'))
     into creates, claims, checkpoints, commands
     from unnest(ops, names, runs, leases, epochs, seqs, more) with ordinality w (op, name, run, lease, epoch, seq, more_, at),
-        lateral (select (at, op, name, w.run, lease, w.epoch, w.seq, more_::jsonb)::handover.request offset 0) made (r);
+        lateral (select (at, op, name, w.run, lease, w.epoch, w.seq, more_::jsonb)::handover.request offset 0) made (r)
+    where (at = any (finished)) is not true;
     if creates is not null then
         created := handover.create_runs(me, creates, data, nodes);
         claims := (select array_agg(c) from unnest(claims) c
@@ -382,6 +395,8 @@ begin
     return query
     select r.answer, r.epoch, r.text_, r.run, r.seq, r.state, r.output from (
         select * from unnest(created) m where ops[m.at] <> 'claim' or m.answer = 'busy'
+        union all
+        select at, 'finished', null, null, null, null, null, data[at] from unnest(finished) at
         union all
         select * from handover.claim(me, generation, claims) where claims is not null
         union all

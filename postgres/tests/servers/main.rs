@@ -18,6 +18,7 @@ mod ledger;
 mod migration;
 mod onboarding;
 mod operator;
+mod poll_claims;
 mod proxy;
 mod retries;
 mod rights;

@@ -46,6 +46,7 @@ impl Control {
         // An end that has not become the name's owner by now has lost. Another owner before that
         // proves nothing: a run that finishes here wins over a copy that has taken it over.
         for name in given_up {
+            self.runner.leave_seat(&name);
             if !self.machine.own(&name).is_some_and(|own| own.claim().phase.is_held()) {
                 self.board.tasks.run_ended(&name, false);
             }

@@ -39,6 +39,10 @@ impl Control {
                 let call = self.calls.add(reply);
                 self.feed(Event::Wake { call, spec });
             }
+            Command::RunHere { spec, reply } => {
+                let call = self.calls.add(reply);
+                self.feed(Event::RunHere { call, spec });
+            }
             Command::Want { name, run, want, reply } => {
                 let call = self.calls.add(reply);
                 self.feed(Event::Want { call, name, run, want });

@@ -45,6 +45,11 @@ impl Shedding {
     pub(super) fn has_due_starts(&self) -> bool {
         !self.is_behind && !self.starts.is_empty()
     }
+
+    /// Whether a new start would wait for its turn.
+    pub(super) fn delays_starts(&self) -> bool {
+        self.is_behind || !self.starts.is_empty()
+    }
 }
 
 impl Control {
@@ -106,9 +111,9 @@ impl Control {
 
     /// Passes a start to the machine, or delays it. A call that only joins a known task is cheap.
     pub(super) fn start_in_turn(&mut self, start: Start) {
-        let Shedding { is_behind, starts, .. } = &mut self.shedding;
+        let (delays, starts) = (self.shedding.delays_starts(), &mut self.shedding.starts);
         let is_new = || start.again || self.board.registry.get(&start.spec.name).is_none();
-        if (*is_behind || !starts.is_empty()) && starts.len() < MAX_DELAYED && is_new() {
+        if delays && starts.len() < MAX_DELAYED && is_new() {
             starts.push_back(start);
         } else {
             self.start_now(start);

@@ -3,8 +3,10 @@
 mod commands;
 mod connection;
 mod crashes;
+mod drains;
 mod listings;
 mod payloads;
+mod poll_claims;
 mod sleepers;
 mod versions;
 mod waiters;

@@ -18,6 +18,7 @@ mod laws;
 mod ledger_laws;
 mod model;
 mod operator_laws;
+mod poll_claim_laws;
 mod session_laws;
 mod signal_laws;
 mod undo_laws;
@@ -62,6 +63,7 @@ pub async fn check(store: &dyn Store, seeds: Range<u64>) -> Result<(), Violation
         }
         session_laws::check(store, ledger).await?;
         batch_laws::check(store, ledger).await?;
+        poll_claim_laws::check(store, ledger).await?;
         for seed in seeds {
             model::compare(store, Some(ledger), seed).await?;
         }

@@ -52,6 +52,8 @@ struct Tables {
     beats: BTreeMap<String, u64>,
     last_beats: BTreeMap<String, LastBeat>,
     epochs: Epochs,
+    /// The first Unix millisecond after the last failover. A poll claims no older run.
+    claims_from_ms: u64,
     /// Counts the records that were made.
     made: u64,
     notices: Vec<Notice>,
@@ -109,6 +111,7 @@ impl MemoryStore {
         let mut copy = standby.lock().clone();
         let mut tables = self.lock();
         copy.epochs.generation = tables.epochs.generation + 1;
+        copy.claims_from_ms = self.clock.wall_ms().saturating_add(1);
         copy.controls_version = copy.epochs.generation << GENERATION_SHIFT;
         *tables = copy;
     }
@@ -206,7 +209,19 @@ impl Ledger for MemoryStore {
     }
 
     async fn assign(&self, session: &str, poll: &Poll) -> Result<Assigned, StoreError> {
-        let assigned = self.begin().assign(session, poll, true);
+        self.assign_and_claim(session, "", poll, &[]).await
+    }
+
+    async fn assign_and_claim(
+        &self,
+        session: &str,
+        revision: &str,
+        poll: &Poll,
+        claims: &[usize],
+    ) -> Result<Assigned, StoreError> {
+        let mut tables = self.begin();
+        let mut assigned = tables.assign(session, poll, true);
+        tables.claim_assigned((session, revision), poll, claims, &mut assigned);
         if !poll.evict.is_empty() {
             self.wakes.send_replace(());
         }

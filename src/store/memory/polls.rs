@@ -64,6 +64,39 @@ impl Tables {
         assigned
     }
 
+    /// Claims the new runs that a poll has just assigned: see `Ledger::assign_and_claim`.
+    pub(super) fn claim_assigned(
+        &mut self,
+        (session, revision): (&str, &str),
+        poll: &Poll,
+        claims: &[usize],
+        assigned: &mut Assigned,
+    ) {
+        if poll.again {
+            let earlier = self.rows.iter().filter_map(|(name, row)| {
+                let (by, held) = row.holder(&self.epochs)?;
+                let is_listed = by == session && held.lease == 0 && row.checkpoint.is_none();
+                (is_listed && row.was_claimed_by_poll && row.end.is_none())
+                    .then(|| (name.clone(), row.run, held.epoch))
+            });
+            assigned.earlier_claims = earlier.collect();
+        }
+        let kinds = poll.kinds.iter().map(|(kind, _)| kind);
+        let mut left: BTreeMap<_, _> = kinds.zip(claims.iter().copied()).collect();
+        for ((name, run, work), admitted) in assigned.polled.runs.iter().zip(&mut assigned.admitted)
+        {
+            if let Some(left @ 1..) = left.get_mut(&work.kind)
+                && let Some(row) = self.rows.get_mut(name)
+                && row.queued_ms.min((run.as_u128() >> 80) as u64) >= self.claims_from_ms
+                && (admitted.waited.is_some() && admitted.key.is_none())
+                && (row.owner.is_none() && row.version == 0 && !(row.paused || row.retried))
+            {
+                *left -= 1;
+                admitted.epoch = Some(row.claim_in_poll((session, revision), &mut self.epochs));
+            }
+        }
+    }
+
     /// Wakes the sleepers that have their signal. Reports the other signalled runs.
     fn deliver_signals(&mut self, session: &str, poll: &Poll, assigned: &mut Assigned) {
         for (name, row) in self.rows.iter_mut().filter(|(_, row)| row.is_signalled) {
@@ -170,7 +203,7 @@ impl Tables {
             }
             let due_ms = row.due_ms().filter(|_| !row.started);
             let waited = due_ms.map(|due| Duration::from_millis(self.now_ms.saturating_sub(due)));
-            assigned.admitted.push(Admitted { key: row.key().cloned(), waited });
+            assigned.admitted.push(Admitted { key: row.key().cloned(), waited, epoch: None });
             assigned.woken.extend(row.sleep.map(|_| name.clone()));
             if let Some(limit) = row.how.limit.as_ref().filter(|_| !row.started) {
                 *started.entry(limit.key.clone()).or_default() += 1;

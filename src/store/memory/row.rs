@@ -44,6 +44,8 @@ pub(super) struct Row {
     /// The run has slept or was retried since the last claim, so gossip may count leases from zero.
     pub(super) lease_is_void: bool,
     pub(super) held: bool,
+    /// A poll made the run's first claim, which has the lease 0.
+    pub(super) was_claimed_by_poll: bool,
     /// The epoch of the last claim whose offer was accepted.
     offer_epoch: Option<Epoch>,
     pub(super) checkpoint: Option<Checkpoint>,
@@ -137,6 +139,7 @@ impl Row {
             lease_is_void: false,
             offer_epoch: None,
             held: false,
+            was_claimed_by_poll: false,
             checkpoint: None,
             remains: None,
             paused: false,
@@ -310,6 +313,19 @@ impl Row {
             true => Answer::Holds(epoch),
             false => Answer::HoldsFrom(epoch, self.checkpoint.clone()),
         }
+    }
+
+    /// Makes the first claim of a run.
+    pub(super) fn claim_in_poll(
+        &mut self,
+        (me, revision): (&str, &str),
+        epochs: &mut Epochs,
+    ) -> Epoch {
+        let epoch = epochs.mint();
+        self.was_claimed_by_poll = true;
+        revision.clone_into(&mut self.crashes.revision);
+        self.give(me, Held { lease: 0, epoch });
+        epoch
     }
 
     /// Returns the epoch under which a session that has claimed the task continues.

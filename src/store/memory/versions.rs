@@ -94,6 +94,7 @@ impl Tables {
         if row.command == Some(Action::Pause)
             && !matches!(action, Action::Cancel { .. })
             && row.owner.is_some()
+            && !(row.was_claimed_by_poll && row.lease_is_void && row.checkpoint.is_none())
             && row.version >= FIRST_TIMED
         {
             row.paused_for += Duration::from_millis(version.saturating_sub(row.version) / 1000);

@@ -59,6 +59,9 @@ impl Tables {
                 row.keep(checkpoint.as_ref());
                 if *release {
                     (row.held, row.deaths) = (false, 0);
+                    // A poll's claim that goes back without a state must not count as a crash.
+                    row.lease_is_void =
+                        row.was_claimed_by_poll && held.lease == 0 && row.checkpoint.is_none();
                 }
                 Ok(match row.due_cancel().filter(|_| *release) {
                     Some(retention) => self.cancel(name, retention, Some(me)),

@@ -144,6 +144,7 @@ impl TaskLoop {
             let now = self.wires.now();
             self.line.commit_closely(now + closely, now + proof);
         }
+        self.began_anew = self.line.kept().is_none().then(|| self.wires.now());
         self.failures.at = self.line.seq();
         self.fall_back();
         self.show(None);
@@ -211,6 +212,14 @@ impl TaskLoop {
     /// Has the store accept the end of the run. False if it has refused, or the time to stop is over first.
     pub(super) async fn store_end(&mut self, outcome: &Outcome) -> bool {
         let Some(hold) = self.wires.hold.clone() else { return true };
+        self.began_anew.inspect(|began| hold.client().note_end(&self.spec.kind, *began));
+        // The next task need not wait for the store. A crash repeats the tasks whose ends are not
+        // stored yet, so there are at most about as many of those as slots.
+        let seat = &self.cx.shared().seat;
+        if matches!(outcome, Outcome::Done(_)) && hold.client().has_fewer_writes_than(seat.limit())
+        {
+            seat.release();
+        }
         let (end, last) = match outcome {
             Outcome::Done(output) => (End::Finished(output.clone()), None),
             Outcome::Failed(error) => (End::Failed(one_line(error)), self.line.checkpoint()),

@@ -21,6 +21,7 @@ async fn last_state_reaches_the_store_although_other_tasks_start_before_the_stop
     tokio::spawn(async move { writer.write_all().await });
     world.runner.expect_arrival(Some(Arrival {
         client,
+        poll_claim: None,
         over: None,
         follows_refusal: false,
         fresh: true,

@@ -9,6 +9,7 @@ pub(crate) mod boot;
 pub(crate) mod found;
 pub(crate) mod recover;
 pub(crate) mod settle;
+pub(crate) mod share;
 pub(crate) mod start;
 pub(crate) mod voting;
 pub(crate) mod witnesses;

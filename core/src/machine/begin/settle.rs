@@ -227,7 +227,7 @@ impl Task {
         }
         let nodes = local.callers.iter().filter_map(|caller| match caller {
             Caller::There(session, _) => Some(session.clone()),
-            Caller::Here(_) | Caller::Waking(_) => None,
+            Caller::Here(_) | Caller::Waking(_) | Caller::Claimed(_) => None,
         });
         self.ask(env, nodes.collect::<Vec<_>>());
     }

@@ -226,6 +226,10 @@ impl Task {
 
     /// Finds a node for a new run.
     pub(crate) fn place(&mut self, env: &mut Env, spec: Spec, callers: Vec<Caller>) {
+        if matches!(callers[..], [Caller::Claimed(_)]) {
+            env.balance.placed.add(env.now.at, env.config.timing.convergence());
+            return self.begin(env, spec, callers);
+        }
         let id = env.agenda.next_start;
         env.agenda.next_start += 1;
         let (tried, until) = (BTreeSet::new(), env.now.at);
@@ -543,7 +547,9 @@ impl Env {
 
     pub(crate) fn reply_to(&mut self, caller: Caller, result: Result<RunId, CallError>) {
         match caller {
-            Caller::Here(call) | Caller::Waking(call) => self.out.replies.push((call, result)),
+            Caller::Here(call) | Caller::Waking(call) | Caller::Claimed(call) => {
+                self.out.replies.push((call, result));
+            }
             Caller::There(session, call) => {
                 let result = result.map_err(|error| match error {
                     CallError::NoNode(refusal) => refusal,

@@ -32,6 +32,7 @@ impl Control {
 
     /// Passes a row's command to the cluster, or corrects the row if the cluster has a later command.
     pub(crate) fn obey_row(&mut self, name: Name, run: Uuid, want: Want, version: u64) {
+        self.forgo_poll_claim(&name, run);
         let known = self.machine.command_of(&name, run);
         if let Some((later, of_gossip)) = known.filter(|it| it.0 != want && it.1 >= version) {
             self.write_back(&name, run, later, of_gossip.max(version.saturating_add(1)));
@@ -112,6 +113,7 @@ impl Control {
     /// accepts nothing more from them, and the name's next run may be waiting.
     pub(super) fn drop_cancelled(&mut self, runs: Vec<(Name, Uuid)>) {
         for (name, uuid) in runs {
+            self.forgo_poll_claim(&name, uuid);
             let entry = self.board.registry.get(&name);
             let Some(entry) = entry.filter(|it| it.run.uuid == uuid && !it.state.is_ended()) else {
                 continue;

@@ -77,6 +77,8 @@ struct Placing {
     tasks: JoinSet<(Name, Option<Placed>)>,
     /// Names of which the store has handed out a later run meanwhile.
     again: BTreeSet<Name>,
+    /// The releases of claimed runs that nothing here places. A poll with `again` fetches them anew.
+    releases: JoinSet<()>,
 }
 
 /// The result of offering a run to the cluster.
@@ -153,8 +155,11 @@ impl Feeder {
             while let Some(placed) = placing.tasks.try_join_next() {
                 placing.finish(placed.ok()?, &mut poll);
             }
+            while placing.releases.try_join_next().is_some() {
+                (poll.again, has_more) = (true, true);
+            }
             let is_regular = Instant::now() >= next_beat;
-            let lacks_kinds = self.ask_for_work(&placing, &mut poll).await?;
+            let (lacks_kinds, mut claims) = self.ask_for_work(&placing, &mut poll).await?;
             poll.beat = is_regular || (self.beats_quickly(&beats) && Instant::now() >= next_quick);
             let is_due = (poll.room > 0 && has_more) || (has_news && Instant::now() >= next_news);
             if poll.beat || (is_due && self.client.trouble().is_none()) {
@@ -162,7 +167,11 @@ impl Feeder {
                 let sent = self.clock.boot();
                 next_beat = if is_regular { Instant::now() + BEAT } else { next_beat };
                 wakes.mark_unchanged();
-                match self.client.poll(&poll).await {
+                // A claim waits for the store's disk and standby, which must not delay a heartbeat.
+                if poll.beat || !poll.evict.is_empty() {
+                    claims.clear();
+                }
+                match self.client.poll(&poll, &claims).await {
                     Ok(Assigned {
                         polled,
                         retried,
@@ -174,6 +183,7 @@ impl Feeder {
                         unawaited: _,
                         unread,
                         admitted,
+                        earlier_claims,
                         controls_version,
                         ended: _,
                     }) => {
@@ -181,9 +191,11 @@ impl Feeder {
                             self.client.heartbeats.record(&polled.beats, sent, self.clock.boot());
                             next_quick = Instant::now() + QUICK_BEAT;
                         }
-                        if controls_version != self.board.controls.version() {
-                            // After a failure, the next poll finds the same difference.
-                            let _ = self.board.controls.refresh(&self.client).await;
+                        // After a failure, the next poll finds the same difference.
+                        let knows_controls = controls_version == self.board.controls.version()
+                            || self.board.controls.refresh(&self.client).await.is_ok();
+                        if let Some(release) = self.release_lost_claims(earlier_claims).await? {
+                            placing.releases.spawn(async { drop(release.await) });
                         }
                         let of = |kind| polled.runs.iter().filter(|run| run.2.kind == kind).count();
                         has_news = woken.len() >= MAX_WOKEN;
@@ -211,7 +223,16 @@ impl Feeder {
                         beats.doubts_pauses |= self.obey(commands, &polled.runs).await?;
                         let mut admitted = admitted.into_iter();
                         for (name, run, work) in polled.runs {
-                            let Admitted { key, waited } = admitted.next().unwrap_or_default();
+                            let Admitted { key, waited, epoch } =
+                                admitted.next().unwrap_or_default();
+                            if let Some(epoch) = epoch {
+                                let claimed = (name.clone(), run);
+                                self.client.keep_poll_claim(claimed, &work.kind, epoch, sent);
+                                // A task's own claim waits for the controls (Rule 34).
+                                if !knows_controls {
+                                    drop(self.client.return_poll_claim(&name, run));
+                                }
+                            }
                             if let Some(waited) = waited {
                                 self.board.samples.started(
                                     &work.kind,
@@ -292,15 +313,21 @@ impl Feeder {
     }
 
     /// Notes in a poll how many runs this node could take, of all kinds and of each. Returns whether
-    /// the poll omits a kind, which it does if the node takes not even sleepers of that kind.
-    async fn ask_for_work(&self, placing: &Placing, poll: &mut Poll) -> Option<bool> {
-        let (all, mut kinds, takes_sleepers) = self
-            .read(|Control { machine, runner, .. }| {
+    /// the poll omits a kind, which it does if the node takes not even sleepers of that kind. Also
+    /// returns how many runs of each of its kinds the poll may claim.
+    async fn ask_for_work(&self, placing: &Placing, poll: &mut Poll) -> Option<(bool, Vec<usize>)> {
+        let (all, mut kinds, takes_sleepers, shares) = self
+            .read(|control| {
+                control.count_idle();
+                let Control { machine, runner, .. } = &*control;
                 let (all, kinds) = machine.room_in(Mode::External);
                 let all = all.min(machine.config().max_names.saturating_sub(machine.names()));
+                let shares =
+                    kinds.iter().map(|(kind, _)| (kind.clone(), control.share_of_poll(kind)));
+                let shares: BTreeMap<_, _> = shares.collect();
                 let kinds =
                     kinds.into_iter().map(|(kind, room)| (runner.queued(&kind), kind, room));
-                (all, kinds.collect::<Vec<_>>(), machine.takes_sleepers())
+                (all, kinds.collect::<Vec<_>>(), machine.takes_sleepers(), shares)
             })
             .await?;
         let coming = placing.kinds.values().filter(|(.., since)| since.elapsed() < BEAT).count();
@@ -320,7 +347,8 @@ impl Feeder {
         kinds.retain(|(queued, _, room)| *room > 0 || (takes_sleepers && *queued < MAX_WOKEN));
         poll.kinds = kinds.into_iter().map(|(_, kind, room)| (kind, room)).collect();
         poll.room = all.min(poll.kinds.iter().map(|(_, room)| room).sum());
-        Some(poll.kinds.len() < known)
+        let share = |(kind, room): &(Kind, usize)| shares.get(kind).map_or(0, |it| *it.min(room));
+        Some((poll.kinds.len() < known, poll.kinds.iter().map(share).collect()))
     }
 
     /// Draws the conclusions from a beat, and notes in the next poll what the store is to do about them.
@@ -403,6 +431,9 @@ impl Feeder {
         (origin, polled): (Origin, Time),
     ) {
         if let Some((_, placed, _)) = placing.kinds.get(&name) {
+            if self.client.has_poll_claim(&name, run) {
+                placing.releases.spawn(self.client.return_poll_claim(&name, run));
+            }
             placing.again.extend((*placed != run).then_some(name));
             return;
         }
@@ -416,6 +447,7 @@ impl Feeder {
             }
             Err(why) => {
                 tracing::error!(target: "handover::store", ?name, "a task from the store cannot start, and is marked as failed: {why}");
+                drop(self.client.return_poll_claim(&name, run));
                 self.client.send(
                     Write { name, run, change: ended(End::Failed(why), client::retention(None)) },
                     drop,
@@ -426,6 +458,9 @@ impl Feeder {
 
     /// Offers a run to the cluster, with backoff. None if this node has ended.
     async fn place(&self, spec: Spec, origin: Origin, polled: Time) -> Option<Placed> {
+        if self.start_claimed(&spec, polled).await? {
+            return Some(Placed::Taken);
+        }
         let is_retried = origin == Origin::Retried;
         let (mut pause, began) = (AGAIN[0], Instant::now());
         let mut changes = self.board.registry.changes_of(&spec.name);
@@ -567,7 +602,10 @@ impl Feeder {
     }
 
     /// None once the node has ended.
-    async fn request<R>(&self, command: impl FnOnce(oneshot::Sender<R>) -> Command) -> Option<R> {
+    pub(super) async fn request<R>(
+        &self,
+        command: impl FnOnce(oneshot::Sender<R>) -> Command,
+    ) -> Option<R> {
         let (reply, answer) = oneshot::channel();
         self.commands.upgrade()?.send(command(reply)).await.ok()?;
         answer.await.ok()

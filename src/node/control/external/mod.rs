@@ -3,6 +3,7 @@
 mod commands;
 mod feeder;
 mod paused;
+mod poll_claims;
 mod stale_claims;
 
 use std::collections::BTreeSet;
@@ -98,7 +99,7 @@ impl Stored {
                 board.samples.flush(&self.client).await;
             }
         };
-        let both = async { tokio::join!(self.client.poll(&poll), flush) };
+        let both = async { tokio::join!(self.client.poll(&poll, &[]), flush) };
         let _ = timeout(FAREWELL, both).await;
     }
 }
@@ -122,11 +123,14 @@ impl Control {
             self.external.as_ref().filter(|_| config.mode_of(&spec.kind) == Mode::External)?;
         let own = self.machine.own(&spec.name);
         let wrote = from.header().zip(own).and_then(|(header, own)| own.mode_of(&header.writer));
+        let fresh = own.is_some_and(|own| own.cause() == Some(Cause::Start));
+        let is_new = fresh && from.header().is_none();
         Some(Arrival {
+            poll_claim: stored.client.take_poll_claim(&spec.name, spec.run.uuid, is_new),
             client: stored.client.clone(),
             over: own.and_then(|own| own.stopped_predecessor().cloned()),
             follows_refusal: own.is_some_and(Own::follows_refusal),
-            fresh: own.is_some_and(|own| own.cause() == Some(Cause::Start)),
+            fresh,
             is_sole: own.is_some_and(Own::is_sole),
             foreign: wrote.is_some_and(|mode| mode != Mode::External),
             retention: retention(config, &spec.kind),

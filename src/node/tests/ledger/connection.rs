@@ -1,7 +1,7 @@
 //! One node's connection to the store, which a test can break.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -12,9 +12,9 @@ use uuid::Uuid;
 use crate::Name;
 use crate::controls::{Controls, Rate};
 use crate::store::{
-    Action, Answer, Applied, Assigned, Checkpoint, Command, ControlChange, Count, Filter, Ledger,
-    Listing, MemoryStore, Permits, Poll, Polled, Record, Sample, Store, StoreError, StoredSignal,
-    Summary, Write,
+    Action, Answer, Applied, Assigned, Change, Checkpoint, Command, ControlChange, Count, Filter,
+    Ledger, Listing, MemoryStore, Permits, Poll, Polled, Record, Sample, Store, StoreError,
+    StoredSignal, Summary, Write,
 };
 
 #[derive(Clone, Debug)]
@@ -25,12 +25,26 @@ pub(super) struct Connection {
     pub(super) has_versions: bool,
     /// The time that the answer to a poll is on its way.
     pub(super) poll_delay: Duration,
+    /// The time that a write is on its way.
+    pub(super) write_delay: Duration,
+    /// The number of claims that were written.
+    pub(super) claims: Arc<AtomicUsize>,
+    /// Loses the answer to the next poll that claims a run.
+    pub(super) loses_claim: Arc<AtomicBool>,
 }
 
 impl Connection {
     pub(super) fn to(store: &MemoryStore) -> Self {
-        let (is_broken, poll_delay) = Default::default();
-        Self { store: store.clone(), is_broken, has_versions: true, poll_delay }
+        let (is_broken, poll_delay, write_delay, claims, loses_claim) = Default::default();
+        Self {
+            store: store.clone(),
+            is_broken,
+            has_versions: true,
+            poll_delay,
+            write_delay,
+            claims,
+            loses_claim,
+        }
     }
 
     pub(super) fn set_broken(&self, is_broken: bool) {
@@ -48,6 +62,11 @@ impl Connection {
 #[async_trait]
 impl Store for Connection {
     async fn write(&self, session: &str, writes: &[Write]) -> Result<Vec<Answer>, StoreError> {
+        let claims = writes.iter().filter(|it| matches!(it.change, Change::Claim(_)));
+        self.claims.fetch_add(claims.count(), Ordering::Relaxed);
+        if !self.write_delay.is_zero() {
+            sleep(self.write_delay).await;
+        }
         self.reach()?.write(session, writes).await
     }
 
@@ -83,11 +102,26 @@ impl Ledger for Connection {
     }
 
     async fn assign(&self, session: &str, poll: &Poll) -> Result<Assigned, StoreError> {
-        let assigned = self.reach()?.assign(session, poll).await;
+        self.assign_and_claim(session, "", poll, &[]).await
+    }
+
+    async fn assign_and_claim(
+        &self,
+        session: &str,
+        _: &str,
+        poll: &Poll,
+        claims: &[usize],
+    ) -> Result<Assigned, StoreError> {
+        let claims = if self.has_versions { claims } else { &[] };
+        let assigned = self.reach()?.assign_and_claim(session, "", poll, claims).await?;
         if !self.poll_delay.is_zero() {
             sleep(self.poll_delay).await;
         }
-        assigned
+        let has_claimed = assigned.admitted.iter().any(|it| it.epoch.is_some());
+        match has_claimed && self.loses_claim.swap(false, Ordering::Relaxed) {
+            true => Err(StoreError::new("connection reset")),
+            false => Ok(assigned),
+        }
     }
 
     async fn describe(&self, name: &Name) -> Result<Option<Summary>, StoreError> {
