@@ -288,6 +288,8 @@ fn find_taker(task: &TaskRef) -> Taker {
         _ if task.run.is_some_and(|run| run.uuid != entry.run.uuid) => Taker::Nobody,
         TaskState::Running => Taker::Runs { name: entry.name, on: entry.session },
         TaskState::Waiting => Taker::Asleep,
+        // Only a copy has lost, perhaps to another copy of the same run. The store knows.
+        TaskState::Superseded if entry.in_store => Taker::Unknown,
         TaskState::Paused | TaskState::Quarantined => Taker::Nobody,
         state if state.is_ended() => Taker::Nobody,
         _ => Taker::Expected,
