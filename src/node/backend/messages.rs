@@ -181,6 +181,10 @@ async fn deliver(
                 let ticket = ticket.filter(|_| older.is_none());
                 if office.reaches(way.to) && (ticket.is_none() || office.serves(way.to).is_some()) {
                     answered(pin!(await_earlier_casts(office, way.name, way.to))).await;
+                    // The task may have moved during that wait, and its last node may be closing.
+                    if now().as_ref() != Some(&on) {
+                        continue;
+                    }
                     *standing = match errand {
                         Errand::Cast => MailError::Full { name: name.clone() },
                         _ => MailError::TimedOut { name: name.clone() },
