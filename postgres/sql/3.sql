@@ -145,9 +145,6 @@ alter table handover.tasks add was_claimed_by_poll boolean not null default fals
 -- The Unix milliseconds at which the generation began, if that is known.
 alter table handover.meta add generation_ms bigint;
 
--- Its successor has more parameters, with defaults.
-drop function handover.take(text, integer, text[], integer[], boolean, integer[], bigint[]);
-
 ---------------------------------------------------------------------------------------------------
 -- New and changed functions, copied from the folder `functions`
 
@@ -1491,125 +1488,14 @@ begin
     where session = me and (kinds, free_kinds) is distinct from (accepted, free);
 end $$;
 
--- Makes `me` the keeper of waiting runs. For a kind with an entry in `floors`, the search begins at
--- that number, and covers only the priority in `priorities`: see poll_3. It also claims up to
--- `claims` runs of each kind, with the lease 0: see `Ledger::assign_and_claim`.
+-- A call of version 2's poll_2 that waited for this migration still calls this.
 create or replace function handover.take(
     me text, room integer, kinds text[], rooms integer[], takes_large boolean, priorities integer[], floors bigint[],
-    claims integer[] default null, a_revision text default null, generation bigint default null, generation_ms bigint default null,
-    out names text[], out has_more boolean, out has_claimed boolean
+    out names text[], out has_more boolean
 ) language plpgsql as $$
-declare
-    next record;
-    chosen text[];
-    chosen_keys text[];
-    claimed text[];
-    -- The number of started runs for each key, with the chosen runs.
-    counts jsonb := '{}';
-    started bigint;
-    has_controls boolean;
-    may_be_held_back boolean;
-    has_turn boolean;
-    may_start boolean;
-    has_used_turns boolean := false;
-    -- The keys that may have more free slots than ready runs.
-    refills text[];
-    full_kind text;
-    full_kinds integer := cardinality(array_positions(rooms, 0));
-    budget integer := 5000;
 begin
-    names := '{}';
-    loop
-        chosen := '{}';
-        chosen_keys := '{}';
-        claimed := '{}';
-        full_kind := null;
-        for next in
-            select c.*, k.at from unnest(kinds, rooms, priorities, floors) with ordinality k (kind, free, priority, floor, at),
-                lateral (
-                    select * from (
-                        select name, priority, number, limit_key, limit_max, run, queued_ms,
-                            owner is null and command_version is null and not (paused or retried) as is_new
-                        from handover.tasks t
-                        where k.floor is null and t.stage = 'ready' and t.kind = k.kind and (takes_large or not is_large)
-                        order by priority desc, number limit least(k.free, room) for no key update skip locked
-                    ) from_head
-                    union all
-                    select * from (
-                        select name, priority, number, limit_key, limit_max, run, queued_ms,
-                            owner is null and command_version is null and not (paused or retried) as is_new
-                        from handover.tasks t
-                        where k.floor is not null and t.stage = 'ready' and t.kind = k.kind and t.priority = k.priority and t.number >= k.floor
-                        order by number limit least(k.free, room) for no key update skip locked
-                    ) from_floor
-                ) c
-            order by c.priority desc, c.number limit room
-        loop
-            if next.limit_key is not null then
-                if has_controls is null then
-                    perform handover.lock_limits();
-                    has_controls := exists (select from handover.controls where topic in ('paused_key', 'rate'));
-                    may_be_held_back := (select max(unblock_us) from handover.start_turns) is not null;
-                end if;
-                started := (counts->>next.limit_key)::bigint;
-                if started is null and next.limit_max < handover.no_limit() then
-                    started := handover.started_with(next.limit_key) + cardinality(array_positions(chosen_keys, next.limit_key));
-                end if;
-                may_start := coalesce(started < next.limit_max, true);
-                if may_start and may_be_held_back then
-                    may_start := handover.held_back_until(kinds[next.at], next.limit_key) <= handover.now_us();
-                end if;
-                has_turn := case when may_start and has_controls then handover.take_turn(next.limit_key) end;
-                may_start := coalesce(has_turn, may_start);
-                if started is not null then
-                    counts := counts || jsonb_build_object(next.limit_key, started + may_start::integer);
-                end if;
-                if not may_start then
-                    update handover.tasks set stage = 'blocked' where name = next.name;
-                    -- The next run of this kind may come before the rest of this list.
-                    full_kind := kinds[next.at];
-                    exit;
-                elsif has_turn then
-                    has_used_turns := true;
-                elsif next.limit_max > 500 then
-                    refills := refills || next.limit_key::text;
-                end if;
-                chosen_keys := chosen_keys || next.limit_key::text;
-            -- A failover may have lost the claim of an older run, whose node still runs it.
-            elsif claims[next.at] > 0 and next.is_new and least(next.queued_ms, handover.time_ms(null, next.run)) > coalesce(generation_ms, 0) then
-                claimed := claimed || next.name::text;
-                claims[next.at] := claims[next.at] - 1;
-            end if;
-            chosen := chosen || next.name::text;
-            rooms[next.at] := rooms[next.at] - 1;
-        end loop;
-        names := names || chosen;
-        room := room - cardinality(chosen);
-        -- The lock of the limits must not wait for a disk or a standby, so such a poll claims nothing.
-        if claimed <> '{}' and has_controls is null then
-            update handover.tasks
-            set stage = 'started', keeper = me, owner = me, lease = 0, epoch = (generation << 40) + nextval('handover.epochs'),
-                held = true, revision = a_revision, was_claimed_by_poll = true
-            where name = any (claimed);
-            has_claimed := true;
-            exit when claimed = chosen;
-            chosen := array(select unnest(chosen) except select unnest(claimed));
-        end if;
-        if chosen <> '{}' then
-            update handover.tasks set stage = 'started', keeper = me where name = any (chosen);
-        end if;
-        exit when full_kind is null;
-        budget := budget - 250 - handover.block(full_kind);
-        exit when budget <= 0;
-    end loop;
-    if refills is not null then
-        insert into handover.freed (limit_key) select distinct unnest(refills);
-    end if;
-    -- Concurrent polls may have found no ready run, and this node may be too full to continue.
-    if cardinality(refills) >= 100 or (has_used_turns and (room = 0 or cardinality(array_positions(rooms, 0)) > full_kinds)) then
-        perform handover.notify();
-    end if;
-    has_more := budget <= 0;
+    select t.names, t.has_more into names, has_more
+    from handover.take_3(me, room, kinds, rooms, takes_large, priorities, floors, null, null, null, null) t;
 end $$;
 
 -- Returns whether more chores can be done at once.
@@ -2797,6 +2683,127 @@ create or replace function handover.waiter(session text) returns text language s
     select 'waiter ' || session
 $$;
 
+-- Makes `me` the keeper of waiting runs. For a kind with an entry in `floors`, the search begins at
+-- that number, and covers only the priority in `priorities`: see poll_3. It also claims up to
+-- `claims` runs of each kind, with the lease 0: see `Ledger::assign_and_claim`.
+create or replace function handover.take_3(
+    me text, room integer, kinds text[], rooms integer[], takes_large boolean, priorities integer[], floors bigint[],
+    claims integer[], a_revision text, generation bigint, generation_ms bigint,
+    out names text[], out has_more boolean, out has_claimed boolean
+) language plpgsql as $$
+declare
+    next record;
+    chosen text[];
+    chosen_keys text[];
+    claimed text[];
+    -- The number of started runs for each key, with the chosen runs.
+    counts jsonb := '{}';
+    started bigint;
+    has_controls boolean;
+    may_be_held_back boolean;
+    has_turn boolean;
+    may_start boolean;
+    has_used_turns boolean := false;
+    -- The keys that may have more free slots than ready runs.
+    refills text[];
+    full_kind text;
+    full_kinds integer := cardinality(array_positions(rooms, 0));
+    budget integer := 5000;
+begin
+    names := '{}';
+    loop
+        chosen := '{}';
+        chosen_keys := '{}';
+        claimed := '{}';
+        full_kind := null;
+        for next in
+            select c.*, k.at from unnest(kinds, rooms, priorities, floors) with ordinality k (kind, free, priority, floor, at),
+                lateral (
+                    select * from (
+                        select name, priority, number, limit_key, limit_max, run, queued_ms,
+                            owner is null and command_version is null and not (paused or retried) as is_new
+                        from handover.tasks t
+                        where k.floor is null and t.stage = 'ready' and t.kind = k.kind and (takes_large or not is_large)
+                        order by priority desc, number limit least(k.free, room) for no key update skip locked
+                    ) from_head
+                    union all
+                    select * from (
+                        select name, priority, number, limit_key, limit_max, run, queued_ms,
+                            owner is null and command_version is null and not (paused or retried) as is_new
+                        from handover.tasks t
+                        where k.floor is not null and t.stage = 'ready' and t.kind = k.kind and t.priority = k.priority and t.number >= k.floor
+                        order by number limit least(k.free, room) for no key update skip locked
+                    ) from_floor
+                ) c
+            order by c.priority desc, c.number limit room
+        loop
+            if next.limit_key is not null then
+                if has_controls is null then
+                    perform handover.lock_limits();
+                    has_controls := exists (select from handover.controls where topic in ('paused_key', 'rate'));
+                    may_be_held_back := (select max(unblock_us) from handover.start_turns) is not null;
+                end if;
+                started := (counts->>next.limit_key)::bigint;
+                if started is null and next.limit_max < handover.no_limit() then
+                    started := handover.started_with(next.limit_key) + cardinality(array_positions(chosen_keys, next.limit_key));
+                end if;
+                may_start := coalesce(started < next.limit_max, true);
+                if may_start and may_be_held_back then
+                    may_start := handover.held_back_until(kinds[next.at], next.limit_key) <= handover.now_us();
+                end if;
+                has_turn := case when may_start and has_controls then handover.take_turn(next.limit_key) end;
+                may_start := coalesce(has_turn, may_start);
+                if started is not null then
+                    counts := counts || jsonb_build_object(next.limit_key, started + may_start::integer);
+                end if;
+                if not may_start then
+                    update handover.tasks set stage = 'blocked' where name = next.name;
+                    -- The next run of this kind may come before the rest of this list.
+                    full_kind := kinds[next.at];
+                    exit;
+                elsif has_turn then
+                    has_used_turns := true;
+                elsif next.limit_max > 500 then
+                    refills := refills || next.limit_key::text;
+                end if;
+                chosen_keys := chosen_keys || next.limit_key::text;
+            -- A failover may have lost the claim of an older run, whose node still runs it.
+            elsif claims[next.at] > 0 and next.is_new and least(next.queued_ms, handover.time_ms(null, next.run)) > coalesce(generation_ms, 0) then
+                claimed := claimed || next.name::text;
+                claims[next.at] := claims[next.at] - 1;
+            end if;
+            chosen := chosen || next.name::text;
+            rooms[next.at] := rooms[next.at] - 1;
+        end loop;
+        names := names || chosen;
+        room := room - cardinality(chosen);
+        -- The lock of the limits must not wait for a disk or a standby, so such a poll claims nothing.
+        if claimed <> '{}' and has_controls is null then
+            update handover.tasks
+            set stage = 'started', keeper = me, owner = me, lease = 0, epoch = (generation << 40) + nextval('handover.epochs'),
+                held = true, revision = a_revision, was_claimed_by_poll = true
+            where name = any (claimed);
+            has_claimed := true;
+            exit when claimed = chosen;
+            chosen := array(select unnest(chosen) except select unnest(claimed));
+        end if;
+        if chosen <> '{}' then
+            update handover.tasks set stage = 'started', keeper = me where name = any (chosen);
+        end if;
+        exit when full_kind is null;
+        budget := budget - 250 - handover.block(full_kind);
+        exit when budget <= 0;
+    end loop;
+    if refills is not null then
+        insert into handover.freed (limit_key) select distinct unnest(refills);
+    end if;
+    -- Concurrent polls may have found no ready run, and this node may be too full to continue.
+    if cardinality(refills) >= 100 or (has_used_turns and (room = 0 or cardinality(array_positions(rooms, 0)) > full_kinds)) then
+        perform handover.notify();
+    end if;
+    has_more := budget <= 0;
+end $$;
+
 -- Serves a poll of a node that knows this version of the schema. The rows, by `what`:
 --   'generation'  number_
 --   'controls'    number_ is the version of the controls
@@ -3018,7 +3025,7 @@ begin
         end loop;
         entries := pg_stat_get_xact_tuples_returned('handover.tasks_ready'::regclass)
             - pg_stat_get_xact_tuples_fetched('handover.tasks_ready'::regclass);
-        taken := handover.take(me, room, kinds, rooms, version > 1, priorities, floors,
+        taken := handover.take_3(me, room, kinds, rooms, version > 1, priorities, floors,
             case when has_blocked_keys is null then claims end, a_revision, generation, generation_ms);
         has_claimed := taken.has_claimed;
         names := names || taken.names;
@@ -3058,12 +3065,6 @@ begin
         lateral (select * from handover.tasks t where t.name = n.name collate "C" limit 1) t
     order by n.at;
 end $$;
-
--- A call of version 1's poll_1 that waited for this migration still calls this.
-create or replace function handover.take_1(me text, room integer, kinds text[], rooms integer[], out names text[], out has_more boolean)
-language sql as $$
-    select names, has_more from handover.take(me, room, kinds, rooms, false, null, null)
-$$;
 
 -- Serves each request in which a holder finishes a run that has no key and no waiter, and returns
 -- their positions in the batch. The result is that of handover.checkpoint, in about half the time.

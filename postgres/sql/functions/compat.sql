@@ -151,10 +151,20 @@ begin
     return query select * from handover.write_2(me, ops, names, runs, leases, epochs, seqs, states, data, nodes, more, 0);
 end $$;
 
+-- A call of version 2's poll_2 that waited for this migration still calls this.
+create or replace function handover.take(
+    me text, room integer, kinds text[], rooms integer[], takes_large boolean, priorities integer[], floors bigint[],
+    out names text[], out has_more boolean
+) language plpgsql as $$
+begin
+    select t.names, t.has_more into names, has_more
+    from handover.take_3(me, room, kinds, rooms, takes_large, priorities, floors, null, null, null, null) t;
+end $$;
+
 -- A call of version 1's poll_1 that waited for this migration still calls this.
 create or replace function handover.take_1(me text, room integer, kinds text[], rooms integer[], out names text[], out has_more boolean)
 language sql as $$
-    select names, has_more from handover.take(me, room, kinds, rooms, false, null, null)
+    select * from handover.take(me, room, kinds, rooms, false, null, null)
 $$;
 
 -- Rows: ('generation', number), ('beat', session, number), ('run', …), and ('next', milliseconds).

@@ -3,9 +3,9 @@
 -- Makes `me` the keeper of waiting runs. For a kind with an entry in `floors`, the search begins at
 -- that number, and covers only the priority in `priorities`: see poll_3. It also claims up to
 -- `claims` runs of each kind, with the lease 0: see `Ledger::assign_and_claim`.
-create or replace function handover.take(
+create or replace function handover.take_3(
     me text, room integer, kinds text[], rooms integer[], takes_large boolean, priorities integer[], floors bigint[],
-    claims integer[] default null, a_revision text default null, generation bigint default null, generation_ms bigint default null,
+    claims integer[], a_revision text, generation bigint, generation_ms bigint,
     out names text[], out has_more boolean, out has_claimed boolean
 ) language plpgsql as $$
 declare
@@ -436,7 +436,7 @@ begin
         end loop;
         entries := pg_stat_get_xact_tuples_returned('handover.tasks_ready'::regclass)
             - pg_stat_get_xact_tuples_fetched('handover.tasks_ready'::regclass);
-        taken := handover.take(me, room, kinds, rooms, version > 1, priorities, floors,
+        taken := handover.take_3(me, room, kinds, rooms, version > 1, priorities, floors,
             case when has_blocked_keys is null then claims end, a_revision, generation, generation_ms);
         has_claimed := taken.has_claimed;
         names := names || taken.names;
