@@ -77,7 +77,7 @@ struct Placing {
     tasks: JoinSet<(Name, Option<Placed>)>,
     /// Names of which the store has handed out a later run meanwhile.
     again: BTreeSet<Name>,
-    /// The releases of claimed runs that nothing here places. A poll with `again` fetches them anew.
+    /// Pending releases of claims that no task uses. A poll with `again` then fetches those runs.
     releases: JoinSet<()>,
 }
 
