@@ -165,14 +165,10 @@ impl Hold {
         self.heed(&self.client().ask(self.write(keep)).await);
     }
 
-    /// Whether the store may still have this loop as the task's holder.
-    pub(super) fn needs_release(&self) -> bool {
-        self.orders.borrow().token.is_some() || self.is_claiming.load(Ordering::Acquire)
-    }
-
     /// Whether this loop has, or is asking for, the right to run `run`.
     pub(super) fn holds(&self, run: Uuid) -> bool {
-        self.spec.run.uuid == run && self.needs_release()
+        self.spec.run.uuid == run
+            && (self.orders.borrow().token.is_some() || self.is_claiming.load(Ordering::Acquire))
     }
 
     /// Gives the right up, with the last state. Does not wait.

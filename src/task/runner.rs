@@ -131,6 +131,8 @@ struct Entry {
     over: Arc<AtomicBool>,
     /// Set once it has been sent.
     told: Arc<AtomicBool>,
+    /// The control loop has handled that event, for which it needs the hold, the progress and a flow's record.
+    is_handled: bool,
     habit: Habit,
     /// Dropped with its entry: that ends the loop, and with it everything of the task but closures.
     handle: Option<AbortOnDropHandle<()>>,
@@ -327,6 +329,7 @@ impl Runner {
                 hold,
                 over,
                 told,
+                is_handled: false,
                 habit: Habit::default(),
                 handle: Some(handle),
             },
@@ -357,6 +360,18 @@ impl Runner {
             Event::Ended { name, .. } => hold(name).inspect(|hold| hold.release(None)),
             _ => None,
         };
+    }
+
+    /// Notes that the control loop has handled an event. After its last event, a task can be forgotten.
+    pub(crate) fn note_handled(&mut self, event: &Event) {
+        if let Event::Stopped { name, .. }
+        | Event::Ended { name, .. }
+        | Event::Stuck { name, .. }
+        | Event::Slept { name, .. } = event
+            && let Some(entry) = self.tasks.get_mut(name)
+        {
+            entry.is_handled = entry.is_over();
+        }
     }
 
     /// Lets each task sleep in the store that no other live node claims any more.
@@ -662,15 +677,12 @@ impl Runner {
         self.tasks.values().filter(|entry| !entry.is_over())
     }
 
-    /// Forgets tasks that are over and have said so, each time that the entries have doubled: a look at all of them for each
+    /// Forgets tasks whose last events are handled, each time that the entries have doubled: a look at all of them for each
     /// start would make a takeover of many tasks quadratic.
     fn sweep(&mut self) {
         if self.tasks.len() > self.swept * 2 {
-            // The last event may still wait for the control loop, which needs the hold to release the task.
-            let is_held = |entry: &Entry| entry.hold.as_ref().is_some_and(|it| it.needs_release());
             let is_counted = |entry: &Entry| entry.shared.seat.is_idle() == Some(true);
-            self.tasks
-                .retain(|_, it| !it.told.load(Ordering::Acquire) || is_held(it) || is_counted(it));
+            self.tasks.retain(|_, it| !it.is_handled || is_counted(it));
             self.swept = self.tasks.len();
         }
     }

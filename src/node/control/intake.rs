@@ -328,6 +328,7 @@ impl Control {
             }
             _ => {}
         }
+        self.runner.note_handled(&event);
         self.feed(event);
     }
 

@@ -247,7 +247,19 @@ async fn tasks_that_have_ended_are_forgotten() {
     for number in 0..20 {
         world.permit(Duration::from_secs(3600));
         start(&mut world, &format!("t{number}"));
-        world.outcome().await;
+        let ended = world.last().await;
+        world.runner.note_handled(&ended);
         assert!(world.runner.remembered() <= 3, "after {number} tasks");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn last_progress_is_kept_although_other_tasks_start_before_the_end_is_handled() {
+    let mut world = World::new(Counter::new(&Log::new()));
+    start(&mut world, "ends");
+    world.outcome().await;
+    for number in 0..8 {
+        start(&mut world, &format!("other/{number}"));
+    }
+    assert_eq!(world.runner.last_progress(&name("ends")).map(|it| it.done), Some(BOUND));
 }
