@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
+use std::panic::RefUnwindSafe;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
@@ -128,6 +129,9 @@ pub(super) struct Probe {
     /// A run with more points than this is held, because it seems endless.
     pub(super) max_points: usize,
 }
+
+// Keeps the public `Effects` unwind-safe. It uses only the log, and never the user's code in `setup`.
+impl RefUnwindSafe for Probe {}
 
 impl Probe {
     pub(super) fn new(

@@ -101,18 +101,6 @@ pub enum MailError {
         /// The unreachable node.
         by: NodeId,
     },
-    /// The task runs on a node that shares only the store with this node. The message was not
-    /// handled.
-    #[error(
-        "{name} runs on {by}, and `call` and `cast` need a link to that node: connect the nodes, \
-         or send a signal instead"
-    )]
-    NoLink {
-        /// The recipient's name.
-        name: Name,
-        /// The node that has the task.
-        by: NodeId,
-    },
     /// The name has moved to another node. The message was not handled.
     #[error("{name} has moved to {to}: send the message again")]
     Moved {
@@ -146,6 +134,18 @@ pub enum MailError {
         name: Name,
         /// The reason why the message or reply was rejected.
         why: String,
+    },
+    /// The task runs on a node that shares only the store with this node. The message was not
+    /// handled.
+    #[error(
+        "{name} runs on {by}, and `call` and `cast` need a link to that node: connect the nodes, \
+         or send a signal instead"
+    )]
+    NoLink {
+        /// The recipient's name.
+        name: Name,
+        /// The node that has the task.
+        by: NodeId,
     },
     /// The task has handled an earlier call with this key, and no longer has its answer. The call
     /// was not handled again.

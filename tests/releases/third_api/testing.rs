@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::error::Error as StdError;
 use std::fmt::Debug;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::time::Duration;
 
 use handover::inspect::FlowStep;
@@ -13,7 +14,7 @@ use handover::{Fence, MailError};
 use crate::{Double, SOON, yields};
 
 implement! {
-    Effects: Clone, Debug;
+    Effects: Clone, Debug, RefUnwindSafe, UnwindSafe;
     Outcome<u64>: Clone, Debug;
     Report<u64>: Clone, Debug;
     Fault: Copy, Debug, Eq;
