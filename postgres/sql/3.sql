@@ -2184,7 +2184,8 @@ end $$;
 -- Applies 'cancel', 'retry', 'pause' or 'resume' to the runs that a search has found, in whichever
 -- stage each is by now. Counts only the runs that the command changes.
 create or replace function handover.command_all(
-    op text, retention interval, names text[], runs uuid[], states text[], seen bigint, out changed integer, out locked integer
+    op text, retention interval, names text[], runs uuid[], states text[], seen bigint,
+    out changed integer, out locked integer, out still_paused text[]
 ) language plpgsql set lock_timeout = '2s' set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off
 set enable_sort = on set enable_bitmapscan = on as $$
 declare
@@ -2193,12 +2194,14 @@ declare
 begin
     perform handover.begin_command(seen);
     select array_agg(name) filter (where changes and not is_unversioned), array_agg(name) filter (where changes and is_unversioned),
-        count(*) filter (where is_locked)
-    into names, unversioned, locked
+        count(*) filter (where is_locked), array_agg(name order by name collate "C") filter (where is_unversioned and is_kept)
+    into names, unversioned, locked, still_paused
     from (
         select s.name, t.run is null and s.run = (select run from handover.tasks where name = s.name) as is_locked,
             -- Without a command, the run may be parked, and a node would take a resume for leave to lose its state.
             op = 'resume' and command is distinct from 'pause' and quarantine is null as is_unversioned,
+            t.run = s.run and left(kind, 9) <> 'handover' || '.' and paused and keeper is not null
+                and delete_after is null and cancelling is null as is_kept,
             t.run = s.run and left(kind, 9) <> 'handover' || '.' and case op
                 when 'retry' then stage = 'failed' and not handover.has_cancelled_parent(s.name)
                 when 'cancel' then (delete_after is null or undo is not null)

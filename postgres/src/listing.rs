@@ -81,6 +81,10 @@ pub(crate) fn applied(rows: &[Row]) -> Result<Applied, Unreadable> {
     applied.changed = row.try_get::<_, i32>("changed")?.try_into()?;
     applied.locked = row.try_get::<_, i32>("locked")?.try_into()?;
     applied.last = row.try_get::<_, Option<&str>>("last")?.map(Name::new).transpose()?;
+    if let Some(column) = row.columns().iter().position(|it| it.name() == "still_paused") {
+        let names = row.try_get::<_, Option<Vec<&str>>>(column)?.into_iter().flatten();
+        applied.still_paused = names.map(Name::new).collect::<Result<_, _>>()?;
+    }
     Ok(applied)
 }
 

@@ -230,6 +230,7 @@ pub trait Ledger: Send + Sync {
     ///
     /// The call leaves out the kinds that begin with `handover.`, and runs that are being cancelled.
     /// A run that is paused without a version is resumed without one, and only if it has no keeper.
+    /// Otherwise it is listed in [`Applied::still_paused`].
     ///
     /// # Errors
     /// After an error, any of the runs may have been changed.
@@ -371,7 +372,7 @@ pub enum Watched {
     Unsupported,
 }
 
-/// The answer to [`Ledger::apply_all`] and [`Ledger::dismiss`].
+/// The answer to [`Ledger::apply_all`], [`Ledger::command_all`] and [`Ledger::dismiss`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Applied {
@@ -379,6 +380,9 @@ pub struct Applied {
     pub changed: usize,
     /// The number of selected runs that were skipped, because a transaction has locked them.
     pub locked: usize,
+    /// The runs that a resume by [`Ledger::command_all`] has skipped, because they have a keeper
+    /// and are paused without a version. They are sorted by the bytes of their names.
+    pub still_paused: Vec<Name>,
     /// The value of [`Filter::after`] for the next call, or `None` if no further run matches.
     pub last: Option<Name>,
 }

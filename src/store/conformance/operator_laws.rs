@@ -110,7 +110,7 @@ async fn bulk_cancellation_is_a_whole_cancellation(case: &Case<'_>) -> Checked {
         expect(
             "a bulk command proceeds by name",
             applied,
-            Applied { changed: 1, locked: 0, last },
+            Applied { changed: 1, last, ..Applied::default() },
         )?;
     }
     expect("a kept run is skipped", case.status("t1").await?, Some(Status::Active))?;

@@ -18,6 +18,7 @@ pub(super) async fn check(store: &dyn Store, ledger: &dyn Ledger) -> Checked {
     cancel_outlasts_a_pause_and_a_failure(&case("final")?).await?;
     later_cancel_drops_the_follow_up(&case("twice")?).await?;
     cancel_by_filter_finds_parents_with_their_children(&case("family")?).await?;
+    resume_by_filter_names_the_runs_that_it_skips(&case("skipped")?).await?;
     command_by_filter_reaches_every_stage_once(&case("stages")?).await
 }
 
@@ -98,6 +99,19 @@ async fn cancel_by_filter_finds_parents_with_their_children(case: &Case<'_>) -> 
     let filter = Filter { states: vec![State::Failed], ..filter };
     let retried = case.ledger.command_all(&filter, &Action::Retry).await?;
     expect("a retry by filter skips that child", retried.changed, 0)
+}
+
+async fn resume_by_filter_names_the_runs_that_it_skips(case: &Case<'_>) -> Checked {
+    case.claim("t").await?;
+    case.apply("t", Action::Pause).await?;
+    let (kinds, states) = (vec![case.bench.work.kind.clone()], vec![State::Paused]);
+    let filter = Filter { kinds, states, limit: 9, ..Filter::default() };
+    let first = case.ledger.command_all(&filter, &Action::Resume).await?;
+    let skipped = (0, vec![case.bench.name("t")?]);
+    expect("a pause without a version stays", (first.changed, first.still_paused), skipped)?;
+    case.command("t", Action::Pause, 1).await?;
+    let second = case.ledger.command_all(&filter, &Action::Resume).await?;
+    expect("a pause with a version ends", (second.changed, second.still_paused), (1, vec![]))
 }
 
 async fn command_by_filter_reaches_every_stage_once(case: &Case<'_>) -> Checked {

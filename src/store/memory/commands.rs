@@ -148,7 +148,7 @@ impl Tables {
         for command in &commands {
             self.apply("", command);
         }
-        Applied { changed: commands.len(), locked: 0, last }
+        Applied { changed: commands.len(), last, ..Applied::default() }
     }
 
     /// Returns the first names that match a filter, and the last of them if more names match.

@@ -48,12 +48,16 @@ impl Tables {
             Action::Cancel { .. } => row.cancelling.is_none() || row.follow_up.is_some(),
             _ if row.cancelling.is_some() => false,
             Action::Pause => !row.paused,
-            Action::Resume => row.paused && (is_versioned(row) || row.keeper.is_none()),
+            Action::Resume => row.paused,
             _ => false,
         };
         let (mut names, last) = self.first_matches(filter, |_| true);
         names.retain(|name| self.rows.get(name).is_some_and(changes));
         names.retain(|name| !(*action == Action::Retry && self.has_cancelled_parent(name)));
+        let is_kept =
+            |row: &Row| *action == Action::Resume && !is_versioned(row) && row.keeper.is_some();
+        let (still_paused, names): (Vec<_>, Vec<_>) =
+            names.into_iter().partition(|name| self.rows.get(name).is_some_and(is_kept));
         for name in &names {
             let Some(row) = self.rows.get(name) else { continue };
             let version = want_of(action)
@@ -63,7 +67,7 @@ impl Tables {
                 Command { version, ..Command::new(name.clone(), row.run, action.clone()) };
             self.apply("", &command);
         }
-        Applied { changed: names.len(), locked: 0, last }
+        Applied { changed: names.len(), locked: 0, still_paused, last }
     }
 
     /// The commands for a poll: of the runs with a notice, and of those that `also` selects.

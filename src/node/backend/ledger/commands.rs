@@ -15,13 +15,13 @@ use crate::node::backend::bulk::AT_ONCE;
 use crate::node::backend::cluster::commands::command_in_gossip;
 use crate::node::backend::task::TaskRef;
 use crate::node::shared::error::{HandleError, NodeClosed, RunError};
-use crate::registry::TaskState;
+use crate::registry::{Entry, TaskState};
 use crate::rules::claim::Want;
 use crate::rules::ids::Name;
 use crate::store::client::{LOCKED, retention};
 use crate::store::{Action, Answer, Applied, Command, End, Filter, Summary};
 
-/// How long the last pass of a command by filter waits for rows that transactions have locked.
+/// How long the last pass of a command by filter waits for rows that it cannot change yet.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl LedgerBackend {
@@ -158,6 +158,7 @@ impl LedgerBackend {
 
     /// Gives a versioned command to one batch of rows. The last pass tries locked rows again, because
     /// the nodes themselves lock a row for a moment whenever its task wakes or saves its state.
+    /// It also waits for the keeper of a run that was paused without a version to write one.
     pub(super) async fn command_rows(
         &self,
         filter: &Filter,
@@ -168,15 +169,19 @@ impl LedgerBackend {
             self.update_rows(&filter.prefix, action).await?;
         }
         let (until, mut pause) = (Instant::now() + LOCK_TIMEOUT, LOCKED[0]);
-        let mut applied = self.0.client.command_all(filter, action).await?;
-        while applied.locked > 0 && pass == Pass::BacklogAgain && Instant::now() < until {
+        let mut changed = 0;
+        loop {
+            let mut applied = self.0.client.command_all(filter, action).await?;
+            changed += applied.changed;
+            let registry = self.0.node.registry();
+            applied.still_paused.retain(|name| !registry.get(name).is_some_and(|it| is_held(&it)));
+            let is_done = applied.locked == 0 && applied.still_paused.is_empty();
+            if is_done || pass != Pass::BacklogAgain || Instant::now() >= until {
+                return Ok(Applied { changed, ..applied });
+            }
             sleep(pause).await;
             pause = (pause * 2).min(LOCKED[1]);
-            let changed = applied.changed;
-            applied = self.0.client.command_all(filter, action).await?;
-            applied.changed += changed;
         }
-        Ok(applied)
     }
 
     /// Writes the opposite commands that gossip has to their rows. A row lacks a command from an
@@ -190,8 +195,8 @@ impl LedgerBackend {
         let mut runs = Vec::new();
         self.0.node.registry().scan(|it| {
             // An old resume must not end a quarantine.
-            let is_held = matches!(it.state, TaskState::Parked | TaskState::Quarantined);
-            if it.in_store && it.is_active() && !is_held && it.name.as_str().starts_with(prefix) {
+            if it.in_store && it.is_active() && !is_held(it) && it.name.as_str().starts_with(prefix)
+            {
                 runs.push((it.name.clone(), it.run.uuid));
             }
         });
@@ -218,6 +223,11 @@ impl LedgerBackend {
             Err(_) => Err(HandleError::TimedOut),
         }
     }
+}
+
+/// Whether a resume could lose the task's state, or crash a process.
+const fn is_held(entry: &Entry) -> bool {
+    matches!(entry.state, TaskState::Parked | TaskState::Quarantined)
 }
 
 pub(super) const fn action(want: Want, retention: Duration) -> Action {

@@ -325,7 +325,7 @@ impl Backend for LedgerBackend {
             },
         };
         let filter = Filter { limit: LEDGER_BATCH, ..filter };
-        let Applied { changed, locked, last } = match self.has_versions().await? {
+        let Applied { changed, locked, still_paused, last } = match self.has_versions().await? {
             true => self.command_rows(&filter, &action, pass).await?,
             false => self.0.client.apply_all(&filter, &action).await?,
         };
@@ -335,6 +335,14 @@ impl Backend for LedgerBackend {
                 locked,
                 [format!("a transaction has locked {}", count(locked, "task", "tasks"))],
             );
+        }
+        if pass == Pass::BacklogAgain {
+            let error = |name| {
+                format!(
+                    "{name}: not resumed, because its node has not said whether it is paused or parked: ask `why` on that node, and resume the task by name if it is paused"
+                )
+            };
+            progress.fail(still_paused.len(), still_paused.iter().map(error));
         }
         Ok(last)
     }

@@ -267,3 +267,47 @@ async fn a_ledger_without_versions_gets_its_commands_through_gossip() {
     b.task("t").cancel().await.unwrap();
     shop.until("t", |status| *status == Status::Cancelled).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn resume_by_filter_reaches_or_reports_a_waking_task_that_an_older_node_has_paused() {
+    for (is_keeper_cut_off, changed_and_failed) in [(false, (1, 0)), (true, (0, 1))] {
+        let shop = Shop::new();
+        let mut connection = Connection::to(&shop.store);
+        connection.write_delay = Duration::from_millis(200);
+        let worker = shop.node_with("worker", None, connection.clone()).await;
+        let web = shop.node("web", Some(&worker)).await;
+        web.cordon().await.unwrap();
+        sleep(SECOND).await;
+        worker.run::<Planned>("t", sleeper(12)).await.unwrap();
+        shop.until_asleep("t").await;
+        let row = shop.store.describe(&Name::new("t").unwrap()).await.unwrap().unwrap();
+        let pause = crate::store::Command::new(row.name, row.run, crate::store::Action::Pause);
+        shop.store.apply("older", &[pause]).await.unwrap();
+        sleep(SECOND * 10).await;
+        until("it wakes", || worker.whereis("t").is_some_and(|it| it.state == TaskState::Running))
+            .await;
+        connection.set_broken(is_keeper_cut_off);
+
+        let progress = web.bulk(BulkCommand::Resume, &TaskQuery::default()).await.unwrap();
+        assert_eq!((progress.changed, progress.failed), changed_and_failed, "{progress:?}");
+        connection.set_broken(false);
+        if is_keeper_cut_off {
+            web.task("t").resume().await.unwrap();
+        }
+        shop.until("t", |status| *status == Status::Finished).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn resume_by_filter_leaves_a_parked_task_and_reports_it_only_without_a_link() {
+    let shop = Shop::new();
+    let (worker, unlinked) = (shop.node("worker", None).await, shop.node("web", None).await);
+    let too_large = Plan { text: "x".repeat(1024), copies: 1025, ..Plan::default() };
+    worker.run::<Planned>("t", too_large).await.unwrap();
+    shop.until("t", |status| *status == Status::Paused).await;
+    for (node, failed) in [(&worker, 0), (&unlinked, 1)] {
+        let progress = node.bulk(BulkCommand::Resume, &TaskQuery::default()).await.unwrap();
+        assert_eq!((progress.changed, progress.failed), (0, failed), "{progress:?}");
+    }
+    assert_eq!(worker.whereis("t").unwrap().state, TaskState::Parked);
+}
