@@ -2807,6 +2807,38 @@ begin
     has_more := budget <= 0;
 end $$;
 
+-- Takes from `me` the runs that it keeps and does not hold: all of them, or else those whose rows were
+-- locked at the last call. A poll waits for no row, so a notice remembers each locked one.
+create or replace function handover.release_unheld(me text, generation bigint, of_all boolean) returns void language plpgsql as $$
+declare
+    recipient text := 'release ' || me;
+    names text[];
+begin
+    with skipped as (
+        delete from handover.notices where keeper = recipient and ctid = any (array(
+            select ctid from handover.notices where keeper = recipient for update skip locked))
+        returning name
+    )
+    select array_agg(name) into names from skipped;
+    if not of_all and names is null then
+        return;
+    end if;
+    with unheld as (
+        select name, run from handover.tasks
+        where stage = 'started' and wake_at is null and keeper = me and not (held and epoch >> 40 = generation)
+            and (of_all or name in (select unnest(names)))
+    ), released as (
+        update handover.tasks set keeper = null, held = false where name = any (array(
+            select name from handover.tasks
+            where stage = 'started' and wake_at is null and keeper = me and not (held and epoch >> 40 = generation)
+                and (of_all or name in (select unnest(names)))
+            for no key update skip locked))
+        returning name, run
+    )
+    insert into handover.notices (keeper, name, run)
+    select recipient, name, run from (table unheld except table released) locked;
+end $$;
+
 -- Serves a poll of a node that knows this version of the schema. The rows, by `what`:
 --   'generation'  number_
 --   'controls'    number_ is the version of the controls
@@ -2890,11 +2922,10 @@ begin
         -- Nodes without a link to the session have no other way to learn that its runs are free.
         perform handover.notify() where found;
     end if;
+    if again or beats then
+        perform handover.release_unheld(me, generation, again);
+    end if;
     if again then
-        update handover.tasks set keeper = null, held = false where name = any (array(
-            select name from handover.tasks
-            where stage = 'started' and wake_at is null and keeper = me and not (held and epoch >> 40 = generation)
-            for no key update skip locked));
         what := 'claim';
         for text_, run_, epoch_ in
             select name, run, epoch from handover.tasks

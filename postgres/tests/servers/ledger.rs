@@ -42,6 +42,27 @@ pub(crate) async fn rows_read(server: &Server, sql: &str) -> i64 {
 
 #[needs::postgres]
 #[tokio::test]
+async fn run_that_was_locked_when_its_keeper_gave_it_back_is_assigned_at_a_later_heartbeat() {
+    let server = Server::new().await;
+    let (store, user) = (server.store().await, server.client().await);
+    server.execute("select handover.start('t', 'k'), handover.start('u', 'k')").await;
+    assert_eq!(taken(&store, 9).await, ["t", "u"]);
+    let poll = async |again| {
+        let assigned = store.assign("a", &Poll { again, beat: true, ..room(9) }).await.unwrap();
+        assigned.polled.runs.iter().map(|(name, ..)| name.to_string()).collect::<Vec<_>>()
+    };
+    user.batch_execute("begin; select from handover.tasks where name = 't' for update")
+        .await
+        .unwrap();
+    assert_eq!(poll(true).await, ["u"]);
+    assert_eq!(poll(false).await, [""; 0]);
+    user.batch_execute("commit").await.unwrap();
+    assert_eq!(poll(false).await, ["t"]);
+    assert_eq!(server.number("select count(*) from handover.notices").await, 0);
+}
+
+#[needs::postgres]
+#[tokio::test]
 async fn cancellation_skips_a_locked_child_and_a_later_poll_ends_it() {
     let server = Server::new().await;
     let (store, user) = (server.store().await, server.client().await);
