@@ -100,6 +100,14 @@ impl Placed {
         if now.since(self.since) < late { self.count } else { 0 }
     }
 
+    /// The node has reported that its load went from `before` to `now`. In a burst, that report predates
+    /// the starts that are still on their way, of which there are at most `unanswered`.
+    pub(crate) fn subtract_reported(&mut self, before: Load, now: Load, unanswered: usize) {
+        let growth = now.running.checked_sub(before.running);
+        let unreported = growth.map_or(0, |growth| self.count.saturating_sub(growth));
+        self.count = unreported.min(u32::try_from(unanswered).unwrap_or(u32::MAX));
+    }
+
     /// One more.
     pub fn add(&mut self, now: Time, late: Duration) {
         let count = self.of_late(now, late).saturating_add(1);

@@ -6,7 +6,6 @@ use super::{Env, Machine};
 use crate::ids::SessionId;
 use crate::io::{Action, Event, Gone, Notice};
 use crate::message::Message;
-use crate::placement::Placed;
 
 impl Machine {
     pub(crate) fn dispatch(&mut self, event: Event) {
@@ -35,7 +34,7 @@ impl Machine {
             Event::Record { of, record } => self.on_record(&of, record),
             Event::Load { of, load } => {
                 if let Some(peer) = self.env.members.gossiped(&of, self.env.now.at) {
-                    peer.placed = Placed::default();
+                    peer.placed.subtract_reported(peer.load, load, self.env.agenda.starts.len());
                     if std::mem::replace(&mut peer.load, load).full != load.full {
                         self.env.review_later();
                     }

@@ -27,7 +27,7 @@ pub struct Peer {
     pub record: Option<NodeRecord>,
     /// Its load.
     pub load: Load,
-    /// What this node has placed there since it was read.
+    /// The tasks that this node has placed there, and that the load does not count yet.
     pub placed: Placed,
     /// A heartbeat or a sealed datagram that was not fenced (Rule 4).
     pub news: Time,

@@ -9,6 +9,7 @@ use crate::claim::{Phase, Spec};
 use crate::ids::{Kind, RunId, SessionId};
 use crate::io::{CallError, Event};
 use crate::message::{Message, Refusal};
+use crate::record::Load;
 
 const S: Duration = Duration::from_secs(1);
 
@@ -77,5 +78,25 @@ fn short_tasks_are_spread_over_the_nodes() {
             let ran = world.stretches.iter().filter(|stretch| stretch.session == *node).count();
             assert!((20..=45).contains(&ran), "{ran} of 120 on {node}");
         }
+    }
+}
+
+#[test]
+fn a_burst_is_spread_evenly_although_load_reports_predate_most_of_it() {
+    let (mut world, nodes) = World::cluster(7, 3);
+    world.goal = 1000;
+    for i in 0..240 {
+        if i == 150 {
+            for peer in &nodes[1..] {
+                let load = Load { running: 1, full: false };
+                world.give(&nodes[0], Event::Load { of: peer.clone(), load });
+            }
+        }
+        world.start(&nodes[0], &format!("long{i}"));
+    }
+    world.run_for(S);
+    for node in &nodes {
+        let ran = world.stretches.iter().filter(|stretch| stretch.session == *node).count();
+        assert!((70..=90).contains(&ran), "{ran} of 240 on {node}");
     }
 }

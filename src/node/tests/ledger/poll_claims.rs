@@ -125,7 +125,8 @@ async fn long_tasks_stay_evenly_spread() {
         let (short, long) = (names("short", 200), names("long", 60));
         enqueue(&shop, &short, 0).await;
         until_finished(&shop, &short).await;
-        sleep(Duration::from_secs(3)).await;
+        // A node reports its load within 100 ms.
+        sleep(Duration::from_millis(if pause_ms == 0 { 200 } else { 3000 })).await;
         for some in long.chunks(if pause_ms == 0 { 60 } else { 1 }) {
             enqueue(&shop, some, 3600).await;
             sleep(Duration::from_millis(pause_ms)).await;
