@@ -278,12 +278,14 @@ impl Members {
     }
 
     /// Whether steps may start: after a visible gap only one gossip interval after an echo sent after it has
-    /// come, since an echo brings no claims, or after `alone_after`, or when there is nobody who could echo (Rule 17).
+    /// come, since an echo brings no claims, or after `alone_after` (Rule 17). A node without peers waits one gossip
+    /// interval, in which its store or a new peer can report a takeover.
     pub fn may_step(&self, now: Time) -> bool {
         now >= self.informed
             && self.gap.is_none_or(|gap| {
                 now.since(gap) >= self.timing.alone_after
-                    || self.peers.values().all(Peer::is_surely_gone)
+                    || (now.since(gap) >= self.timing.gossip_interval
+                        && self.peers.values().all(Peer::is_surely_gone))
             })
     }
 

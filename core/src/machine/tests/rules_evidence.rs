@@ -336,6 +336,16 @@ fn steps_start_a_gossip_interval_after_the_first_echo_sent_after_a_gap() {
     assert!(members.may_step(echoed + interval));
 }
 
+/// Rule 17: a store may have given the tasks to a node that started during the gap.
+#[test]
+fn a_node_without_peers_starts_no_step_for_a_gossip_interval_after_a_gap() {
+    let mut members = Members::new(START, session("me"), Timing::default(), true, &[]);
+    let woken = START + S * 14;
+    members.tick(woken);
+    assert!(!members.may_step(woken));
+    assert!(members.may_step(woken + Timing::default().gossip_interval));
+}
+
 /// Its successor may not even have met it: nothing of it has been told that this could undo.
 #[test]
 fn a_late_datagram_of_a_former_process_does_not_make_it_a_peer() {
