@@ -126,6 +126,7 @@ pub(crate) mod checkpoint;
 pub mod clock;
 mod codec;
 mod error;
+mod file_lock;
 pub mod flow;
 #[cfg(test)]
 mod fuzz;

@@ -3,7 +3,7 @@
 #[cfg(feature = "redb")]
 pub(crate) mod peek;
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt;
@@ -11,11 +11,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 
-use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::frame::{Format, FrameError};
+use crate::file_lock::FileLock;
 use crate::rules::controls::Settings;
 use crate::rules::ids::{NodeId, SessionId};
 use crate::rules::limits;
@@ -160,7 +160,7 @@ pub(crate) struct Inheritance {
 pub(crate) struct DataDirectory {
     path: PathBuf,
     identity: Mutex<Identity>,
-    lock: File,
+    lock: FileLock,
 }
 
 impl DataDirectory {
@@ -263,7 +263,7 @@ impl DataDirectory {
     /// # Errors
     /// As the system says. A later process finds the sign before, then.
     pub(crate) fn is_alive(&self, now_ms: u64) -> io::Result<()> {
-        self.lock.set_modified(UNIX_EPOCH + Duration::from_millis(now_ms))
+        self.lock.file().set_modified(UNIX_EPOCH + Duration::from_millis(now_ms))
     }
 
     /// This process ends because it was told to.
@@ -331,16 +331,9 @@ impl DataDirectory {
     }
 }
 
-impl Drop for DataDirectory {
-    /// A process that is just being forked off has the file open too, until it becomes another program.
-    fn drop(&mut self) {
-        let _ = flock(&self.lock, FlockOperation::Unlock);
-    }
-}
-
 /// The lock file is never deleted: another process might just have opened it. With it comes when it was last changed, in
 /// Unix milliseconds.
-fn lock(path: &Path) -> Result<(File, Option<u64>), DirectoryError> {
+fn lock(path: &Path) -> Result<(FileLock, Option<u64>), DirectoryError> {
     let unusable = |source| DirectoryError::Unusable { path: path.to_owned(), source };
     let mut file = OpenOptions::new()
         .read(true)
@@ -349,9 +342,9 @@ fn lock(path: &Path) -> Result<(File, Option<u64>), DirectoryError> {
         .truncate(false)
         .open(path.join(LOCK))
         .map_err(unusable)?;
-    match flock(&file, FlockOperation::NonBlockingLockExclusive) {
-        Ok(()) => {}
-        Err(rustix::io::Errno::WOULDBLOCK) => {
+    let lock = match FileLock::exclusive(&file) {
+        Ok(lock) => lock,
+        Err(TryLockError::WouldBlock) => {
             let mut holder = String::new();
             let _ = (&file).take(32).read_to_string(&mut holder);
             return Err(DirectoryError::Locked {
@@ -359,15 +352,15 @@ fn lock(path: &Path) -> Result<(File, Option<u64>), DirectoryError> {
                 holder: holder.trim().parse().ok(),
             });
         }
-        Err(error) => return Err(unusable(error.into())),
-    }
+        Err(TryLockError::Error(error)) => return Err(unusable(error)),
+    };
     let changed = file.metadata().and_then(|known| known.modified()).ok();
     // For the text of somebody else's error; the lock holds without it.
     let _ = file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id()));
     // This process may end before it is heard of: then the next one looks for the sign of the one before.
     let _ = changed.map(|at| file.set_modified(at));
     let changed = changed.and_then(|at| at.duration_since(UNIX_EPOCH).ok());
-    Ok((file, changed.and_then(|at| u64::try_from(at.as_millis()).ok())))
+    Ok((lock, changed.and_then(|at| u64::try_from(at.as_millis()).ok())))
 }
 
 fn read(path: &Path) -> Result<Option<Identity>, DirectoryError> {
@@ -482,10 +475,20 @@ mod tests {
     fn a_child_that_has_the_lock_file_open_does_not_keep_the_directory() {
         let temp = tempdir().unwrap();
         let (first, _) = open(temp.path(), 1).unwrap();
-        let inherited = first.lock.try_clone().unwrap();
+        let inherited = first.lock.file().try_clone().unwrap();
         drop(first);
         open(temp.path(), 2).unwrap();
         drop(inherited);
+    }
+
+    #[test]
+    fn a_child_does_not_keep_the_lock_of_a_refused_start() {
+        let temp = tempdir().unwrap();
+        // A refused start has only the lock, and no `DataDirectory`.
+        let (refused, _) = lock(temp.path()).unwrap();
+        let _inherited = refused.file().try_clone().unwrap();
+        drop(refused);
+        open(temp.path(), 1).unwrap();
     }
 
     #[test]

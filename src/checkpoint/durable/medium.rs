@@ -73,7 +73,11 @@ impl Medium for FileMedium {
             Ok(file) if file.metadata()?.len() == 0 => {
                 Err(io::Error::from(io::ErrorKind::UnexpectedEof).into())
             }
-            Ok(file) => builder().create_file(file).map(Some),
+            // redb unlocks only a file that it could open. `FileLock` says why closing is not enough.
+            Ok(file) => builder()
+                .create_file(file.try_clone()?)
+                .map(Some)
+                .inspect_err(|_| _ = file.unlock()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error.into()),
         }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use rustix::fs::{Mode, OFlags};
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::file_lock::FileLock;
 use crate::node::shared::error::StartError;
 use crate::rules::ids::SessionId;
 use crate::rules::timing::Timing;
@@ -29,7 +30,7 @@ pub(super) fn shorten(timing: &mut Timing) {
 
 /// Locks the file of this user, cluster and node id, and adds this session to it. Returns the lock,
 /// and the sessions that held it before. They have all ended.
-pub(super) fn lock(cluster: &str, me: &SessionId) -> Result<(File, Vec<String>), StartError> {
+pub(super) fn lock(cluster: &str, me: &SessionId) -> Result<(FileLock, Vec<String>), StartError> {
     let path = path(cluster, me);
     match lock_file(&path, session_text(me)) {
         Ok(locked) => Ok(locked),
@@ -44,11 +45,11 @@ fn path(cluster: &str, me: &SessionId) -> PathBuf {
     std::env::temp_dir().join(format!("handover-{user}-{id:016x}.lock"))
 }
 
-fn lock_file(path: &Path, me: String) -> Result<(File, Vec<String>), TryLockError> {
+fn lock_file(path: &Path, me: String) -> Result<(FileLock, Vec<String>), TryLockError> {
     let mut file = open_own(path).map_err(TryLockError::Error)?;
-    file.try_lock()?;
+    let lock = FileLock::exclusive(&file)?;
     let ended = add_session(&mut file, me).map_err(TryLockError::Error)?;
-    Ok((file, ended))
+    Ok((lock, ended))
 }
 
 /// Other users can write to the temporary directory, so their files and links are refused.
@@ -92,6 +93,16 @@ mod tests {
         let (_lock, ended) = lock_file(&path, "40".into()).unwrap();
         assert_eq!((ended.len(), ended[0].as_str()), (MAX_SESSIONS - 1, "39"));
         assert!(matches!(lock_file(&path, "41".into()), Err(TryLockError::WouldBlock)));
+    }
+
+    #[test]
+    fn a_child_that_has_the_file_open_does_not_keep_the_lock() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("lock");
+        let (lock, _) = lock_file(&path, "a".into()).unwrap();
+        let _inherited = lock.file().try_clone().unwrap();
+        drop(lock);
+        assert_eq!(lock_file(&path, "b".into()).unwrap().1, ["a"]);
     }
 
     #[test]

@@ -7,7 +7,6 @@ mod poll_claims;
 mod stale_claims;
 
 use std::collections::BTreeSet;
-use std::fs::File;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +17,7 @@ use tokio_util::task::AbortOnDropHandle;
 use self::feeder::Feeder;
 use super::Control;
 use crate::clock::SharedClock;
+use crate::file_lock::FileLock;
 use crate::inspect::Why;
 use crate::node::shared::QUEUE;
 use crate::node::shared::board::Board;
@@ -52,7 +52,7 @@ pub(crate) struct Stored {
     _writer: AbortOnDropHandle<()>,
     _reader: AbortOnDropHandle<()>,
     /// The lock of `NodeBuilder::single_process`.
-    _lock: Option<File>,
+    _lock: Option<FileLock>,
 }
 
 impl Stored {
@@ -62,7 +62,7 @@ impl Stored {
         client: Arc<Client>,
         commands: mpsc::WeakSender<Command>,
         (board, clock): (Arc<Board>, SharedClock),
-        single: Option<(File, Vec<String>)>,
+        single: Option<(FileLock, Vec<String>)>,
     ) -> Self {
         let (lock, ended) = single.unzip();
         let freed = Arc::new(Notify::new());
