@@ -7,6 +7,7 @@ use handover::prelude::*;
 use handover_postgres::Call;
 
 use crate::cluster::{Count, ready, soon};
+use crate::sql::error_of;
 use crate::support::{Server, until};
 
 const EVENT: Signal<u32> = Signal::new("event");
@@ -95,10 +96,7 @@ async fn signal_whose_transaction_outlasts_runs_is_read_once() {
 async fn call_is_refused_for_another_kind_and_beside_an_older_node() {
     let server = Server::new().await;
     let (_store, db) = (server.store().await, server.client().await);
-    let refusal = async || {
-        let error = db.batch_execute(&send(1)).await.unwrap_err();
-        error.as_db_error().unwrap().message().to_owned()
-    };
+    let refusal = async || error_of(&db, &send(1)).await.message().to_owned();
     server.execute("select handover.start('t', 'other')").await;
     assert!(refusal().await.contains("has a run of kind other"));
     server.execute("select handover.beat('old', 2)").await;

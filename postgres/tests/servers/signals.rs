@@ -10,6 +10,7 @@ use handover_postgres::{Error, signal};
 use uuid::Uuid;
 
 use crate::cluster::{Count, ready, soon, until_reason};
+use crate::sql::error_of;
 use crate::support::{Server, connect, until};
 
 const ORDER: Signal<Uuid> = Signal::new("örder");
@@ -90,9 +91,7 @@ async fn refusals_in_sql_name_their_cause_and_keys_are_bounded() {
     let server = Server::new().await;
     let (store, db) = (server.store().await, connect(&server.url()).await.unwrap());
     let refusal = async |arguments: &str| {
-        let error =
-            db.batch_execute(&format!("select handover.signal({arguments})")).await.unwrap_err();
-        error.as_db_error().unwrap().message().to_owned()
+        error_of(&db, &format!("select handover.signal({arguments})")).await.message().to_owned()
     };
     assert!(refusal("'t', 's'").await.contains("no task is named t"));
     assert!(refusal("'t', ''").await.contains("a signal needs 1 to 255 bytes"));

@@ -6,10 +6,20 @@ use futures_util::future::join_all;
 use handover::store::{Answer, Change, Claim, Held, Offer, Poll, Store, Work, Write, conformance};
 use handover::{Epoch, Kind, Name};
 use handover_postgres::{Error, MIGRATIONS, Postgres};
+use tokio_postgres::Client;
+use tokio_postgres::error::DbError;
 use uuid::Uuid;
 
 use crate::rights::documented_grants;
 use crate::support::{Server, until};
+
+/// Returns the error of statements that must fail, once their transaction has released its locks.
+pub(crate) async fn error_of(client: &Client, sql: &str) -> DbError {
+    let error = client.batch_execute(sql).await.unwrap_err();
+    // Postgres sends the error before it aborts the transaction, and the store skips locked rows.
+    client.batch_execute("").await.unwrap();
+    error.as_db_error().unwrap().clone()
+}
 
 pub(crate) async fn write(store: &Postgres, session: &str, change: Change) -> Answer {
     let write = Write { name: Name::new("t").unwrap(), run: Uuid::max(), change };
@@ -212,14 +222,15 @@ async fn a_standby_that_lacks_the_last_claim_gives_no_epoch_twice() {
     standby.execute("select pg_promote()").await;
 
     let (store, user) = (standby.store().await, standby.client().await);
-    assert!(user.batch_execute(&fence(first, "a")).await.is_err(), "the record still names a");
+    let refused = error_of(&user, &fence(first, "a")).await;
+    assert_eq!(refused.code().code(), "HO001", "the record still names a");
     let renewed = epoch(write(&store, "b", check(forgotten)).await);
     assert!(renewed > forgotten);
     assert_eq!(write(&store, "a", check(first)).await, Answer::HeldBy("b".into()));
     user.batch_execute(&fence(renewed, "b")).await.unwrap();
 
     standby.execute("select handover.restored()").await;
-    assert!(user.batch_execute(&fence(renewed, "b")).await.is_err());
+    assert_eq!(error_of(&user, &fence(renewed, "b")).await.code().code(), "HO001");
     let restored = epoch(write(&store, "b", check(renewed)).await);
     assert!(restored > renewed);
     // The same dump once more.

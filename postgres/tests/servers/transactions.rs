@@ -8,7 +8,7 @@ use tokio_postgres::Client;
 
 use crate::ledger::taken;
 use crate::rights::documented_grants;
-use crate::sql::room;
+use crate::sql::{error_of, room};
 use crate::support::{Server, until};
 
 const LEVELS: [&str; 3] = ["read committed", "repeatable read", "serializable"];
@@ -34,7 +34,7 @@ async fn begin(server: &Server, level: &str, statements: &str) -> Client {
 }
 
 async fn refusal(client: &Client, sql: &str) -> String {
-    client.batch_execute(sql).await.unwrap_err().code().unwrap().code().to_owned()
+    error_of(client, sql).await.code().code().to_owned()
 }
 
 async fn poll(store: &Postgres) {
