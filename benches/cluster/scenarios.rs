@@ -47,6 +47,12 @@ pub async fn sigkill(
     let measured = cluster.finish().await?;
 
     let moves: Vec<_> = measured.caused_by(Cause::Sigkill).collect();
+    let had = running.get(&id(1)).copied().unwrap_or_default();
+    anyhow::ensure!(
+        moves.len() == had,
+        "only {} of the killed node's {had} tasks had a step on another node",
+        moves.len()
+    );
     let gaps = || moves.iter().map(|moved| moved.start.saturating_sub(killed));
     let from_start = measured
         .tenures
@@ -57,7 +63,7 @@ pub async fn sigkill(
         .count();
     Ok(json!({
         "tasks": tasks,
-        "tasks_on_the_killed": running.get(&id(1)),
+        "tasks_on_the_killed": had,
         "resident_mib": resident,
         "busy_percent_before": busy,
         "first_ms": gaps().min().map(millis),

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
-use handover::{Cx, Error, Step, Task};
+use handover::{Cx, Step, Task};
 use serde::{Deserialize, Serialize};
 
 use crate::meter::{self, StepLog};
@@ -16,26 +16,17 @@ use crate::meter::{self, StepLog};
 pub struct Recorder {
     log: Arc<StepLog>,
     last: Mutex<BTreeMap<String, meter::Step>>,
-    /// When the next step of each task with `Rhythm::steps_on_arrival` is due in this process.
-    due: Mutex<BTreeMap<String, Instant>>,
 }
 
 impl Recorder {
     /// Writes to this log.
     pub const fn new(log: Arc<StepLog>) -> Self {
-        Self { log, last: Mutex::new(BTreeMap::new()), due: Mutex::new(BTreeMap::new()) }
+        Self { log, last: Mutex::new(BTreeMap::new()) }
     }
 
-    /// The time until a task's next step is due. If that is now, the one after is due in `wait`.
-    fn delay(&self, cx: &Cx, wait: Duration) -> Option<Duration> {
-        let (mut all, now) =
-            (self.due.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
-        let due = all.entry(cx.name().to_owned()).or_insert(now);
-        if *due > now {
-            return Some(*due - now);
-        }
-        *due = now + wait;
-        None
+    /// Whether the task has had a step in this process.
+    fn has_stepped(&self, cx: &Cx) -> bool {
+        self.last.lock().unwrap_or_else(PoisonError::into_inner).contains_key(cx.name())
     }
 
     fn note(&self, cx: &Cx, seq: u64, start: u64) -> std::io::Result<()> {
@@ -109,8 +100,9 @@ impl Task for Beat {
         count: &mut Count,
     ) -> handover::Result<Step<()>> {
         let wait = Duration::from_millis(rhythm.wait_ms);
-        if let Some(delay) = rhythm.steps_on_arrival.then(|| self.0.delay(cx, wait)).flatten() {
-            return Err(Error::retry_after(delay));
+        if rhythm.steps_on_arrival && self.0.has_stepped(cx) {
+            // Inside the step, because a `Step::Wait` and a `retry_after` continue after a takeover.
+            let _ = tokio::time::timeout(wait, cx.leaving()).await;
         }
         let start = meter::now();
         if rhythm.step_ms > 0 {
