@@ -12,6 +12,8 @@ mod cpu;
 mod disk;
 mod entropy;
 mod fabric;
+#[cfg(test)]
+mod fixed_seeds;
 mod host;
 mod log;
 mod machine;
