@@ -3,6 +3,7 @@
 //! Events are numbered from 1. After a rollback the same numbers stand for other events, so each
 //! event also has an *era*, which changes whenever numbers may be used again.
 
+use std::cell::LazyCell;
 use std::collections::VecDeque;
 use std::fmt;
 use std::str::FromStr;
@@ -123,6 +124,15 @@ pub(crate) struct Page {
     events: Vec<(Era, Vec<Bytes>)>,
 }
 
+impl Page {
+    /// Keeps the positions that come after the page's start, and whose events it does not have.
+    pub(crate) fn lacking(&self, mut positions: Vec<EventPosition>) -> Vec<EventPosition> {
+        let log = LazyCell::new(|| Log::of(self.clone()));
+        positions.retain(|it| it.number > self.after && !log.has(*it));
+        positions
+    }
+}
+
 /// Where a subscriber's position stands in a [`Log`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Located {
@@ -149,6 +159,17 @@ pub(crate) struct Log {
 impl Log {
     pub(super) fn new(run: u32) -> Self {
         Self { run, ..Self::default() }
+    }
+
+    pub(crate) fn of(page: Page) -> Self {
+        let mut log = Self::default();
+        log.absorb(page, 0, Time::ZERO);
+        log
+    }
+
+    /// Whether a subscriber can continue from this position.
+    pub(crate) fn has(&self, position: EventPosition) -> bool {
+        self.locate(position) == Located::Continues
     }
 
     /// The number of the event before the oldest one that the log has.
@@ -293,11 +314,7 @@ impl Log {
 
     /// Whether a page would take back none of the events up to this number.
     pub(crate) fn is_kept_by(&self, page: &Page, number: u64) -> bool {
-        page.after >= number || {
-            let mut other = Self::default();
-            other.absorb(page.clone(), 0, Time::ZERO);
-            other.locate(self.position(number)) == Located::Continues
-        }
+        page.after >= number || Self::of(page.clone()).has(self.position(number))
     }
 
     /// Makes a page the log's newest events. Earlier events stay if the page follows them.

@@ -1,7 +1,7 @@
 //! A cluster whose store is the one record of tasks that sleep or have ended.
 
 mod commands;
-mod connection;
+pub(super) mod connection;
 mod crashes;
 mod drains;
 mod listings;

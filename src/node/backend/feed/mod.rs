@@ -211,11 +211,12 @@ impl Reader {
 impl State {
     /// Whether a reader has a position that the log lacks, and waits for the proof of a rollback.
     fn awaits_proof(&self) -> bool {
-        let untrusting = self.readers.range(self.trusted_round + 1..);
-        let mut positions = untrusting.filter_map(|(_, place)| place.position);
-        self.log
-            .as_ref()
-            .is_some_and(|log| positions.any(|it| log.locate(it) != Located::Continues))
+        self.log.as_ref().is_some_and(|log| self.unproved_positions().any(|it| !log.has(it)))
+    }
+
+    /// The positions of the readers that have come since the last batch that could prove a rollback.
+    fn unproved_positions(&self) -> impl Iterator<Item = EventPosition> {
+        self.readers.range(self.trusted_round + 1..).filter_map(|(_, place)| place.position)
     }
 
     /// Forgets the run's events, and begins with those of another run.

@@ -24,7 +24,7 @@ const RENEW: Duration = Duration::from_secs(30);
 const RETRY: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(500)];
 /// How long the source tries to get the last events of a run that has ended.
 const LAST_EVENTS: Duration = Duration::from_secs(5);
-/// How long a running loop must lack saved events before they count as rolled back. A replaced loop stops sooner.
+/// How long a running loop must lack saved events before they count as rolled back, unless a store has them.
 const OUTDATED: Duration = Duration::from_secs(5);
 /// The time limit for a question to the store.
 const STORE: Duration = Duration::from_secs(10);
@@ -238,7 +238,7 @@ impl Source {
             && !self.has_row_of(entry)
             && let Ok(Ok(batch)) = timeout(super::SYNC / 2, self.fetch(entry, false)).await
         {
-            self.absorb(batch, entry, round);
+            self.absorb(batch, entry, round).await;
         }
         self.look_in_store(Some(entry), round).await
     }
@@ -248,7 +248,7 @@ impl Source {
         let is_older = self.node.local.board.tasks.serves(&entry.session) == Some(false);
         let has_failed = match timeout(LAST_EVENTS, self.fetch(entry, false)).await {
             Ok(Ok(batch)) => {
-                self.absorb(batch, entry, round);
+                self.absorb(batch, entry, round).await;
                 false
             }
             _ if entry.in_store => {
@@ -323,7 +323,8 @@ impl Source {
         match timeout(RENEW, self.fetch(entry, waits)).await {
             Ok(Ok(batch)) => {
                 // Gossip is about to say what has become of a loop that has ended.
-                let is_live = self.absorb(batch, entry, round) && self.last == Some(Last::Running);
+                let is_live =
+                    self.absorb(batch, entry, round).await && self.last == Some(Last::Running);
                 if is_live { Next::Continue } else { Next::Retry }
             }
             Ok(Err(_)) => Next::Retry,
@@ -345,7 +346,7 @@ impl Source {
         let was_at_rest = matches!(self.last, Some(Last::Row(_) | Last::Stopped { .. }));
         Next::End(match timeout(LAST_EVENTS, self.fetch(entry, false)).await {
             Ok(Ok(batch)) => {
-                self.absorb(batch, entry, round);
+                self.absorb(batch, entry, round).await;
                 End::Complete
             }
             Ok(Err(Undeliverable::Untaken(_))) if self.last != Some(Last::Running) => End::Empty,
@@ -488,18 +489,9 @@ impl Source {
     }
 
     /// Adds a batch from the loop that `entry` names. Returns false if the batch seems to be outdated.
-    fn absorb(&mut self, batch: Batch, entry: &Entry, round: u64) -> bool {
+    async fn absorb(&mut self, batch: Batch, entry: &Entry, round: u64) -> bool {
         let is_final = entry.state.is_ended();
-        let keeps_saved = self.buffer.read(|State { log, saved, .. }| {
-            log.as_ref().is_none_or(|log| log.is_kept_by(&batch.page, *saved))
-        });
-        // Gossip can show an earlier loop again after its node has stalled. The epochs of a task that
-        // sleeps in a store may fall, so they do not tell.
-        let is_confirmed = |since: &mut Instant| !batch.is_closed && since.elapsed() >= OUTDATED;
-        if !keeps_saved
-            && !is_final
-            && !is_confirmed(self.doubted_since.get_or_insert_with(Instant::now))
-        {
+        if !is_final && self.is_outdated(&batch, entry).await {
             return false;
         }
         let (on, epoch) = (entry.session.clone(), batch.epoch);
@@ -518,6 +510,43 @@ impl Source {
         };
         self.buffer.absorb(batch, round, origin);
         true
+    }
+
+    /// Whether the batch lacks events because its loop was replaced, and not because of a rollback.
+    ///
+    /// Gossip can show an earlier loop again after its node has stalled or was cut off. The epochs of a
+    /// task that sleeps in a store may fall, so they do not tell.
+    async fn is_outdated(&mut self, batch: &Batch, entry: &Entry) -> bool {
+        let (lost, unproved) = self.buffer.read(|state| {
+            let log = state.log.as_ref().filter(|log| !log.is_kept_by(&batch.page, state.saved));
+            (log.map(|log| log.position(state.saved)), state.unproved_positions().collect())
+        });
+        let Some(lost) = lost else {
+            let lacking = if batch.is_closed { Vec::new() } else { batch.page.lacking(unproved) };
+            return !lacking.is_empty() && self.row_has_any(entry, &lacking).await == Some(true);
+        };
+        let doubted_for = self.doubted_since.get_or_insert_with(Instant::now).elapsed();
+        if batch.is_closed || doubted_for < OUTDATED {
+            return true;
+        }
+        let is_lost = self.row_has_any(entry, &[lost]).await == Some(false);
+        self.doubted_since = None;
+        !is_lost
+    }
+
+    /// Whether the checkpoint in the store has one of these events. None if the store does not answer.
+    async fn row_has_any(&self, entry: &Entry, positions: &[EventPosition]) -> Option<bool> {
+        if !entry.in_store {
+            return Some(false);
+        }
+        if self.node.backend.is_unavailable() {
+            return None;
+        }
+        let read = self.node.backend.stored_checkpoint(&entry.name, entry.run.uuid);
+        Some(timeout(STORE, read).await.ok()?.ok()?.is_some_and(|(header, state)| {
+            let log = Log::of(Batch::stored(header, state).page);
+            positions.iter().any(|it| log.has(*it))
+        }))
     }
 
     /// Whether the loop runs on this node, and the store could not report a successor.

@@ -18,7 +18,7 @@ use crate::store::{
 };
 
 #[derive(Clone, Debug)]
-pub(super) struct Connection {
+pub(crate) struct Connection {
     store: MemoryStore,
     is_broken: Arc<AtomicBool>,
     /// With false, the node sees a ledger that was written for 0.2.0.
@@ -34,7 +34,7 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    pub(super) fn to(store: &MemoryStore) -> Self {
+    pub(crate) fn to(store: &MemoryStore) -> Self {
         let (is_broken, poll_delay, write_delay, claims, loses_claim) = Default::default();
         Self {
             store: store.clone(),
@@ -47,7 +47,7 @@ impl Connection {
         }
     }
 
-    pub(super) fn set_broken(&self, is_broken: bool) {
+    pub(crate) fn set_broken(&self, is_broken: bool) {
         self.is_broken.store(is_broken, Ordering::Relaxed);
     }
 

@@ -9,6 +9,7 @@ use tokio::sync::watch;
 use super::*;
 use crate::net::{Datagrams, Listener, Network, Stream};
 use crate::node::tests::fencing::Cable;
+use crate::node::tests::ledger::connection::Connection;
 
 /// A node's network, whose datagrams and streams can be cut separately.
 #[derive(Clone, Debug, Default)]
@@ -95,6 +96,62 @@ async fn a_node_that_has_missed_a_sleep_gets_the_later_events_and_drops_the_clai
     assert_eq!(take(&mut events, 1).await.0, [2]);
     sleep(Duration::from_secs(15)).await;
     assert_ne!(node.get::<Room>("room").state(), Some(TaskState::Running));
+}
+
+/// A replaced owner gets its links back long before its store, while the room sleeps in the store.
+async fn assert_no_rollback_by_a_replaced_owner(reconnects: bool) {
+    let (store, plug) = (MemoryStore::with_clock(Arc::new(TokioClock)), Plug::default());
+    let connection = Connection::to(&store);
+    let web = ready(Hotel::node("web", None, Some(&store))).await;
+    let owner = Hotel::node("owner", Some(&web), None).store(connection.clone()).task(Room);
+    let owner = ready(owner.network(Arc::new(plug.clone()))).await;
+    let own = owner.run::<Room>("room", false).await.unwrap();
+    write(&own, Ask::Write(1)).await;
+    sleep(IDLE * 2).await;
+    let heir = ready(Hotel::node("heir", Some(&web), Some(&store)).task(Room)).await;
+    heir.cordon().await.unwrap();
+    sleep(IDLE).await;
+
+    // The other nodes learn of this wake only after the partition.
+    plug.set_cut(true);
+    write(&own, Ask::Read).await;
+    connection.set_broken(true);
+    heir.uncordon().await.unwrap();
+    sleep(Duration::from_secs(12)).await;
+    write(&web.get::<Room>("room"), Ask::Write(2)).await;
+    sleep(IDLE * 2).await;
+
+    // A new node has no tombstone of that sleep.
+    let new = ready(Hotel::node("new", Some(&web), Some(&store))).await;
+    let room = new.get::<Room>("room");
+    let mut events = room.subscribe().saved_only().after(EventPosition::START).await.unwrap();
+    let (numbers, last) = take(&mut events, 2).await;
+    assert_eq!(numbers, [1, 2]);
+
+    plug.set_cut(false);
+    let replaced = Some((owner.session().clone(), TaskState::Running));
+    until("gossip shows it", || room.entry().map(|it| (it.session, it.state)) == replaced).await;
+    if reconnects {
+        drop(events);
+        events = room.subscribe().saved_only().after(last).await.unwrap();
+    }
+    for _ in 0..10 {
+        assert_quiet(&mut events).await;
+    }
+    connection.set_broken(false);
+    sleep(Duration::from_secs(15)).await;
+    write(&room, Ask::Write(3)).await;
+    assert_eq!(take(&mut events, 1).await.0, [3]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replaced_owner_rolls_back_no_saved_event() {
+    assert_no_rollback_by_a_replaced_owner(false).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replaced_owner_rolls_back_no_saved_event_of_a_subscriber_that_reconnects() {
+    assert_no_rollback_by_a_replaced_owner(true).await;
 }
 
 async fn enqueue_in(node: &Node, delay: Duration) {
