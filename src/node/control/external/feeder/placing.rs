@@ -204,7 +204,7 @@ impl Feeder {
         Some(kinds.iter().any(|(of, slots)| *of == kind && *slots > 0))
     }
 
-    /// Cancels an earlier run that stands still in the way. The store has ended it, and it writes nothing to learn of that.
+    /// Cancels an earlier run that is not running and still has the name. The store has ended it, and it writes nothing to learn of that.
     async fn clear_away(&self, Entry { name, run, state, .. }: Entry, next: &Spec) {
         let stands =
             matches!(state, TaskState::Paused | TaskState::Parked | TaskState::Quarantined);
