@@ -243,6 +243,9 @@ impl Remote {
         } else {
             READ_TIMEOUT
         });
+        // ureq's default is aws-lc, which takes a minute to compile. The library needs ring anyway.
+        // The call fails only if an earlier request has made it.
+        let _ = rustls::crypto::ring::default_provider().install_default();
         let config = Agent::config_builder()
             .user_agent(concat!("handover/", env!("CARGO_PKG_VERSION")))
             .http_status_as_error(false)
