@@ -9,9 +9,10 @@ use std::io;
 use bytes::Bytes;
 use rmp_serde::decode::ReadRefReader;
 use serde::de::{DeserializeOwned, IgnoredAny};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use self::mismatch::Mismatch;
+use self::trail::Recorder;
 
 /// Bound on containers inside containers, the same as serde_json's: deeper values would overflow
 /// the stack of whoever decodes them.
@@ -88,19 +89,24 @@ pub(crate) fn encode<T: Serialize + ?Sized>(value: &T, limit: usize) -> Result<B
 /// See [`DecodeError`].
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     check(bytes)?;
-    T::deserialize(&mut deserializer(bytes))
-        .map_err(|_| DecodeError::Mismatch(mismatch::<T>(bytes).to_string()))
+    read(&mut deserializer(bytes))
+        .ok_or_else(|| DecodeError::Mismatch(mismatch::<T>(bytes).to_string()))
 }
 
 /// Decodes a value, without the second pass that finds the cause of a failure.
 pub(crate) fn try_decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     check(bytes).ok()?;
-    T::deserialize(&mut deserializer(bytes)).ok()
+    read(&mut deserializer(bytes))
 }
 
 /// Finds where a well-formed value does not fit a type.
 pub(crate) fn mismatch<T: DeserializeOwned>(bytes: &[u8]) -> Mismatch {
     Mismatch::find::<T>(&mut deserializer(bytes))
+}
+
+/// Decodes with the same compiled code as [`Mismatch::find`].
+fn read<'de, T: Deserialize<'de>>(from: impl Deserializer<'de>) -> Option<T> {
+    T::deserialize(Recorder(None).follow(from)).ok()
 }
 
 fn deserializer(bytes: &[u8]) -> rmp_serde::Deserializer<ReadRefReader<'_, [u8]>> {
@@ -116,11 +122,11 @@ fn deserializer(bytes: &[u8]) -> rmp_serde::Deserializer<ReadRefReader<'_, [u8]>
 /// Returns the description of the mismatch.
 pub(crate) fn decode_or_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     check(bytes).map_err(DecodeError::into_cause)?;
-    if let Ok(value) = T::deserialize(&mut deserializer(bytes)) {
+    if let Some(value) = read(&mut deserializer(bytes)) {
         return Ok(value);
     }
     let json = try_decode::<serde_json::Value>(bytes);
-    if let Some(Ok(value)) = json.as_ref().map(T::deserialize) {
+    if let Some(value) = json.as_ref().and_then(read) {
         return Ok(value);
     }
     let why = mismatch::<T>(bytes);

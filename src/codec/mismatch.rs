@@ -9,7 +9,7 @@ use std::fmt;
 
 use serde::{Deserialize, Deserializer};
 
-use super::trail::Trail;
+use super::trail::{Recorder, Trail};
 
 /// serde's word for what it has found, and ours.
 const FOUND: [(&str, &str); 10] = [
@@ -37,9 +37,13 @@ impl Mismatch {
     /// Decodes a value that has failed to decode once more, to find the place.
     pub(super) fn find<'de, T: Deserialize<'de>>(from: impl Deserializer<'de>) -> Self {
         let trail = Trail::default();
-        let message = T::deserialize(trail.follow(from)).err().map(|error| error.to_string());
-        let problem = message.as_deref().and_then(without_value).unwrap_or_else(|| {
-            let expected = short_type_name(trail.type_name().unwrap_or(type_name::<T>()));
+        let error = T::deserialize(Recorder(Some(&trail)).follow(from)).err();
+        Self::at(&trail, error.map(|error| error.to_string()).as_deref(), type_name::<T>())
+    }
+
+    fn at(trail: &Trail, message: Option<&str>, whole_type: &str) -> Self {
+        let problem = message.and_then(without_value).unwrap_or_else(|| {
+            let expected = short_type_name(trail.type_name().unwrap_or(whole_type));
             format!("{expected} does not accept the value")
         });
         Self { path: trail.path(), problem }

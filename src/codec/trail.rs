@@ -1,6 +1,9 @@
 //! Follows a deserializer into a value, to know where the decoding stops.
 //!
 //! `serde_path_to_error` does the same, but its paths contain the keys of maps, which are data.
+//!
+//! serde compiles a type's decoder once for each type of deserializer. So the first attempt to decode
+//! a value uses [`Followed`] too, but without a trail.
 
 use std::any::type_name;
 use std::cell::{Cell, RefCell};
@@ -21,10 +24,6 @@ pub(super) struct Trail {
 }
 
 impl Trail {
-    pub(super) const fn follow<X>(&self, inner: X) -> Followed<'_, X> {
-        Followed { inner, trail: self, is_name: false, index: 0 }
-    }
-
     pub(super) fn path(&self) -> String {
         let path: String = self.steps.borrow().iter().map(|(text, _)| text.as_str()).collect();
         path.trim_start_matches('.').to_owned()
@@ -35,39 +34,82 @@ impl Trail {
         self.steps.borrow().last().map(|(_, name)| *name)
     }
 
-    /// Decodes a part. The step stays on the trail if that fails.
-    fn enter<T, E>(&self, step: String, decode: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
-        self.enter_as(type_name::<T>(), step, decode)
+    /// Adds the step to an element of a list, or else to the field or variant that was named last.
+    /// Returns the number of steps before it.
+    #[cold]
+    fn push(&self, index: Option<usize>, type_name: &'static str) -> usize {
+        let text = match index {
+            Some(index) => format!("[{index}]"),
+            None => format!(".{}", self.name.take().as_deref().unwrap_or("*")),
+        };
+        let mut steps = self.steps.borrow_mut();
+        steps.push((text, type_name));
+        steps.len() - 1
     }
 
-    fn enter_as<T, E>(
-        &self,
-        type_name: &'static str,
-        step: String,
-        decode: impl FnOnce() -> Result<T, E>,
-    ) -> Result<T, E> {
-        let depth = self.steps.borrow().len();
-        self.steps.borrow_mut().push((step, type_name));
-        decode().inspect(|_| self.steps.borrow_mut().truncate(depth))
+    #[cold]
+    fn truncate(&self, depth: usize) {
+        self.steps.borrow_mut().truncate(depth);
     }
 
-    fn next_name(&self) -> String {
-        format!(".{}", self.name.take().as_deref().unwrap_or("*"))
+    #[cold]
+    fn set_name(&self, name: Option<&str>) {
+        self.name.set(name.map(String::from));
+    }
+}
+
+/// Writes to a trail, if it has one. Its work is not generic, so that it is compiled once.
+#[derive(Clone, Copy)]
+pub(super) struct Recorder<'a>(pub(super) Option<&'a Trail>);
+
+impl<'a> Recorder<'a> {
+    pub(super) const fn follow<X>(self, inner: X) -> Followed<'a, X> {
+        Followed { inner, trail: self, is_name: false }
+    }
+
+    /// Begins a part, and returns the depth for [`Self::leave`].
+    #[inline]
+    fn enter(self, index: Option<usize>, type_name: &'static str) -> usize {
+        self.0.map_or(0, |trail| trail.push(index, type_name))
+    }
+
+    /// Ends a part. A part that failed stays on the trail.
+    #[inline]
+    fn leave(self, depth: usize, is_decoded: bool) {
+        if let (Some(trail), true) = (self.0, is_decoded) {
+            trail.truncate(depth);
+        }
+    }
+
+    #[inline]
+    fn set_name(self, name: Option<&str>) {
+        if let Some(trail) = self.0 {
+            trail.set_name(name);
+        }
     }
 }
 
 /// Passes every call on to one of serde's objects, and wraps the objects that the call involves.
 pub(super) struct Followed<'a, X> {
     inner: X,
-    trail: &'a Trail,
+    trail: Recorder<'a>,
     /// For a visitor: whether it reads the name of a field or a variant.
     is_name: bool,
-    /// For a list: the index of the next element.
-    index: usize,
+}
+
+/// Decodes a part of a value. A function with a closure would be compiled again for each type.
+macro_rules! part {
+    ($trail:expr, $index:expr, $type:ty, $decode:expr) => {{
+        let depth = $trail.enter($index, type_name::<$type>());
+        let decoded = $decode;
+        $trail.leave(depth, decoded.is_ok());
+        decoded
+    }};
 }
 
 macro_rules! deserialize {
     ($($method:ident($($arg:ident: $type:ty),*))*) => {$(
+        #[inline]
         fn $method<V: Visitor<'de>>(self, $($arg: $type,)* visitor: V) -> Result<V::Value, D::Error> {
             self.inner.$method($($arg,)* self.trail.follow(visitor))
         }
@@ -91,6 +133,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Followed<'_, D> {
         deserialize_enum(name: &'static str, variants: &'static [&'static str])
     }
 
+    #[inline]
     fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
         self.inner.deserialize_identifier(Followed { is_name: true, ..self.trail.follow(visitor) })
     }
@@ -102,6 +145,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Followed<'_, D> {
 
 macro_rules! visit {
     ($($method:ident($($value:ident: $type:ty)?))*) => {$(
+        #[inline]
         fn $method<E: Error>(self, $($value: $type)?) -> Result<V::Value, E> {
             self.inner.$method($($value)?)
         }
@@ -110,9 +154,10 @@ macro_rules! visit {
 
 macro_rules! visit_text {
     ($($method:ident($type:ty))*) => {$(
+        #[inline]
         fn $method<E: Error>(self, text: $type) -> Result<V::Value, E> {
             if self.is_name {
-                self.trail.name.set(Some(String::from(&*text)));
+                self.trail.set_name(Some(&text));
             }
             self.inner.$method(text)
         }
@@ -121,6 +166,7 @@ macro_rules! visit_text {
 
 macro_rules! visit_parts {
     ($($method:ident($parts:ident))*) => {$(
+        #[inline]
         fn $method<P: $parts<'de>>(self, parts: P) -> Result<V::Value, P::Error> {
             self.inner.$method(self.trail.follow(parts))
         }
@@ -146,29 +192,43 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Followed<'_, V> {
 
     visit_parts! {
         visit_some(Deserializer) visit_newtype_struct(Deserializer)
-        visit_seq(SeqAccess) visit_map(MapAccess) visit_enum(EnumAccess)
+        visit_map(MapAccess) visit_enum(EnumAccess)
+    }
+
+    #[inline]
+    fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<V::Value, A::Error> {
+        self.inner.visit_seq(FollowedList { inner: list, trail: self.trail, index: 0 })
     }
 }
 
 impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for Followed<'_, S> {
     type Value = S::Value;
 
+    #[inline]
     fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<S::Value, D::Error> {
         self.inner.deserialize(self.trail.follow(from))
     }
 }
 
-impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Followed<'_, A> {
+/// Without the index, [`Followed`] is small enough to be passed in registers.
+struct FollowedList<'a, A> {
+    inner: A,
+    trail: Recorder<'a>,
+    /// The index of the next element.
+    index: usize,
+}
+
+impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for FollowedList<'_, A> {
     type Error = A::Error;
 
+    #[inline]
     fn next_element_seed<S: DeserializeSeed<'de>>(
         &mut self,
         seed: S,
     ) -> Result<Option<S::Value>, A::Error> {
-        let (trail, step) = (self.trail, format!("[{}]", self.index));
+        let (trail, index) = (self.trail, Some(self.index));
         self.index += 1;
-        let next = || self.inner.next_element_seed(trail.follow(seed));
-        trail.enter_as(type_name::<S::Value>(), step, next)
+        part!(trail, index, S::Value, self.inner.next_element_seed(trail.follow(seed)))
     }
 
     fn size_hint(&self) -> Option<usize> {
@@ -179,17 +239,19 @@ impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Followed<'_, A> {
 impl<'de, A: MapAccess<'de>> MapAccess<'de> for Followed<'_, A> {
     type Error = A::Error;
 
+    #[inline]
     fn next_key_seed<S: DeserializeSeed<'de>>(
         &mut self,
         seed: S,
     ) -> Result<Option<S::Value>, A::Error> {
-        self.trail.name.set(None);
+        self.trail.set_name(None);
         self.inner.next_key_seed(self.trail.follow(seed))
     }
 
+    #[inline]
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, A::Error> {
         let trail = self.trail;
-        trail.enter(trail.next_name(), || self.inner.next_value_seed(trail.follow(seed)))
+        part!(trail, None, S::Value, self.inner.next_value_seed(trail.follow(seed)))
     }
 
     fn size_hint(&self) -> Option<usize> {
@@ -205,7 +267,7 @@ impl<'a, 'de, A: EnumAccess<'de>> EnumAccess<'de> for Followed<'a, A> {
         self,
         seed: S,
     ) -> Result<(S::Value, Self::Variant), A::Error> {
-        self.trail.name.set(None);
+        self.trail.set_name(None);
         let (name, variant) = self.inner.variant_seed(self.trail.follow(seed))?;
         Ok((name, self.trail.follow(variant)))
     }
@@ -220,12 +282,12 @@ impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Followed<'_, A> {
 
     fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, A::Error> {
         let trail = self.trail;
-        trail.enter(trail.next_name(), || self.inner.newtype_variant_seed(trail.follow(seed)))
+        part!(trail, None, S::Value, self.inner.newtype_variant_seed(trail.follow(seed)))
     }
 
     fn tuple_variant<V: Visitor<'de>>(self, len: usize, visitor: V) -> Result<V::Value, A::Error> {
         let trail = self.trail;
-        trail.enter(trail.next_name(), || self.inner.tuple_variant(len, trail.follow(visitor)))
+        part!(trail, None, V::Value, self.inner.tuple_variant(len, trail.follow(visitor)))
     }
 
     fn struct_variant<V: Visitor<'de>>(
@@ -234,6 +296,6 @@ impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Followed<'_, A> {
         visitor: V,
     ) -> Result<V::Value, A::Error> {
         let trail = self.trail;
-        trail.enter(trail.next_name(), || self.inner.struct_variant(fields, trail.follow(visitor)))
+        part!(trail, None, V::Value, self.inner.struct_variant(fields, trail.follow(visitor)))
     }
 }
