@@ -4,12 +4,11 @@
 
 use std::process::Command;
 
+use observer::child::example;
+
 #[test]
 fn three_processes_talk() {
-    // This test is in target/PROFILE/deps, the examples beside that.
-    let test = std::env::current_exe().unwrap();
-    let chat = test.ancestors().nth(2).unwrap().join("examples/chat");
-    let output = Command::new(chat).output().expect("the example is built with the tests");
+    let output = Command::new(example("chat")).output().unwrap();
     let said = String::from_utf8(output.stdout).unwrap();
     for line in [
         "[anna] ben is there",

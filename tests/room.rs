@@ -2,12 +2,11 @@
 
 use std::process::Command;
 
+use observer::child::example;
+
 #[test]
 fn follower_gets_each_line_once_while_the_room_moves() {
-    // This test is in target/PROFILE/deps, the examples beside that.
-    let test = std::env::current_exe().unwrap();
-    let room = test.ancestors().nth(2).unwrap().join("examples/room");
-    let output = Command::new(room).output().expect("the example is built with the tests");
+    let output = Command::new(example("room")).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let said = String::from_utf8(output.stdout).unwrap();
     let (lines, others): (Vec<_>, Vec<_>) = said.lines().partition(|it| it.starts_with("line"));

@@ -4,13 +4,11 @@
 
 use std::fs::{self, File};
 use std::path::Path;
-use std::process::Stdio;
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
-use tokio::io::{AsyncBufReadExt, BufReader, Lines};
-use tokio::process::{Child, ChildStdout, Command};
-use tokio::time::timeout;
+use observer::child::{Watched, example};
+use rustix::process::{Signal, WaitOptions, waitpid};
+use tokio::process::Command;
 
 const PAGE: &str = include_str!("../docs/tutorial.md");
 const EXAMPLE: &str = include_str!("../examples/tutorial.rs");
@@ -43,7 +41,7 @@ async fn the_task_survives_a_deploy_a_kill_and_a_stall() {
     a.signal(Signal::TERM);
     let output = a.remaining_output().await;
     assert_eq!(output.last().unwrap(), "tasks handed over: 1");
-    assert!(a.child.wait().await.unwrap().success());
+    assert!(a.process.child.wait().await.unwrap().success());
     let handed_over = b.next_step().await;
     assert_eq!(handed_over.invoice, a.last_invoice + 1);
     assert!(handed_over.epoch > first.epoch);
@@ -105,8 +103,7 @@ impl Step {
 /// A process of the example. Dropping it kills the process.
 struct Node {
     id: &'static str,
-    child: Child,
-    output: Lines<BufReader<ChildStdout>>,
+    process: Watched,
     address: String,
     /// The invoice of the last step that was read from the output.
     last_invoice: u64,
@@ -115,18 +112,10 @@ struct Node {
 impl Node {
     /// Starts a node on a free port, and waits until it is ready.
     async fn start(folder: &Path, id: &'static str, seed: Option<String>) -> Self {
-        // This test is in target/PROFILE/deps, and the examples are beside that folder.
-        let test = std::env::current_exe().unwrap();
-        let mut child = Command::new(test.ancestors().nth(2).unwrap().join("examples/tutorial"))
-            .args([id, "127.0.0.1:0"])
-            .args(seed)
-            .current_dir(folder)
-            .stdout(Stdio::piped())
-            .kill_on_drop(true)
-            .spawn()
-            .expect("the example is built with the tests");
-        let output = BufReader::new(child.stdout.take().unwrap()).lines();
-        let mut node = Self { id, child, output, address: String::new(), last_invoice: 0 };
+        let mut command = Command::new(example("tutorial"));
+        command.args([id, "127.0.0.1:0"]).args(seed).current_dir(folder);
+        let process = Watched::spawn(&mut command, PATIENCE).unwrap();
+        let mut node = Self { id, process, address: String::new(), last_invoice: 0 };
         let ready = node.next_line().await.expect("the node starts");
         node.address = ready.split_once(" is ready on ").expect(&ready).1.to_owned();
         node
@@ -134,8 +123,7 @@ impl Node {
 
     /// Returns `None` once the process has exited. Cancel-safe.
     async fn next_line(&mut self) -> Option<String> {
-        let line = timeout(PATIENCE, self.output.next_line()).await;
-        let line = line.unwrap_or_else(|_| panic!("node {} prints nothing", self.id)).unwrap()?;
+        let line = self.process.next_line().await.expect(self.id)?;
         println!("[{}] {line}", self.id);
         if let Some(step) = Step::parse(&line) {
             self.last_invoice = step.invoice;
@@ -178,16 +166,13 @@ impl Node {
         let invoice = invoices(ledger).len() as u64 + 1;
         self.wait_for_step(invoice).await;
         self.signal(Signal::STOP);
-        let (_, status) = waitpid(Some(self.pid()), WaitOptions::UNTRACED).unwrap().unwrap();
+        let (_, status) =
+            waitpid(Some(self.process.pid().unwrap()), WaitOptions::UNTRACED).unwrap().unwrap();
         assert!(status.stopped());
         invoice
     }
 
     fn signal(&self, signal: Signal) {
-        kill_process(self.pid(), signal).unwrap();
-    }
-
-    fn pid(&self) -> Pid {
-        Pid::from_raw(self.child.id().unwrap().try_into().unwrap()).unwrap()
+        self.process.signal(signal).unwrap();
     }
 }

@@ -3,11 +3,12 @@
 use std::fs;
 use std::process::{Command, Stdio};
 
+use observer::child::Guard;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::demo::Demo;
-use crate::demo::postgres::{Group, free_port};
+use crate::demo::postgres::free_port;
 use crate::support::{agent, answer, until};
 
 const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/monitoring");
@@ -22,7 +23,7 @@ fn alert_names() -> Vec<String> {
 }
 
 struct Prometheus {
-    _process: Group,
+    _process: Guard,
     _folder: TempDir,
     address: String,
 }
@@ -44,7 +45,7 @@ impl Prometheus {
             "--web.listen-address",
             &address,
         ]);
-        Self { _process: Group::start(&mut command), _folder: folder, address }
+        Self { _process: Guard::group(&mut command).unwrap(), _folder: folder, address }
     }
 
     fn get(&self, path: &str, query: &str) -> Result<Value, String> {

@@ -4,12 +4,13 @@
 //! test, nothing is left behind, and tests do not meet.
 
 use std::collections::BTreeMap;
-use std::io::{BufRead, BufReader, Write};
+use std::io::Write;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use observer::child::Guard;
 use tempfile::TempDir;
 
 use crate::support::Host;
@@ -99,7 +100,7 @@ fn slowness() -> Result<Slowness> {
 pub struct Network {
     switch: Space,
     hosts: BTreeMap<String, (usize, Space)>,
-    wires: Vec<Kept>,
+    wires: Vec<Guard>,
     sockets: Option<TempDir>,
 }
 
@@ -127,7 +128,7 @@ impl Network {
 
     /// Puts a cable between the switch's port of that number and `eth0` of a host.
     fn connect(&mut self, port: usize, to: &Space, slow: Option<(Slowness, Delay)>) -> Result<()> {
-        let (switch, pid) = (&self.switch, to.keeper.0.id());
+        let (switch, pid) = (&self.switch, to.keeper.id());
         let plug = format!("link set port{port} master switch up\n");
         if let Some((Slowness::Wirefilter, delay)) = slow {
             let sockets = match &self.sockets {
@@ -237,41 +238,26 @@ fn until(there: impl Fn() -> bool) -> Result<()> {
 
 /// A network namespace, as long as this lives.
 struct Space {
-    keeper: Kept,
-}
-
-/// A process that runs until its standard input closes. Dropping this ends it.
-struct Kept(Child);
-
-impl Drop for Kept {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+    keeper: Guard,
 }
 
 impl Space {
     fn new() -> Result<Self> {
-        let mut keeper = Command::new("unshare")
-            .args(["--net", "sh", "-c", "echo; exec cat >/dev/null"])
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .context("unshare does not start")?;
-        let stdout = keeper.stdout.take().context("a pipe")?;
-        let mut space = Self { keeper: Kept(keeper) };
-        if BufReader::new(stdout).read_line(&mut String::new())? == 0 {
-            let stderr = space.keeper.0.stderr.take().context("a pipe")?;
+        let mut unshare = Command::new("unshare");
+        unshare.args(["--net", "sh", "-c", "echo; exec cat >/dev/null"]);
+        unshare.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut keeper = Guard::spawn(&mut unshare).context("unshare does not start")?;
+        if keeper.first_line()?.is_empty() {
+            let stderr = keeper.stderr.take().context("a pipe")?;
             let why = std::io::read_to_string(stderr)?;
             bail!("no network namespace can be made: {}", why.trim());
         }
-        Ok(space)
+        Ok(Self { keeper })
     }
 
     /// The command that runs another one here.
     fn enter(&self) -> Vec<String> {
-        let space = format!("--net=/proc/{}/ns/net", self.keeper.0.id());
+        let space = format!("--net=/proc/{}/ns/net", self.keeper.id());
         let enter = ["nsenter", &space].map(str::to_owned);
         // No bound allows for processes that are kept waiting by whatever else the machine is busy with.
         let first = "{ chrt --rr -p 1 $$ || renice -n -15 $$; } >/dev/null 2>&1; exec \"$@\"";
@@ -302,7 +288,7 @@ impl Space {
     }
 
     /// Starts a program that goes on.
-    fn keep(&self, program: &str, arguments: &[&str]) -> Result<Kept> {
-        Ok(Kept(self.command(program, arguments).stderr(Stdio::null()).spawn()?))
+    fn keep(&self, program: &str, arguments: &[&str]) -> Result<Guard> {
+        Ok(Guard::spawn(self.command(program, arguments).stderr(Stdio::null()))?)
     }
 }

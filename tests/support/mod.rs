@@ -17,6 +17,7 @@ use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
 use handover::Mode;
+pub use observer::child::example;
 pub use observer::{meter, process};
 use rustix::process::Signal;
 use serde_json::Value;
@@ -631,18 +632,4 @@ fn flaws(lines: &[u64]) -> String {
 
 fn node_program() -> PathBuf {
     example("ledger_node")
-}
-
-/// An example's program: built beside this test, as all are.
-pub fn example(name: &str) -> PathBuf {
-    let test = std::env::current_exe().expect("the path of this test");
-    let profile = test.ancestors().find(|path| path.ends_with("deps"));
-    let profile = profile.and_then(Path::parent).expect("target/PROFILE");
-    let program = profile.join("examples").join(format!("{name}{}", std::env::consts::EXE_SUFFIX));
-    assert!(
-        program.exists(),
-        "{} is not built: `cargo test` builds it, or `cargo build --example {name}`",
-        program.display()
-    );
-    program
 }

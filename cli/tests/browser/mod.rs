@@ -3,14 +3,14 @@
 #![allow(dead_code, reason = "each test uses a part of it")]
 
 use std::io::{BufRead, BufReader};
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use std::{env, fs, thread};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use rustix::process::{Pid, Signal, geteuid, kill_process_group};
+use observer::child::Guard;
+use rustix::process::geteuid;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -27,7 +27,7 @@ const DESKTOP: u32 = 1100;
 const PHONE: u32 = 375;
 
 pub(crate) struct Browser {
-    driver: Child,
+    driver: Guard,
     agent: ureq::Agent,
     url: String,
     _home: TempDir,
@@ -41,14 +41,12 @@ impl Browser {
     pub(crate) fn start() -> Self {
         let driver = on_path("chromedriver").expect("this test needs chromedriver on PATH");
         let home = tempfile::tempdir().unwrap();
-        let driver = Command::new(driver)
-            .arg("--port=0")
-            .envs(["TMPDIR", "XDG_CONFIG_HOME", "XDG_CACHE_HOME"].map(|name| (name, home.path())))
-            .stdout(Stdio::piped())
-            .stderr(Stdio::null())
-            .process_group(0)
-            .spawn()
-            .unwrap();
+        let mut command = Command::new(driver);
+        command.arg("--port=0").stdout(Stdio::piped()).stderr(Stdio::null());
+        command
+            .envs(["TMPDIR", "XDG_CONFIG_HOME", "XDG_CACHE_HOME"].map(|name| (name, home.path())));
+        // Chromium would outlive a driver that is killed alone.
+        let driver = Guard::group(&mut command).unwrap();
         let config = ureq::Agent::config_builder().proxy(None).http_status_as_error(false);
         let agent = config.timeout_global(Some(2 * PATIENCE)).build().into();
         let mut browser = Self { driver, agent, url: String::new(), _home: home };
@@ -246,9 +244,6 @@ impl Browser {
 impl Drop for Browser {
     fn drop(&mut self) {
         let _ = self.agent.delete(&self.url).call();
-        // Chromium is in the driver's group, and would outlive a driver that is killed alone.
-        let _ = kill_process_group(Pid::from_child(&self.driver), Signal::KILL);
-        let _ = self.driver.wait();
     }
 }
 

@@ -1,23 +1,24 @@
-//! The three processes of the example `demo`, with a real Postgres or without. Needs `mod support`.
+//! The three processes of the example `demo`, with a real Postgres or without.
 
 #![allow(dead_code, reason = "each test uses a part of it")]
 
 #[path = "../../../postgres/tests/support/mod.rs"]
 pub(crate) mod postgres;
 
-use std::io::{BufRead, BufReader};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 
-use rustix::process::{Pid, Signal, kill_process};
+use observer::child::{Guard, example};
+use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
-use crate::support::{agent, answer, cluster_name, example, until};
+use crate::support::{agent, answer, cluster_name, until};
 
 /// Dropping it ends the nodes and the database.
 pub(crate) struct Demo {
-    parent: Child,
+    /// The nodes exit when their parent does.
+    parent: Guard,
     /// The admin routers of `demo-1`, `demo-2` and `demo-3`, as in `http://127.0.0.1:7070`.
     pub(crate) urls: [String; 3],
     database: Option<postgres::Server>,
@@ -37,16 +38,15 @@ impl Demo {
 
     fn launch(flags: &[&str], database: Option<postgres::Server>) -> Self {
         let folder = TempDir::new().unwrap();
-        let mut parent = Command::new(example("demo"))
+        let mut command = Command::new(example("demo"));
+        command
             .args(["--json", "--port", "0", "--cluster", &cluster_name()])
             .args(flags)
             .env("DATABASE_URL", database.as_ref().map(postgres::Server::url).unwrap_or_default())
             .env("TMPDIR", folder.path())
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let mut line = String::new();
-        BufReader::new(parent.stdout.take().unwrap()).read_line(&mut line).unwrap();
+            .stdout(Stdio::piped());
+        let mut parent = Guard::spawn(&mut command).unwrap();
+        let line = parent.first_line().unwrap();
         let urls = serde_json::from_str(&line).expect("the demo starts");
         let demo = Self { parent, urls, database, folder };
         demo.wait_for("/api/overview", "three nodes answer", |it| {
@@ -88,15 +88,7 @@ impl Demo {
 
     /// Presses Ctrl-C, and waits for the end.
     pub(crate) fn interrupt(&mut self) -> ExitStatus {
-        kill_process(Pid::from_child(&self.parent), Signal::INT).unwrap();
+        self.parent.signal(Signal::INT).unwrap();
         until("the demo ends", || self.parent.try_wait().unwrap().ok_or_else(String::new))
-    }
-}
-
-impl Drop for Demo {
-    fn drop(&mut self) {
-        // The nodes exit when their parent does.
-        let _ = self.parent.kill();
-        let _ = self.parent.wait();
     }
 }

@@ -107,7 +107,7 @@ async fn a_killed_nodes_directory_tells_what_its_next_process_does() {
     command.args(["--ignored", "--nocapture", "--exact", "directory::a_node_to_kill"]);
     command.stdout(std::process::Stdio::piped()).kill_on_drop(true);
     let mut process = Call(command).env(CHILD_DIRECTORY, path.to_str().unwrap()).spawn();
-    process.line_with("started").await;
+    process.line_with("started").await.unwrap();
     let pid = process.child.id().unwrap();
     let refused = handover(&["dir", path.to_str().unwrap()]).exits(1).await;
     refused.warns("a node is using").warns(&format!("process {pid}"));

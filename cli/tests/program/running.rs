@@ -2,12 +2,12 @@
 
 use std::os::fd::OwnedFd;
 use std::process::{Output, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use observer::child::Watched;
 use rustix::pty::{self, OpenptFlags};
 use serde_json::Value;
-use tokio::io::{AsyncBufReadExt, BufReader, Lines};
-use tokio::process::{Child, ChildStdout, Command};
+use tokio::process::Command;
 
 use crate::support::PATIENCE;
 
@@ -65,10 +65,8 @@ impl Call {
         ran
     }
 
-    pub(crate) fn spawn(mut self) -> Running {
-        let mut child = self.0.spawn().unwrap();
-        let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        Running { child, lines }
+    pub(crate) fn spawn(mut self) -> Watched {
+        Watched::spawn(&mut self.0, PATIENCE).unwrap()
     }
 }
 
@@ -121,46 +119,4 @@ impl Ran {
 
 fn unwrapped(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")
-}
-
-/// A command that goes on.
-#[derive(Debug)]
-pub(crate) struct Running {
-    pub(crate) child: Child,
-    lines: Lines<BufReader<ChildStdout>>,
-}
-
-impl Running {
-    /// Reads up to a line that has the text.
-    pub(crate) async fn line_with(&mut self, text: &str) -> String {
-        let (mut before, began) = (Vec::new(), Instant::now());
-        loop {
-            assert!(
-                began.elapsed() < PATIENCE,
-                "no {text:?} yet; the last line is {:?}",
-                before.last()
-            );
-            match soon(self.lines.next_line()).await.unwrap() {
-                Some(line) if line.contains(text) => return line,
-                Some(line) => before.push(line),
-                None => panic!("it ended without {text:?}: {before:#?}"),
-            }
-        }
-    }
-
-    /// Waits for its first remark on standard error.
-    pub(crate) async fn remark(&mut self) -> String {
-        let mut lines = BufReader::new(self.child.stderr.as_mut().unwrap()).lines();
-        soon(lines.next_line()).await.unwrap().unwrap()
-    }
-
-    pub(crate) async fn end(self) -> Ran {
-        soon(self.child.wait_with_output()).await.unwrap().into()
-    }
-
-    /// Closes the pipe, as `head` does, and waits for the end.
-    pub(crate) async fn hang_up(self) -> Ran {
-        drop(self.lines);
-        soon(self.child.wait_with_output()).await.unwrap().into()
-    }
 }

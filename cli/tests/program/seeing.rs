@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use crate::cluster::{CHANGE, Cluster, READ};
 use crate::connecting::refusing;
-use crate::running::{Call, handover, pseudo_terminal};
+use crate::running::{Call, Ran, handover, pseudo_terminal};
 use crate::work::Does;
 
 fn names(page: &Value) -> Vec<&str> {
@@ -214,24 +214,24 @@ async fn watching_goes_on_with_the_next_node_until_nobody_reads() {
         |command| cluster.call(&[command, "--watch", "--interval", "100ms"]).at(&urls).spawn();
     let (mut status, mut tasks) = (watch("status"), watch("tasks"));
     let mut events = cluster.call(&["events", "--json"]).at(&urls).spawn();
-    assert!(events.remark().await.contains("Listening"));
-    status.line_with("as a sees it").await;
-    tasks.line_with("No task matches").await;
+    assert!(events.error_line().await.unwrap().contains("Listening"));
+    status.line_with("as a sees it").await.unwrap();
+    tasks.line_with("No task matches").await.unwrap();
     cluster.pin("t", Does::Three, "b").await;
-    tasks.line_with("sleeping").await;
-    let started: Value = serde_json::from_str(&events.line_with("started").await).unwrap();
+    tasks.line_with("sleeping").await.unwrap();
+    let started: Value = serde_json::from_str(&events.line_with("started").await.unwrap()).unwrap();
     assert_eq!([&started["event"], &started["data"]["name"]], ["task", "t"]);
-    let ended = tasks.hang_up().await;
+    let ended = Ran::from(tasks.hang_up().await.unwrap());
     assert_eq!((ended.code, &*ended.err), (0, ""));
 
     cluster.members[0].node.close().await;
-    status.line_with("as b sees it").await;
-    events.line_with("gap").await;
-    assert!(events.remark().await.contains("Listening"));
+    status.line_with("as b sees it").await.unwrap();
+    events.line_with("gap").await.unwrap();
+    assert!(events.error_line().await.unwrap().contains("Listening"));
     cluster.call(&["pause", "t"]).at(&cluster.members[1].url).exits(0).await;
-    events.line_with("through b: pause").await;
+    events.line_with("through b: pause").await.unwrap();
     cluster.members[1].node.close().await;
-    status.line_with("No answer").await;
+    status.line_with("No answer").await.unwrap();
 }
 
 /// Runs it with a terminal as its output, and returns what the terminal got.

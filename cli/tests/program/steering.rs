@@ -5,7 +5,7 @@ use std::time::Duration;
 use handover::{Cx, Enqueue, NodeState, Step, Task, TaskState};
 
 use crate::cluster::Cluster;
-use crate::running::until;
+use crate::running::{Ran, until};
 use crate::work::{Does, becomes};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -99,9 +99,9 @@ async fn a_node_whose_tasks_nobody_would_take_is_drained_only_when_that_has_chan
     assert_eq!(owner.node.state(), NodeState::Up);
 
     let mut waiting = cluster.call(&["can-stop", owner.id, "--wait", "80s"]).spawn();
-    assert!(waiting.remark().await.contains("asking again"));
+    assert!(waiting.error_line().await.unwrap().contains("asking again"));
     cluster.call(&["uncordon", other.id]).exits(0).await;
-    assert_eq!(waiting.end().await.code, 0);
+    assert_eq!(Ran::from(waiting.end().await.unwrap()).code, 0);
     cluster.call(&["drain", owner.id]).exits(0).await.says("is draining");
     // It follows a drain that has begun, or is over.
     cluster.call(&["drain", owner.id, "--watch"]).exits(0).await.says("drained in").says("1 moved");
@@ -114,16 +114,18 @@ async fn a_drain_is_followed_past_the_end_of_the_node_that_answers() {
     let drain =
         |urls: &str| cluster.call(&["drain", owner.id, "--watch", "--force"]).at(urls).spawn();
     let mut both = drain(&format!("{},{}", owner.url, other.url));
-    both.line_with("0 of 1 handed over").await;
-    both.line_with("waits for slow").await;
+    both.line_with("0 of 1 handed over").await.unwrap();
+    both.line_with("waits for slow").await.unwrap();
     let mut alone = drain(&owner.url);
-    alone.line_with("0 of 1 handed over").await;
+    alone.line_with("0 of 1 handed over").await.unwrap();
     owner.server.abort();
     until(async || owner.server.is_finished()).await;
     cluster.work.open_gate();
-    both.line_with("drained in").await;
-    assert_eq!(both.end().await.code, 0);
-    let blind = alone.end().await.warns("was not seen (0 of 1").warns("ask another node");
+    both.line_with("drained in").await.unwrap();
+    assert_eq!(Ran::from(both.end().await.unwrap()).code, 0);
+    let blind = Ran::from(alone.end().await.unwrap())
+        .warns("was not seen (0 of 1")
+        .warns("ask another node");
     assert_eq!(blind.code, 5);
 }
 
@@ -139,10 +141,10 @@ async fn a_drain_that_loses_a_task_or_its_node_is_not_clean() {
     let cluster = Cluster::of(3).await;
     let (owner, other) = cluster.start("slow", Does::Hang).await;
     let mut drain = cluster.call(&["drain", owner.id, "--watch", "--force"]).at(&other.url).spawn();
-    drain.line_with("waits for slow").await;
+    drain.line_with("waits for slow").await.unwrap();
     owner.node.close().await;
-    drain.line_with("with 1 task").await;
-    assert_eq!(drain.end().await.code, 3);
+    drain.line_with("with 1 task").await.unwrap();
+    assert_eq!(Ran::from(drain.end().await.unwrap()).code, 3);
 }
 
 #[tokio::test(flavor = "multi_thread")]

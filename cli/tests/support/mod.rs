@@ -2,14 +2,14 @@
 
 #![allow(dead_code, reason = "each test uses a part of it")]
 
-use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, kill_process};
+use observer::child::{Guard, example};
+use rustix::process::{Pid, Signal};
 use serde_json::Value;
 
 /// The longest wait for anything, on a busy machine.
@@ -39,17 +39,9 @@ pub(crate) fn shop_program() -> PathBuf {
     example("shop")
 }
 
-/// `cargo test` builds the examples, unless single targets are named.
-pub(crate) fn example(name: &str) -> PathBuf {
-    let program =
-        PathBuf::from(env!("CARGO_BIN_EXE_handover")).with_file_name("examples").join(name);
-    assert!(program.exists(), "build it first: cargo build -p handover-cli --example {name}");
-    program
-}
-
 /// One process. Dropping it kills it.
 pub(crate) struct Shop {
-    child: Child,
+    child: Guard,
     pub(crate) id: String,
     pub(crate) http: SocketAddr,
     pub(crate) gossip: SocketAddr,
@@ -80,9 +72,8 @@ impl Shop {
 
     /// The same for a command that has all its arguments.
     pub(crate) fn launch(mut command: Command, id: &str) -> Self {
-        let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap();
-        let mut line = String::new();
-        BufReader::new(child.stdout.take().unwrap()).read_line(&mut line).unwrap();
+        let mut child = Guard::spawn(command.stdin(Stdio::null()).stdout(Stdio::piped())).unwrap();
+        let line = child.first_line().unwrap();
         let said: Value = serde_json::from_str(&line).expect("it starts");
         let address = |of: &str| said[of].as_str().unwrap().parse().unwrap();
         Self { child, id: id.to_owned(), http: address("http"), gossip: address("gossip") }
@@ -107,11 +98,11 @@ impl Shop {
     }
 
     pub(crate) fn pid(&self) -> Pid {
-        Pid::from_child(&self.child)
+        self.child.pid()
     }
 
     pub(crate) fn signal(&self, signal: Signal) {
-        kill_process(self.pid(), signal).unwrap();
+        self.child.signal(signal).unwrap();
     }
 
     /// How the process has ended, if it has.
@@ -123,14 +114,6 @@ impl Shop {
     pub(crate) fn terminate(mut self) -> ExitStatus {
         self.signal(Signal::TERM);
         until("it ends", || self.exited().ok_or_else(String::new))
-    }
-}
-
-impl Drop for Shop {
-    fn drop(&mut self) {
-        // It may have ended already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

@@ -4,6 +4,7 @@
 // Empty elsewhere, so that `handover-core` reports the only error.
 #![cfg(unix)]
 
+pub mod child;
 pub mod log;
 pub mod meter;
 pub mod process;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use handover::testing::{Effects, Trial};
 
 use self::flow::{APPROVED, Onboard};
-use crate::examples::Example;
+use crate::examples::start_example;
 use crate::support::{Server, until};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -47,8 +47,8 @@ fn onboarding_without_an_approval_is_refunded() {
 async fn onboarding_charges_and_mails_once_through_a_kill_a_deploy_and_an_outage() {
     let server = Server::new().await;
     let node = async |revision| {
-        let mut node = Example::start("onboarding", &server, &[("HANDOVER_REVISION", revision)]);
-        node.says("ready").await;
+        let mut node = start_example("onboarding", &server, &[("HANDOVER_REVISION", revision)]);
+        node.line_with("ready").await.unwrap();
         node
     };
     let has = async |row| {
@@ -56,27 +56,34 @@ async fn onboarding_charges_and_mails_once_through_a_kill_a_deploy_and_an_outage
     };
     let mut first = node("1").await;
     server.execute("select handover.start('onboard/1', 'onboard', '\"a@example.com\"')").await;
-    first.says("account").await;
-    let mut second = Example::start("onboarding", &server, &[]);
-    let charge = first.says("charge").await;
-    let mut said = first.stop(rustix::process::Signal::KILL).await;
-    assert_eq!(second.says("charge").await, charge, "the repeated request has the same key");
+    first.line_with("account").await.unwrap();
+    let mut second = start_example("onboarding", &server, &[]);
+    let charge = first.line_with("charge").await.unwrap();
+    let mut said = first.stop(rustix::process::Signal::KILL).await.unwrap();
+    assert_eq!(
+        second.line_with("charge").await.unwrap(),
+        charge,
+        "the repeated request has the same key"
+    );
 
     let mut old = second;
     for revision in ["2", "3"] {
-        let (_, new) = tokio::join!(old.says("page"), node(revision));
-        said.extend(std::mem::replace(&mut old, new).stop(rustix::process::Signal::TERM).await);
+        let (page, new) = tokio::join!(old.line_with("page"), node(revision));
+        page.unwrap();
+        said.extend(
+            std::mem::replace(&mut old, new).stop(rustix::process::Signal::TERM).await.unwrap(),
+        );
     }
-    old.says("page 9").await;
-    said.extend(old.stop(rustix::process::Signal::TERM).await);
+    old.line_with("page 9").await.unwrap();
+    said.extend(old.stop(rustix::process::Signal::TERM).await.unwrap());
     let idle = node("3").await;
     until("the flow waits in the store", async || has("awaits = '{approved}'").await).await;
-    said.extend(idle.stop(rustix::process::Signal::KILL).await);
+    said.extend(idle.stop(rustix::process::Signal::KILL).await.unwrap());
 
     server.execute("select handover.signal('onboard/1', 'approved', 'true')").await;
     let last = node("3").await;
     until("the flow has finished", async || has("stage = 'finished'").await).await;
-    said.extend(last.stop(rustix::process::Signal::TERM).await);
+    said.extend(last.stop(rustix::process::Signal::TERM).await.unwrap());
     let requests = |verb| said.iter().filter(move |line| line.starts_with(verb));
     let counts = ["account", "charge", "page", "refund", "mail"]
         .map(|verb| (requests(verb).count(), BTreeSet::from_iter(requests(verb)).len()));

@@ -5,7 +5,7 @@ use std::fs;
 use handover::store::Store;
 use handover_postgres::{Error, Postgres, Settings};
 
-use crate::examples::Example;
+use crate::examples::start_example;
 use crate::support::{Server, until};
 
 const ROLES: &str = "create role shop login superuser password 'p@ss/w:rd';
@@ -120,7 +120,7 @@ async fn each_sslmode_protects_as_in_libpq() {
 
     let without_password = url(&server, "shop", "127.0.0.1", "");
     let variables = [("DATABASE_URL", &*without_password), ("PGPASSWORD", "p@ss/w:rd")];
-    Example::start("postgres_quickstart", &server, &variables).says("2").await;
+    start_example("postgres_quickstart", &server, &variables).line_with("2").await.unwrap();
     let store = Postgres::connect(&required).await.unwrap();
     let store = store.listen_at(Some(&format!("{without_password}application_name=listener")));
     let _wakes = store.unwrap().wakes();

@@ -8,11 +8,12 @@ use std::net::TcpListener;
 use std::os::unix::fs::chown;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use handover_postgres::Postgres;
-use rustix::process::{Pid, Signal, geteuid, kill_process, kill_process_group};
+use observer::child::Guard;
+use rustix::process::{Signal, geteuid};
 use tempfile::TempDir;
 use tokio_postgres::{Client, NoTls};
 
@@ -67,34 +68,8 @@ pub(crate) async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
     }
 }
 
-/// Postgres, which ends at once on SIGQUIT, with all its children.
-struct Process(Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = kill_process(Pid::from_child(&self.0), Signal::QUIT);
-        let _ = self.0.wait();
-    }
-}
-
-/// A process that is killed with all that it has started.
-pub(crate) struct Group(Child);
-
-impl Group {
-    pub(crate) fn start(command: &mut Command) -> Self {
-        Self(command.process_group(0).stdin(Stdio::null()).stdout(Stdio::null()).spawn().unwrap())
-    }
-}
-
-impl Drop for Group {
-    fn drop(&mut self) {
-        let _ = kill_process_group(Pid::from_child(&self.0), Signal::KILL);
-        let _ = self.0.wait();
-    }
-}
-
 pub(crate) struct Server {
-    process: Option<Process>,
+    process: Option<Guard>,
     folder: TempDir,
     pub(crate) port: u16,
     settings: Vec<String>,
@@ -132,7 +107,9 @@ impl Server {
         let mut postgres = command("postgres", self.folder.path());
         postgres.args(["-D", "data", "-k", "", "-h", "127.0.0.1", "-p", &self.port.to_string()]);
         postgres.args(self.settings.iter().flat_map(|setting| ["-c", setting]));
-        self.process = Some(Process(postgres.stderr(Stdio::null()).spawn().unwrap()));
+        // On SIGQUIT, Postgres ends at once, with all its children.
+        let process = Guard::with_stop_signal(postgres.stderr(Stdio::null()), Signal::QUIT);
+        self.process = Some(process.unwrap());
         until("the server answers", async || connect(&self.url()).await.is_ok()).await;
     }
 
@@ -190,7 +167,7 @@ impl Server {
     }
 
     /// PgBouncer in transaction mode before this server, with its URL.
-    pub(crate) async fn pooler(&self, connections: u32) -> (Group, String) {
+    pub(crate) async fn pooler(&self, connections: u32) -> (Guard, String) {
         let (folder, port) = (self.folder.path(), free_port());
         let settings = format!(
             "[databases]\npostgres = host=127.0.0.1 port={} user=postgres\n[pgbouncer]\nlisten_addr = 127.0.0.1\n\
@@ -200,7 +177,8 @@ impl Server {
         std::fs::write(folder.join("pgbouncer.ini"), settings).unwrap();
         // It has no handler for SIGQUIT, which a shell's background jobs ignore.
         let pooler =
-            Group::start(command("pgbouncer", folder).arg("pgbouncer.ini").stderr(Stdio::null()));
+            Guard::group(command("pgbouncer", folder).arg("pgbouncer.ini").stderr(Stdio::null()))
+                .unwrap();
         until("the pooler answers", async || connect(&url_at(port)).await.is_ok()).await;
         (pooler, url_at(port))
     }
