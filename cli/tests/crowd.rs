@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! cargo build --release -p handover-cli --example shop
-//! ulimit -n 8192; SHOP=$PWD/target/release/examples/shop cargo test -p handover-cli --test system crowd:: -- --ignored --nocapture --test-threads 1
+//! ulimit -n 8192; SHOP=$PWD/target/release/examples/shop cargo test -p handover-cli --test cli crowd:: -- --ignored --nocapture --test-threads 1
 //! ```
 
 use std::io::{Read, Write};

@@ -1,7 +1,5 @@
 //! The three processes of the example `demo`, with a real Postgres or without.
 
-#![allow(dead_code, reason = "each test uses a part of it")]
-
 #[path = "../../../postgres/tests/support/mod.rs"]
 pub(crate) mod postgres;
 

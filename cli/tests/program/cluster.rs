@@ -8,8 +8,8 @@ use handover_admin::Admin;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
-use crate::running::{Call, handover, soon, until};
-use crate::work::{Does, Work, becomes, builder};
+use super::running::{Call, handover, soon, until};
+use super::work::{Does, Work, becomes, builder};
 
 pub(crate) const READ: &str = "the-token-that-only-reads";
 pub(crate) const CHANGE: &str = "the-token-that-changes-too";

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpSocket};
 
-use crate::running::handover;
+use super::running::handover;
 
 const TOKEN: &str = "a-token-that-nobody-may-see";
 const RIGHTS: &str = r#"{"read":true,"change":true}"#;

@@ -11,8 +11,8 @@ use handover::inspect::{AtStart, read_directory};
 use tempfile::{TempDir, tempdir};
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::running::{Call, Ran, handover, soon, until};
-use crate::work::{Does, Work, becomes, builder};
+use super::running::{Call, Ran, handover, soon, until};
+use super::work::{Does, Work, becomes, builder};
 
 /// Each file with its hash and its time, and the time of the directory, which a file that came and went would change.
 fn fingerprint(path: &Path) -> (BTreeMap<String, (u128, SystemTime)>, SystemTime) {
@@ -104,7 +104,7 @@ async fn a_killed_nodes_directory_tells_what_its_next_process_does() {
     let directory = tempdir().unwrap();
     let path = directory.path();
     let mut command = tokio::process::Command::new(std::env::current_exe().unwrap());
-    command.args(["--ignored", "--nocapture", "--exact", "directory::a_node_to_kill"]);
+    command.args(["--ignored", "--nocapture", "--exact", "program::directory::a_node_to_kill"]);
     command.stdout(std::process::Stdio::piped()).kill_on_drop(true);
     let mut process = Call(command).env(CHILD_DIRECTORY, path.to_str().unwrap()).spawn();
     process.line_with("started").await.unwrap();

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use handover::{Cx, Key, Mode, Node, Result, Step, Task};
 
-use crate::running::handover;
+use super::running::handover;
 
 const COMMANDS: &str = "status why show tasks can-stop drain cordon uncordon twice history events pause resume cancel \
                         retry move explain dir keygen completions data kinds pause-kind \

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 use tokio::task::spawn_blocking;
 
+use super::running::{Call, Ran, handover, pseudo_terminal};
 use crate::demo::Demo;
-use crate::running::{Call, Ran, handover, pseudo_terminal};
 use crate::support::PATIENCE;
 
 /// The time in which every node obeys a pause. Until then, a node may take a task and hold it.

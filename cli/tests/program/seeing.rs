@@ -3,10 +3,10 @@
 use handover::TaskState;
 use serde_json::Value;
 
-use crate::cluster::{CHANGE, Cluster, READ};
-use crate::connecting::refusing;
-use crate::running::{Call, Ran, handover, pseudo_terminal};
-use crate::work::Does;
+use super::cluster::{CHANGE, Cluster, READ};
+use super::connecting::refusing;
+use super::running::{Call, Ran, handover, pseudo_terminal};
+use super::work::Does;
 
 fn names(page: &Value) -> Vec<&str> {
     page["tasks"].as_array().unwrap().iter().map(|task| task["name"].as_str().unwrap()).collect()

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use handover::{Cx, Enqueue, NodeState, Step, Task, TaskState};
 
-use crate::cluster::Cluster;
-use crate::running::{Ran, until};
-use crate::work::{Does, becomes};
+use super::cluster::Cluster;
+use super::running::{Ran, until};
+use super::work::{Does, becomes};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn orders_are_obeyed_and_go_on_after_a_name_that_fails() {

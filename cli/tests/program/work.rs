@@ -7,7 +7,7 @@ use std::time::Duration;
 use handover::{Cx, Error, Node, NodeBuilder, Result, Retry, Step, Task, TaskState, Timing};
 use serde::{Deserialize, Serialize};
 
-use crate::running::until;
+use super::running::until;
 
 /// An error that would retitle a terminal, clear it, and turn the rest of the line around.
 pub(crate) const NASTY: &str = "crm refused \x1b]0;title\x07\x1b[2J\u{9b}31m\u{202e}\r\nthe call";

@@ -1,6 +1,6 @@
 //! No node can take a task.
 
-use crate::desk::{Site, TASK};
+use super::desk::{Site, TASK};
 
 #[test]
 fn a_full_cluster() {

@@ -1,6 +1,6 @@
 //! A flow waits for a signal, fails, or cannot undo its work.
 
-use crate::desk::{Site, TASK};
+use super::desk::{Site, TASK};
 
 #[test]
 fn operator_sees_the_steps_of_a_flow_and_sends_its_signal() {

@@ -1,6 +1,6 @@
 //! Nodes do not reach each other.
 
-use crate::desk::{Site, TASK};
+use super::desk::{Site, TASK};
 
 #[test]
 fn a_cut_and_the_task_that_ran_twice() {

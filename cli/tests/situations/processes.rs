@@ -2,7 +2,7 @@
 
 use rustix::process::Signal;
 
-use crate::desk::{Site, TASK, shell};
+use super::desk::{Site, TASK, shell};
 use crate::support::{Shop, until};
 
 #[test]

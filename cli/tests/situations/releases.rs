@@ -1,6 +1,6 @@
 //! A deploy brings a build that cannot go on with a task.
 
-use crate::desk::{Site, TASK};
+use super::desk::{Site, TASK};
 
 /// Replaces the only node by one of `release`, hears `parts` about its task, and rolls back.
 fn deploy(release: &str, parts: &[&str]) {

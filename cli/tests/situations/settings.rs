@@ -2,7 +2,7 @@
 
 use std::net::UdpSocket;
 
-use crate::desk::{Site, TASK};
+use super::desk::{Site, TASK};
 
 const KEY: [&str; 2] = ["--key", "3f9c1b7e5a2d48c6b0e7f1a9d3c5b8e24a6f0d1c9b7e3a5f"];
 const OTHER_KEY: [&str; 2] = ["--key", "b84e0a6c2f1d97e35c8a4b0f6d2e1c793a5b9f7d0e4c6a28"];

@@ -1,6 +1,6 @@
 //! A task's own code is the cause.
 
-use crate::desk::{Site, TASK};
+use super::desk::{Site, TASK};
 use crate::support::Shop;
 
 /// One node with a task whose fault lasts until the file `mended` exists.

@@ -3,11 +3,7 @@
 //!
 //! `-- --nocapture` shows what the program has said.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
-
 mod desk;
-#[path = "../support/mod.rs"]
-mod support;
 
 mod capacity;
 mod flows;

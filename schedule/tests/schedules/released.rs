@@ -1,7 +1,5 @@
 //! The state and args of a schedule's task, as 466079c wrote them.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -19,7 +17,7 @@ const DAY: i64 = 24 * 3600;
 const RECORDED: i64 = 1_774_746_000;
 
 fn recorded(name: &str) -> Vec<u8> {
-    let mut lines = include_str!("../../tests/fixtures/v1/schedules").lines();
+    let mut lines = include_str!("../../../tests/fixtures/v1/schedules").lines();
     let hex = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')).unwrap();
     (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect()
 }
