@@ -35,7 +35,7 @@ pub(crate) async fn until_it_polls(store: &Postgres) {
 #[needs::postgres]
 #[tokio::test]
 async fn callback_supplies_the_rotated_password() {
-    let mut server = Server::with(&["password_encryption=scram-sha-256"]).await;
+    let mut server = Server::with(&["fsync=off", "password_encryption=scram-sha-256"]).await;
     server.execute("create role shop login superuser password 'old'").await;
     server
         .authenticate("host all shop 127.0.0.1/32 scram-sha-256\nhost all all 127.0.0.1/32 trust")

@@ -27,7 +27,7 @@ fn copy_without_rows(source: &Server, target: &Server) {
 #[needs::postgres]
 #[tokio::test]
 async fn copy_without_rows_works_at_each_version() {
-    let (source, target) = (Server::new().await, Server::new().await);
+    let (source, target) = (Server::new().await, Server::unrelated().await);
     for migration in MIGRATIONS {
         source.execute(migration).await;
         copy_without_rows(&source, &target);
@@ -75,7 +75,7 @@ async fn incomplete_schema_is_refused_with_a_remedy_that_works() {
 #[tokio::test]
 async fn move_by_logical_replication_keeps_the_order_of_tasks_and_signals() {
     let source = Server::with(&["fsync=off", "wal_level=logical"]).await;
-    let (store, target) = (source.store().await, Server::new().await);
+    let (store, target) = (source.store().await, Server::unrelated().await);
     copy_without_rows(&source, &target);
     source.execute("create publication everything for all tables").await;
     let url = source.url();

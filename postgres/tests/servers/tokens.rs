@@ -41,7 +41,7 @@ async fn pg_upgrade_resets_the_timeline_but_not_the_tokens() {
 #[tokio::test]
 async fn rows_that_are_copied_without_their_sequence_raise_the_tokens() {
     let (_, source, token) = failed_over().await;
-    let target = Server::new().await;
+    let target = Server::unrelated().await;
     let store = target.store().await;
     take(&store, "", "x").await;
     target.execute("delete from handover.tasks").await;
@@ -138,7 +138,7 @@ async fn move_without_the_sequence_raises_the_tokens_although_all_rows_have_expi
 #[needs::postgres]
 #[tokio::test]
 async fn node_does_not_return_to_the_source_of_a_dump() {
-    let (mut old, new) = (Server::new().await, Server::new().await);
+    let (mut old, new) = (Server::new().await, Server::unrelated().await);
     take(&old.store().await, "", "a").await;
     let dump = old.path("all.sql").display().to_string();
     old.run("pg_dump", ["-f", &dump, &old.url()]);
@@ -153,7 +153,7 @@ async fn node_does_not_return_to_the_source_of_a_dump() {
 #[needs::postgres]
 #[tokio::test]
 async fn last_good_host_comes_first_among_equal_generations() {
-    let (mut first, second) = (Server::new().await, Server::new().await);
+    let (mut first, second) = (Server::new().await, Server::unrelated().await);
     first.store().await;
     first.kill();
     let store = Postgres::connect(&url_of(&[first.port, second.port])).await.unwrap();

@@ -3,12 +3,14 @@
 //! Mark a test that starts one with `#[needs::postgres]` or `#[needs::pgbouncer]`.
 
 pub(crate) mod programs;
+mod template;
 
 use std::net::TcpListener;
 use std::os::unix::fs::chown;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use handover_postgres::Postgres;
@@ -16,6 +18,8 @@ use observer::child::Guard;
 use rustix::process::{Signal, geteuid};
 use tempfile::TempDir;
 use tokio_postgres::{Client, NoTls};
+
+use self::template::Template;
 
 /// The user `nobody`: the servers refuse to run as root.
 const NOBODY: u32 = 65_534;
@@ -25,10 +29,16 @@ fn find(program: &str) -> PathBuf {
     programs::find(program).unwrap_or_else(|| panic!("this test needs the program {program}"))
 }
 
+fn give_to_server(path: &Path) {
+    if geteuid().is_root() {
+        chown(path, Some(NOBODY), Some(NOBODY)).unwrap();
+    }
+}
+
 fn command(program: &str, folder: &Path) -> Command {
     let mut command = Command::new(find(program));
+    give_to_server(folder);
     if geteuid().is_root() {
-        chown(folder, Some(NOBODY), Some(NOBODY)).unwrap();
         command.uid(NOBODY).gid(NOBODY);
     }
     command.current_dir(folder).stdin(Stdio::null());
@@ -82,21 +92,18 @@ impl Server {
     }
 
     pub(crate) async fn with(settings: &[&str]) -> Self {
+        static SHARED: OnceLock<Template> = OnceLock::new();
+        Self::start_in(SHARED.get_or_init(Template::new).copy(), settings).await
+    }
+
+    /// Like `new`, with a system identifier of its own. Use it for a test's second server: all other
+    /// servers share one identifier, as a primary and its standbys do.
+    pub(crate) async fn unrelated() -> Self {
+        Self::start_in(Template::new().copy(), &["fsync=off"]).await
+    }
+
+    async fn start_in(folder: TempDir, settings: &[&str]) -> Self {
         let _ = tracing_subscriber::fmt().with_test_writer().try_init();
-        let folder = TempDir::new().unwrap();
-        let init = [
-            "-D",
-            "data",
-            "-U",
-            "postgres",
-            "-A",
-            "trust",
-            "-E",
-            "UTF8",
-            "--no-locale",
-            "--no-sync",
-        ];
-        succeed(command("initdb", folder.path()).args(init));
         let settings = settings.iter().map(|&setting| setting.to_owned()).collect();
         let mut server = Self { process: None, folder, port: free_port(), settings };
         server.start().await;
@@ -132,7 +139,7 @@ impl Server {
 
     /// Stops this server, and starts the result of `pg_upgrade` to the same version.
     pub(crate) async fn upgraded(&mut self) -> Self {
-        let mut new = Self::new().await;
+        let mut new = Self::unrelated().await;
         for server in [&mut *self, &mut new] {
             // The server is this process's child, so `pg_ctl` would wait for it in vain.
             server.run("pg_ctl", ["-D", "data", "-m", "fast", "-W", "stop"]);
