@@ -1,18 +1,13 @@
 //! The files in `postgres/sql/functions` hold the text that the migrations give each function.
 
 use std::collections::BTreeMap;
-use std::fs;
 
 use tokio_postgres::Client;
 
+use crate::sql_files::{HELP, current_text};
 use crate::support::Server;
 
 const CREATE: &str = "\ncreate or replace function handover.";
-
-fn current_text() -> String {
-    let files = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/sql/functions")).unwrap();
-    files.map(|file| fs::read_to_string(file.unwrap().path()).unwrap()).collect()
-}
 
 /// The definition of each function, by its signature.
 async fn definitions(client: &Client) -> BTreeMap<String, (String, String)> {
@@ -48,11 +43,7 @@ async fn files_hold_each_function_of_a_migrated_database_once() {
     let server = Server::new().await;
     server.store().await;
     let (client, text) = (server.client().await, current_text());
-    assert_eq!(
-        differences(&client, &text).await,
-        [""; 0],
-        "see \"Changing the SQL\" in CONTRIBUTING.md"
-    );
+    assert_eq!(differences(&client, &text).await, [""; 0], "{HELP}");
 
     // The comparison notices each kind of difference.
     let start = text.find(&format!("{CREATE}no_limit(")).unwrap();

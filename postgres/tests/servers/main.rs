@@ -27,6 +27,7 @@ mod set_trace;
 mod sharing;
 mod signals;
 mod sql;
+mod sql_files;
 #[path = "../support/mod.rs"]
 mod support;
 mod tasks;
