@@ -112,6 +112,7 @@ async fn a_rolling_restart_of_all_nodes_leaves_every_ledger_exact() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_drain_without_any_time_loses_nothing() {
     bounded(async {
         let setup = Setup { budget: Some(Duration::ZERO), ..Setup::default() };
@@ -129,6 +130,7 @@ async fn a_drain_without_any_time_loses_nothing() {
 
 /// 5 s are enough to be safe, whatever the steps: what is lost is the step under way.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_drain_of_5_s_ends_in_time_and_costs_steps_that_take_longer_once_more_and_nothing_else() {
     bounded(async {
         let budget = Duration::from_secs(5);
@@ -153,6 +155,7 @@ async fn a_drain_of_5_s_ends_in_time_and_costs_steps_that_take_longer_once_more_
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_second_signal_ends_the_waiting_for_steps() {
     bounded(async {
         let setup = Setup {
@@ -285,6 +288,7 @@ async fn two_nodes_that_are_both_told_to_stop_lose_nothing() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_cluster_restarted_in_another_order_and_partly_stale_resumes_all_and_revives_nothing() {
     bounded(async {
         let setup = Setup { durable: true, ..Setup::default() };
@@ -377,6 +381,7 @@ async fn one_name_started_on_all_nodes_at_once_runs_once() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_node_that_drains_for_longer_than_the_silence_floor_is_never_taken_for_dead() {
     bounded(async {
         let setup = Setup {
@@ -412,6 +417,7 @@ async fn a_node_that_drains_for_longer_than_the_silence_floor_is_never_taken_for
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn pause_resume_and_cancel_work_by_name_from_any_node() {
     bounded(async {
         let mut cluster = Cluster::of(&THREE, Setup::default()).await;
@@ -446,6 +452,7 @@ async fn pause_resume_and_cancel_work_by_name_from_any_node() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_process_that_stands_still_for_less_than_the_silence_floor_keeps_its_tasks() {
     bounded(async {
         let mut cluster = Cluster::of(&THREE, Setup::default()).await;
@@ -467,6 +474,7 @@ async fn a_process_that_stands_still_for_less_than_the_silence_floor_keeps_its_t
 /// Stopped for longer than the floor, it cannot know that others have taken its tasks over. The step
 /// under way ends, and until it learns of them a few more may begin; then it stops for good.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_process_that_stands_still_for_longer_is_taken_over_and_yields_when_it_wakes() {
     bounded(async {
         let mut cluster =

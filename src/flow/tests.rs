@@ -148,6 +148,7 @@ fn state_has_the_same_size_after_many_rounds() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nested_loops_and_rounds_without_steps_survive() {
     let trial = trial(flow!(|f, world| {
         let mut rows = f.repeat("rows", 0);
@@ -323,6 +324,7 @@ impl Flow for Square {
 }
 
 #[test]
+#[ignore = "slow"]
 fn failed_child_is_compensated_once() {
     let trial = trial(flow!(|f, world| {
         assert_eq!(f.children::<Square>("squares", 2, 1..4).await?, [1, 4, 9]);

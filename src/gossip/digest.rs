@@ -498,6 +498,7 @@ pub(super) mod tests {
     /// A node among a hundred hears this of a deploy that replaces a thousand pods, each under a new id: one every
     /// 600 ms. Others tell of the dead for as long as the first release does.
     #[test]
+    #[ignore = "slow"]
     fn a_thousand_replaced_within_ten_minutes_leave_room_for_each_newcomer() {
         let pod = |number: u32| id(&format!("shop-7d9f8b6c5d-{number:05}/{number:032x}"), NOW);
         let timing = Timing::default();

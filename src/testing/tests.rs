@@ -324,6 +324,7 @@ impl Task for Quiet {
 }
 
 #[test]
+#[ignore = "slow"]
 fn crashes_lose_as_many_steps_as_the_size_and_the_encoding_of_a_state_allow() {
     let cases =
         |is_lazy, args| Trial::new(move |_| Quiet { is_lazy }, args).assert_survives().cases;

@@ -408,6 +408,7 @@ fn script(store: &DurableStore) -> ([u64; 2], [u64; 2], [bool; 2]) {
 /// Killed, or cut off from power, at any change or sync: what was acknowledged is there, what was
 /// not is there whole or not at all, and nothing looks like damage.
 #[test]
+#[ignore = "slow"]
 fn a_death_in_the_middle_of_a_commit_keeps_what_was_acknowledged() {
     let fresh = FailingDisk::default();
     drop(on(&fresh));

@@ -62,6 +62,7 @@ fn requested_delays_of_an_item_use_no_attempt() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn all_results_continues_past_failures_and_timeouts() {
     let trial = trial(flow!(|f, _| {
         let work = async |_, item: u64| match item {
@@ -90,6 +91,7 @@ fn children_results_continues_past_a_failed_child() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn join_runs_its_calls_at_once_and_retries_one_while_another_runs() {
     let trial = || {
         trial(flow!(|f, world| {

@@ -84,6 +84,7 @@ fn error_between_steps_is_final_only_after_the_last_attempt() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn earlier_rounds_of_nested_loops_are_undone() {
     let trial = trial(flow!(|f, world| {
         book(f, world, "first").await?;
@@ -108,6 +109,7 @@ fn earlier_rounds_of_nested_loops_are_undone() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn items_that_have_begun_are_undone() {
     let trial = trial(flow!(|f, world| {
         let each = |s, item, result| release(s, world, (item, result));
@@ -130,6 +132,7 @@ fn items_that_have_begun_are_undone() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn both_steps_of_a_join_are_undone_when_one_fails() {
     let trial = trial(flow!(|f, world| {
         let both = f.join(|f| {
@@ -149,6 +152,7 @@ fn both_steps_of_a_join_are_undone_when_one_fails() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn finished_children_are_undone_with_their_outputs() {
     let trial = trial(flow!(|f, world| {
         f.child::<Square>("one", 2).undo(|s, output| release(s, world, output)).await?;

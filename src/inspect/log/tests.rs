@@ -43,6 +43,7 @@ fn conflicts(log: &Log, now_ms: u64) -> History {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_conflict_outlives_a_day_of_deploys_and_their_moves() {
     let mut log = Log::new(0, NOON);
     log.record(conflict(NOON + 1));

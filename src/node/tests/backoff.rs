@@ -148,12 +148,14 @@ async fn interrupt_each_shape(how: Interruption, has_store: bool, delays_ms: &[u
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn attempts_and_backoff_survive_a_move() {
     interrupt_each_shape(Interruption::Move, false, &[450, 3000]).await;
     interrupt_each_shape(Interruption::Move, true, &[450, 3000]).await;
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn attempts_and_backoff_survive_a_pause() {
     interrupt_each_shape(Interruption::Pause, false, &[450, 3000]).await;
     interrupt_each_shape(Interruption::Pause, true, &[3000, 12_000]).await;

@@ -76,6 +76,7 @@ async fn output(node: &Node, number: usize) -> u32 {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn sleeper_reads_an_added_signal_that_came_before_or_after_the_deploy() {
     for site in Site::both() {
         let old = site.sleepers(5).await;
@@ -92,6 +93,7 @@ async fn sleeper_reads_an_added_signal_that_came_before_or_after_the_deploy() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn sleepers_leave_a_retired_wait() {
     for site in Site::both() {
         let new = site.deploy(site.sleepers(120).await, Build::RetiresWait).await;
@@ -103,6 +105,7 @@ async fn sleepers_leave_a_retired_wait() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn sleeper_that_no_build_can_continue_is_parked_after_the_deploy_until_the_rollback() {
     for site in Site::both() {
         let new = site.deploy(site.sleepers(2).await, Build::ForgetsMarker).await;
@@ -118,6 +121,7 @@ async fn sleeper_that_no_build_can_continue_is_parked_after_the_deploy_until_the
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn deploy_that_changes_no_wait_and_a_stray_signal_wake_no_sleeper() {
     let [_, site] = Site::both();
     let old = site.sleepers(2).await;

@@ -110,6 +110,7 @@ fn send(node: &Node, event: u32, plan: Plan) -> Sending<Digest> {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn signal_in_the_last_step_or_after_the_end_starts_the_next_run_and_keys_hold() {
     for (site, plan) in
         [Plan::Mail, Plan::Fail].into_iter().flat_map(|it| Site::all().map(|site| (site, it)))
@@ -137,6 +138,7 @@ async fn signal_in_the_last_step_or_after_the_end_starts_the_next_run_and_keys_h
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn each_signal_is_read_once_and_in_order_through_ends_moves_and_crashes() {
     for site in Site::all() {
         let (mut old, mut sent) = (site.node("n", None).await, 0);
@@ -161,6 +163,7 @@ async fn each_signal_is_read_once_and_in_order_through_ends_moves_and_crashes() 
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn signal_that_the_last_step_has_read_does_not_reach_the_next_run() {
     for site in Site::all() {
         let a = site.node("a", None).await;

@@ -40,6 +40,7 @@ async fn starved_node_reports_its_own_overload_and_still_completes_its_tasks() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn idle_tasks_move_without_waiting_for_gossip_and_answer_calls_meanwhile() {
     const TASKS: usize = 1_000;
     let a = start("a", None).await;

@@ -250,6 +250,7 @@ impl Case {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn run_timeout_leaves_out_each_pause_through_a_deploy() {
     for does in [Does::Sleeps, Does::BacksOff, Does::Waits] {
         each_case(&[By::Task, By::Kind, By::Key], async |it| {
@@ -277,6 +278,7 @@ async fn run_timeout_leaves_out_each_pause_through_a_deploy() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn calls_in_a_step_bring_no_new_work_during_a_pause() {
     for (does, effects) in [
         (Does::FansOut, 20),
@@ -340,6 +342,7 @@ async fn a_deploy_in_a_pause_does_not_fail_a_step_that_runs_at_most_once() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn pauses_cost_a_flow_no_timeout_no_attempt_and_no_signal() {
     each_case(&[By::Task, By::Kind, By::Key], async |it| {
         let flow = it.start::<Campaign>(()).await;

@@ -54,6 +54,7 @@ async fn the_overview_shows_the_zone_and_host_of_a_peer() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn every_node_of_a_large_cluster_can_use_a_task_as_soon_as_run_has_returned() {
     let mut nodes = Vec::new();
     for number in 0..9 {

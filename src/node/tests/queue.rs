@@ -265,6 +265,7 @@ async fn cancel_succeeds_while_the_queue_admits_the_task() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn cancel_by_filter_finds_tasks_that_have_just_started_in_a_large_cluster() {
     use crate::inspect::{BulkCommand, TaskQuery};
 

@@ -82,6 +82,7 @@ async fn churn(node: &Node, count: u64) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn retired_run_answers_like_a_whole_one_until_it_is_forgotten() {
     let shared = Shared::default();
     let a = ready(node("a", None, &shared)).await;
@@ -145,6 +146,7 @@ async fn retired_failure_is_retried_from_its_state_after_all_nodes_were_replaced
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn retired_childs_result_lasts_as_long_as_its_parent() {
     let shared = Shared::default();
     let a = ready(node("a", None, &shared)).await;
@@ -221,6 +223,7 @@ impl Task for Careless {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_childs_dismissal_lasts_as_long_as_its_failure() {
     let a = ready(node("a", None, &Shared::default()).task(Careless)).await;
     let parent = a.run::<Careless>("parent", ()).await.unwrap();

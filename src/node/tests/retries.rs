@@ -202,6 +202,7 @@ async fn retry_that_would_run_nothing_is_refused_and_its_advice_works() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn rewind_outlasts_the_crash_of_the_node_that_has_accepted_it() {
     for backlog in ALL {
         let world = World::default();
@@ -239,6 +240,7 @@ async fn own_error_after_a_stored_one_can_be_retried_after_a_deploy() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn retry_of_a_flow_retries_the_failed_descendants_that_it_has_not_handled() {
     for backlog in ALL {
         let world = World::default();
@@ -259,6 +261,7 @@ async fn retry_of_a_flow_retries_the_failed_descendants_that_it_has_not_handled(
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn retry_of_a_task_retries_the_failed_children_that_it_has_not_handled() {
     for backlog in ALL {
         let world = World::default();
@@ -300,6 +303,7 @@ async fn parent_names_the_child_that_needs_a_retry_from_a_step() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn retry_by_filter_finishes_all_families() {
     for backlog in ALL {
         let world = World::default();

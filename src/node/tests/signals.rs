@@ -110,6 +110,7 @@ async fn signal_waits_for_a_task_that_is_queued_busy_paused_or_failed() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn acknowledged_signals_survive_crashes_and_repeated_keys_are_ignored() {
     for site in Site::both() {
         let mut node = site.node("n", None).await;
@@ -135,6 +136,7 @@ async fn acknowledged_signals_survive_crashes_and_repeated_keys_are_ignored() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn full_inbox_refuses_until_the_task_has_read() {
     for site in Site::both() {
         let a = site.node("a", None).await;

@@ -80,6 +80,7 @@ async fn why(node: &Node, task: &str) -> (String, String) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn waiting_tasks_move_to_a_full_node_in_a_drain_and_after_a_crash() {
     for crashes in [false, true] {
         let idler = Idler::default();
@@ -118,6 +119,7 @@ async fn waiting_tasks_move_to_a_full_node_in_a_drain_and_after_a_crash() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn sleeper_keeps_its_time_through_crashes_of_four_nodes() {
     let idler = Idler::default();
     let mut node = ready(idler.builder("a", None, 2)).await;

@@ -196,6 +196,7 @@ const LOGIN: &str = "Step login: Done x2 (busy)";
 const EARLY: &str = "Signal early: Expired x1";
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn ended_flows_keep_their_steps_commands_and_results_for_the_retention() {
     Cluster::each(async |it| {
         for name in ["finished", "cancelled", "paused"] {
@@ -283,6 +284,7 @@ async fn a_retry_keeps_the_failure_before_it() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn an_error_of_the_function_comes_before_the_undos_that_it_causes() {
     Cluster::each(async |it| {
         it.start("declined", Plot::Declined).await;

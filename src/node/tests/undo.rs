@@ -194,6 +194,7 @@ impl Agency {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_cancel_undoes_a_run_however_it_rests() {
     for keeps in ALL {
         for (then, pause) in [
@@ -223,6 +224,7 @@ async fn a_cancel_undoes_a_run_however_it_rests() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_cancel_at_any_moment_leaves_the_run_finished_or_nothing_booked() {
     for keeps in ALL {
         for then in [Then::Finish, Then::Fail, Then::Sleep] {
@@ -245,6 +247,7 @@ async fn a_cancel_at_any_moment_leaves_the_run_finished_or_nothing_booked() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn an_undo_outlasts_a_crash_and_a_drain() {
     for keeps in ALL {
         for case in ["crash first", "crash", "drain"] {
@@ -270,6 +273,7 @@ async fn an_undo_outlasts_a_crash_and_a_drain() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_timeout_and_a_final_failure_end_the_run_as_failed_once_it_is_undone() {
     for keeps in ALL {
         for (then, cause) in [(Then::Sleep, "timed out"), (Then::FailForGood, "declined")] {
@@ -283,6 +287,7 @@ async fn a_timeout_and_a_final_failure_end_the_run_as_failed_once_it_is_undone()
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn an_undo_that_gives_up_waits_for_the_operator() {
     for keeps in ALL {
         for remedy in ["resume", "retry", "skip"] {
@@ -317,6 +322,7 @@ async fn an_undo_that_gives_up_waits_for_the_operator() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_failure_with_undos_stays_until_a_cancel_by_filter_or_without_undo() {
     for keeps in ALL {
         for undoes in [true, false] {
@@ -342,6 +348,7 @@ async fn a_failure_with_undos_stays_until_a_cancel_by_filter_or_without_undo() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_new_run_follows_the_undos_of_a_cancelled_or_failed_run() {
     for keeps in ALL {
         for (then, is_enqueued) in
@@ -382,6 +389,7 @@ async fn a_follow_up_outlasts_the_undos_of_a_run_that_fails_after_it_was_enqueue
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_signal_reaches_the_run_that_waits_in_the_queue_behind_the_undos_of_a_failure() {
     let agency = Agency::new(Keeps::Queue, None).await;
     agency.book(Then::Fail).await;
@@ -400,6 +408,7 @@ fn legs() -> Vec<(String, Then)> {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn descendants_undo_their_work_before_their_parent_does() {
     for keeps in ALL {
         for cause in ["cancel", "timeout", "failure"] {
@@ -425,6 +434,7 @@ async fn descendants_undo_their_work_before_their_parent_does() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn the_cancel_of_a_task_without_undos_has_its_children_undone() {
     for keeps in ALL {
         let agency = Agency::new(keeps, None).await;

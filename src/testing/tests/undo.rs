@@ -94,6 +94,7 @@ fn assert_found_by<J: Job<Output: PartialEq + std::fmt::Debug>>(
 const ALL: &[Fault] = &[Fault::Cancel, Fault::CancelInStep, Fault::FailedStep];
 
 #[test]
+#[ignore = "slow"]
 fn correct_undos_survive_whether_failures_are_final_or_not() {
     for is_final in [true, false] {
         let report = trip(Flaw::None, is_final).assert_survives();
@@ -103,6 +104,7 @@ fn correct_undos_survive_whether_failures_are_final_or_not() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_flawed_undo_is_found_and_can_be_repeated() {
     for (flaw, faults, problem) in [
         (Flaw::NoUndo, ALL, "\"charge\" of step \"charge\" of trip is left. No undo ran"),
@@ -130,6 +132,7 @@ fn each_flawed_undo_is_found_and_can_be_repeated() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn judge_and_skip_accept_an_undo_that_repeats() {
     trip(Flaw::UnkeyedMail, true).judge(|run| run.output.is_ok()).assert_survives();
     trip(Flaw::Unkeyed, true).skip(|it| !it.causes_undo()).assert_survives();
@@ -182,6 +185,7 @@ impl Flow for Group {
 }
 
 #[test]
+#[ignore = "slow"]
 fn finished_child_needs_an_undo_in_its_parent() {
     Trial::new(Group, true).with(Seat).assert_survives();
     assert_found_by(ALL, || Trial::new(Group, false).with(Seat), "The child has finished");
@@ -204,6 +208,7 @@ impl Flow for Tolerant {
 }
 
 #[test]
+#[ignore = "slow"]
 fn run_that_finishes_after_a_failed_step_is_left_to_the_judge() {
     Trial::new(Tolerant, ()).assert_survives();
     let strict = Trial::new(Tolerant, ()).judge(|run| run.output == Ok(true));

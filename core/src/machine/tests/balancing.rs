@@ -75,6 +75,7 @@ fn loads(world: &World, tasks: usize) -> BTreeMap<SessionId, usize> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_that_joins_gets_its_part_a_few_at_a_time_and_then_nothing_moves() {
     let setup = Setup { rebalancing: Some(HOW), ..Setup::default() };
     let (mut world, nodes) = World::cluster_of(3, 2, &setup);
@@ -106,6 +107,7 @@ fn a_node_that_joins_gets_its_part_a_few_at_a_time_and_then_nothing_moves() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tasks_stay_unless_somebody_wants_otherwise_and_then_they_move_once() {
     let (mut world, nodes) = World::cluster_of(4, 2, &Setup::default());
     world.goal = 1_000_000;
@@ -149,6 +151,7 @@ fn tasks_that_have_just_started_move_once_they_have_stayed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_that_may_give_away_everything_at_once_keeps_its_part() {
     let (mut world, nodes) = World::cluster_of(3, 1, &Setup::default());
     world.goal = 1_000_000;

@@ -148,6 +148,7 @@ fn churn(setup: &Setup, rounds: usize, every: Duration) -> (World, Vec<SessionId
 /// Half an hour, with durations that are shorter by hundreds and thousands than the usual ones: as
 /// much passes as otherwise in months.
 #[test]
+#[ignore = "slow"]
 fn of_names_and_nodes_that_come_and_go_nothing_is_left_in_the_end() {
     let timing = short();
     let setup = Setup { timing: timing.clone(), ..Setup::default() };

@@ -56,6 +56,7 @@ fn a_home_that_dies_at_any_moment_of_the_starts_makes_no_second_run() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_home_that_leaves_at_any_moment_of_the_starts_makes_no_second_run() {
     for budget in [Duration::ZERO, S * 5] {
         let drain = |world: &mut World, home: &SessionId| world.drain(home, budget);

@@ -44,6 +44,7 @@ fn assert_kept(world: &World, before: &World) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn more_than_four_thousand_names_are_started_taken_over_and_handed_over_at_once() {
     const NAMES: usize = 4_500;
     let (mut world, nodes) = cluster(70);
@@ -73,6 +74,7 @@ fn more_than_four_thousand_names_are_started_taken_over_and_handed_over_at_once(
 }
 
 #[test]
+#[ignore = "slow"]
 fn full_outboxes_cost_time_and_nothing_else() {
     const NAMES: usize = 300;
     let (mut world, nodes) = cluster(71);

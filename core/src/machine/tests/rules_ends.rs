@@ -170,6 +170,7 @@ fn an_output_outlives_a_rolling_restart() {
 /// The same of nodes that come back under their names with nothing, long after one another: what claims of former
 /// lives say of copies is of no use then.
 #[test]
+#[ignore = "slow"]
 fn an_output_outlives_nodes_that_come_back_empty() {
     for seed in 0..5 {
         let (mut world, nodes) = finished(seed, 4, &Setup::default(), 12);

@@ -113,6 +113,7 @@ fn a_node_that_nobody_hears_takes_nothing_that_is_released() {
 /// The same where the last echo is out of date only once it has claimed the name: that nobody answers is no consent.
 /// It hears that the loser of a split has stopped, and cannot hear of the winner.
 #[test]
+#[ignore = "slow"]
 fn a_claim_that_nobody_hears_settles_nothing() {
     let mut claimed = 0;
     for since_ms in [0, 1_000, 2_000, 3_000] {

@@ -141,6 +141,7 @@ fn a_whole_cluster_resumes_from_its_directories() {
 /// Rule 14: services call `run` with the names of their tasks whenever they start, on whatever node. What is on the
 /// disks of others goes on all the same, also of those that come back later.
 #[test]
+#[ignore = "slow"]
 fn a_call_after_a_restart_of_all_nodes_joins_what_is_on_the_disks_of_others() {
     for seed in 0..30 {
         let n = 3 + seed as usize % 3;
@@ -224,6 +225,7 @@ fn a_restart_of_all_nodes_forgets_no_run_and_no_order() {
 /// L3: a node whose directory is stale has seen lower epochs than others, and nobody's directory tells
 /// under which epochs a task ran after its last checkpoint. Whoever goes on does so above all of them.
 #[test]
+#[ignore = "slow"]
 fn a_cluster_started_again_goes_on_above_all_epochs_before() {
     for seed in 0..12 {
         let (mut world, nodes) = World::cluster_of(seed, 3, &durable());

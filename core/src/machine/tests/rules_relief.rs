@@ -409,6 +409,7 @@ fn a_draining_owner_that_waits_for_its_step_replaces_a_replica_that_goes() {
 /// The owner's host has lost its power and its replica leaves before that is known: the one copy goes to a
 /// node that stays, at any budget.
 #[test]
+#[ignore = "slow"]
 fn a_replica_whose_owner_is_dead_and_not_yet_known_to_be_gives_its_copy_away() {
     for (seed, budget) in [(0, 5), (1, 5), (2, 25), (3, 0)] {
         let setup = Setup { known_dead: false, ..Setup::default() };

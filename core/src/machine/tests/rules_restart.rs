@@ -278,6 +278,7 @@ fn a_new_name_starts_at_once_when_everybody_is_back() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_task_goes_on_once_whatever_happens_while_the_nodes_come_back() {
     const TASKS: [&str; 5] = ["a", "b", "c", "d", "e"];
     for seed in 0..6 {

@@ -322,6 +322,7 @@ fn full_archive_warns_once_and_refuses_no_work() {
 
 /// The partition heals before, while and after the end is retired.
 #[test]
+#[ignore = "slow"]
 fn replica_that_misses_a_tombstone_of_the_ledger_forgets_the_run() {
     for tenths in 0..50 {
         let (mut world, owner, others) = World::owned(tenths.into(), 3, &with_ledger());

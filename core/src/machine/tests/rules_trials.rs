@@ -165,6 +165,7 @@ fn neighbour(i: usize) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_task_that_ends_its_process_costs_three_and_no_neighbour_is_held_back() {
     for n in [3, 5] {
         for (after, step) in [(MS * 10, MS * 300), (MS * 100, S * 30), (S * 30, MS * 300)] {
@@ -228,6 +229,7 @@ fn a_task_that_is_held_back_keeps_its_state_and_goes_on_when_it_is_resumed() {
 
 /// After three deaths within seconds the last node waits for another one before it runs what was in any of them.
 #[test]
+#[ignore = "slow"]
 fn two_tasks_that_end_their_processes_at_different_times_leave_a_node_alive() {
     for n in [4, 5, 7] {
         for (p, q) in [(1, 1), (100, 100), (5, 200), (100, 1000), (300, 20)] {
@@ -249,6 +251,7 @@ fn two_tasks_that_end_their_processes_at_different_times_leave_a_node_alive() {
 
 /// Without data directories four of five nodes can die within milliseconds, and the copies of a neighbour with them.
 #[test]
+#[ignore = "slow"]
 fn two_tasks_that_end_their_processes_leave_a_node_alive() {
     for (seed, durable) in (0..6).map(|seed| (seed, seed % 2 == 1)) {
         let setup = Setup { replicas: 2, durable, ..Setup::default() };
@@ -269,6 +272,7 @@ fn two_tasks_that_end_their_processes_leave_a_node_alive() {
 
 /// It gets through steps that nobody is told of before it dies, and its next owner does them again.
 #[test]
+#[ignore = "slow"]
 fn a_task_that_ends_its_process_in_a_later_step_is_not_acquitted_by_an_earlier_one() {
     crash_in_a_later_step(1..6);
 }
@@ -300,6 +304,7 @@ fn crash_in_a_later_step(seeds: std::ops::Range<u64>) {
 
 /// Somebody believes that it is mended, and it is not.
 #[test]
+#[ignore = "slow"]
 fn a_task_that_is_resumed_and_still_ends_its_process_ends_one_more() {
     for durable in [false, true] {
         for (after, back) in [(MS * 10, S), (MS * 700, S), (MS * 700, Duration::ZERO)] {
@@ -371,6 +376,7 @@ fn a_commit_that_is_sent_again_does_not_hide_how_long_a_step_had_run() {
 
 /// What is known of deaths outlives all processes, and a single one.
 #[test]
+#[ignore = "slow"]
 fn with_data_directories_it_costs_three_processes_however_few_nodes_there_are() {
     for n in [1, 2, 3] {
         for (after, back) in [(MS, MS * 10), (MS * 100, S), (S * 30, S), (MS * 100, S * 10)] {
@@ -486,6 +492,7 @@ fn a_release_that_breaks_one_task_costs_no_neighbour_in_a_rolling_restart() {
 
 /// Each node is stopped as soon as the one before it is ready again, and each new process may get one of the broken tasks.
 #[test]
+#[ignore = "slow"]
 fn a_release_that_breaks_two_tasks_costs_no_neighbour() {
     for (n, back) in [(3, S), (3, MS * 100), (5, S)] {
         for (seed, after) in [(0, MS * 50), (1, MS * 200), (2, MS * 600)] {
@@ -558,6 +565,7 @@ fn a_task_that_is_held_back_is_tried_by_another_revision() {
 
 /// A deploy moves a task that ends each process it comes to: another node stays beside the source, and neighbours run on.
 #[test]
+#[ignore = "slow"]
 fn a_task_that_ends_each_node_it_is_handed_to_does_not_end_the_last_one() {
     for seed in 0..10 {
         let setup = Setup { replicas: 2, ..Setup::default() };

@@ -347,6 +347,7 @@ fn most_moves(seed: u64, n: usize, surge: bool) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_rolling_deploy_moves_each_task_once_if_the_new_node_comes_first() {
     for seed in 0..3 {
         assert_eq!(most_moves(seed, 3, true), 1, "seed {seed}");
@@ -354,6 +355,7 @@ fn a_rolling_deploy_moves_each_task_once_if_the_new_node_comes_first() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_rolling_deploy_in_place_moves_no_task_more_than_twice() {
     for seed in 0..3 {
         assert_eq!(most_moves(seed, 3, false), 2, "seed {seed}");

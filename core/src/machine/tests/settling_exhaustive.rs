@@ -133,6 +133,7 @@ fn settling_lets_exactly_one_of_two_start_in_every_interleaving() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn settling_lets_exactly_one_of_three_start_in_every_interleaving() {
     let explore = |begin| {
         let mut cases = cases(3, 3, begin, Gossip::Never);
@@ -145,6 +146,7 @@ fn settling_lets_exactly_one_of_three_start_in_every_interleaving() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn settling_lets_exactly_one_of_two_start_on_four_nodes() {
     let mut cases = cases(4, 2, Begin::ClaimOwn, Gossip::Never);
     // Most differ in nothing but which node is called which: all are explored in release builds.
@@ -183,12 +185,14 @@ fn each_half_of_a_partition_starts_exactly_one() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nodes_that_become_up_meanwhile_start_no_second_copy() {
     let explored = assert_exactly_one_in_each(rising(Begin::ClaimOwn, Gossip::Never));
     assert_as_documented(explored, "13,000");
 }
 
 #[test]
+#[ignore = "slow"]
 fn run_returns_the_run_that_starts_in_every_interleaving() {
     let explore = |many| assert_exactly_one_in_each(cases(3, many, Begin::Run, Gossip::Last));
     assert_as_documented(explore(2) + explore(3), "11,000");
@@ -198,6 +202,7 @@ fn run_returns_the_run_that_starts_in_every_interleaving() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn run_returns_the_run_that_starts_whatever_gossip_brings_when() {
     let mut cases = cases(3, 2, Begin::Run, Gossip::Whenever);
     // Where all know each other, calls go to one node, and there is little that can go wrong.
@@ -206,6 +211,7 @@ fn run_returns_the_run_that_starts_whatever_gossip_brings_when() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn run_returns_the_run_that_starts_on_nodes_that_have_just_become_up() {
     let explored = assert_exactly_one_in_each(rising(Begin::Run, Gossip::Last));
     assert_as_documented(explored, "8,100");

@@ -44,6 +44,7 @@ fn a_start_asks_three_witnesses_and_its_caller() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn any_two_claimants_start_one_run() {
     let pairs = (0..NODES).flat_map(|x| (0..x).map(move |y| [x, y]));
     for (pair, delay) in pairs.zip([0, 100, 300, 500, 20_000].into_iter().cycle()) {

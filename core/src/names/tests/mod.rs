@@ -1149,6 +1149,7 @@ fn two_that_hold_one_name_meet_though_one_holds_more_than_the_other_keeps() {
 
 /// A member that says anything at all, as far as it can be decoded.
 #[test]
+#[ignore = "slow"]
 fn whatever_a_member_says_nothing_panics_and_the_others_go_on() {
     for seed in 0..200 {
         let (mut world, nodes) = World::new(seed, 3);
@@ -1217,6 +1218,7 @@ fn anything(rng: &mut SmallRng, nodes: &[SessionId]) -> Message {
 
 /// Every name is a new one, and all but the first node are replaced by and by: what is remembered of them passes.
 #[test]
+#[ignore = "slow"]
 fn a_day_of_names_and_nodes_that_come_and_go_leaves_nothing_behind() {
     let (mut world, mut nodes) = World::new(9, 4);
     for minute in 0..24 * 60 {

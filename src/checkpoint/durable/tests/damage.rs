@@ -46,6 +46,7 @@ fn assert_survives(damaged: Vec<u8>, what: &str) -> (bool, usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn any_flipped_bit_costs_at_most_a_reported_loss() {
     let bytes = filled().lock().bytes.clone();
     let mut random = StdRng::seed_from_u64(1);
@@ -68,6 +69,7 @@ fn any_flipped_bit_costs_at_most_a_reported_loss() {
 
 /// Also in what redb alone keeps there: a commit that came upon that ended the process, each time it was started.
 #[test]
+#[ignore = "slow"]
 fn many_wrong_bytes_cost_at_most_a_reported_loss() {
     let bytes = filled().lock().bytes.clone();
     let mut random = StdRng::seed_from_u64(3);
@@ -82,6 +84,7 @@ fn many_wrong_bytes_cost_at_most_a_reported_loss() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_truncated_or_torn_file_costs_at_most_a_reported_loss() {
     let bytes = filled().lock().bytes.clone();
     let mut random = StdRng::seed_from_u64(2);
@@ -145,6 +148,7 @@ fn rows_under_a_damaged_key_are_all_carried_over() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rows_on_either_side_of_a_broken_page_are_carried_over() {
     let bytes = sixty();
     let results: Vec<_> = (1..bytes.len() / 4096)

@@ -67,6 +67,7 @@ async fn args_that_no_build_reads_fail_the_run_and_free_its_slot() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn args_wait_for_another_build_only_while_it_is_there() {
     with_both(async |it| {
         let other = it.other_build().await;

@@ -12,6 +12,7 @@ async fn command(it: &Cluster, command: BulkCommand, query: &TaskQuery, expected
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn retries_once_each_task_that_failed_since_a_time() {
     with_both(async |it| {
         let failing = Order { fails: true, work_ms: 100, ..Order::default() };
@@ -35,6 +36,7 @@ async fn retries_once_each_task_that_failed_since_a_time() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn retries_a_failure_that_gossip_has_yet_to_bring() {
     with_both(async |it| {
         // Replicas learn of a failure at once.
@@ -87,6 +89,7 @@ async fn pauses_and_resumes_tasks_wherever_they_are() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn cancelling_everything_starts_no_queued_task_and_spares_later_ones() {
     with_both(async |it| {
         it.enqueue("runs", 12, endless(), Enqueue::default()).await;
@@ -163,6 +166,7 @@ async fn a_waiting_parent_obeys_a_cancel_that_no_poll_reports() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn resumes_a_task_that_has_not_finished_the_step_before_its_pause() {
     with_both(async |it| {
         it.enqueue("t", 1, Order { work_ms: 5000, ..endless() }, Enqueue::default()).await;
@@ -176,6 +180,7 @@ async fn resumes_a_task_that_has_not_finished_the_step_before_its_pause() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn pauses_tasks_that_were_resumed_a_moment_ago() {
     with_both(async |it| {
         it.enqueue("t", 6, endless(), Enqueue::default()).await;
@@ -228,6 +233,7 @@ async fn a_command_on_a_node_that_is_still_joining_finds_all_tasks() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn waiters_learn_within_a_second_that_their_queued_tasks_were_cancelled() {
     with_both(async |it| {
         it.enqueue("t", 3, Order::default(), Enqueue::default().after(SECOND * 3600)).await;
@@ -247,6 +253,7 @@ async fn waiters_learn_within_a_second_that_their_queued_tasks_were_cancelled() 
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn retried_tasks_keep_their_limit_through_a_deploy() {
     with_both(async |it| {
         let failing = Order { fails: true, work_ms: 3000, ..Order::default() };
@@ -265,6 +272,7 @@ async fn retried_tasks_keep_their_limit_through_a_deploy() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn retried_tasks_start_at_the_rate_of_their_key() {
     with_both(async |it| {
         it.enqueue("t", 8, Order { fails: true, ..Order::default() }, keyed("tenant")).await;

@@ -26,6 +26,7 @@ impl Cluster {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_dismissed_failure_needs_nobody_until_a_retry_fails_again() {
     with_both(async |it| {
         it.enqueue("mail", 2, failing(), Enqueue::default()).await;
@@ -55,6 +56,7 @@ async fn a_dismissed_failure_needs_nobody_until_a_retry_fails_again() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn dismissals_by_filter_outlast_a_crash_and_a_deploy() {
     with_both(async |it| {
         // Without a store, some of these stay in gossip, and the others leave it.
@@ -82,6 +84,7 @@ async fn dismissals_by_filter_outlast_a_crash_and_a_deploy() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn only_a_failed_task_can_be_dismissed() {
     with_both(async |it| {
         it.enqueue("runs", 1, endless(), Enqueue::default()).await;

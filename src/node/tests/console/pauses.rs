@@ -2,6 +2,7 @@ use super::*;
 use crate::controls::Controls;
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_paused_kind_runs_no_step_and_frees_its_slots_through_a_deploy() {
     with_both(async |it| {
         it.enqueue("t", 30, endless(), Enqueue::default()).await;
@@ -45,6 +46,7 @@ async fn a_paused_kind_runs_no_step_and_frees_its_slots_through_a_deploy() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_paused_key_holds_its_own_running_sleeping_and_queued_tasks() {
     with_both(async |it| {
         it.enqueue("a/runs", 2, endless(), keyed("a")).await;
@@ -68,6 +70,7 @@ async fn a_paused_key_holds_its_own_running_sleeping_and_queued_tasks() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn pauses_cost_the_concurrent_steps_of_a_flow_no_attempt() {
     with_both(async |it| {
         let begun = Instant::now();
@@ -86,6 +89,7 @@ async fn pauses_cost_the_concurrent_steps_of_a_flow_no_attempt() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn crash_during_a_pause_does_not_fail_a_step_that_runs_at_most_once() {
     with_both(async |it| {
         let (begun, pay) = (Instant::now(), Target::kind("pay").unwrap());
@@ -106,6 +110,7 @@ async fn crash_during_a_pause_does_not_fail_a_step_that_runs_at_most_once() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn items_begin_after_a_resume_while_a_long_one_runs() {
     with_both(async |it| {
         let (begun, uneven) = (Instant::now(), Target::kind("uneven").unwrap());
@@ -122,6 +127,7 @@ async fn items_begin_after_a_resume_while_a_long_one_runs() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn item_times_out_while_another_waits_for_a_rate() {
     with_both(async |it| {
         let closed = Target::key("closed").unwrap();

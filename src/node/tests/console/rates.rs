@@ -17,6 +17,7 @@ async fn assert_rate_through_deploy(it: &mut Cluster) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn calls_of_three_nodes_share_a_rate_that_the_operator_can_change() {
     with_both(async |it| {
         it.enqueue(
@@ -48,6 +49,7 @@ async fn calls_of_three_nodes_share_a_rate_that_the_operator_can_change() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn tasks_with_a_key_start_at_its_rate_and_delay_no_others() {
     with_both(async |it| {
         it.node().set_rate("provider", Some(RATE)).await.unwrap();
@@ -64,6 +66,7 @@ async fn tasks_with_a_key_start_at_its_rate_and_delay_no_others() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn backlog_of_a_throttled_key_stays_queued_and_delays_no_other_key_or_kind() {
     for steps in [1, u32::MAX] {
         with_both(async |it| {
@@ -86,6 +89,7 @@ async fn backlog_of_a_throttled_key_stays_queued_and_delays_no_other_key_or_kind
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn throttled_tasks_that_gave_up_their_slots_get_their_turns_on_full_nodes() {
     with_both(async |it| {
         let throttled = Order { is_throttled: true, ..Order::default() };

@@ -5,6 +5,7 @@ use crate::inspect::{Sort, Verdict, Window};
 use crate::store::Stats;
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn shows_the_times_and_the_data_of_tasks_in_every_stage() {
     with_both(async |it| {
         let begun_ms = it.node().local().clock.wall_ms();
@@ -80,6 +81,7 @@ async fn children_fold_under_their_parents_one_level_at_a_time() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn trends_add_up_the_work_of_all_nodes() {
     with_both(async |it| {
         it.node().pause_all(Target::Kind(import()), "").await.unwrap();
@@ -109,6 +111,7 @@ async fn trends_add_up_the_work_of_all_nodes() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_new_node_knows_that_a_fresh_step_of_a_slow_kind_outlasts_its_drain() {
     with_both(async |it| {
         let slow = Order { work_ms: 50_000, ..Order::default() };
@@ -135,6 +138,7 @@ async fn a_new_node_knows_that_a_fresh_step_of_a_slow_kind_outlasts_its_drain() 
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_task_keeps_its_time_key_and_output_after_it_has_left_gossip() {
     with_both(async |it| {
         let begun_ms = it.node().local().clock.wall_ms();

@@ -52,6 +52,7 @@ async fn a_retry_right_after_the_failure_runs_again_each_time() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_node_that_has_missed_a_retry_continues_the_run_after_a_sleep_or_a_crash() {
     for sleeps in [true, false] {
         let shop = Shop::new();

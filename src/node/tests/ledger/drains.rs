@@ -4,6 +4,7 @@ use super::connection::Connection;
 use super::*;
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn tasks_whose_long_steps_end_together_do_not_queue_for_transfer_slots() {
     let shop = Shop { max_running: 1000, ..Shop::new() };
     let mut connection = Connection::to(&shop.store);

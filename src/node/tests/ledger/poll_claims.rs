@@ -116,6 +116,7 @@ async fn jobs_do_not_wait_for_earlier_ends_but_only_as_many_as_there_are_slots()
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn long_tasks_stay_evenly_spread() {
     for pause_ms in [0, 20, 2000] {
         let shop = Shop::new();

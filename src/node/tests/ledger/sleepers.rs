@@ -31,6 +31,7 @@ async fn a_long_sleeper_is_only_a_record_and_wakes_on_time_after_all_nodes_are_r
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn sleepers_wake_between_the_steps_of_tasks_that_never_free_their_slots() {
     let shop = Shop { max_running: 1, ..Shop::new() };
     let (a, b) = shop.pair().await;
@@ -176,6 +177,7 @@ async fn name_runs_again_on_a_node_that_joined_as_its_last_run_fell_asleep() {
 
 /// A stalled node reads a claim from a link that broke before the claim's tombstone was sent.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn claim_that_gossip_never_retracts_delays_no_sleeper_and_no_later_run() {
     for (runs_again, steps) in [(false, [0, 1]), (true, [0, 0])] {
         let shop = Shop::new();

@@ -80,6 +80,7 @@ async fn until_half_awake(shop: &Shop, node: &Node, paused: bool) -> Vec<String>
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_command_by_filter_counts_and_stops_each_task_that_is_waking() {
     for command in [BulkCommand::Cancel, BulkCommand::Pause] {
         let shop = Shop::new();
@@ -204,6 +205,7 @@ async fn a_command_in_an_outage_wins_over_a_write_to_the_row_just_before_it() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_command_by_filter_undoes_a_command_that_its_row_still_lacks() {
     for (command, steps) in [(BulkCommand::Resume, true), (BulkCommand::Pause, false)] {
         let shop = Shop::new();

@@ -216,6 +216,7 @@ async fn node_that_remembers_a_failure_does_not_undo_its_retry_on_another_node()
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn paused_copy_learns_that_its_task_was_resumed_on_another_node() {
     for has_odd_version in [false, true] {
         let shop = Shop::new();

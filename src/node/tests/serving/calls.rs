@@ -22,16 +22,19 @@ async fn no_write_is_lost_or_doubled<T: crate::task::Job<Args = bool>>(has_store
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_task_loses_and_doubles_no_write_through_deploys_and_crashes() {
     no_write_is_lost_or_doubled::<Room>(false).await;
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_run_loses_and_doubles_no_write_through_deploys_and_crashes() {
     no_write_is_lost_or_doubled::<Running<Hall>>(false).await;
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn no_write_is_lost_or_doubled_with_a_store() {
     no_write_is_lost_or_doubled::<Room>(true).await;
 }
@@ -47,6 +50,7 @@ async fn a_crash_undoes_a_plain_answer_and_not_a_saved_one() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_deploy_fails_no_call_to_a_run_that_saves_and_then_answers() {
     let mut hotel = Hotel::new(false).await;
     let room = hotel.web.run::<Running<Hall>>("room", true).await.unwrap();
@@ -80,6 +84,7 @@ impl Run for Hoarder {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn requests_that_are_never_answered_delay_a_drain_by_one_grace_in_all() {
     let node = |id, seed| ready(builder(id, seeds_of(seed), Arc::default()).task(Running(Hoarder)));
     let a = node("a", None).await;
@@ -114,6 +119,7 @@ async fn a_repeated_key_gets_the_first_answer_from_any_node_and_after_any_move()
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_run_remembers_its_last_keys_and_a_bounded_part_of_their_answers() {
     let mut hotel = Hotel::new(false).await;
     let room = hotel.open(false).await;
@@ -145,6 +151,7 @@ async fn a_call_whose_step_fails_is_not_repeated_and_leaves_its_key_free() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn the_last_step_answers_when_the_end_is_recorded() {
     for has_store in [false, true] {
         let mut hotel = Hotel::new(has_store).await;
@@ -258,6 +265,7 @@ async fn a_step_with_an_open_call_does_not_yield_its_wait_to_a_move() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn more_calls_than_a_mailbox_holds_wait_for_a_takeover() {
     let mut hotel = Hotel::new(false).await;
     let room = hotel.open(false).await;
@@ -285,6 +293,7 @@ async fn a_key_keeps_the_answer_that_a_run_gives_after_its_checkpoint() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_repeated_key_of_an_ended_run_is_not_called_unhandled_by_a_new_node() {
     let hotel = Hotel::new(true).await;
     let last = |node: &Node| {

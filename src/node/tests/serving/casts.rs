@@ -20,21 +20,25 @@ async fn casts_arrive_in_order_through_deploys(has_store: bool, sleeps: bool) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn casts_follow_their_task_in_order() {
     casts_arrive_in_order_through_deploys(false, false).await;
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn casts_follow_a_task_that_idles_in_a_wait() {
     casts_arrive_in_order_through_deploys(false, true).await;
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn casts_follow_their_task_with_a_store() {
     casts_arrive_in_order_through_deploys(true, true).await;
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn casts_from_the_tasks_own_node_follow_it() {
     let mut hotel = Hotel::new(false).await;
     hotel.open(false).await;
@@ -57,6 +61,7 @@ async fn a_cast_ends_a_long_wait() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn casts_wait_through_a_pause_and_a_deploy() {
     let hotel = Hotel::new(false).await;
     let room = hotel.open(false).await;

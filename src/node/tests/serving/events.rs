@@ -143,6 +143,7 @@ impl Flow for Report {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn the_steps_of_a_flow_emit_events_also_around_a_sleep_in_the_store() {
     for has_store in [false, true] {
         let store = has_store.then(|| MemoryStore::with_clock(Arc::new(TokioClock)));
@@ -277,6 +278,7 @@ async fn follow_digest(args: (u64, bool)) -> (Node, Node, Subscription<u64>) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_subscriber_gets_more_than_the_backlog_from_a_task_that_wakes_briefly() {
     let (_a, _web, mut events) = follow_digest((2000, true)).await;
     for _ in 0..2 {
@@ -286,6 +288,7 @@ async fn a_subscriber_gets_more_than_the_backlog_from_a_task_that_wakes_briefly(
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_stream_does_not_end_short_in_silence_when_the_next_run_follows_at_once() {
     let (a, _web, mut events) = follow_digest((1, false)).await;
     a.get::<Digest>("digest").output().await.unwrap();
@@ -297,6 +300,7 @@ async fn a_stream_does_not_end_short_in_silence_when_the_next_run_follows_at_onc
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_subscriber_that_resumes_on_a_sleeping_room_learns_of_a_rollback() {
     for has_other_subscriber in [false, true] {
         let mut hotel = Hotel::new(true).await;

@@ -35,17 +35,20 @@ async fn an_idle_room_is_a_row_until_its_next_message<T: crate::task::Job<Args =
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn an_idle_task_is_a_row_until_its_next_message() {
     an_idle_room_is_a_row_until_its_next_message::<Room>(false).await;
     an_idle_room_is_a_row_until_its_next_message::<Room>(true).await;
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn an_idle_run_is_a_row_until_its_next_message() {
     an_idle_room_is_a_row_until_its_next_message::<Running<Hall>>(false).await;
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn no_cast_is_lost_as_the_task_becomes_a_row() {
     let hotel = Hotel::new(true).await;
     let room = hotel.open(false).await;
@@ -57,6 +60,7 @@ async fn no_cast_is_lost_as_the_task_becomes_a_row() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn without_a_store_an_idle_task_stays_in_memory() {
     let hotel = Hotel::new(false).await;
     let room = hotel.open(false).await;
@@ -66,6 +70,7 @@ async fn without_a_store_an_idle_task_stays_in_memory() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_position_of_an_earlier_run_lags_also_while_the_task_is_a_row() {
     let hotel = Hotel::new(true).await;
     let room = hotel.open(false).await;

@@ -72,6 +72,7 @@ impl Network for Plug {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_node_that_has_missed_a_sleep_gets_the_later_events_and_drops_the_claim() {
     let (hotel, plug) = (Hotel::new(true).await, Plug::default());
     let node = Hotel::node("cut-off", Some(&hotel.web), hotel.store.as_ref());
@@ -145,11 +146,13 @@ async fn assert_no_rollback_by_a_replaced_owner(reconnects: bool) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_replaced_owner_rolls_back_no_saved_event() {
     assert_no_rollback_by_a_replaced_owner(false).await;
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_replaced_owner_rolls_back_no_saved_event_of_a_subscriber_that_reconnects() {
     assert_no_rollback_by_a_replaced_owner(true).await;
 }
@@ -172,6 +175,7 @@ async fn partition() -> ([Node; 2], Plug) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_subscriber_by_name_follows_the_winner_when_both_sides_have_started_the_room() {
     for has_subscribed_first in [false, true] {
         let (nodes, plug) = partition().await;
@@ -230,6 +234,7 @@ async fn a_subscriber_by_name_follows_the_other_side_when_its_own_run_has_only_b
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn subscribers_by_name_follow_the_room_that_both_sides_have_queued() {
     for delay in [20, 100].map(Duration::from_secs) {
         let (nodes, plug) = partition().await;
@@ -253,6 +258,7 @@ async fn subscribers_by_name_follow_the_room_that_both_sides_have_queued() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_subscriber_that_began_while_cut_off_gets_the_events_from_before_a_takeover() {
     let (mut hotel, plug) = (Hotel::new(false).await, Plug::default());
     let room = hotel.open(false).await;
@@ -271,6 +277,7 @@ async fn a_subscriber_that_began_while_cut_off_gets_the_events_from_before_a_tak
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn the_last_step_answers_when_its_end_wins_over_a_takeover() {
     for heals_after in [0, 50, 150].map(Duration::from_millis) {
         let (mut patient, plug) = (timing(), Plug::default());

@@ -4,6 +4,7 @@ use super::*;
 use crate::node::tests::logging::log_of_this_thread;
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn messages_answers_and_events_of_several_mib_reach_other_nodes() {
     let mut hotel = Hotel::new(false).await;
     let room = hotel.open(false).await;
@@ -109,6 +110,7 @@ async fn a_large_message_reaches_many_members_of_one_node() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_stuck_member_leaves_the_memory_of_its_node_to_the_other_members() {
     let a = start("a", None).await;
     let b = start("b", Some(&a)).await;

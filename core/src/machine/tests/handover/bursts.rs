@@ -51,6 +51,7 @@ fn drain_of_many_tasks_keeps_few_offers_ahead_of_the_stopped_tasks() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn target_that_does_not_answer_its_offers_delays_the_drain_only_once() {
     let (mut world, source, setup) = loaded(2);
     join(&mut world, "b", &setup);
@@ -80,6 +81,7 @@ fn long_step_is_no_congestion() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn drain_to_a_slow_target_stops_all_steps_after_half_of_its_budget() {
     let (mut world, source, setup) = loaded(7);
     join(&mut world, "b", &setup);

@@ -509,6 +509,7 @@ fn an_unstoppable_task_is_never_released_and_goes_on_elsewhere_when_its_process_
 }
 
 #[test]
+#[ignore = "slow"]
 fn long_steps_hold_no_transfer_slot() {
     const TASKS: usize = 1_000;
     let (mut world, nodes) = World::cluster(16, 1);

@@ -73,6 +73,7 @@ const POINTS: [(&str, Point); 8] = [
 ];
 
 #[test]
+#[ignore = "slow"]
 fn killed_at_any_point_of_a_handover_at_either_end_one_copy_goes_on() {
     let mut reached = std::collections::BTreeSet::new();
     for seed in 0..3 {

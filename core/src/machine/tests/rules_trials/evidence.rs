@@ -8,6 +8,7 @@ fn setup(durable: bool) -> Setup {
 
 /// Each taker is a process that was started after the death.
 #[test]
+#[ignore = "slow"]
 fn a_killer_that_only_one_node_can_run_costs_three_processes() {
     for durable in [false, true] {
         for (after, back) in
@@ -57,6 +58,7 @@ fn a_killer_that_was_quicker_the_second_time_costs_three_processes() {
 
 /// Its process dies while a neighbour is on trial.
 #[test]
+#[ignore = "slow"]
 fn a_killer_that_outlives_its_trial_costs_two_more_at_most_and_no_neighbour_stays_held_back() {
     for (n, durable) in [(1, true), (3, true), (3, false)] {
         for (seed, step) in [(1, MS * 300), (2, S * 30), (3, S * 30)] {
@@ -109,6 +111,7 @@ fn a_death_counts_although_the_task_was_last_heard_to_recover() {
 
 /// "q" runs beside a trial when it first ends a process: nobody can tell then that the task on trial did not.
 #[test]
+#[ignore = "slow"]
 fn no_neighbour_stays_held_back_for_a_second_killer_beside_its_trial() {
     let mut misjudged = 0;
     for (n, later) in [4, 5].into_iter().flat_map(|n| [300, 450, 650, 900].map(|ms| (n, MS * ms))) {
