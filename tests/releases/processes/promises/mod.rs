@@ -23,7 +23,7 @@ use anyhow::{Result, anyhow, ensure};
 use libtest_mimic::{Completion, Trial};
 use tokio::task::LocalSet;
 
-use self::check::{Fault, check, signals_at_the_end};
+use self::check::{Fault, Verdict, check};
 use self::history::{Entry, What};
 use self::protocol::Answer;
 use crate::fixtures::THIRD;
@@ -98,7 +98,7 @@ fn are_kept(topology: Topology, builds: &[Build]) -> Result<()> {
         // A panic keeps the folder too.
         let folder = tempfile::Builder::new().prefix("promises-").tempdir()?.keep();
         let history = record(topology, builds, seed, &folder)?;
-        let (violations, mut shown) = (check(&history), String::new());
+        let (Verdict { violations, cases }, mut shown) = (check(&history), String::new());
         for (number, it) in violations.iter().enumerate() {
             shown += &format!("\n{}: {:?}: {}\n", it.task, it.fault, it.text);
             if number < SHOWN {
@@ -116,6 +116,7 @@ fn are_kept(topology: Topology, builds: &[Build]) -> Result<()> {
             history.iter().filter(is_accepted).count() >= 200,
             "too few requests were accepted"
         );
+        ensure!(cases.checked() >= 200, "too few cases were checked without an excuse");
         if Instant::now() >= until {
             break;
         }
@@ -130,7 +131,9 @@ fn is_caught(old: Build) -> Result<()> {
     for topology in [Topology::Postgres, Topology::OnlyPostgres] {
         let folder = tempfile::Builder::new().prefix("promises-").tempdir()?;
         let history = record(topology, &builds, seed, folder.path())?;
-        if let Some(it) = check(&history).iter().find(|it| it.fault == Fault::IgnoredCommand) {
+        if let Some(it) =
+            check(&history).violations.iter().find(|it| it.fault == Fault::IgnoredCommand)
+        {
             println!("{}: {}\n{}", it.task, it.text, history::of_task(&history, &it.task));
             return Ok(());
         }
@@ -155,13 +158,11 @@ fn record(
         What::Answer(_, Answer::Said(_)) => Some("saved calls".to_owned()),
         _ => None,
     });
-    for word in answers.chain(check(&history).iter().map(|it| format!("{:?}", it.fault))) {
+    let Verdict { violations, cases } = check(&history);
+    for word in answers.chain(violations.iter().map(|it| format!("{:?}", it.fault))) {
         *numbers.entry(word).or_default() += 1;
     }
-    let late = signals_at_the_end(&history);
     let revisions = Vec::from_iter(builds.iter().map(|build| build.revision)).join(" and ");
-    println!(
-        "{topology:?}, {revisions}, seed {seed}: {numbers:?}, {late} signals after a last look"
-    );
+    print!("{topology:?}, {revisions}, seed {seed}: {numbers:?}\n{cases}");
     Ok(history)
 }

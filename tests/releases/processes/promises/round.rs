@@ -135,7 +135,7 @@ async fn settle(root: &mut Client) -> bool {
         let mut history = cluster.history();
         history.push(Entry { at: u64::MAX, what: What::Settled });
         let (stalled, final_ones): (Vec<_>, Vec<_>) =
-            check(&history).into_iter().partition(|it| it.fault == Fault::Stalled);
+            check(&history).violations.into_iter().partition(|it| it.fault == Fault::Stalled);
         if !final_ones.is_empty() {
             return false;
         }
@@ -148,7 +148,7 @@ async fn settle(root: &mut Client) -> bool {
 
 /// Logs what the nodes and the database say about the first tasks that break a rule. Only people read it.
 async fn explain(cluster: &Cluster, database: Option<&Server>) {
-    for violation in check(&cluster.history()).iter().take(SHOWN) {
+    for violation in check(&cluster.history()).violations.iter().take(SHOWN) {
         for node in cluster.nodes() {
             cluster.ask(&node, &violation.task, Call::Why).await;
         }

@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Call, Effect, Entry, Fault, Round, Violation, What, operations};
+use super::{Call, Cases, Effect, Entry, Fault, Promise, Round, Violation, What, operations};
 
-pub(super) fn check(history: &[Entry], round: &Round) -> Vec<Violation> {
+pub(super) fn check(history: &[Entry], round: &Round, cases: &mut Cases) -> Vec<Violation> {
     // A step that repeats mails a signal from the same run and place again.
     let mut mails = BTreeMap::<_, BTreeSet<_>>::new();
     for Entry { what, .. } in history {
@@ -22,7 +22,11 @@ pub(super) fn check(history: &[Entry], round: &Round) -> Vec<Violation> {
         let Call::FollowUp(value) = *send.call else { continue };
         let signal = (request.target.as_str(), value);
         possible.extend((!send.is_refused()).then_some(signal));
-        if send.is_accepted() && round.settled.is_some() && !mails.contains_key(&signal) {
+        let is_due = !send.is_refused() && round.settled.is_some();
+        if is_due
+            && cases.count(Promise::FollowUpIsRead, send.excuse())
+            && !mails.contains_key(&signal)
+        {
             report(signal, Fault::Stalled, &format!("accepted in #{}, and not read", send.id));
         }
     }

@@ -4,8 +4,9 @@
 //! later time. So the checker rejects a history only if no order explains it.
 //!
 //! To check a new kind of request, add it to `Call` and its traces to `Effect`, and add a file with
-//! its rules to [`RULES`].
+//! its rules to [`RULES`]. A rule that lets a case pass unproven must count it under an [`Excuse`].
 
+mod cases;
 mod commands;
 mod ends;
 mod follow_ups;
@@ -16,6 +17,7 @@ mod undos;
 
 use std::collections::BTreeMap;
 
+use self::cases::{Cases, Excuse, Promise};
 use super::history::{Entry, What};
 use super::protocol::{Answer, Call, Command, Effect, End, Plan, Request};
 
@@ -23,7 +25,7 @@ use super::protocol::{Answer, Call, Command, Effect, End, Plan, Request};
 pub const GRACE: u64 = 8_000_000_000;
 const NEVER: u64 = u64::MAX;
 
-type Rule = fn(&Task<'_>) -> Option<(Fault, String)>;
+type Rule = fn(&Task<'_>, &mut Cases) -> Option<(Fault, String)>;
 
 const RULES: [Rule; 11] = [
     commands::stop_is_obeyed,
@@ -65,20 +67,22 @@ pub struct Violation {
     pub text: String,
 }
 
-pub fn check(history: &[Entry]) -> Vec<Violation> {
-    let (round, mut violations) = (Round::of(history), Vec::new());
-    for (name, task) in tasks(history, &round) {
-        let found = RULES.iter().filter_map(|rule| rule(&task));
-        violations.extend(found.map(|(fault, text)| Violation { task: name.into(), fault, text }));
-    }
-    violations.extend(follow_ups::check(history, &round));
-    violations.extend(rooms::check(history, &round));
-    violations
+pub struct Verdict {
+    pub violations: Vec<Violation>,
+    /// A rule stops counting at its first violation in a task.
+    pub cases: Cases,
 }
 
-/// The number of accepted signals that came after their task's last look, and were never read.
-pub fn signals_at_the_end(history: &[Entry]) -> usize {
-    tasks(history, &Round::of(history)).values().map(signals::too_late).sum()
+pub fn check(history: &[Entry]) -> Verdict {
+    let mut cases = Cases::default();
+    let (round, mut violations) = (Round::of(history), Vec::new());
+    for (name, task) in tasks(history, &round) {
+        let found = RULES.iter().filter_map(|rule| rule(&task, &mut cases));
+        violations.extend(found.map(|(fault, text)| Violation { task: name.into(), fault, text }));
+    }
+    violations.extend(follow_ups::check(history, &round, &mut cases));
+    violations.extend(rooms::check(history, &round, &mut cases));
+    Verdict { violations, cases }
 }
 
 /// The entries that concern all tasks.
@@ -110,6 +114,14 @@ impl Round {
         });
         from.saturating_add(GRACE)
     }
+
+    /// Why a step may begin after its task was stopped.
+    fn excuse_for_step(&self, stopped: u64, step: u64) -> Option<Excuse> {
+        match step <= stopped.saturating_add(GRACE) {
+            true => Some(Excuse::WithinGrace),
+            false => (step <= self.grace_after(stopped)).then_some(Excuse::DatabaseOutage),
+        }
+    }
 }
 
 /// A request with its answer.
@@ -124,8 +136,13 @@ struct Operation<'a> {
 }
 
 impl Operation<'_> {
-    fn is_accepted(&self) -> bool {
-        self.answer == Some(&Answer::Accepted)
+    fn excuse(&self) -> Option<Excuse> {
+        self.answer.is_none().then_some(Excuse::UnknownOutcome)
+    }
+
+    /// Whether the request was accepted before a time, or may have been.
+    fn is_due_by(&self, time: u64) -> bool {
+        !self.is_refused() && self.answer.map_or(self.sent, |_| self.answered) < time
     }
 
     const fn is_refused(&self) -> bool {
@@ -172,15 +189,23 @@ impl<'a> Task<'a> {
 
     /// The commands of one sort that must take effect, unless a later command supersedes them.
     fn promised(&self, command: Command) -> impl Iterator<Item = Operation<'a>> {
+        self.possible(command).filter(|it| self.excuse_for(it).is_none())
+    }
+
+    /// Why a possible command need not take effect.
+    fn excuse_for(&self, command: &Operation<'_>) -> Option<Excuse> {
         // A filter selects the tasks that exist, and a pause by filter may leave out queued ones.
-        let selectable_from = match command {
-            Command::Pause => self.steps().min().unwrap_or(NEVER).max(self.start.answered),
+        let selectable_from = match command.command() {
+            Some(Command::Pause) => self.steps().min().unwrap_or(NEVER).max(self.start.answered),
             _ => self.start.answered,
         };
-        self.possible(command).filter(move |it| {
-            let is_selected = !matches!(it.call, Call::ByFilter(_)) || selectable_from < it.sent;
-            it.is_accepted() && is_selected && it.sent >= self.round.upgraded
-        })
+        if command.sent < self.round.upgraded {
+            Some(Excuse::OlderRelease)
+        } else if matches!(command.call, Call::ByFilter(_)) && command.sent <= selectable_from {
+            Some(Excuse::NotSelected)
+        } else {
+            command.excuse()
+        }
     }
 }
 

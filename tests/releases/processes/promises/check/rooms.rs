@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Answer, Call, Entry, Fault, Operation, Round, Violation, operations};
+use super::{Answer, Call, Cases, Entry, Fault, Operation, Promise, Round, Violation, operations};
 
 type Rule = fn(&Room<'_>) -> Option<(Fault, String)>;
 
@@ -20,10 +20,11 @@ struct Room<'a> {
     operations: Vec<Operation<'a>>,
 }
 
-pub(super) fn check(history: &[Entry], round: &Round) -> Vec<Violation> {
+pub(super) fn check(history: &[Entry], round: &Round, cases: &mut Cases) -> Vec<Violation> {
     let mut rooms = BTreeMap::<_, Vec<_>>::new();
     for (request, operation) in operations(history) {
         if matches!(operation.call, Call::Say(_) | Call::Lines | Call::Follow { .. }) {
+            cases.count(Promise::CallSucceeds, operation.excuse());
             rooms.entry(&request.target).or_default().push(operation);
         }
     }

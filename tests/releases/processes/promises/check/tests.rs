@@ -7,14 +7,16 @@ use super::Fault::{
     FailedCall, IgnoredCommand, LostSignal, LostWrite, RepeatedSignal, RepeatedWrite, Stalled,
     Uncaused, WrongEvent, WrongUndo,
 };
-use super::{Fault, check, signals_at_the_end};
+use super::{Excuse, Fault, Promise, check};
 
-pub const ALL: [(&str, fn()); 16] = [
+pub const ALL: [(&str, fn()); 18] = [
     ("step_long_after_a_stop", step_long_after_a_stop),
     ("step_of_a_task_that_was_stopped_while_queued", step_of_a_task_that_was_stopped_while_queued),
     ("step_after_a_command_by_filter", step_after_a_command_by_filter),
     ("lost_resume", lost_resume),
     ("lost_retry", lost_retry),
+    ("lost_retry_after_a_cancel", lost_retry_after_a_cancel),
+    ("excused_case_as_checked", excused_case_as_checked),
     ("effect_of_a_refused_request", effect_of_a_refused_request),
     ("lost_or_repeated_signal", lost_or_repeated_signal),
     ("step_after_the_end", step_after_the_end),
@@ -84,8 +86,20 @@ impl History {
 
     #[track_caller]
     fn has(&self, faults: &[Fault]) {
-        let found = check(&self.0);
+        let found = check(&self.0).violations;
         assert_eq!(Vec::from_iter(found.iter().map(|it| it.fault)), faults, "{found:?}");
+    }
+
+    /// The history passes, and has one case of the promise.
+    #[track_caller]
+    fn counts(&self, promise: Promise, excuse: Option<Excuse>) {
+        self.has(&[]);
+        let line = match excuse {
+            Some(excuse) => format!("{promise:?}: 0 checked, 1 excused as {excuse:?}\n"),
+            None => format!("{promise:?}: 1 checked\n"),
+        };
+        let cases = check(&self.0).cases.to_string();
+        assert!(cases.contains(&line), "{cases}");
     }
 }
 
@@ -144,6 +158,41 @@ fn lost_retry() {
     History::of(Plan::Fails).command(2, Retry, OK).end(5, failed()).has(&[]);
 }
 
+fn lost_retry_after_a_cancel() {
+    let retried = |cancelled, retry| {
+        let task = History::of(Plan::Fails).command(cancelled, Cancel, OK);
+        task.end(3, failed()).call(8, 9, retry, OK)
+    };
+    let (by_filter, by_name) = (|| Call::ByFilter(Retry), || Call::Command(Retry));
+    retried(1, by_filter()).counts(Promise::RetryIsObeyed, Some(Excuse::CancelledAsItFailed));
+    retried(1, by_name()).has(&[Stalled]);
+    // The cancel of a run that has failed changes nothing.
+    retried(5, by_filter()).has(&[Stalled]);
+    retried(5, by_name()).has(&[Stalled]);
+    retried(8, by_name()).counts(Promise::RetryIsObeyed, Some(Excuse::Superseded));
+}
+
+fn excused_case_as_checked() {
+    let paused = |answer| History::of(Plan::Ticks).command(5, Pause, answer);
+    let outage = paused(OK).log(7, What::DatabaseDown).log(15, What::DatabaseUp);
+    for (history, excuse) in [
+        (paused(OK), None),
+        (paused(UNKNOWN), Some(Excuse::UnknownOutcome)),
+        (paused(OK).log(9, What::Upgraded), Some(Excuse::OlderRelease)),
+        (paused(OK).command(7, Resume, OK), Some(Excuse::Superseded)),
+        (paused(OK).step(7), Some(Excuse::WithinGrace)),
+        (outage.step(20), Some(Excuse::DatabaseOutage)),
+        (History::of(Plan::Ticks).call(0, 5, Call::ByFilter(Pause), OK), Some(Excuse::NotSelected)),
+    ] {
+        history.counts(Promise::StopIsObeyed, excuse);
+        assert_eq!(check(&history.0).cases.checked(), usize::from(excuse.is_none()));
+    }
+    paused(OK).stands_still().counts(Promise::SignalIsRead, Some(Excuse::MayBeStopped));
+    let early = History::of(Plan::Fails).command(2, Retry, OK).end(5, failed());
+    early.counts(Promise::RetryIsObeyed, Some(Excuse::NotFailedYet));
+    early.counts(Promise::EndIsFinal, Some(Excuse::EarlierRetry));
+}
+
 fn effect_of_a_refused_request() {
     for (answer, uncaused, stalled) in
         [(REFUSED, &[Uncaused][..], &[Stalled][..]), (UNKNOWN, &[], &[])]
@@ -167,7 +216,7 @@ fn lost_or_repeated_signal() {
     finished(2, OK, &[7, 7]).has(&[RepeatedSignal]);
     finished(2, UNKNOWN, &[]).has(&[]);
     finished(5, OK, &[]).has(&[]);
-    assert_eq!(signals_at_the_end(&finished(5, OK, &[]).0), 1);
+    finished(5, OK, &[]).counts(Promise::SignalIsInOutput, Some(Excuse::AfterLastLook));
 }
 
 fn step_after_the_end() {

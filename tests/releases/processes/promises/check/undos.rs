@@ -1,6 +1,6 @@
 //! A cancelled flow undoes all of its steps, the last one first. Any other flow undoes none.
 
-use super::{Command, Effect, End, Fault, Task};
+use super::{Cases, Command, Effect, End, Fault, Plan, Promise, Task};
 
 /// The steps that were booked at a time, and not undone since.
 fn standing(task: &Task<'_>, time: u64) -> Vec<u64> {
@@ -14,7 +14,10 @@ fn standing(task: &Task<'_>, time: u64) -> Vec<u64> {
     standing.collect()
 }
 
-pub(super) fn undos_have_a_cause_and_an_order(task: &Task<'_>) -> Option<(Fault, String)> {
+pub(super) fn undos_have_a_cause_and_an_order(
+    task: &Task<'_>,
+    _: &mut Cases,
+) -> Option<(Fault, String)> {
     task.effects.iter().find_map(|&(at, effect)| {
         let Effect::Undone(step) = effect else { return None };
         let (fault, problem) = if task.possible(Command::Cancel).all(|it| it.sent > at) {
@@ -30,7 +33,10 @@ pub(super) fn undos_have_a_cause_and_an_order(task: &Task<'_>) -> Option<(Fault,
     })
 }
 
-pub(super) fn cancelled_flow_has_nothing_booked(task: &Task<'_>) -> Option<(Fault, String)> {
+pub(super) fn cancelled_flow_has_nothing_booked(
+    task: &Task<'_>,
+    _: &mut Cases,
+) -> Option<(Fault, String)> {
     let (seen, _) = task.ends().find(|(_, end)| **end == End::Cancelled)?;
     let left = [standing(task, seen.answered), standing(task, u64::MAX)].concat();
     let step = left.first()?;
@@ -38,9 +44,11 @@ pub(super) fn cancelled_flow_has_nothing_booked(task: &Task<'_>) -> Option<(Faul
 }
 
 /// The clients' last commands would hide a cancel that needs a resume.
-pub(super) fn cancel_leads_to_undos(task: &Task<'_>) -> Option<(Fault, String)> {
-    let settled = task.round.settled?;
-    let cancel = task.promised(Command::Cancel).find(|it| it.answered < settled)?;
-    let step = standing(task, settled).pop()?;
-    Some((Fault::Stalled, format!("step {step} was not undone after the cancel #{}", cancel.id)))
+pub(super) fn cancel_leads_to_undos(task: &Task<'_>, cases: &mut Cases) -> Option<(Fault, String)> {
+    let settled = task.round.settled.filter(|_| task.plan == Plan::Books)?;
+    let step = standing(task, settled).pop();
+    let cancel = task.possible(Command::Cancel).filter(|it| it.is_due_by(settled)).find(|it| {
+        cases.count(Promise::CancelLeadsToUndos, task.excuse_for(it)) && step.is_some()
+    })?;
+    Some((Fault::Stalled, format!("step {} was not undone after the cancel #{}", step?, cancel.id)))
 }
