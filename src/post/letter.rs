@@ -9,7 +9,10 @@ use uuid::Uuid;
 use super::desk::Fetch;
 use crate::rules::ids::{Name, SessionId};
 use crate::rules::later::grows;
-use crate::rules::limits::clipped;
+use crate::rules::limits::{self, clipped};
+
+/// The most receivers in one letter.
+pub(super) const RECEIVERS: usize = 4096;
 
 /// One letter.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -78,6 +81,7 @@ pub(crate) enum Letter {
     #[serde(rename = "m")]
     Broadcast {
         /// Their names, each with the cast's place among those of the writer to that process.
+        #[serde(deserialize_with = "limits::list::<_, _, RECEIVERS>")]
         to: Vec<(Name, u64)>,
         /// The message, encoded.
         #[serde(rename = "b")]

@@ -120,9 +120,13 @@ pub(crate) struct Page {
     /// That event's era.
     #[serde(rename = "a")]
     era: Era,
-    #[serde(rename = "e")]
-    events: Vec<(Era, Vec<Bytes>)>,
+    #[serde(rename = "e", deserialize_with = "limits::list::<_, _, { MOST.0 }>")]
+    events: Vec<EraEvents>,
 }
+
+/// The events of a page that share an era.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct EraEvents(Era, #[serde(deserialize_with = "limits::list::<_, _, { MOST.0 }>")] Vec<Bytes>);
 
 impl Page {
     /// Keeps the positions that come after the page's start, and whose events it does not have.
@@ -302,11 +306,13 @@ impl Log {
         let EventPosition { number, era, .. } = self.position(after);
         let before_overflow = self.overflow.map(|(_, before)| before).filter(|it| it.0 == last);
         let (after, era) = before_overflow.unwrap_or((number, era));
-        let mut events: Vec<(Era, Vec<Bytes>)> = Vec::new();
+        let mut events = Vec::new();
         for entry in (after + 1..=last).map_while(|number| self.get(number)) {
             match events.last_mut() {
-                Some((era, bodies)) if *era == entry.era => bodies.push(entry.body.clone()),
-                _ => events.push((entry.era, vec![entry.body.clone()])),
+                Some(EraEvents(era, bodies)) if *era == entry.era => {
+                    bodies.push(entry.body.clone())
+                }
+                _ => events.push(EraEvents(entry.era, vec![entry.body.clone()])),
             }
         }
         Page { run: self.run, after, era, events }
@@ -325,7 +331,7 @@ impl Log {
             true => self.truncate(after),
             false => *self = Self { after: (after, era), ..Self::new(run) },
         }
-        for (era, bodies) in events {
+        for EraEvents(era, bodies) in events {
             bodies.into_iter().for_each(|body| self.push(Entry { era, body, step, at }));
         }
     }

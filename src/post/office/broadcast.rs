@@ -10,13 +10,10 @@ use tokio::time::timeout;
 use super::{Office, Post};
 use crate::link::SendError;
 use crate::post::flow::{self, MOST, WINDOW};
-use crate::post::letter::Letter;
+use crate::post::letter::{Letter, RECEIVERS};
 use crate::post::losses::Loss;
 use crate::post::mailbox::{Body, Refusal};
 use crate::rules::ids::{Name, SessionId};
-
-/// The most receivers in one letter.
-const RECEIVERS: usize = 4096;
 
 impl Office {
     /// Sends a message without waiting, and returns to how many. Reports the loss for each receiver
