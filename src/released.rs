@@ -18,9 +18,12 @@ use serde::de::DeserializeOwned;
 
 use crate::fuzz::survives;
 use crate::msgpack;
+use crate::rules::branch::{Trail, TrailStep};
+use crate::rules::claim::{Backoff, Failed};
 use crate::rules::controls::{ControlChange, Settings, Target};
 use crate::rules::ids::{Kind, Name};
 use crate::rules::rates::Rate;
+use crate::rules::timeline::{CallKind, CommandLog, FlowRecord};
 use crate::rules::trace::TraceContext;
 
 /// The bytes of each named item of a file. `write` is asked for the bytes of a file that does not exist.
@@ -108,6 +111,11 @@ pub(crate) fn round_trip<T: Serialize + DeserializeOwned, const N: usize>(
     })
 }
 
+/// Builds a value whose fields are private.
+pub(crate) fn parse<T: DeserializeOwned>(value: serde_json::Value) -> T {
+    serde_json::from_value(value).unwrap()
+}
+
 /// The trace context in the recordings.
 pub(crate) fn trace() -> TraceContext {
     TraceContext::new("00-5d1e0c7a9b3f4e62a8c41f0b7d2e9a36-7c3b19e5f04d8a21-01", "a=b").unwrap()
@@ -127,4 +135,28 @@ pub(crate) fn settings() -> Settings {
     }
     settings.set_long_steps(&Kind::new("k").unwrap(), Some(Duration::from_secs(40)), 5);
     settings
+}
+
+/// The failed attempts in the recordings, with their backoff.
+pub(crate) fn failed_attempts() -> Failed {
+    let backoff =
+        Backoff { seq: 4, began_ms: 5, ms: 9000, is_requested: true, error: "why".into() };
+    Failed { times: 2, nodes: Vec::new(), backoff: Some(backoff) }
+}
+
+/// The timeline in the recordings: a call of each kind, and a command.
+pub(crate) fn flow_record() -> FlowRecord {
+    let call = |kind| TrailStep { name: "n".into(), began_ms: 5, kind, ..TrailStep::default() };
+    let trail = Trail(vec![
+        call(CallKind::Step),
+        TrailStep { is_interrupted: true, ..call(CallKind::Sleep) },
+        TrailStep { has_expired: true, signal: "s".into(), ..call(CallKind::Signal) },
+        call(CallKind::Child),
+        TrailStep { has_failed: true, error: "why".into(), ..call(CallKind::Error) },
+        call(CallKind::Undo),
+    ]);
+    let mut commands = CommandLog::default();
+    commands.push("cancel", 6);
+    commands.left_out = 2;
+    FlowRecord { trail: trail.into(), commands, results: "r".into(), evicted: None }
 }

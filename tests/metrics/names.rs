@@ -39,8 +39,11 @@ fn released_metrics_keep_their_names_types_and_labels() {
     let recorded = described_by_a_node();
     let rows = PAGE.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());
     let documented: Vec<_> = rows.map(words).collect();
-    let released =
-        [include_str!("../fixtures/v1/metrics"), include_str!("../fixtures/v1/5d8bce0/metrics")];
+    let released = [
+        include_str!("../fixtures/v1/metrics"),
+        include_str!("../fixtures/v1/5d8bce0/metrics"),
+        include_str!("../fixtures/v1/91730a90/metrics"),
+    ];
     for line in released.into_iter().flat_map(str::lines) {
         let (series, of_type) = line.split_once(' ').unwrap();
         let series = words(series);

@@ -185,6 +185,14 @@ fn state_of_5d8bce0_is_read_and_written_alike() {
 }
 
 #[test]
+fn state_of_91730a90_is_read_and_written_alike() {
+    let recorded = include_bytes!("../../../tests/fixtures/v1/91730a90/schedule_state");
+    let served = Served { removed: Some(9), visited: vec![7, u64::MAX], ..Served::default() };
+    assert_eq!(handover::decode::<Served>(recorded).unwrap(), served);
+    assert_eq!(handover::encode(&served).unwrap(), recorded);
+}
+
+#[test]
 fn state_of_466079c_keeps_its_missed_time_and_repeats_none() {
     let (served, times) = Served::daily_at_nine(Missed::Once);
     let released = || served.through_466079c();

@@ -1,4 +1,4 @@
-//! The rows that 466079c and 5d8bce0 added: see [`crate::released`].
+//! The rows that 466079c and later releases added: see [`crate::released`].
 
 #![allow(clippy::unwrap_used)]
 
@@ -10,13 +10,14 @@ use uuid::Uuid;
 use super::rows::{Record, Row, Table, long_key, open_output, seal_output};
 use super::{Op, tombstones};
 use crate::checkpoint::envelope;
-use crate::checkpoint::testing::{header, name, run, session, spec};
-use crate::released::{check, check_wire, recorded, trace};
+use crate::checkpoint::testing::{end, header, name, run, session, spec};
+use crate::released::{check, check_wire, failed_attempts, flow_record, recorded, trace};
 use crate::rules::archive::{Archive, Body, Change, Tombstone};
 use crate::rules::branch::Progress;
 use crate::rules::claim::{Cut, Phase, RunContext};
 use crate::rules::lease::Epoch;
 use crate::rules::limits;
+use crate::rules::stored::{StoredDeaths, StoredEnd};
 
 #[test]
 fn run_rows_of_the_second_release_keep_their_crashes() {
@@ -87,18 +88,25 @@ fn tombstone(phase: Phase) -> Tombstone {
     }
 }
 
+const WALL_MS: u64 = 1_700_000_000_000;
+
+/// A tombstone's key and row.
+fn put(tombstone: &Tombstone) -> (Vec<u8>, Vec<u8>) {
+    match tombstones::op(&Change::Put(tombstone.clone()), WALL_MS) {
+        Some(Op::Tombstone(key, Some(row))) => (key, row),
+        _ => panic!("no row"),
+    }
+}
+
+fn read(row: &[u8]) -> Tombstone {
+    tombstones::open(row, WALL_MS).unwrap()
+}
+
 #[test]
 fn tombstones_of_the_third_release_are_read_and_written_alike() {
-    const WALL_MS: u64 = 1_700_000_000_000;
     let all =
         [("finished", Phase::Finished), ("failed", Phase::Failed), ("cancelled", Phase::Cancelled)]
             .map(|(label, phase)| (label, tombstone(phase)));
-    let put = |tombstone: &Tombstone| match tombstones::op(&Change::Put(tombstone.clone()), WALL_MS)
-    {
-        Some(Op::Tombstone(key, Some(row))) => (key, row),
-        _ => panic!("no row"),
-    };
-    let read = |row| tombstones::open(row, WALL_MS).unwrap();
     check("5d8bce0/rows_tombstones", all.clone(), |it| put(it).1, read);
     check("5d8bce0/row_keys", [("tombstone", put(&all[0].1).0)], Vec::clone, <[u8]>::to_vec);
     check_wire("5d8bce0/tombstones", all.clone());
@@ -111,4 +119,32 @@ fn tombstones_of_the_third_release_are_read_and_written_alike() {
         (label, (bucket, archive.digest(bucket, None)))
     });
     check_wire("5d8bce0/archive_digests", digests);
+}
+
+#[test]
+fn timelines_and_backoffs_of_the_fourth_release_are_read_and_written_alike() {
+    let mut flow = tombstone(Phase::Finished);
+    flow.body.as_mut().unwrap().record = flow_record().encode();
+    check("91730a90/rows_tombstones", [("with_record", flow.clone())], |it| put(it).1, read);
+    check_wire("91730a90/tombstones", [("with_record", flow)]);
+
+    let record = Record {
+        spec: spec("t", 1),
+        desired: None,
+        deaths: StoredDeaths {
+            failed: Some(Box::new(failed_attempts())),
+            ..StoredDeaths::default()
+        },
+        end: Some(StoredEnd { record: flow_record().encode(), ..end("t", 3, Phase::Cancelled) }),
+    };
+    let open = |row| match Row::open(Table::Runs, row).unwrap() {
+        Row::Run(record) => *record,
+        _ => panic!("not a run"),
+    };
+    check(
+        "91730a90/rows_runs",
+        [("with_backoff_and_record", record)],
+        |it| it.seal().unwrap(),
+        open,
+    );
 }

@@ -44,6 +44,7 @@ mod failing;
 mod fan_out;
 mod fencing;
 mod forwarding;
+mod fourth_release;
 mod hostile;
 mod inspecting;
 mod large;

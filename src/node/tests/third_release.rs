@@ -5,14 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use serde_json::json;
 use uuid::Uuid;
 
 use crate::checkpoint::testing::{claim, header, name, run, spec};
 use crate::node::wire::question::{Question, Reply};
 use crate::node::wire::{Answer, Query, Wire};
-use crate::released::{check, check_wire, settings, trace};
+use crate::released::{check, check_wire, parse, settings, trace};
 use crate::rules::branch::{Header, RunStart, Trail, TrailStep, Wait};
 use crate::rules::claim::{Claim, Phase, RunContext, Spec};
 use crate::rules::inbox::Marks;
@@ -20,10 +19,6 @@ use crate::rules::nodes::Nodes;
 use crate::rules::rates::{Permits, Rate};
 use crate::rules::record::NodeRecord;
 use crate::store::Work;
-
-fn parse<T: DeserializeOwned>(value: Value) -> T {
-    serde_json::from_value(value).unwrap()
-}
 
 #[test]
 fn gossip_is_read_and_written_alike() {

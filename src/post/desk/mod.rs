@@ -8,6 +8,8 @@ mod answers;
 pub(crate) mod attachment;
 mod events;
 mod keys;
+#[cfg(test)]
+mod released;
 
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{from_value, json};
 
+use super::cancellations::Cancelled;
 use super::keeper::Kept;
 use super::listing::{Page, Query};
 use super::messages::{Child, Follow, Found};
@@ -172,5 +173,26 @@ fn queue_messages_of_the_third_release_keep_their_meaning() {
         let tally = json!({"runs": 3, "sleeping": 1, "blocked": 2, "due_since_ms": 4});
         let page = json!({"runs": [["t", found()]], "total": 3, "counts": [["k", true, tally]]});
         [("runs_and_counts", from_value(page).unwrap())]
+    });
+}
+
+#[test]
+fn queue_messages_of_the_fourth_release_keep_their_meaning() {
+    let (hold_back, retry) = (Some((spec("t", 1).kind, 1500)), Some((name("customer/7"), 3)));
+    let [held, cancelled, retried] = round_trip("91730a90/queue_requests", || {
+        let read = || Ask::read(name("t"), None);
+        [
+            ("hold_back", Ask { hold_back: hold_back.clone(), ..read() }),
+            ("cancelled_after", Ask { cancelled_after: Some(run()), ..read() }),
+            ("retry", Ask { retry: retry.clone(), ..read() }),
+        ]
+    });
+    assert_eq!(
+        (held.hold_back, cancelled.cancelled_after, retried.retry),
+        (hold_back, Some(run()), retry)
+    );
+    round_trip::<Cancelled, 2>("91730a90/queue_cancellations", || {
+        let reply = |names| from_value(json!({"names": names, "last": run()})).unwrap();
+        [("named", reply(Some(["t"]))), ("forgotten", reply(None))]
     });
 }

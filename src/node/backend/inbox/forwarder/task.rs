@@ -1,5 +1,8 @@
 //! The task that takes one name's forwarded signals from run to run.
 
+#[cfg(test)]
+mod released;
+
 use std::sync::Arc;
 use std::time::Duration;
 

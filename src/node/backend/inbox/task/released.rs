@@ -1,4 +1,4 @@
-//! The state, args and messages of `handover.inbox`, as 5d8bce0 wrote them: see [`crate::released`].
+//! The state, args and messages of `handover.inbox`, as releases wrote them: see [`crate::released`].
 
 #![allow(clippy::unwrap_used)]
 
@@ -59,4 +59,29 @@ fn inbox_messages_of_the_third_release_keep_their_meaning() {
     });
     assert!(full.is_full && page.has_more);
     assert_eq!(page.signals, [signal("read")]);
+}
+
+#[test]
+fn forwarded_signals_of_the_fourth_release_keep_their_meaning() {
+    let [state] = round_trip("91730a90/inbox_states", || {
+        [(
+            "ended",
+            InboxState { last_reads: vec![-1], accounted: [2].into(), ..InboxState::default() },
+        )]
+    });
+    assert_eq!((state.last_reads, state.accounted), (vec![-1], [2].into()));
+    let [forward, last_reads, list] = round_trip("91730a90/inbox_requests", || {
+        [
+            ("forward", InboxRequest::Forward(signal("read"))),
+            ("last_reads", InboxRequest::LastReads(vec![-1])),
+            ("list", InboxRequest::List { has_ended: true }),
+        ]
+    });
+    assert!(matches!(forward, InboxRequest::Forward(it) if it == signal("read")));
+    assert!(matches!(last_reads, InboxRequest::LastReads(ids) if ids == [-1]));
+    assert!(matches!(list, InboxRequest::List { has_ended: true }));
+    let [reply] = round_trip("91730a90/inbox_replies", || {
+        [("listed", InboxReply { ids: vec![-1, 2], ..InboxReply::default() })]
+    });
+    assert_eq!(reply.ids, [-1, 2]);
 }

@@ -1,0 +1,85 @@
+//! Keyed calls and events, on links and in checkpoints, as 91730a90 wrote them: see [`crate::released`].
+
+#![allow(clippy::unwrap_used)]
+
+use bytes::Bytes;
+use serde_json::json;
+use uuid::Uuid;
+
+use super::attachment::{Attachment, Contents};
+use super::keys::Outcome;
+use super::{Batch, Fetch};
+use crate::checkpoint::envelope;
+use crate::checkpoint::testing::{header, name};
+use crate::msgpack;
+use crate::post::letter::{Letter, Purpose, Ticket, Undelivered};
+use crate::post::log::{Log, Page};
+use crate::released::{check, check_wire, parse};
+use crate::rules::lease::Epoch;
+use crate::rules::names::Scope;
+
+/// The events 5 to 7, with a rollback before the last one.
+fn page() -> Page {
+    parse(json!({"r": 171, "n": 4, "a": [30, 0], "e": [[[30, 0], ["a", "b"]], [[31, 6], ["c"]]]}))
+}
+
+#[test]
+fn letters_of_the_fourth_release_are_read_and_written_alike() {
+    let post = |purpose| Letter::Post {
+        to: name("t"),
+        body: "b".into(),
+        call: Some(1),
+        number: None,
+        from: None,
+        purpose: Some(purpose),
+    };
+    let (run, key, epoch) = (Uuid::from_u128(9), 1 << 100, Epoch(3));
+    let ticket = Ticket { key, is_named: true, caller: 2, number: 4, floor: 3, patience_ms: 5 };
+    let fetch =
+        Fetch { run, epoch, after: Log::of(page()).position(7), saved: Some(6), waits: true };
+    let letters = [
+        ("keyed", post(Purpose::Keyed(ticket))),
+        ("recall", post(Purpose::Recall(run, key))),
+        ("confirm", post(Purpose::Confirm(2, 4))),
+        ("fetch", post(Purpose::Fetch(fetch))),
+        ("flush", post(Purpose::Flush)),
+        ("forwarded", post(Purpose::Forwarded)),
+        ("broadcast", Letter::Broadcast { to: vec![(name("t"), 2)], body: "b".into() }),
+        ("reply_interrupted", Letter::Reply { call: 1, result: Err(Undelivered::Interrupted) }),
+        ("reply_forgotten", Letter::Reply { call: 1, result: Err(Undelivered::Forgotten) }),
+    ];
+    check_wire("91730a90/letters", letters.map(|(label, letter)| (label, (Scope::All, letter))));
+    let batch = Batch { page: page(), saved: 6, epoch, is_closed: true, is_last: false };
+    check_wire("91730a90/event_batches", [("two_eras", batch)]);
+}
+
+#[test]
+fn keys_and_events_of_the_fourth_release_are_found_in_both_places() {
+    let keys = vec![
+        (1 << 100, true, None, Outcome::Answered("a".into())),
+        (2, false, Some((3, 4, 5)), Outcome::Unanswered),
+        (6, true, None, Outcome::Forgotten),
+    ];
+    let contents = Contents { keys, events: page(), saved: 6, promised: 9, confirmed: 8 };
+    let bytes = msgpack::encode(&contents).unwrap();
+    let plain = || (header("t", 3, 10, "w", b"s"), Bytes::from_static(b"s"));
+    check(
+        "91730a90/attachments",
+        [
+            ("in_header", Attachment::InHeader(bytes.clone())),
+            ("behind_state", Attachment::BehindState(bytes)),
+        ],
+        |attachment| {
+            let (mut header, mut state) = plain();
+            attachment.attach(&mut header, &mut state);
+            envelope::encode(&header, &state).unwrap()
+        },
+        |checkpoint| {
+            let (mut header, mut state) = envelope::decode(&checkpoint.into()).unwrap();
+            let attachment = Attachment::take(&mut header, &mut state);
+            assert_eq!((header, state), plain());
+            assert_eq!(attachment.contents().unwrap(), contents);
+            attachment
+        },
+    );
+}
