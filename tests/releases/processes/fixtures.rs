@@ -11,6 +11,8 @@ use crate::release::checkout;
 pub const SECOND: &str = "466079c";
 /// The third release, 0.2.0.
 pub const THIRD: &str = "5d8bce0";
+/// The fourth release, 0.3.0.
+pub const FOURTH: &str = "91730a90";
 
 /// The files of a data directory.
 const FILES: [&str; 2] = ["identity", "checkpoints.redb"];

@@ -2,13 +2,14 @@
 //! rolling deploy, of stored data, and to operators' scripts.
 //!
 //! Building a release takes a minute, and the history of this repository. Tests that need a release
-//! are skipped unless `RELEASES` is `newest`, `older` or `all`.
+//! are skipped unless `RELEASES` is `newest`, `older`, `all`, or a list of commits.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 #![allow(unreachable_pub, reason = "a program has no callers")]
 
 mod fixtures;
 mod flags;
+mod fourth;
 mod inspect;
 mod operating;
 #[path = "../worker/orders.rs"]

@@ -18,7 +18,7 @@ use crate::superset::Match;
 use crate::support::Build;
 use crate::talk::Talker;
 use crate::workers::{SCHEDULE, Workers};
-use crate::{third, written};
+use crate::{fourth, third, written};
 
 /// The inputs of a recording. A replay takes its steps from the recording.
 ///
@@ -93,6 +93,25 @@ const STEPS: &[&str] = &[
     "handover schedules",
     "handover schedule run unknown",
     "handover retry --all --dry-run",
+    "GET /api/task?name=trip/stuck",
+    "GET /api/task?name=trip/abandoned",
+    "GET /api/task/data?name=trip/finished as DATA_TOKEN",
+    "GET /api/tasks/dismiss?prefix=failed",
+    "POST /api/task/dismiss?name=trip/failed",
+    "POST /api/task/retry?name=trip/failed&from=unknown",
+    "handover why dismissed",
+    "handover why trip/stuck",
+    "handover show trip/failed",
+    "handover dismiss --prefix failed --dry-run",
+    "handover retry trip/failed --from unknown",
+    "!POST /api/task/retry?name=trip/failed&from=charge",
+    "GET /api/task?name=trip/failed",
+    "!handover retry trip/failed --from hotel",
+    "!POST /api/task/cancel-without-undo?name=trip/stuck",
+    "!handover cancel trip/waiting --without-undo",
+    "!POST /api/tasks/dismiss?prefix=failed&cursor=",
+    "!POST /api/task/dismiss?name=failed",
+    "!handover dismiss failed",
     "!POST /api/task/signal?name=flow/signal&signal=other&key=event",
     "!handover signal flow/signal other 7 --key second",
     "!POST /api/controls/pause?kind=tick&reason=outage",
@@ -211,6 +230,9 @@ impl Session {
             .await;
             // Further ticks would keep the listings from settling.
             first.ask(Work::Pause(SCHEDULE.into())).await.unwrap();
+        }
+        if workers.has_fourth() {
+            fourth::fill_idle(&mut first).await;
         }
         first.ask(Work::Run("retrying".into(), Script::Retrying)).await.unwrap();
         let events = send(&address, "GET /api/events", CHANGE_TOKEN).await;
@@ -353,7 +375,9 @@ fn with_histograms(metrics: &str) -> String {
 pub async fn replay(release: &'static str, worker: Build, program: PathBuf) {
     let recorded = |file| fixtures::read(&format!("{release}/operating/{file}"));
     let mut session = Session::start(release, &worker, &program).await;
-    for line in recorded("session.jsonl").lines() {
+    // A step of `flow/signal` fails with its worker's revision, which the timeline shows.
+    let [then, now] = [release, worker.revision].map(|it| format!(r#""error":"{it}""#));
+    for line in recorded("session.jsonl").replace(&then, &now).lines() {
         let released: Exchange = serde_json::from_str(line).unwrap();
         let compare = async |how: Match| {
             let today = session.take(&released.step).await;

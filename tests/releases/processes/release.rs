@@ -8,12 +8,16 @@ use std::sync::OnceLock;
 
 use anyhow::{Context, Result, anyhow, ensure};
 
-use crate::fixtures::{SECOND, THIRD};
+use crate::fixtures::{FOURTH, SECOND, THIRD};
 use crate::support::{Build, example};
 
 /// All releases, the oldest first.
-pub static RELEASES: [Release; 3] =
-    [Release::new("97261d2", false), Release::new(SECOND, true), Release::new(THIRD, true)];
+pub static RELEASES: [Release; 4] = [
+    Release::new("97261d2", false),
+    Release::new(SECOND, true),
+    Release::new(THIRD, true),
+    Release::new(FOURTH, true),
+];
 
 pub struct Release {
     pub commit: &'static str,
@@ -54,7 +58,8 @@ impl Release {
         Self { commit, has_all_crates, built: OnceLock::new() }
     }
 
-    /// Whether the variable `RELEASES` names this release: `newest`, `older` or `all`.
+    /// Whether the variable `RELEASES` names this release: `newest`, `older`, `all`, or commits
+    /// with commas between them.
     pub fn is_selected(&self) -> Result<bool> {
         let is_newest = RELEASES.last().is_some_and(|newest| newest.commit == self.commit);
         match std::env::var("RELEASES").unwrap_or_default().as_str() {
@@ -62,7 +67,13 @@ impl Release {
             "newest" => Ok(is_newest),
             "older" => Ok(!is_newest),
             "all" => Ok(true),
-            other => Err(anyhow!("RELEASES is {other:?}: give newest, older or all")),
+commits => commits.split(',').try_fold(false, |is_named, commit| {
+    ensure!(
+        RELEASES.iter().any(|release| release.commit == commit),
+        "RELEASES has {commit:?}: give newest, older, all, or a list such as {THIRD},{FOURTH}"
+    );
+    Ok(is_named || commit == self.commit)
+}),
         }
     }
 

@@ -9,7 +9,7 @@ use crate::postgres::{Server, until};
 use crate::support::Build;
 use crate::talk::Talker;
 use crate::workers::{SCHEDULE, Workers, assert_output};
-use crate::{assert_understood, third, written};
+use crate::{assert_understood, fourth, third, written};
 
 /// The delay of the task that is not due when the node is killed, and is due when it restarts.
 const OVERDUE_SECONDS: u64 = 20;
@@ -18,6 +18,7 @@ const OVERDUE_SECONDS: u64 = 20;
 pub async fn record(workers: Workers, old: Build, name: &str) {
     let mut node = workers.start("n1", &old, &[], &["--schedule"]).await;
     if workers.database.is_none() {
+        fourth::fill_archive(&mut node).await;
         third::fill_archive(&mut node).await;
     }
     workers.fill(&mut node).await;
@@ -69,11 +70,17 @@ pub async fn directory_opens(release: &'static str, today: Build) {
     if workers.has_third() {
         third::finish_archive(&mut node, release, today.revision).await;
     }
+    if workers.has_fourth() {
+        fourth::assert_archive(&mut node).await;
+    }
 }
 
 pub async fn database_opens(release: &'static str, server: Server, today: Build) {
     restore(release, &server).await;
     let workers = Workers::new(release, Some(server));
+    if workers.has_fourth() {
+        fourth::assert_deltas(workers.database.as_ref().unwrap()).await;
+    }
     let mut node = workers.start("n2", &today, &[], &["--schedule"]).await;
     assert_resumes(&workers, &mut node, &format!("{release}/postgres"), &today).await;
     assert_output(&mut node, "from-sql", "today to today").await;

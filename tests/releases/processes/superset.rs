@@ -1,6 +1,6 @@
 //! Whether today's JSON has all that a release's JSON had.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// How closely two values must match.
 #[derive(Clone, Copy)]
@@ -13,9 +13,9 @@ pub enum Match {
 
 impl Match {
     fn is_word(self, field: &str) -> bool {
-        const SETTLED: [&str; 10] = [
-            "at_start", "cause", "ended", "kind", "order", "reason", "rest", "state", "stop",
-            "verdict",
+        const SETTLED: [&str; 11] = [
+            "at_start", "cause", "ended", "kind", "order", "outcome", "reason", "rest", "state",
+            "stop", "verdict",
         ];
         ["error", "event"].contains(&field)
             || matches!(self, Self::Settled) && SETTLED.contains(&field)
@@ -31,7 +31,12 @@ impl Match {
         let field = path.rsplit('.').next().unwrap_or(path);
         match (released, today) {
             (Value::Object(released), Value::Object(today)) => {
-                released.iter().try_for_each(|(field, released)| {
+                // The answer to a cancel may not show the end yet, and then omits its time.
+                let may_end_later =
+                    matches!(self, Self::Changing) && released.get("state") != today.get("state");
+                let mut due =
+                    released.iter().filter(|it| !(may_end_later && it.0 == "ended_unix_ms"));
+                due.try_for_each(|(field, released)| {
                     let path = format!("{path}.{field}");
                     self.covers(&path, released, today.get(field).ok_or(format!("{path} is gone"))?)
                 })
@@ -66,5 +71,9 @@ pub fn only_additions_pass() {
         r#"{"state": "paused", "step": 1}"#,
     ] {
         assert!(!covers(&format!(r#"{{"tasks": [{task}]}}"#)), "{task}");
+    }
+    let ended = json!({"state": "cancelled", "ended_unix_ms": 1});
+    for (state, passes) in [("running", true), ("cancelled", false)] {
+        assert_eq!(Match::Changing.covers("", &ended, &json!({"state": state})).is_ok(), passes);
     }
 }

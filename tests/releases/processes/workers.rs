@@ -2,13 +2,13 @@
 
 use std::fs;
 
-use crate::fixtures::SECOND;
+use crate::fixtures::{SECOND, THIRD};
 use crate::orders::{Script, Wait, Work};
 use crate::postgres::{Server, until};
 use crate::release::Builds;
 use crate::support::Build;
 use crate::talk::{Place, Talker};
-use crate::{assert_understood, third, written};
+use crate::{assert_understood, fourth, third, written};
 
 pub const SCHEDULE: &str = "schedule/tick";
 
@@ -29,6 +29,11 @@ impl Workers {
     /// Whether all nodes have the features of [`third`].
     pub fn has_third(&self) -> bool {
         self.release != SECOND
+    }
+
+    /// Whether all nodes have the features of [`fourth`].
+    pub fn has_fourth(&self) -> bool {
+        self.has_third() && self.release != THIRD
     }
 
     pub async fn start(
@@ -79,6 +84,9 @@ impl Workers {
         if self.has_third() {
             third::fill(self, node).await;
         }
+        if self.has_fourth() {
+            fourth::fill(self, node).await;
+        }
     }
 
     /// The tasks of [`Self::fill`] are in their stages.
@@ -86,6 +94,9 @@ impl Workers {
         assert_second_filled(node).await;
         if self.has_third() {
             third::assert_filled(node).await;
+        }
+        if self.has_fourth() {
+            fourth::assert_filled(node).await;
         }
     }
 
@@ -140,6 +151,9 @@ impl Workers {
         node.until(Work::State("later".into()), "waits_for_time").await;
         if self.has_third() {
             third::finish(node, began, ends).await;
+        }
+        if self.has_fourth() {
+            fourth::finish(self, node, began).await;
         }
     }
 }

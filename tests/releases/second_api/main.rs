@@ -14,6 +14,9 @@
 mod shapes;
 
 mod crates;
+#[cfg(feature = "fourth")]
+#[path = "../fourth_api/mod.rs"]
+mod fourth_api;
 mod inspect;
 mod store;
 mod tasks;

@@ -1,5 +1,5 @@
 //! The node that the tests in `processes/promises` put under faults. It is also built with the
-//! crates of 5d8bce0: what came later is behind the feature `fourth`.
+//! crates of 5d8bce0 and 91730a90: what came with the latter is behind the feature `fourth`.
 
 #![allow(unreachable_pub, reason = "a program has no callers")]
 

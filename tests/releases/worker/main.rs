@@ -1,9 +1,11 @@
 //! A node with a queue or Postgres, a schedule and the admin router. `tests/releases` builds this
 //! program with today's crates and with those of 466079c: use nothing that came later, except
-//! behind the feature `third`.
+//! behind the features `third` and `fourth`.
 
 #![allow(unreachable_pub, reason = "a program has no callers")]
 
+#[cfg(feature = "fourth")]
+mod fourth;
 mod orders;
 #[allow(dead_code, reason = "a worker has commands of its own")]
 #[path = "../talker/protocol.rs"]
@@ -145,6 +147,12 @@ async fn start(options: &Options, schedules: &Schedules) -> anyhow::Result<Node>
     if let Some(unix_ms) = options.clock {
         node = node.clock(Arc::new(ClockFrom(unix_ms, Instant::now())));
     }
+    #[cfg(feature = "fourth")]
+    let node = node
+        .zone("zone-a")
+        .host(&options.id)
+        .task(fourth::Room)
+        .task(fourth::Booking { shared: shared.clone(), revision: options.revision.clone() });
     #[cfg(feature = "third")]
     let node = node.task(third::ScriptedFlow { shared, revision: options.revision.clone() });
     let node = match &options.database {
@@ -189,6 +197,8 @@ impl Worker {
             Work::Admin => return Ok(self.admin.to_string()),
             #[cfg(feature = "third")]
             Work::Third(work) => return self.obey_third(work).await,
+            #[cfg(feature = "fourth")]
+            Work::Fourth(work) => return self.obey_fourth(work).await,
         }
         Ok(String::new())
     }

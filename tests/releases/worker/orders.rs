@@ -59,6 +59,8 @@ pub enum Work {
     Admin,
     #[cfg(feature = "third")]
     Third(ThirdWork),
+    #[cfg(feature = "fourth")]
+    Fourth(FourthWork),
 }
 
 /// A command that needs 5d8bce0 or later.
@@ -98,6 +100,44 @@ pub enum WaitsIn {
     Children,
     Sleep,
     Signal,
+}
+
+/// A command that needs 91730a90 or later.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum FourthWork {
+    /// Starts a flow with undos.
+    Book(String, Trip),
+    /// Waits for that flow's output.
+    Output(String),
+    CancelWithoutUndo(String),
+    Dismiss(String),
+    /// Sends a signal that only the flow's next run reads.
+    Forward(String),
+    /// Returns the reason of `why`.
+    Reason(String),
+    /// Returns the kind and the name of each entry.
+    Timeline(String),
+    /// Appends a line to the room, and returns all lines. The line is also the call's key.
+    Say(String),
+    /// Returns so many of the room's first events.
+    Events(usize),
+}
+
+/// The args of a flow with undos: what it does after its steps.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Trip {
+    Finishes,
+    /// Fails, and keeps its steps for a retry.
+    Fails,
+    /// Fails, and undoes its steps.
+    FailsForGood,
+    /// Waits for the signal `go`.
+    Waits,
+    /// Waits too. Its second undo fails unless the gate is open.
+    FailsInUndo,
+    /// Returns the value of the signal `note`.
+    ReadsNote,
 }
 
 /// The admin router's token with all rights.

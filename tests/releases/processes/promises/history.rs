@@ -26,7 +26,7 @@ pub enum What {
     },
     DatabaseDown,
     DatabaseUp,
-    /// From now on, no node of an older release takes part. Until then, commands can be lost.
+    /// From now on, no node of 0.2.0 takes part. Until then, commands can be lost.
     Upgraded,
     /// The faults have ended, and the tasks have had their time to obey and to read their signals.
     Settled,

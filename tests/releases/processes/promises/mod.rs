@@ -59,13 +59,17 @@ pub fn tests() -> Vec<Trial> {
         kept("promises::are_kept_without_a_store", Topology::Queue),
         kept("promises::are_kept_with_postgres", Topology::Postgres),
         kept("promises::are_kept_with_only_postgres", Topology::OnlyPostgres),
-        test("5d8bce0::promises_are_kept_in_an_upgrade", Topology::Postgres, Some(old), || {
-            are_kept(Topology::Postgres, &[old.program("subject")?, today("subject")])
-        }),
         test("5d8bce0::promises_are_broken_by_the_release", Topology::Postgres, Some(old), || {
             is_caught(old.program("subject")?)
         }),
     ];
+    // Earlier releases cannot build the subject.
+    for old in RELEASES.iter().skip_while(|release| release.commit != THIRD) {
+        let name = format!("{}::promises_are_kept_in_an_upgrade", old.commit);
+        tests.push(test(&name, Topology::Postgres, Some(old), || {
+            are_kept(Topology::Postgres, &[old.program("subject")?, today("subject")])
+        }));
+    }
     tests.extend(rejects);
     tests
 }
@@ -77,7 +81,7 @@ fn test(
     test: impl FnOnce() -> Result<()> + Send + 'static,
 ) -> Trial {
     Trial::ignorable_test(name, move || {
-        if release.map_or(Ok(true), Release::is_selected).is_ok_and(|is_selected| !is_selected) {
+        if !release.map_or(Ok(true), Release::is_selected)? {
             return Ok(Completion::ignored_with("builds a release: set RELEASES=all"));
         }
         if topology != Topology::Queue && should_ignore(&["initdb"]) {

@@ -16,8 +16,8 @@ use super::faults::Faults;
 use super::history::{Entry, What};
 use super::protocol::{Answer, BOOKING, Call, SLEEP};
 use super::{SHOWN, Topology};
+use crate::fixtures::THIRD;
 use crate::postgres::Server;
-use crate::release::today;
 use crate::support::Build;
 
 /// The time in which transitions and faults fall.
@@ -44,7 +44,10 @@ pub async fn run(topology: Topology, builds: &[Build], seed: u64, folder: &Path)
     let mut faults =
         Faults { cluster: cluster.clone(), dice, database: database.as_mut(), requests };
     let (end, mut clients) = (Instant::now() + STORM, start_clients(&mut root));
-    if builds.iter().all(|build| build.revision == today("subject").revision) {
+    let has_third_release = builds.iter().any(|build| build.revision == THIRD);
+    if !has_third_release {
+        // Later releases keep all promises during the upgrade too.
+        cluster.log(What::Upgraded);
         start_newer_clients(&mut root, &mut clients, end);
     }
     let last = &builds[builds.len() - 1..];
@@ -56,7 +59,9 @@ pub async fn run(topology: Topology, builds: &[Build], seed: u64, folder: &Path)
         // The nodes use the older protocol until they know that the last old node has left.
         sleep(Duration::from_nanos(GRACE / 4)).await;
     }
-    cluster.log(What::Upgraded);
+    if has_third_release {
+        cluster.log(What::Upgraded);
+    }
     faults.until(end - Duration::from_secs(3), last).await;
     for node in cluster.nodes() {
         faults.aim(&node, None, 100);
@@ -96,7 +101,7 @@ fn start_clients(root: &mut Client) -> JoinSet<()> {
     clients
 }
 
-/// Only today's build has these flows and rooms.
+/// 0.2.0 lacks these flows and rooms.
 fn start_newer_clients(root: &mut Client, clients: &mut JoinSet<()>, end: Instant) {
     for number in 0..BOOKINGS {
         let mut client = root.fork(format!("{BOOKING}{number}"));
