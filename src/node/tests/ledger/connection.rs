@@ -31,6 +31,10 @@ pub(crate) struct Connection {
     pub(super) claims: Arc<AtomicUsize>,
     /// Loses the answer to the next poll that claims a run.
     pub(super) loses_claim: Arc<AtomicBool>,
+    /// The number of calls of `describe`.
+    pub(super) describes: Arc<AtomicUsize>,
+    /// Fails those calls, and no others.
+    pub(super) fails_describes: Arc<AtomicBool>,
 }
 
 impl Connection {
@@ -44,6 +48,8 @@ impl Connection {
             write_delay,
             claims,
             loses_claim,
+            describes: Arc::default(),
+            fails_describes: Arc::default(),
         }
     }
 
@@ -125,6 +131,10 @@ impl Ledger for Connection {
     }
 
     async fn describe(&self, name: &Name) -> Result<Option<Summary>, StoreError> {
+        self.describes.fetch_add(1, Ordering::Relaxed);
+        if self.fails_describes.load(Ordering::Relaxed) {
+            return Err(StoreError::new("connection reset"));
+        }
         self.reach()?.describe(name).await
     }
 

@@ -1,5 +1,6 @@
 //! Tasks that sleep as records of the store.
 
+use super::connection::Connection;
 use super::*;
 use crate::link::LinkEvent;
 use crate::node::control::Control;
@@ -206,6 +207,49 @@ async fn claim_that_gossip_never_retracts_delays_no_sleeper_and_no_later_run() {
         sleep(Duration::from_secs(22)).await;
         assert_eq!(shop.begun("t"), steps);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn woken_task_continues_soon_after_losing_to_the_claim_from_before_its_sleep() {
+    let shop = Shop::new();
+    let a = shop.node("a", None).await;
+    a.run::<Planned>("long", Plan { steps: 1, work_s: 3600, ..Plan::default() }).await.unwrap();
+    let task = a.run::<Planned>("t", Plan { work_s: 5, ..sleeper(15) }).await.unwrap();
+    let name = Name::new("t").unwrap();
+    let of = name.clone();
+    let claim = a.local().read(move |it| it.machine().own(&of).map(|own| own.claim().clone()));
+    let mut claim = claim.await.unwrap().unwrap();
+    shop.until_asleep("t").await;
+    sleep(Duration::from_secs(3)).await;
+    a.cordon().await.unwrap();
+    let b = shop.node("b", Some(&a)).await;
+    until("it wakes", || shop.begun("t") == [0, 1]).await;
+
+    // As a partition heals, gossip shows that claim for a moment, with a higher number of the run.
+    claim.run.number = b.whereis("t").unwrap().run.number + 1;
+    for claim in [Some(claim), None] {
+        let event = Event::Claims { of: a.session().clone(), changes: vec![(name.clone(), claim)] };
+        b.local().read(|it| Control::behind(it).unwrap().feed(event)).await.unwrap();
+        sleep(Duration::from_secs(2)).await;
+    }
+    sleep(Duration::from_secs(10)).await;
+    assert_eq!(shop.begun("t"), [0, 1, 1]);
+    timeout(SOON, task.output()).await.unwrap().unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_that_waits_for_a_queued_task_reads_its_row_less_and_less_often() {
+    let shop = Shop::new();
+    let connection = Connection::to(&shop.store);
+    let a = shop.node_with("a", None, connection.clone()).await;
+    a.cordon().await.unwrap();
+    let task = a.enqueue::<Planned>("t", sleeper(1), Enqueue::default()).await.unwrap();
+    let _call = tokio::spawn(async move { task.call::<(), u32>(HOUR, ()).await });
+    sleep(Duration::from_secs(20)).await;
+    connection.describes.store(0, Ordering::Relaxed);
+    sleep(Duration::from_secs(20)).await;
+    let reads = connection.describes.load(Ordering::Relaxed);
+    assert!((1..=6).contains(&reads), "{reads} reads in 20 s");
 }
 
 #[tokio::test(start_paused = true)]

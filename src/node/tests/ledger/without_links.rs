@@ -250,6 +250,32 @@ async fn paused_copy_learns_that_its_task_was_resumed_on_another_node() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn review_of_a_paused_copy_outlasts_failed_reads() {
+    let shop = Shop::new();
+    let connection = Connection::to(&shop.store);
+    let a = shop.node_with("a", None, connection.clone()).await;
+    let task = a.run::<Count>("count", CountTo { end: 20, pause_ms: 100 }).await.unwrap();
+    counted(&task, 1).await;
+    task.pause().await.unwrap();
+    a.cordon().await.unwrap();
+    let b = shop.worker("b").await;
+    sleep(Duration::from_secs(60)).await;
+    until("the other node has it", || b.whereis("count").is_some()).await;
+    a.uncordon().await.unwrap();
+
+    // Once the other node has left, nothing begins another review.
+    connection.fails_describes.store(true, Ordering::Relaxed);
+    b.task("count").resume().await.unwrap();
+    b.get::<Count>("count").output().await.unwrap();
+    b.leave().await.unwrap();
+    sleep(Duration::from_secs(20)).await;
+    let is_paused = || a.whereis("count").is_some_and(|it| it.state == TaskState::Paused);
+    assert!(is_paused());
+    connection.fails_describes.store(false, Ordering::Relaxed);
+    until("the copy has learnt of the end", || !is_paused()).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn broken_connection_does_not_bring_back_a_failure_that_was_retried_on_another_node() {
     let mut shop = Shop::new();
     let connection = Connection::to(&shop.store);

@@ -1,4 +1,9 @@
+use super::plug::Plug;
 use super::*;
+use crate::link::Receive;
+use crate::msgpack;
+use crate::post::Letter;
+use crate::rules::names::Scope;
 
 async fn no_write_is_lost_or_doubled<T: crate::task::Job<Args = bool>>(has_store: bool) {
     let mut hotel = Hotel::new(has_store).await;
@@ -316,4 +321,24 @@ async fn a_pause_of_its_kind_lets_a_run_save_the_answers_that_it_holds() {
         hotel.web.pause_all(crate::controls::Target::kind("hall").unwrap(), "").await.unwrap();
     };
     assert_eq!(tokio::join!(write(&hall, Ask::Slow(1, 3000)), pausing).0, [1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_letter_through_a_relay_does_not_divert_the_answer_to_a_direct_call() {
+    let (hotel, plug) = (Hotel::new(false).await, Plug::default());
+    let relay = Hotel::node("relay", Some(&hotel.web), None);
+    let relay = ready(relay.network(Arc::new(plug.clone()))).await;
+    let owner = &hotel.hosts[0];
+    let room = hotel.open_on(owner).await;
+    let late_letter = async {
+        sleep(Duration::from_millis(10)).await;
+        let encode = |letter: Letter| msgpack::encode(&(Scope::Tasks, letter)).unwrap();
+        let letter = encode(Letter::Ask { to: room.name().unwrap(), sent: 0 });
+        let (from, to) = (hotel.web.session().clone(), owner.session().clone());
+        let relayed = encode(Letter::Relay { from, to, letter });
+        owner.local().board.offices.receive(relay.session(), relayed);
+        plug.stall_streams();
+    };
+    let call = timeout(Duration::from_secs(2), write(&room, Ask::Slow(1, 20)));
+    assert_eq!(tokio::join!(call, late_letter).0, Ok(vec![1]));
 }

@@ -1,3 +1,4 @@
+use super::plug::Plug;
 use super::*;
 use crate::node::tests::logging::log_of_this_thread;
 
@@ -203,4 +204,24 @@ async fn the_sender_of_recent_casts_logs_a_crash_and_not_a_deploy() {
     hotel.crash().await;
     assert_eq!(hotel.read().await, [1]);
     assert!(matches!(&doubts()[..], [line] if line.contains("messages=3")), "{:?}", doubts());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cast_that_has_waited_for_earlier_casts_goes_to_the_present_owner() {
+    let (hotel, plug) = (Hotel::new(false).await, Plug::default());
+    let first = Hotel::node("first", Some(&hotel.web), None).task(Room);
+    let first = ready(first.network(Arc::new(plug.clone()))).await;
+    let room = hotel.open_on(&first).await;
+    room.cast(Ask::Write(1)).await.unwrap();
+    move_room(&room, &hotel.hosts[0]).await;
+
+    // The next cast waits in vain for the first node to say that it holds no earlier one.
+    plug.stall_streams();
+    let sender = room.clone();
+    let cast = tokio::spawn(async move { sender.cast(Ask::Write(2)).await });
+    move_room(&room, &hotel.hosts[1]).await;
+    hotel.hosts[0].close().await;
+    assert!(!cast.is_finished());
+    cast.await.unwrap().unwrap();
+    assert_eq!(hotel.read().await, [1, 2]);
 }

@@ -5,6 +5,8 @@ mod casts;
 mod events;
 mod idle;
 mod missed;
+mod plug;
+mod replaced;
 mod sizes;
 
 use super::*;
@@ -162,6 +164,15 @@ impl Hotel {
         self.room()
     }
 
+    /// Starts a room that does not sleep, and moves it to a host.
+    async fn open_on(&self, host: &Node) -> Handle<Room> {
+        // The other nodes need time to learn of a new host.
+        sleep(Duration::from_secs(1)).await;
+        let room = self.open(false).await;
+        move_room(&room, host).await;
+        room
+    }
+
     async fn read(&self) -> Vec<u64> {
         self.room().ask(Ask::Read).await.unwrap()
     }
@@ -214,6 +225,15 @@ impl Writers {
         let written = futures_util::future::join_all(self.1).await;
         sorted(written.into_iter().flat_map(Result::unwrap).collect())
     }
+}
+
+fn runs_on(room: &Handle<Room>, host: &Node) -> bool {
+    room.entry().is_some_and(|it| it.session == *host.session() && it.state == TaskState::Running)
+}
+
+async fn move_room(room: &Handle<Room>, to: &Node) {
+    room.move_to(to.session().node.as_str()).await.unwrap();
+    until("it has moved", || runs_on(room, to)).await;
 }
 
 fn sorted(mut numbers: Vec<u64>) -> Vec<u64> {
