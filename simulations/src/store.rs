@@ -470,3 +470,49 @@ impl Ledger for Connection {
         self.call(async move { records.samples(first, minutes).await }).await
     }
 }
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use std::sync::mpsc;
+
+    use super::*;
+    use crate::machine::Machine;
+
+    #[test]
+    fn an_answer_is_no_earlier_than_a_request_that_was_served_before_it() {
+        let database = Database::new(Wire { delay_ms: 0, ..Wire::default() });
+        let [first, second] = [10, 1].map(|sent_ms| {
+            let connection = Connection { database: database.clone(), host: String::new() };
+            let (mut machine, (sender, answered)) = (Machine::new("n", 1, 0), mpsc::channel());
+            machine.run(async move {
+                sleep(Duration::from_millis(sent_ms)).await;
+                connection.call(async { Ok(()) }).await.unwrap();
+                sender.send(machine::clocks().unwrap().now).unwrap();
+            });
+            machine.turn(0, Duration::from_millis(20));
+            answered.try_recv().unwrap()
+        });
+        assert!(first <= second, "answered at {first} ns, and then at {second} ns");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_late_request_does_not_reach_the_new_primary() {
+        for fails_over in [false, true] {
+            let database = Database::new(Wire { lost_percent: 100, ..Wire::default() });
+            let connection = Connection { database: database.clone(), host: String::new() };
+            let (sender, arrived) = mpsc::channel();
+            // A third of these arrive late.
+            for sender in vec![sender; 100] {
+                let request = async move { Ok(sender.send(())) };
+                connection.call(request).await.unwrap_err();
+            }
+            arrived.try_iter().for_each(drop);
+            if fails_over {
+                database.fail_over(&MemoryStore::default());
+            }
+            sleep(LATE * 2).await;
+            assert_eq!(arrived.try_recv().is_err(), fails_over);
+        }
+    }
+}

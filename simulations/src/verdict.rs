@@ -1,5 +1,6 @@
 //! What was observed against what was promised.
 
+mod excuses;
 mod f1;
 mod f2;
 mod f4;
@@ -42,6 +43,7 @@ use std::time::Duration;
 
 use handover::{Mode, Pace, Timing};
 
+pub(crate) use self::excuses::{Excuse, Excused};
 pub(crate) use self::invariants::Invariant;
 use self::reach::Heard;
 pub(crate) use self::reach::{Reach, Window};
@@ -298,6 +300,8 @@ pub(crate) struct Verdict {
     pub(crate) gaps: Vec<Gap>,
     /// How often each invariant had something to hold of.
     pub(crate) checks: BTreeMap<Invariant, u64>,
+    /// The cases that are not among the `checks`, because a rule was waived.
+    pub(crate) excused: BTreeMap<Excuse, Excused>,
     pub(crate) violations: Vec<String>,
 }
 

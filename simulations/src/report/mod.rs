@@ -9,6 +9,7 @@ mod text;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{BufReader, BufWriter, Write};
+use std::ops::AddAssign;
 use std::path::Path;
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ use self::durations::Durations;
 pub(crate) use self::spread::Spread;
 pub(crate) use self::text::describe;
 use crate::scenario::Scenario;
-use crate::verdict::{Invariant, Overlap};
+use crate::verdict::{Excused, Invariant, Overlap};
 use crate::world::Outcome;
 
 /// Of one scenario.
@@ -68,6 +69,9 @@ pub(crate) struct Report {
     pub(crate) detections: Spread,
     /// How often each invariant that the faults can break had something to hold of.
     pub(crate) checks: BTreeMap<Invariant, u64>,
+    /// The cases in which a rule was waived, by the name of the excuse. They are not among the `checks`.
+    #[serde(default)]
+    pub(crate) excused: BTreeMap<String, Excused>,
     pub(crate) failures: Vec<Failure>,
 }
 
@@ -128,6 +132,9 @@ impl Report {
             gaps: Spread::of(durations.gaps),
             detections: Spread::of(durations.detections),
             checks: checks.collect(),
+            excused: sum(outcomes, |run| {
+                run.verdict.excused.iter().map(|(why, cases)| (why.to_string(), *cases)).collect()
+            }),
             failures: failed
                 .map(|run| Failure {
                     seed: run.seed,
@@ -150,11 +157,11 @@ impl Report {
     }
 }
 
-fn sum(
+fn sum<T: AddAssign + Default>(
     outcomes: &[Outcome],
-    of: impl Fn(&Outcome) -> BTreeMap<String, u64>,
-) -> BTreeMap<String, u64> {
-    let mut sums = BTreeMap::new();
+    of: impl Fn(&Outcome) -> BTreeMap<String, T>,
+) -> BTreeMap<String, T> {
+    let mut sums = BTreeMap::<String, T>::new();
     for (what, times) in outcomes.iter().flat_map(of) {
         *sums.entry(what).or_default() += times;
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use super::Report;
+use crate::verdict::Excused;
 
 /// How many violations of one seed are shown; a broken rule is usually broken often.
 const SHOWN: usize = 5;
@@ -51,6 +52,9 @@ pub(crate) fn describe(report: &Report, thorough: bool) -> String {
     line(&mut text, "gaps", &report.gaps.to_string());
     for (invariant, times) in &report.checks {
         line(&mut text, "checked", &format!("{invariant:<40} {times:>9} times"));
+    }
+    for (excuse, Excused { cases, broken }) in &report.excused {
+        line(&mut text, "excused", &format!("{excuse:<40} {cases:>9} times, {broken} seen broken"));
     }
     if thorough {
         for invariant in report.never_checked() {

@@ -147,10 +147,10 @@ impl Client {
                 requests.push((life.clone(), JobRequest { name: name.clone(), job, call }));
             }
         }
-        for (_, JobRequest { name, call, .. }) in &requests {
+        for (life, JobRequest { name, call, .. }) in &requests {
             match call {
                 Call::Command(command) => model.command_sent(name, *command),
-                Call::Submit => model.submitted(name),
+                Call::Submit => model.submitted(name, life),
                 Call::Message(_) => model.called(name),
                 _ => {}
             }
@@ -241,9 +241,7 @@ impl JobRequest {
             Call::Submit => {
                 let answer = self.submit::<DEADLINE>(workload, node).await;
                 tracing::debug!(target: "simulations::workload", name, queueing = ?self.job.queueing, DEADLINE, ?answer, "submitted");
-                if answer.is_ok() {
-                    workload.model().accepted(name);
-                }
+                workload.model().submission_answered(name, answer.is_ok());
             }
             Call::Command(command) => {
                 let answer = match command {

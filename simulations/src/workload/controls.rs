@@ -119,18 +119,18 @@ async fn send(node: &Node, command: Command) -> anyhow::Result<()> {
 
 impl Model {
     fn calls_provider(&mut self, name: &str) {
-        let (now, is_calm) = (self.now(), self.is_calm_for(GOSSIP));
+        let (now, excuse) = (self.now(), self.fault_excuse(GOSSIP));
         let Provider { in_force, calls: [before_last, last], .. } = self.provider;
         (self.provider.calls, self.provider.owed) = ([last, Some(now)], None);
-        let forbidden = in_force
-            .filter(|(at, command)| *command != Command::Resume && now > at + GOSSIP && is_calm);
-        self.findings.check(Invariant::W8, name, forbidden.is_none(), || {
+        let forbidden =
+            in_force.filter(|(at, command)| *command != Command::Resume && now > at + GOSSIP);
+        self.findings.check_unless(excuse, Invariant::W8, name, forbidden.is_none(), || {
             format!("runs after the command {forbidden:?}")
         });
         // A call may be late by one interval. A store keeps the rate in a partition too.
-        let is_exact = is_calm || (self.cluster.has_store && !self.health.store_forgets);
-        let is_paced = !is_exact || before_last.is_none_or(|at| now >= at + nanos(RATE.interval()));
-        self.findings.check(Invariant::W3, name, is_paced, || {
+        let excuse = excuse.filter(|_| !self.cluster.has_store || self.health.store_forgets);
+        let is_paced = before_last.is_none_or(|at| now >= at + nanos(RATE.interval()));
+        self.findings.check_unless(excuse, Invariant::W3, name, is_paced, || {
             "makes the third call within one interval of its rate".to_owned()
         });
     }

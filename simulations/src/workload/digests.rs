@@ -16,7 +16,7 @@ use super::model::Model;
 use super::{GOSSIP, PATIENCE, SECOND, Workload};
 use crate::fabric::{Nanos, nanos};
 use crate::planted::Planted;
-use crate::verdict::{Invariant, seconds};
+use crate::verdict::{Excuse, Invariant, seconds};
 
 const EVENT: Signal<usize> = Signal::new("event");
 /// The quiet time of each digest. The second is long enough for a sleep in the store.
@@ -184,16 +184,15 @@ impl Model {
             let event = &mut digest.events[number];
             let before = event.mailed.replace((now, (run, place))).map(|(_, by)| by);
             event.is_doubtful |= is_lax;
-            if event.is_doubtful {
-                continue;
-            }
-            self.findings.check(
+            let excuse = Excuse::DiscardedState.when(event.is_doubtful);
+            self.findings.check_unless(
+                excuse,
                 Invariant::W8,
                 name,
                 before.is_none_or(|it| it == (run, place)),
                 || format!("has read the event {number} twice: in {before:?}, and in {events:?}"),
             );
-            self.findings.check(Invariant::W3, name, skipped.is_none(), || {
+            self.findings.check_unless(excuse, Invariant::W3, name, skipped.is_none(), || {
                 format!("has read the event {number} before the event {skipped:?}")
             });
         }
@@ -219,6 +218,12 @@ impl Model {
     /// At the end of the run.
     pub(super) fn check_digests_complete(&mut self) {
         for (name, digest) in &self.digests.0 {
+            for event in digest.events.iter().filter(|it| it.is_doubtful && !it.is_promised) {
+                match event.mailed {
+                    Some(_) => self.findings.skip(Excuse::AcceptedInFault),
+                    None => self.findings.tolerate(Excuse::AcceptedInFault),
+                }
+            }
             self.findings.check(Invariant::W1, name, digest.is_complete(), || {
                 let (missing, unsent) = (digest.first_missing(), digest.sends.len());
                 format!("has not read the event {missing:?}, and has not accepted {unsent} sends")

@@ -8,6 +8,7 @@ use super::script::{BACKOFF, RUN_TIMEOUT};
 use super::{PATIENCE, SECOND};
 use crate::fabric::{Nanos, nanos};
 use crate::observer::Life;
+use crate::verdict::Excuse;
 
 /// The activity of an open step.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -125,8 +126,10 @@ pub(super) struct Facts {
     pub(super) may_be_lost: bool,
     /// The task's code returned its output, or gave up, during a failover.
     pub(super) ended_in_failover: bool,
-    /// The ended job was submitted again in a partition, in which a node can miss a retired run (Rule 32).
-    pub(super) may_run_again: bool,
+    /// The process that enqueues the ended job again, until it has its answer.
+    pub(super) resubmitter: Option<Life>,
+    /// That call was under way just as a partition healed, when a queue can miss a retired run (Rule 32).
+    pub(super) was_resubmitted_at_heal: bool,
     pub(super) runs: BTreeSet<String>,
     /// A time at which the task had surely not started.
     pub(super) unstarted_at: Nanos,
@@ -224,6 +227,10 @@ impl Facts {
         }
     }
 
+    pub(super) fn start_excuse(&self) -> Option<Excuse> {
+        Excuse::StartedInFault.when(self.is_exempt)
+    }
+
     pub(super) fn limit(&self) -> Option<(&'static str, u32)> {
         self.job.queueing.as_ref()?.limit
     }
@@ -259,9 +266,10 @@ impl Facts {
         }
     }
 
-    /// Whether the run was created and ended within a failover, which then loses its whole row.
-    pub(super) fn may_have_lost_row(&self) -> bool {
-        self.ended_in_failover && (self.may_be_lost || self.accepted > self.done.or(self.gave_up))
+    /// Applies if the run was created and ended within a failover, which then loses its whole row.
+    pub(super) fn lost_row_excuse(&self) -> Option<Excuse> {
+        let was_new = self.may_be_lost || self.accepted > self.done.or(self.gave_up);
+        Excuse::RunLostInFailover.when(self.ended_in_failover && was_new)
     }
 
     /// Whether the task fell asleep within the failover that may have lost its record. No node has it then.

@@ -46,8 +46,8 @@ impl Model {
         let Some(parent) = self.tasks.get_mut(parent) else { return };
         parent.changed = now;
         // Each run of the parent has its own children.
-        let holds = others < at_once || parent.is_exempt;
-        self.findings.check(Invariant::W3, child, holds, || {
+        let excuse = parent.start_excuse();
+        self.findings.check_unless(excuse, Invariant::W3, child, others < at_once, || {
             format!("starts beside {others} children of a fan-out whose bound is {at_once}")
         });
     }

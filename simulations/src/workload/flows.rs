@@ -14,7 +14,7 @@ use super::model::Model;
 use super::{PATIENCE, SECOND, Workload};
 use crate::fabric::{Nanos, nanos};
 use crate::planted::Planted;
-use crate::verdict::{Invariant, seconds};
+use crate::verdict::{Excuse, Invariant, seconds};
 
 const ACCOUNTS: usize = 2;
 const DEPOSIT: Signal<usize> = Signal::new("deposit");
@@ -115,7 +115,8 @@ impl Book {
             .findings
             .check(Invariant::W8, name, is_once, || format!("has read a signal twice: {booked:?}"));
         let reached = std::mem::replace(&mut account.reached, (!is_lax).then_some(step));
-        model.findings.check(Invariant::W1, name, is_lax || reached <= Some(step), || {
+        let excuse = Excuse::DiscardedState.when(is_lax);
+        model.findings.check_unless(excuse, Invariant::W1, name, reached <= Some(step), || {
             format!("repeats the finished step {step:?} after {reached:?} has begun")
         });
         let of_key = *account.keys.entry(s.key()).or_insert(step);
@@ -147,6 +148,9 @@ pub(super) async fn send(workload: &Workload, node: &Node, name: &str) {
     tracing::debug!(target: "simulations::workload", name, deposit = send.1, ?answer, "signalled");
     let mut model = workload.model();
     let is_kept = answer.is_ok() && !forgot && !model.health.store_forgets;
+    if answer.is_ok() && !is_kept {
+        model.findings.skip(Excuse::AcceptedInFault);
+    }
     if let Some(account) = model.accounts.0.get_mut(name).filter(|_| is_kept) {
         account.sends.remove(&send);
         account.acknowledged.insert(send.1);

@@ -13,7 +13,7 @@ use super::model::Model;
 use super::{GOSSIP, PATIENCE, SECOND, Workload};
 use crate::fabric::{Nanos, nanos};
 use crate::planted::Planted;
-use crate::verdict::{Invariant, seconds};
+use crate::verdict::{Excuse, Invariant, seconds};
 
 const INDEXES: usize = 2;
 /// The duration of a run, which is long enough for a sleep in the store.
@@ -100,6 +100,9 @@ pub(super) async fn ask(workload: &Workload, node: &Node, name: &str) {
     let mut model = workload.model();
     // Where the docs allow a second run, the follow-up may be the one that is dropped.
     let is_kept = answer.is_ok() && !was_lax && !model.is_lax();
+    if answer.is_ok() && !is_kept {
+        model.findings.skip(Excuse::AcceptedInFault);
+    }
     if let Some(index) = model.indexes.0.get_mut(name).filter(|_| is_kept) {
         index.changes.retain(|at| *at > asked);
         index.stale = (index.read < asked).then_some(asked);
@@ -117,9 +120,10 @@ impl Model {
             return;
         }
         let is_calm = health.is_calm_since(index.read.saturating_sub(GOSSIP));
-        let other = index.open.filter(|open| is_calm && is_other(open));
+        let other = index.open.filter(is_other);
         (index.open, index.read, index.stale, index.owed) = (Some(cx.run()), now, None, None);
-        self.findings.check(Invariant::W3, cx.name(), other.is_none(), || {
+        let excuse = Excuse::NotCalm.when(!is_calm);
+        self.findings.check_unless(excuse, Invariant::W3, cx.name(), other.is_none(), || {
             format!("begins a follow-up beside the run {other:?}")
         });
     }

@@ -9,6 +9,7 @@ mod controls;
 mod digests;
 mod facts;
 mod fan_out;
+mod findings;
 mod flows;
 mod follow_ups;
 mod health;
@@ -17,6 +18,8 @@ mod plan;
 mod rooms;
 mod sagas;
 mod script;
+#[cfg(test)]
+mod tests;
 mod waits;
 mod why;
 
@@ -168,11 +171,7 @@ impl Workload {
 
     /// Tells the model of the faults. `ready` are the processes that are ready and do not drain.
     pub(crate) fn observe(&self, timeline: &Timeline, ready: Vec<Life>) {
-        let mut model = self.model();
-        let (now, all_ready) = (model.now(), ready.len() == model.cluster.nodes);
-        model.health.update(now, timeline, all_ready);
-        model.note_faults_for_rooms();
-        model.ready = ready.into_iter().collect();
+        self.model().observe(timeline, ready);
     }
 
     /// A process has drained, and closes its node.
@@ -242,6 +241,7 @@ impl Workload {
         for (invariant, times) in found.checks {
             *verdict.checks.entry(invariant).or_default() += times;
         }
+        verdict.excused = found.excused;
         verdict.violations.extend(found.violations);
         model.steps
     }

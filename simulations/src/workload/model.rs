@@ -11,6 +11,7 @@ use super::aimed::Probes;
 use super::controls::Provider;
 use super::digests::Digests;
 use super::facts::{Activity, Command, Commanded, End, Exit, Facts, parent_of};
+use super::findings::Findings;
 use super::flows::Accounts;
 use super::follow_ups::Indexes;
 use super::health::Health;
@@ -21,7 +22,8 @@ use super::waits::Watch;
 use super::{GOSSIP, PATIENCE, SECOND};
 use crate::fabric::{Nanos, nanos};
 use crate::observer::Life;
-use crate::verdict::{Invariant, Verdict, seconds};
+use crate::timeline::Timeline;
+use crate::verdict::{Excuse, Invariant, seconds};
 
 /// The settings of the cluster that the promises depend on.
 #[derive(Clone, Copy, Debug)]
@@ -33,6 +35,20 @@ pub(super) struct Cluster {
     /// How long a failed run can be retried. A store keeps it for longer than the nodes do.
     pub(super) failure_retention: Nanos,
     pub(super) stop_grace: Nanos,
+}
+
+/// One attempt at a step, as the library describes it to the task.
+#[derive(Debug)]
+pub(super) struct Attempt<'a> {
+    pub(super) name: &'a str,
+    pub(super) run: String,
+    pub(super) number: u32,
+}
+
+impl<'a> Attempt<'a> {
+    pub(super) fn of(cx: &'a Cx) -> Self {
+        Self { name: cx.name(), run: run_of(cx), number: cx.attempt() }
+    }
 }
 
 /// The outside world's record of a task's present action. Unlike the task's state, a crash
@@ -56,26 +72,13 @@ pub(super) enum Doubt {
     Lax,
 }
 
-/// The verdict so far.
-#[derive(Debug, Default)]
-pub(super) struct Findings {
-    pub(super) now: Nanos,
-    pub(super) verdict: Verdict,
-    /// A task breaks each invariant once at most: the first violation is the informative one.
-    reported: BTreeSet<(Invariant, String)>,
-}
-
-impl Findings {
-    pub(super) fn check(
-        &mut self,
-        invariant: Invariant,
-        task: &str,
-        holds: bool,
-        otherwise: impl FnOnce() -> String,
-    ) {
-        let (holds, now) = (holds || !self.reported.insert((invariant, task.to_owned())), self.now);
-        self.verdict
-            .check(invariant, holds, || format!("{task} at {} {}", seconds(now), otherwise()));
+impl Doubt {
+    pub(super) const fn excuse(self) -> Option<Excuse> {
+        match self {
+            Self::None => None,
+            Self::Copies => Some(Excuse::SecondCopy),
+            Self::Lax => Some(Excuse::DiscardedState),
+        }
     }
 }
 
@@ -136,6 +139,14 @@ impl Model {
         self.findings.now
     }
 
+    /// Takes in the faults. `ready` are the processes that are ready and do not drain.
+    pub(super) fn observe(&mut self, timeline: &Timeline, ready: Vec<Life>) {
+        self.health.update(self.now(), timeline, ready.len() == self.cluster.nodes);
+        self.note_faults_for_rooms();
+        self.ready = ready.into_iter().collect();
+        self.note_resubmissions_at_heal();
+    }
+
     /// Whether the cluster has been calm for this long.
     pub(super) fn is_calm_for(&self, duration: Nanos) -> bool {
         self.health.is_calm_since(self.now().saturating_sub(duration))
@@ -154,6 +165,16 @@ impl Model {
         }
     }
 
+    /// In a partition, a second copy may know nothing of a command or a signal.
+    pub(super) fn copy_excuse(&self) -> Option<Excuse> {
+        Excuse::SecondCopy.when(self.health.is_partitioned)
+    }
+
+    /// Applies unless the cluster has been calm for this long.
+    pub(super) fn fault_excuse(&self, duration: Nanos) -> Option<Excuse> {
+        Excuse::NotCalm.when(!self.is_calm_for(duration))
+    }
+
     /// A task whose slot only the rule for `why` counts may keep it for this long.
     pub(super) fn note_brief_work(&mut self, duration: Nanos) {
         self.brief_work = self.brief_work.max(Some(self.now() + duration));
@@ -162,9 +183,9 @@ impl Model {
     /// Whether no step may begin now, after a pause or a cancellation that was accepted at `at`.
     pub(super) const fn must_have_stopped(&self, at: Nanos) -> bool {
         // Without a store, the owner had the command. With one, it may learn of it in a poll, which
-        // the wire can lose. In a partition, a second copy may know nothing of it.
+        // the wire can lose.
         let delay = if self.cluster.has_store { 3 * SECOND } else { SECOND / 10 };
-        at + delay < self.now() && !self.health.is_partitioned
+        at + delay < self.now()
     }
 
     /// The tasks with this limit key.
@@ -188,13 +209,13 @@ impl Model {
 
     pub(super) fn step_begins(
         &mut self,
-        cx: &Cx,
+        attempt: &Attempt<'_>,
         life: &Life,
         script: &Script,
         position: usize,
     ) -> Visit {
-        let (name, now) = (cx.name(), self.now());
-        tracing::debug!(target: "simulations::workload", name, position, attempt = cx.attempt(), action = ?script.actions.get(position), "step begins");
+        let (name, now) = (attempt.name, self.now());
+        tracing::debug!(target: "simulations::workload", name, position, attempt = attempt.number, action = ?script.actions.get(position), "step begins");
         self.steps += 1;
         if !self.tasks.contains_key(name) {
             let is_child = parent_of(name).is_some();
@@ -209,7 +230,7 @@ impl Model {
             self.note_free_places();
         }
         self.tasks.get_mut(name).into_iter().for_each(Facts::follow_retried_ancestor);
-        self.check_step(cx, life);
+        self.check_step(attempt, life);
         self.check_sleep(name, script, position);
         let is_lax = self.is_lax();
         let task = self.tasks.entry(name.to_owned()).or_default();
@@ -223,11 +244,15 @@ impl Model {
         if task.call_due.take().is_some() && !self.health.is_partitioned {
             (task.due, task.sleeps_until) = (now, 0);
         }
-        task.runs.insert(run_of(cx));
-        let has_one_run = task.runs.len() == 1 || task.is_exempt || task.may_run_again;
-        self.findings.check(Invariant::W1, name, has_one_run, || "has a second run".into());
+        task.runs.insert(attempt.run.clone());
+        // The job is submitted again once, which explains one more run.
+        let may_run_again = task.was_resubmitted_at_heal && task.runs.len() == 2;
+        let excuse = Excuse::ResubmittedAtHeal.when(may_run_again).or(task.start_excuse());
+        self.findings.check_unless(excuse, Invariant::W1, name, task.runs.len() == 1, || {
+            "has a second run".into()
+        });
         task.open.insert(life.clone(), (Activity::Working, now));
-        (task.changed, task.is_failing) = (now, cx.attempt() > 1);
+        (task.changed, task.is_failing) = (now, attempt.number > 1);
         let (count, first) = task.visits.entry(position).or_insert((0, now));
         *count += 1;
         let since_first = Duration::from_nanos(now.saturating_sub(*first));
@@ -282,59 +307,65 @@ impl Model {
     /// A task starts, or continues after a retry, only within its limit.
     fn check_limit(&mut self, name: &str) {
         let now = self.now();
-        let Some(task) = self.tasks.get(name).filter(|it| !it.is_exempt && !self.is_lax()) else {
+        let Some(task) = self.tasks.get(name) else {
             return;
         };
         if let Some((key, max)) = task.limit() {
             let is_other = |other: &&Facts| !std::ptr::eq(*other, task);
             let others = self.with_key(key).filter(is_other);
             let others = others.filter(|other| other.is_surely_under_way(now)).count();
-            self.findings.check(Invariant::W3, name, others < max as usize, || {
+            let excuse = Excuse::StartedInFault.when(task.is_exempt || self.is_lax());
+            self.findings.check_unless(excuse, Invariant::W3, name, others < max as usize, || {
                 format!("starts beside {others} tasks of {key}, whose limit is {max}")
             });
         }
     }
 
     /// The rules for the beginning of every step.
-    fn check_step(&mut self, cx: &Cx, life: &Life) {
-        let (name, now) = (cx.name(), self.now());
+    fn check_step(&mut self, attempt: &Attempt<'_>, life: &Life) {
+        let (name, now) = (attempt.name, self.now());
         let Some(task) = self.tasks.get(name) else { return };
-        let is_calm = self.is_calm_for(0);
-        let is_stopped = task.commanded.is_some_and(|Commanded { acknowledged, .. }| {
-            acknowledged.is_some_and(|at| match parent_of(name) {
-                // A parent's cancellation takes time to reach its children.
-                Some(_) => at + GOSSIP < now && self.is_calm_for(GOSSIP),
-                None => self.must_have_stopped(at),
-            })
-        });
+        let fault_excuse = self.fault_excuse(0);
+        let stopped = task.commanded.and_then(|it| it.acknowledged);
+        let (is_stopped, stop_excuse) = match parent_of(name) {
+            // A parent's cancellation takes time to reach its children.
+            Some(_) => (stopped.is_some_and(|at| at + GOSSIP < now), self.fault_excuse(GOSSIP)),
+            None => (stopped.is_some_and(|at| self.must_have_stopped(at)), self.copy_excuse()),
+        };
         let beside = self.steps_on(life, Activity::holds_slot);
         let has_slot = beside < self.cluster.max_running;
         let is_retried = task.commanded.is_some_and(|it| it.command == Command::Retry);
-        let may_run_again = task.may_run_again || task.may_have_lost_row();
-        let is_second_run = may_run_again && task.runs.iter().any(|run| *run != run_of(cx));
+        let is_second_run = task.runs.iter().any(|run| *run != attempt.run);
+        let rerun_excuse =
+            Excuse::ResubmittedAtHeal.when(task.was_resubmitted_at_heal).or(task.lost_row_excuse());
         let findings = &mut self.findings;
-        findings.check(
+        findings.check_unless(
+            rerun_excuse.filter(|_| is_second_run),
             Invariant::W1,
             name,
-            task.end.is_none() || is_retried || is_second_run,
+            task.end.is_none() || is_retried,
             || format!("runs after its end, {:?}", task.end),
         );
-        findings.check(Invariant::L4, name, task.open.is_empty() || !is_calm, || {
+        findings.check_unless(fault_excuse, Invariant::L4, name, task.open.is_empty(), || {
             format!("runs on {life}, and has the open steps {:?}", task.open)
         });
         findings.check(Invariant::W3, name, has_slot, || {
             format!("runs on {life} beside {beside} other steps")
         });
-        findings.check(Invariant::W7, name, cx.attempt() <= task.failures + 1, || {
-            format!("is at attempt {} after {} failures", cx.attempt(), task.failures)
+        findings.check(Invariant::W7, name, attempt.number <= task.failures + 1, || {
+            format!("is at attempt {} after {} failures", attempt.number, task.failures)
         });
-        if let Some(deadline) = task.deadline().filter(|_| !task.is_exempt) {
-            findings.check(Invariant::W7, name, now <= deadline + SECOND, || {
-                format!("begins a step, and its run timed out at {}", seconds(deadline))
-            });
+        if let Some(deadline) = task.deadline() {
+            findings.check_unless(
+                task.start_excuse(),
+                Invariant::W7,
+                name,
+                now <= deadline + SECOND,
+                || format!("begins a step, and its run timed out at {}", seconds(deadline)),
+            );
         }
         if task.commanded.is_some() {
-            findings.check(Invariant::W8, name, !is_stopped, || {
+            findings.check_unless(stop_excuse, Invariant::W8, name, !is_stopped, || {
                 format!("begins a step after {:?}", task.commanded)
             });
         }
@@ -413,46 +444,67 @@ impl Model {
 
     /// Starting a child, or waiting for one, fails only in a fault or for the child's own end.
     pub(super) fn child_error(&mut self, name: &str, child: Option<&str>, error: &Error) {
+        let child = child.map(|child| self.tasks.get(child));
+        let has_cause =
+            child.flatten().is_some_and(|it| it.gave_up.is_some() || it.may_be_cancelled);
         // The model forgets a child that a failover has lost.
-        let has_cause = child.map(|child| self.tasks.get(child)).is_some_and(|child| {
-            child.is_none_or(|it| it.gave_up.is_some() || it.may_be_cancelled || it.may_be_lost)
+        let may_be_lost = child.is_some_and(|child| child.is_none_or(|it| it.may_be_lost));
+        let excuse = Excuse::LostRequest
+            .when(is_lost_request(error))
+            .or(Excuse::RunLostInFailover.when(may_be_lost))
+            .or(self.fault_excuse(PATIENCE));
+        self.findings.check_unless(excuse, Invariant::W1, name, has_cause, || {
+            format!("gets the error: {error}")
         });
-        let is_excused = has_cause || is_lost_request(error) || !self.is_calm_for(PATIENCE);
-        self.findings.check(Invariant::W1, name, is_excused, || format!("gets the error: {error}"));
     }
 
     /// An output is right, and can be read for the retention.
     pub(super) fn output(&mut self, name: &str, output: &Result<u64, OutputError>) {
         let Some(task) = self.tasks.get(name) else { return };
         let is_expired = task.done.is_some_and(|at| at + self.cluster.retention <= self.now());
-        let holds = match output {
-            Ok(output) => *output == task.job.script.output() && task.done.is_some(),
-            Err(OutputError::Gone) if task.may_have_lost_row() => true,
-            Err(_) => is_expired || !self.is_calm_for(0),
+        let (holds, excuse) = match output {
+            Ok(output) => (*output == task.job.script.output() && task.done.is_some(), None),
+            Err(OutputError::Gone) => (is_expired, task.lost_row_excuse().or(self.fault_excuse(0))),
+            Err(_) => (is_expired, self.fault_excuse(0)),
         };
-        self.findings.check(Invariant::W1, name, holds, || format!("has the output {output:?}"));
+        self.findings.check_unless(excuse, Invariant::W1, name, holds, || {
+            format!("has the output {output:?}")
+        });
     }
 
     /// The client submits a job, for the first time or again.
-    pub(super) fn submitted(&mut self, name: &str) {
+    pub(super) fn submitted(&mut self, name: &str, by: &Life) {
         let is_lax = self.is_lax();
         let Some(task) = self.tasks.get_mut(name) else { return };
         task.is_exempt |= is_lax && task.accepted.is_none();
-        task.may_run_again |= is_lax && task.end.is_some();
+        task.resubmitter = (task.end.is_some() && task.job.queueing.is_some()).then(|| by.clone());
         task.has_intervened |= task.accepted.is_some();
+        self.note_resubmissions_at_heal();
     }
 
-    /// The library has accepted a job.
-    pub(super) fn accepted(&mut self, name: &str) {
+    /// A call from before the heal counts too, because it may reach the queue only now.
+    fn note_resubmissions_at_heal(&mut self) {
+        if self.health.is_healing && !self.cluster.has_store {
+            for task in self.tasks.values_mut() {
+                task.was_resubmitted_at_heal |=
+                    task.resubmitter.as_ref().is_some_and(|it| self.ready.contains(it));
+            }
+        }
+    }
+
+    pub(super) fn submission_answered(&mut self, name: &str, is_accepted: bool) {
         let (now, is_lax) = (self.now(), self.is_lax());
-        let Some(task) = self.tasks.get_mut(name).filter(|task| task.accepted.is_none()) else {
+        let Some(task) = self.tasks.get_mut(name) else { return };
+        task.resubmitter = None;
+        if !is_accepted || task.accepted.is_some() {
             return;
-        };
+        }
         task.is_exempt |= is_lax;
         // A failover may lose the job, so the client submits it again.
-        if !self.health.store_forgets {
-            (task.accepted, task.changed) = (Some(now), now);
+        if self.health.store_forgets {
+            return self.findings.skip(Excuse::AcceptedInFault);
         }
+        (task.accepted, task.changed) = (Some(now), now);
     }
 
     /// The operator sends a command, for the first time or again.
@@ -496,6 +548,9 @@ impl Model {
         // If both sides have started the name, the command may have reached the run that loses.
         let is_doubtful = takes_back || answer.is_err() || task.is_exempt;
         if health.store_forgets || (health.is_partitioned && is_doubtful) {
+            if answer.is_ok() {
+                self.findings.skip(Excuse::AcceptedInFault);
+            }
             return;
         }
         task.changed = now;
@@ -515,8 +570,8 @@ impl Model {
             (Command::Retry, Err(HandleError::Gone | HandleError::Unknown)) if is_calm => {
                 let failed = task.gave_up.unwrap_or(task.unstarted_at);
                 let is_expired = failed + self.cluster.failure_retention <= now;
-                let is_gone = is_expired || task.may_have_lost_row();
-                self.findings.check(Invariant::W8, name, is_gone, || {
+                let excuse = task.lost_row_excuse();
+                self.findings.check_unless(excuse, Invariant::W8, name, is_expired, || {
                     format!("cannot be retried within its retention: {answer:?}")
                 });
                 (task.commanded, task.retries) = (None, u32::MAX);
@@ -543,6 +598,7 @@ impl Model {
         let is_unknown = matches!(info, Err(HandleError::Unknown));
         let is_lost = |task: &Facts| task.may_be_lost && task.first_step.is_none();
         if is_unknown && self.tasks.get(name).is_some_and(is_lost) {
+            self.findings.tolerate(Excuse::RunLostInFailover);
             self.tasks.remove(name);
             return false;
         }

@@ -7,7 +7,7 @@ use handover::{ChildError, Cx, Error, Result, Retry, Step, Task};
 use tokio::time::sleep;
 
 use super::facts::{Activity, Exit};
-use super::model::Visit;
+use super::model::{Attempt, Visit};
 use super::plan::{Action, Reply, Script};
 use super::{Workload, fan_out};
 use crate::observer::Life;
@@ -94,7 +94,7 @@ impl<'a> OpenStep<'a> {
         script: &Script,
         position: usize,
     ) -> Self {
-        let visit = workload.model().step_begins(cx, life, script, position);
+        let visit = workload.model().step_begins(&Attempt::of(cx), life, script, position);
         let exit = Exit::Dropped { is_last_attempt: cx.attempt() >= ATTEMPTS };
         Self { workload, life, name: cx.name().to_owned(), visit, is_throttled: false, exit }
     }

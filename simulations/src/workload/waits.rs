@@ -8,7 +8,7 @@ use super::model::Model;
 use super::script::STEP_TIMEOUT;
 use super::{GOSSIP, PATIENCE, SECOND};
 use crate::fabric::{Nanos, nanos};
-use crate::verdict::{Invariant, seconds};
+use crate::verdict::{Excuse, Invariant, seconds};
 
 /// For how long conditions have held without a break, as seen once a second while all was calm.
 #[derive(Clone, Debug, Default)]
@@ -246,6 +246,10 @@ impl Model {
         self.check_rooms_closed();
         for (name, task) in &self.tasks {
             let (is_settled, phase) = (self.is_settled(task), task.phase(self.now()));
+            if task.may_be_lost_asleep(&phase) {
+                self.findings.tolerate(Excuse::RunLostInFailover);
+                continue;
+            }
             self.findings.check(Invariant::W1, name, is_settled, || {
                 format!(
                     "has not ended: {phase:?}, {:?}, `why` says {:?}",

@@ -6,6 +6,8 @@
 
 mod plan;
 mod promises;
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};

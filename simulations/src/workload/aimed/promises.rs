@@ -6,7 +6,7 @@ use super::plan::{Order, Probe, Probes, Route};
 use super::{Answer, Verb};
 use crate::fabric::Nanos;
 use crate::observer::Life;
-use crate::verdict::{Invariant, seconds};
+use crate::verdict::{Excuse, Invariant, seconds};
 use crate::workload::model::{Model, is_lost_request};
 use crate::workload::{PATIENCE, SECOND};
 
@@ -30,6 +30,8 @@ pub(super) struct Facts {
     stopped: Option<(Verb, Nanos)>,
     /// That command was given by filter, so its owner learns of it only from the store.
     awaits_poll: bool,
+    /// An outage of the store has kept that command from its owner until then.
+    postponed: Option<Nanos>,
     /// A pause or a cancellation was sent, and has neither been refused nor taken back.
     may_be_stopped: bool,
     /// A call has had an unknown outcome, so it may take effect at any time.
@@ -49,6 +51,10 @@ impl Facts {
             Verb::Resume => self.stopped = None,
             Verb::Enqueue | Verb::Signal | Verb::Look => {}
         }
+    }
+
+    fn start_excuse(&self) -> Option<Excuse> {
+        Excuse::StartedInFault.when(self.is_exempt)
     }
 
     fn unread_since(&self) -> Option<Nanos> {
@@ -85,10 +91,16 @@ impl Probes {
 impl Model {
     pub(super) fn probe_steps(&mut self, name: &str, position: u32) {
         let now = self.now();
-        let stopped = self.probes.all.get(name).filter(|it| !it.facts.is_exempt);
-        if let Some((verb, at)) = stopped.and_then(|probe| probe.facts.stopped) {
+        if let Some(Probe { facts, .. }) = self.probes.all.get(name)
+            && let Some((verb, at)) = facts.stopped
+        {
             let is_late = self.must_have_stopped(at);
-            self.findings.check(Invariant::W8, name, !is_late, || {
+            let is_postponed = facts.postponed.is_some_and(|at| !self.must_have_stopped(at));
+            let excuse = facts
+                .start_excuse()
+                .or(self.copy_excuse())
+                .or(Excuse::CommandAwaitsStore.when(is_postponed));
+            self.findings.check_unless(excuse, Invariant::W8, name, !is_late, || {
                 format!("begins a step, although {verb:?} was accepted at {}", seconds(at))
             });
         }
@@ -99,14 +111,15 @@ impl Model {
     }
 
     pub(super) fn probe_has_stepped(&mut self, name: &str, position: u32, has_read: bool) {
-        let (now, is_partitioned) = (self.now(), self.health.is_partitioned);
+        let (now, copy_excuse) = (self.now(), self.copy_excuse());
         let Some(Probe { naps, facts, .. }) = self.probes.all.get_mut(name) else { return };
         (facts.due, facts.owed) = (now + naps.seconds * SECOND, None);
         facts.has_read |= has_read;
         facts.is_done |= position >= naps.count;
-        if position >= naps.count && !is_partitioned && !facts.is_exempt {
+        if position >= naps.count {
             let unread = facts.unread_since().filter(|at| at + DELIVERY < now);
-            self.findings.check(Invariant::W8, name, unread.is_none(), || {
+            let excuse = facts.start_excuse().or(copy_excuse);
+            self.findings.check_unless(excuse, Invariant::W8, name, unread.is_none(), || {
                 format!("ends without the signal that was accepted at {:?}", unread.map(seconds))
             });
         }
@@ -133,10 +146,18 @@ impl Model {
             (Verb::Look, Answer::Ended) => true,
             (Verb::Look, _) => return,
             (_, Answer::Unknown) => return facts.has_doubt |= verb != Verb::Enqueue,
-            _ if is_lax => return facts.has_doubt = true,
+            _ if is_lax => {
+                facts.has_doubt = true;
+                let is_ok = matches!(answer, Answer::Accepted | Answer::Changed(_));
+                return self.findings.skip(if is_ok {
+                    Excuse::AcceptedInFault
+                } else {
+                    Excuse::NotCalm
+                });
+            }
             // A pause from an outage may be only in the gossip of the other side, and not in the row.
             (Verb::Resume, Answer::Changed(0)) if health.is_partitioned && !facts.awaits_poll => {
-                return;
+                return self.findings.skip(Excuse::AcceptedInFault);
             }
             // Without a store, a filter pauses only tasks that have started.
             (Verb::Pause, Answer::Changed(0)) => had_started || self.cluster.has_store,
@@ -145,8 +166,9 @@ impl Model {
             (Verb::Pause, Answer::Refused(_)) if !had_started => false,
             (_, Answer::Refused(_) | Answer::Ended) => {
                 let is_lost = matches!(answer, Answer::Refused(why) if is_lost_request(why));
-                let is_excused = is_lost || !health.is_calm_since(sent.saturating_sub(PATIENCE));
-                return self.findings.check(Invariant::W8, name, is_excused, || {
+                let is_calm = health.is_calm_since(sent.saturating_sub(PATIENCE));
+                let excuse = Excuse::LostRequest.when(is_lost).or(Excuse::NotCalm.when(!is_calm));
+                return self.findings.check_unless(excuse, Invariant::W8, name, false, || {
                     format!("is under way, and {verb:?} by {route:?} gets {answer:?}")
                 });
             }
@@ -156,7 +178,7 @@ impl Model {
         match verb {
             Verb::Enqueue => facts.accepted = true,
             Verb::Pause | Verb::Cancel if is_accepted => {
-                facts.stopped = Some((verb, now));
+                (facts.stopped, facts.postponed) = (Some((verb, now)), None);
                 facts.awaits_poll = route == Route::Filter && self.cluster.has_store;
             }
             Verb::Pause if !facts.has_doubt => {
@@ -197,6 +219,7 @@ impl Model {
             // A pause whose call timed out may have come after the resume.
             if !is_in_time && probe.orders.is_empty() && std::mem::take(&mut probe.facts.has_doubt)
             {
+                self.findings.tolerate(Excuse::LatePause);
                 probe.resume_again();
                 probe.facts.owed = None;
                 continue;
@@ -211,9 +234,10 @@ impl Model {
     fn postpone_polls(&mut self) {
         let now = self.now();
         let facts = self.probes.all.values_mut().map(|probe| &mut probe.facts);
-        for (_, at) in facts.filter(|it| it.awaits_poll).filter_map(|it| it.stopped.as_mut()) {
-            if now <= *at + DELIVERY {
-                *at = now;
+        for facts in facts.filter(|it| it.awaits_poll) {
+            if facts.stopped.is_some_and(|(_, at)| now <= facts.postponed.unwrap_or(at) + DELIVERY)
+            {
+                facts.postponed = Some(now);
             }
         }
     }
@@ -221,6 +245,10 @@ impl Model {
     /// At the end of the run.
     pub(in crate::workload) fn check_probes_settled(&mut self) {
         for (name, probe) in &self.probes.all {
+            if probe.facts.is_exempt && probe.is_settled() {
+                self.findings.skip(Excuse::StartedInFault);
+                continue;
+            }
             self.findings.check(Invariant::W1, name, probe.is_settled(), || {
                 format!("has not ended: {probe:?}")
             });

@@ -9,8 +9,9 @@ use super::kinds::Event;
 use super::{Faults, Periods, Room};
 use crate::fabric::Nanos;
 use crate::observer::Life;
-use crate::verdict::{Invariant, seconds};
-use crate::workload::model::{Findings, Model};
+use crate::verdict::{Excuse, Invariant, seconds};
+use crate::workload::findings::Findings;
+use crate::workload::model::Model;
 
 /// A subscriber that outlives its connections, as a browser does.
 #[derive(Debug, Default)]
@@ -66,13 +67,14 @@ impl Room {
     pub(super) fn check_pending_events(&self, name: &str, faults: &Faults, found: &mut Findings) {
         let now = found.now;
         let Some((entry, at)) = self.answers().max_by_key(|(_, at)| *at) else { return };
-        if !faults.is_overdue(at, now) || faults.lax.overlap(self.entries[entry].at, at) {
+        if !faults.is_overdue(at, now) {
             return;
         }
+        let excuse = Excuse::DiscardedState.when(faults.lax.overlap(self.entries[entry].at, at));
         let (count, has_closed) = (self.state_at(entry).len() as u64, self.last_entry().is_some());
         for (number, follower) in self.followers.iter().enumerate() {
             let is_current = follower.number().is_none_or(|it| it >= count) && !has_closed;
-            found.check(Invariant::W2, name, is_current || follower.has_ended, || {
+            found.check_unless(excuse, Invariant::W2, name, is_current || follower.has_ended, || {
                 let (position, at) = (follower.position, seconds(at));
                 format!("has left the follower {number} at {position:?}, behind the event {count} of {at}")
             });
@@ -88,13 +90,12 @@ impl Room {
         found: &mut Findings,
     ) {
         // Each side of a partition may have ended the room, with a state of its own.
-        if self.closing_since().is_some_and(|since| faults.lax.overlap(since, found.now)) {
-            return;
-        }
+        let is_lax = self.closing_since().is_some_and(|since| faults.lax.overlap(since, found.now));
+        let excuse = Excuse::DiscardedState.when(is_lax);
         for (number, follower) in self.followers.iter().enumerate() {
             let kept = |event: u64| state.get(usize::try_from(event).ok()?.checked_sub(1)?);
             let wrong = follower.seen.iter().find(|(event, entry)| kept(**event) != Some(entry));
-            found.check(Invariant::W11, name, wrong.is_none(), || {
+            found.check_unless(excuse, Invariant::W11, name, wrong.is_none(), || {
                 format!("has left the follower {number} with the rolled back event {wrong:?}")
             });
             let is_owed = |entry: usize| follower.complete_from < Some(self.entries[entry].at);
@@ -102,7 +103,7 @@ impl Room {
                 is_owed(**entry) && !follower.seen.contains_key(event)
             };
             let missed = (1..).zip(state).find(is_missed);
-            found.check(Invariant::W11, name, missed.is_none(), || {
+            found.check_unless(excuse, Invariant::W11, name, missed.is_none(), || {
                 format!("has ended, and the follower {number} has missed the event {missed:?}")
             });
         }
@@ -136,9 +137,11 @@ impl Model {
             (follower.position, follower.complete_from, follower.heard) =
                 (position, Some(now), now);
         }
-        let is_excused = self.rooms.leaving.contains(by)
-            || self.rooms.faults.unclean.overlap(follower.connected, now);
-        self.findings.check(Invariant::W11, name, answer.is_ok() || is_excused, || {
+        let is_unclean = self.rooms.faults.unclean.overlap(follower.connected, now);
+        let excuse = Excuse::NodeCloses
+            .when(self.rooms.leaving.contains(by))
+            .or(Excuse::NotCalm.when(is_unclean));
+        self.findings.check_unless(excuse, Invariant::W11, name, answer.is_ok(), || {
             format!("refuses the follower {number} on {by} with {answer:?}")
         });
     }
@@ -159,15 +162,16 @@ impl Model {
         let is_lax = since_heard(&faults.lax);
         // Only the loss of a saved state takes back a saved event.
         let may_lose_saved = since_heard(&faults.split) || since_heard(&faults.failover);
-        let (is_right, what) = match update {
+        let (is_right, excuse, what) = match update {
             Update::Event { position, event: (entry, _) } => {
                 let is_next = follower.number().is_none_or(|last| position.number() == last + 1);
                 let is_new = follower.seen.insert(position.number(), *entry).is_none();
-                (is_new && is_next, format!("the entry {entry} at {position}"))
+                (is_new && is_next, None, format!("the entry {entry} at {position}"))
             }
             Update::RolledBack { to } => {
                 follower.seen.retain(|event, _| *event <= to.number());
-                (may_lose_saved || !follower.is_saved_only, format!("a rollback to {to}"))
+                let excuse = Excuse::DiscardedState.when(may_lose_saved && follower.is_saved_only);
+                (!follower.is_saved_only, excuse, format!("a rollback to {to}"))
             }
             // No room outgrows the backlog. But a second run has a backlog of its own, and after the
             // end only the last owner has it.
@@ -175,15 +179,17 @@ impl Model {
                 follower.seen.clear();
                 follower.complete_from = Some(now);
                 let is_gone = closing.is_some_and(|since| faults.disturbed.overlap(since, now));
-                (is_lax || is_gone, format!("a lag of {missed:?}"))
+                let excuse =
+                    Excuse::DiscardedState.when(is_lax).or(Excuse::RoomHasEnded.when(is_gone));
+                (false, excuse, format!("a lag of {missed:?}"))
             }
-            other => (false, format!("{other:?}")),
+            other => (false, None, format!("{other:?}")),
         };
         tracing::debug!(target: "simulations::workload", name, follower = number, what, "follows");
         let last = std::mem::replace(&mut follower.position, position);
         let sort = if follower.is_saved_only { "saved events" } else { "all events" };
         follower.heard = now;
-        self.findings.check(Invariant::W11, name, is_right, || {
+        self.findings.check_unless(excuse, Invariant::W11, name, is_right, || {
             format!("gives the follower {number} of {sort} {what} after {last:?}")
         });
     }

@@ -28,7 +28,7 @@ use super::model::Model;
 use super::{PATIENCE, SECOND};
 use crate::fabric::Nanos;
 use crate::observer::Life;
-use crate::verdict::Invariant;
+use crate::verdict::{Excuse, Invariant};
 
 #[derive(Debug, Default)]
 pub(super) struct Rooms {
@@ -112,8 +112,14 @@ impl Periods {
 impl Faults {
     /// Whether the library has had its time for what it has owed since then.
     fn is_overdue(&self, since: Nanos, now: Nanos) -> bool {
-        let is_slow = |it: &Periods| it.overlap(now - PATIENCE, now);
-        since + PATIENCE <= now && !is_slow(&self.disturbed) && !is_slow(&self.full)
+        since + PATIENCE <= now && self.delay_excuse(now).is_none()
+    }
+
+    fn delay_excuse(&self, now: Nanos) -> Option<Excuse> {
+        let is_slow = |it: &Periods| it.overlap(now.saturating_sub(PATIENCE), now);
+        Excuse::NotCalm
+            .when(is_slow(&self.disturbed))
+            .or(Excuse::NodeFull.when(is_slow(&self.full)))
     }
 }
 

@@ -5,9 +5,10 @@ use handover::MailError;
 use super::{Faults, Room};
 use crate::fabric::Nanos;
 use crate::observer::Life;
-use crate::verdict::{Invariant, seconds};
-use crate::workload::model::{Findings, Model};
-use crate::workload::{GOSSIP, SECOND};
+use crate::verdict::{Excuse, Invariant, seconds};
+use crate::workload::findings::Findings;
+use crate::workload::model::Model;
+use crate::workload::{GOSSIP, PATIENCE, SECOND};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Sort {
@@ -129,7 +130,8 @@ impl Room {
         let now = found.now;
         for (number, write) in self.writes.iter().enumerate() {
             let Some(since) = write.owed(faults, now) else { continue };
-            found.check(Invariant::W2, name, !faults.is_overdue(since, now), || {
+            let excuse = faults.delay_excuse(now);
+            found.check_unless(excuse, Invariant::W2, name, now < since + PATIENCE, || {
                 format!("has not served the write {number} of {}: {write:?}", seconds(since))
             });
         }
@@ -150,43 +152,50 @@ impl Room {
         });
         for (number, write) in self.writes.iter().enumerate() {
             for &(entry, at) in &write.answers {
-                let is_kept = state.contains(&entry) || self.may_lose(entry, at, state, faults);
-                found.check(Invariant::W10, name, is_kept, || {
+                let excuse = self.loss_excuse(entry, at, state, faults);
+                found.check_unless(excuse, Invariant::W10, name, state.contains(&entry), || {
                     let (at, entry) = (seconds(at), (entry, &self.entries[entry]));
                     format!("has lost the write {number}, acknowledged at {at} as {entry:?}")
                 });
             }
-            if !write.is_promised_cast(faults, found.now) || self.has_failed(number) {
+            if write.accepted.is_none() || self.has_failed(number) {
                 continue;
             }
-            found.check(Invariant::W10, name, place(number).is_some(), || {
+            let excuse = Excuse::CastInFault.when(!write.is_promised_cast(faults, found.now));
+            found.check_unless(excuse, Invariant::W10, name, place(number).is_some(), || {
                 format!("has lost the cast {number}: {write:?}")
             });
             let now = found.now;
             let before = write.follows.filter(|it| self.writes[*it].is_promised_cast(faults, now));
             if let Some((earlier, own)) = before.and_then(place).zip(place(number)) {
-                found.check(Invariant::W10, name, earlier < own, || {
+                found.check_unless(excuse, Invariant::W10, name, earlier < own, || {
                     format!("has read the cast {number} before the cast {before:?}")
                 });
             }
         }
     }
 
-    /// Whether a fault excuses that the final state lacks an entry which was acknowledged at this time.
+    /// The fault that excuses that the final state lacks an entry which was acknowledged at this time.
     ///
     /// A failover does. A partition without a store does only if the other side has had a rival: a
     /// second run, or a copy on another node that has handled a write of its own after the fork. A
     /// stall excuses only the former: an owner that wakes after a takeover must acknowledge nothing.
-    fn may_lose(&self, entry: usize, at: Nanos, state: &[usize], faults: &Faults) -> bool {
+    fn loss_excuse(
+        &self,
+        entry: usize,
+        at: Nanos,
+        state: &[usize],
+        faults: &Faults,
+    ) -> Option<Excuse> {
         let (lost, made) = (self.state_at(entry), self.entries[entry].at);
-        let Some((own, rival)) = lost.iter().zip(state).find(|(own, kept)| own != kept) else {
-            return false;
-        };
+        let (own, rival) = lost.iter().zip(state).find(|(own, kept)| own != kept)?;
         let (own, rival) = (&self.entries[*own], &self.entries[*rival]);
         let is_concurrent = rival.at <= at || faults.split.overlap(rival.at, rival.at);
-        faults.failover.overlap(made, at)
-            || (own.run != rival.run && faults.lax.overlap(made, at))
-            || (own.by != rival.by && is_concurrent && faults.split.overlap(made, at))
+        let has_rival = (own.run != rival.run && faults.lax.overlap(made, at))
+            || (own.by != rival.by && is_concurrent && faults.split.overlap(made, at));
+        Excuse::WriteLostInFailover
+            .when(faults.failover.overlap(made, at))
+            .or(Excuse::WriteLostToRival.when(has_rival))
     }
 }
 
@@ -216,15 +225,15 @@ impl Model {
         let may_be_cut_off = was_remote && self.health.is_partitioned;
         let write = &mut room.writes[number];
         write.caller = None;
-        let is_right = match answer {
+        let (is_right, excuse) = match answer {
             Ok(entry) => {
                 write.answers.push((*entry, now));
                 if std::mem::take(&mut write.repeats) {
                     write.repeat(now + 2 * SECOND);
                 }
-                room.entries.get(*entry).is_some_and(|it| it.write == number)
+                (room.entries.get(*entry).is_some_and(|it| it.write == number), None)
             }
-            Err(MailError::Ended { .. }) if has_failed => true,
+            Err(MailError::Ended { .. }) if has_failed => (true, None),
             Err(_) => {
                 // Keys end with the run. Only its last node keeps the last answers.
                 let is_repeat = write.sent.is_some_and(|(first, last)| first < last);
@@ -234,10 +243,13 @@ impl Model {
                 if !has_ended {
                     write.repeat(now + SECOND);
                 }
-                is_leaving || has_ended
+                (
+                    false,
+                    Excuse::NodeCloses.when(is_leaving).or(Excuse::RoomHasEnded.when(has_ended)),
+                )
             }
         };
-        self.findings.check(Invariant::W10, name, is_right, || {
+        self.findings.check_unless(excuse, Invariant::W10, name, is_right, || {
             format!("answers the call {number} of {by} with {answer:?}")
         });
     }
@@ -259,10 +271,11 @@ impl Model {
             room.last_casts.insert(by.clone(), number);
         }
         let sent = write.sent.map_or(now, |(at, _)| at);
-        let is_excused = self.rooms.leaving.contains(by)
-            || faults.unclean.overlap(sent, now)
-            || faults.full.overlap(sent, now);
-        self.findings.check(Invariant::W10, name, answer.is_ok() || is_excused, || {
+        let excuse = Excuse::NodeCloses
+            .when(self.rooms.leaving.contains(by))
+            .or(Excuse::CastInFault.when(faults.unclean.overlap(sent, now)))
+            .or(Excuse::NodeFull.when(faults.full.overlap(sent, now)));
+        self.findings.check_unless(excuse, Invariant::W10, name, answer.is_ok(), || {
             format!("refuses the cast {number} of {by} with {answer:?}")
         });
     }

@@ -8,7 +8,7 @@ use uuid::Uuid;
 use super::flows::{BAD_SEAT, SEAT_ATTEMPTS};
 use super::plan::{Obstacle, Saga};
 use crate::fabric::Nanos;
-use crate::verdict::Invariant;
+use crate::verdict::{Excuse, Invariant};
 use crate::workload::SECOND;
 use crate::workload::facts::parent_of;
 use crate::workload::model::{Doubt, Model};
@@ -69,6 +69,11 @@ impl Bookings {
         self.booked.iter().filter(move |(key, it)| is_standing(*key, it.1)).map(|(_, it)| it.0)
     }
 
+    /// Whether every booking is released, also those of a copy that may have been discarded.
+    pub(super) fn are_released(&self) -> bool {
+        self.booked.keys().all(|key| self.released.contains(key))
+    }
+
     pub(super) fn has(&self, item: Item) -> bool {
         self.booked.values().any(|it| it.0 == item)
     }
@@ -96,24 +101,29 @@ impl Model {
         self.note_brief_work(HOLDS_SLOT);
         let (name, now, doubt, health) = (saga_of(s.name()), self.now(), self.doubt(), self.health);
         let cancelled = self.sagas.0.get(name)?.facts.cancelled.filter(|_| !item.is_of_child());
+        let is_late = cancelled.is_some_and(|(at, _)| self.must_have_stopped(at));
         // A cancel by filter may reach the owner only through the store.
-        let is_late = cancelled.is_some_and(|(at, is_by_filter)| {
-            self.must_have_stopped(at) && (!is_by_filter || health.is_calm_since(at))
-        });
+        let awaits_store =
+            cancelled.is_some_and(|(at, is_by_filter)| is_by_filter && !health.is_calm_since(at));
+        let excuse = self.copy_excuse().or(Excuse::CommandAwaitsStore.when(awaits_store));
         let Saga { plan, facts, bookings } = self.sagas.0.get_mut(name)?;
         let obstacle = plan.args.obstacle.filter(|it| *it != Obstacle::Outage || !facts.is_fixed);
         if facts.is_exempt {
+            self.findings.skip(Excuse::StartedInFault);
             return obstacle;
         }
         facts.first_step.get_or_insert(now);
         facts.owed = None;
         let findings = &mut self.findings;
-        findings
-            .check(Invariant::W8, name, !is_late, || format!("books {item:?} after its cancel"));
+        findings.check_unless(excuse, Invariant::W8, name, !is_late, || {
+            format!("books {item:?} after its cancel")
+        });
         let has_key = bookings.is_own_key(s.key(), (s.run().uuid, item, false));
         findings
             .check(Invariant::W4, name, has_key, || format!("has no key of its own for {item:?}"));
-        if doubt == Doubt::None {
+        if let Some(excuse) = doubt.excuse() {
+            findings.skip(excuse);
+        } else {
             let is_undone = bookings.has_begun_undo() || bookings.released.contains(&s.key());
             findings.check(Invariant::W9, name, !is_undone && facts.end.is_none(), || {
                 format!("books {item:?} after the undos {:?}, or its end", bookings.undone)
@@ -129,9 +139,14 @@ impl Model {
             *count += 1;
             // A fault can lose the count of the last attempts.
             let attempt = if health.is_calm_since(*first) { *count } else { s.attempt() };
-            findings.check(Invariant::W7, name, attempt <= SEAT_ATTEMPTS, || {
-                format!("makes attempt {attempt} at an item that has {SEAT_ATTEMPTS}")
-            });
+            let excuse = Excuse::NotCalm.when(attempt <= SEAT_ATTEMPTS && *count > SEAT_ATTEMPTS);
+            findings.check_unless(
+                excuse,
+                Invariant::W7,
+                name,
+                attempt.max(*count) <= SEAT_ATTEMPTS,
+                || format!("makes attempt {attempt} at an item that has {SEAT_ATTEMPTS}"),
+            );
         }
         // The child may be that of a discarded copy.
         let has_lax_start =
@@ -145,8 +160,10 @@ impl Model {
         tracing::debug!(target: "simulations::workload", name = s.name(), ?item, attempt = s.attempt(), has_result = result.is_some(), "a saga undoes");
         self.note_brief_work(HOLDS_SLOT);
         let (name, doubt, run) = (saga_of(s.name()), self.doubt(), s.run().uuid);
-        let saga = self.sagas.0.get_mut(name).filter(|saga| !saga.facts.is_exempt);
-        let Some(Saga { facts, bookings, .. }) = saga else { return };
+        let Some(Saga { facts, bookings, .. }) = self.sagas.0.get_mut(name) else { return };
+        if facts.is_exempt {
+            return self.findings.skip(Excuse::StartedInFault);
+        }
         facts.owed = None;
         let findings = &mut self.findings;
         let has_keys = bookings.is_own_key(s.key(), (run, item, true))
@@ -155,7 +172,9 @@ impl Model {
         findings.check(Invariant::W4, name, has_keys, || {
             format!("undoes {item:?} with a wrong key, or a wrong result")
         });
-        if doubt == Doubt::None {
+        if let Some(excuse) = doubt.excuse() {
+            findings.skip(excuse);
+        } else {
             let later = bookings.standing().find(|other| other.is_called_after(item));
             findings.check(Invariant::W9, name, later.is_none(), || {
                 format!("undoes {item:?} before the later step {later:?}")

@@ -7,7 +7,7 @@ use super::bookings::Item;
 use super::flows::{OUTAGE, REFUSED, RUN_TIMEOUT, Ticket};
 use super::plan::{LONG_WAIT, Saga, Wait};
 use crate::fabric::{Nanos, nanos};
-use crate::verdict::{Invariant, seconds};
+use crate::verdict::{Excuse, Invariant, seconds};
 use crate::workload::model::{Doubt, Model};
 use crate::workload::{GOSSIP, PATIENCE, SECOND};
 
@@ -77,7 +77,10 @@ impl Model {
         let (now, doubt) = (self.now(), self.doubt().max(before));
         let Some(Saga { facts, .. }) = self.sagas.0.get_mut(name) else { return };
         match verb {
-            _ if doubt == Doubt::Lax => return facts.is_exempt |= verb == Verb::Enqueue,
+            _ if doubt == Doubt::Lax => {
+                facts.is_exempt |= verb == Verb::Enqueue;
+                return self.findings.skip(Excuse::AcceptedInFault);
+            }
             Verb::Enqueue => facts.is_accepted = true,
             Verb::Approve => facts.is_approved = true,
             Verb::Pause => {}
@@ -123,7 +126,9 @@ impl Model {
             });
         } else {
             let standing = Vec::from_iter(bookings.standing());
-            findings.check(Invariant::W9, name, standing.is_empty(), || {
+            let is_undone = bookings.are_released();
+            let excuse = Excuse::DiscardedState.when(!is_undone && standing.is_empty());
+            findings.check_unless(excuse, Invariant::W9, name, is_undone, || {
                 format!("leaves {standing:?} booked, and has ended with {output:?}")
             });
         }
@@ -154,6 +159,10 @@ impl Model {
     /// At the end of the run.
     pub(in crate::workload) fn check_sagas_settled(&mut self) {
         for (name, Saga { facts, .. }) in &self.sagas.0 {
+            if facts.is_exempt {
+                self.findings.skip(Excuse::StartedInFault);
+                continue;
+            }
             self.findings.check(Invariant::W1, name, facts.is_settled(), || {
                 format!("has not ended: it {}", facts.why)
             });
