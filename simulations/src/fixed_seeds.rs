@@ -1,36 +1,56 @@
-//! The simulations that each change must pass. The seeds are fixed, so a failure is the change's own.
+//! The scenarios under fixed seeds, so that a failure is the change's own.
 //!
-//! As tests, they share one optimised build with the planted bugs.
+//! No seed stands for a particular bug: after most changes, the same seed draws another run.
 
 #![allow(clippy::unwrap_used)]
 
 use std::env;
+use std::io::{self, Write};
 use std::process::{Command, ExitCode};
 
 use crate::planted::tests::program;
-
-const SEEDS_THAT_FAILED: &[(&str, &[u64])] = &[
-    ("guarantee-firewall-one-node", &[222]),
-    ("guarantee-firewall:external", &[227]),
-    ("throttled-one", &[214]),
-    ("rooms", &[77005]),
-    ("rooms-store", &[90019, 650002, 731007]),
-    ("workload-store", &[9029, 9037, 90007, 90009, 991001, 991002]),
-    ("workload-partitions", &[8002, 8066, 8075, 8085, 9004, 88002, 88009, 90001, 90020]),
-    (
-        "workload-store-partitions",
-        &[
-            8002, 8040, 8048, 8072, 8089, 8091, 63004, 88003, 89007, 89018, 89028, 270110, 991001,
-            991011,
-        ],
-    ),
-];
 
 /// Runs a command of the program that must succeed, and returns its output.
 fn assert_passes(command: &str) -> String {
     let (output, code) = program(&command.split(' ').collect::<Vec<_>>());
     assert!(code == ExitCode::SUCCESS, "{output}`simulations {command}` failed");
+    print_excuses(&output);
     output
+}
+
+/// Writes past the test harness, which hides what a test prints if it passes.
+fn print_excuses(output: &str) {
+    let (mut stdout, mut scenario) = (io::stdout().lock(), "");
+    for line in output.lines() {
+        if line.starts_with("  excused") {
+            writeln!(stdout, "{scenario}{line}").unwrap();
+        } else if !line.starts_with(' ') {
+            scenario = line.split(' ').next().unwrap();
+        }
+    }
+}
+
+/// One test for each scenario that is short enough to run without optimisation.
+macro_rules! short_runs {
+    ($($name:ident: $arguments:literal,)*) => {$(
+        #[test]
+        #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: runs a simulation")]
+        fn $name() {
+            assert_passes(concat!("run ", $arguments, " --seeds 1..1"));
+        }
+    )*};
+}
+
+short_runs! {
+    short_partition_passes: "guarantee-split:available",
+    short_partition_with_a_quorum_passes: "guarantee-isolated:quorum",
+    short_partition_from_the_store_passes: "guarantee-isolated-without-store",
+    short_crash_passes: "guarantee-killed:available",
+    short_crash_with_a_store_passes: "guarantee-killed:external",
+    short_power_loss_passes: "guarantee-host-lost:lonely",
+    short_stall_passes: "guarantee-suspended:available",
+    short_deploy_passes: "guarantee-sigterm:available",
+    short_restart_from_disks_passes: "mass-restart --minutes 1",
 }
 
 #[test]
@@ -49,16 +69,6 @@ fn random_faults_pass_under_more_seeds() {
 #[ignore = "slow unless optimised: cargo test --profile checked --bin simulations -- --ignored"]
 fn workload_passes_with_enough_nodes_for_starts_to_ask_only_their_witnesses() {
     assert_passes("run workload --nodes 9 --seeds 1..1");
-}
-
-#[test]
-#[ignore = "slow unless optimised: cargo test --profile checked --bin simulations -- --ignored"]
-fn seeds_that_once_failed_pass() {
-    for (scenario, seeds) in SEEDS_THAT_FAILED {
-        for seed in *seeds {
-            assert_passes(&format!("replay {scenario} --seed {seed}"));
-        }
-    }
 }
 
 /// A second process has other addresses and other static values, which must not change a run.
