@@ -310,7 +310,7 @@ impl Log {
         for entry in (after + 1..=last).map_while(|number| self.get(number)) {
             match events.last_mut() {
                 Some(EraEvents(era, bodies)) if *era == entry.era => {
-                    bodies.push(entry.body.clone())
+                    bodies.push(entry.body.clone());
                 }
                 _ => events.push(EraEvents(entry.era, vec![entry.body.clone()])),
             }

@@ -245,6 +245,7 @@ impl Remote {
         });
         // ureq's default is aws-lc, which takes a minute to compile. The library needs ring anyway.
         // The call fails only if an earlier request has made it.
+        #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
         let _ = rustls::crypto::ring::default_provider().install_default();
         let config = Agent::config_builder()
             .user_agent(concat!("handover/", env!("CARGO_PKG_VERSION")))

@@ -44,7 +44,7 @@ pub fn today(name: &str) -> Build {
             let program = worker.with_file_name(format!("handover{EXE_SUFFIX}"));
             assert!(
                 program.exists(),
-                "`cargo test` or `cargo build --bin handover` must run first"
+                "`cargo test` or `cargo test --workspace --no-run` must run first"
             );
             program
         }
@@ -67,13 +67,13 @@ impl Release {
             "newest" => Ok(is_newest),
             "older" => Ok(!is_newest),
             "all" => Ok(true),
-commits => commits.split(',').try_fold(false, |is_named, commit| {
-    ensure!(
-        RELEASES.iter().any(|release| release.commit == commit),
-        "RELEASES has {commit:?}: give newest, older, all, or a list such as {THIRD},{FOURTH}"
-    );
-    Ok(is_named || commit == self.commit)
-}),
+            commits => commits.split(',').try_fold(false, |is_named, commit| {
+                ensure!(
+                    RELEASES.iter().any(|release| release.commit == commit),
+                    "RELEASES has {commit:?}: give newest, older, all, or a list of commits"
+                );
+                Ok(is_named || commit == self.commit)
+            }),
         }
     }
 
