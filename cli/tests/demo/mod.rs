@@ -1,5 +1,6 @@
 //! The three processes of the example `demo`, with a real Postgres or without.
 
+#[allow(dead_code, reason = "these tests use a part of it")]
 #[path = "../../../postgres/tests/support/mod.rs"]
 pub(crate) mod postgres;
 
@@ -20,7 +21,7 @@ pub(crate) struct Demo {
     /// The admin routers of `demo-1`, `demo-2` and `demo-3`, as in `http://127.0.0.1:7070`.
     pub(crate) urls: [String; 3],
     database: Option<postgres::Server>,
-    folder: TempDir,
+    _folder: TempDir,
 }
 
 impl Demo {
@@ -46,7 +47,7 @@ impl Demo {
         let mut parent = Guard::spawn(&mut command).unwrap();
         let line = parent.first_line().unwrap();
         let urls = serde_json::from_str(&line).expect("the demo starts");
-        let demo = Self { parent, urls, database, folder };
+        let demo = Self { parent, urls, database, _folder: folder };
         demo.wait_for("/api/overview", "three nodes answer", |it| {
             (0..3).all(|node| it["nodes"][node]["report"]["ready"] == true)
         });

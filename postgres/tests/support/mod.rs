@@ -143,8 +143,7 @@ impl Server {
         for server in [&mut *self, &mut new] {
             // The server is this process's child, so `pg_ctl` would wait for it in vain.
             server.run("pg_ctl", ["-D", "data", "-m", "fast", "-W", "stop"]);
-            server.process.as_mut().unwrap().wait().unwrap();
-            std::mem::forget(server.process.take());
+            server.process.take().unwrap().wait().unwrap();
         }
         let programs = find("postgres").parent().unwrap().display().to_string();
         let (old, port) = (self.path("data").display().to_string(), new.port.to_string());
