@@ -1,6 +1,6 @@
 //! A program written against the public API of the first release, which uses all of it.
 //!
-//! CONTRIBUTING.md promises that such a program compiles and works with every later release. `cargo test` builds this one
+//! CONTRIBUTING.md promises that such a program compiles and works with every later release. `cargo test --workspace` builds this one
 //! with today's build. The test `releases` builds and runs it with the first release too, so that nothing newer slips in.
 //!
 //! **Nobody changes this program to make a change of the API pass.** Where it no longer compiles, or a test here fails,

@@ -1,6 +1,6 @@
 //! A data directory that the first release has written, with a task in each state.
 //!
-//! `RELEASES=all RECORD=1 cargo test --test releases record` has made it, after which its process was killed.
+//! `RELEASES=all RECORD=1 cargo test --workspace --test releases record` has made it, after which its process was killed.
 
 use std::fs;
 use std::path::Path;

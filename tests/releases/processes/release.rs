@@ -42,10 +42,7 @@ pub fn today(name: &str) -> Build {
         "handover" => {
             let worker = Path::new(env!("CARGO_BIN_EXE_worker"));
             let program = worker.with_file_name(format!("handover{EXE_SUFFIX}"));
-            assert!(
-                program.exists(),
-                "`cargo test` or `cargo test --workspace --no-run` must run first"
-            );
+            assert!(program.exists(), "`cargo test --workspace --no-run` must run first");
             program
         }
         _ => example(name),

@@ -1,7 +1,7 @@
 //! A program written against the public API that 466079c added, in all four library crates.
 //! `tests/releases/api` has the API of 97261d2.
 //!
-//! `cargo test` builds this program with today's crates. The test `releases` builds and runs it with
+//! `cargo test --workspace` builds this program with today's crates. The test `releases` builds and runs it with
 //! 466079c too, so that nothing newer slips in.
 //!
 //! **Never change this program to make a change of the API pass.** If it fails to compile or a test
