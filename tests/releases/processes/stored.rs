@@ -79,13 +79,19 @@ pub async fn database_opens(release: &'static str, server: Server, today: Build)
     restore(release, &server).await;
     let workers = Workers::new(release, Some(server));
     if workers.has_fourth() {
-        fourth::assert_deltas(workers.database.as_ref().unwrap()).await;
+        let server = workers.database.as_ref().unwrap();
+        fourth::assert_deltas(server).await;
+        let quarantined = format!(
+            "select count(*) from handover.tasks \
+             where quarantine = 'crashes' and paused and crashed_revisions = array['{release}']"
+        );
+        assert_eq!(server.number(&quarantined).await, 1);
     }
     let mut node = workers.start("n2", &today, &[], &["--schedule"]).await;
     assert_resumes(&workers, &mut node, &format!("{release}/postgres"), &today).await;
     assert_output(&mut node, "from-sql", "today to today").await;
     if workers.has_third() {
-        third::finish_database(&mut node).await;
+        third::finish_database(&workers, &mut node).await;
     }
 }
 

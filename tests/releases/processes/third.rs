@@ -102,9 +102,11 @@ pub async fn fill_by_sql(server: &Server) {
 }
 
 /// Checks the tasks of [`fill_database`] and [`fill_by_sql`]. The gate must be open.
-pub async fn finish_database(node: &mut Talker) {
+pub async fn finish_database(workers: &Workers, node: &mut Talker) {
+    // Since 0.3.0, the row names the revisions that crashed, and another revision runs the task again.
+    let poison = if workers.has_fourth() { "failing" } else { "quarantined" };
     for (name, state) in
-        [("retrying", "failing"), ("quarantined", "quarantined"), ("cancelling", "cancelled")]
+        [("retrying", "failing"), ("quarantined", poison), ("cancelling", "cancelled")]
     {
         node.until(Work::State(name.into()), state).await;
     }
