@@ -77,6 +77,10 @@ pub async fn directory_opens(release: &'static str, today: Build) {
 
 pub async fn database_opens(release: &'static str, server: Server, today: Build) {
     restore(release, &server).await;
+    // A cancel in SQL keeps its row for a week, which must not count from the day of the recording.
+    let keep = "update handover.tasks set delete_after = now() + interval '7 days' \
+                where name = 'cancelling' and delete_after is not null";
+    server.execute(keep).await;
     let workers = Workers::new(release, Some(server));
     if workers.has_fourth() {
         let server = workers.database.as_ref().unwrap();
