@@ -1,6 +1,6 @@
 //! The tests of the program and of the admin page, in one program so that they compile and link once.
 //!
-//! Those that need Chromium or Prometheus are ignored, and `.ci/system-tests` runs them.
+//! Tests that need Chromium or Prometheus are ignored, and `.ci/system-tests` runs them.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 

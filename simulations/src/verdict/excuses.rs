@@ -42,7 +42,7 @@ impl fmt::Display for Excuse {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Excused {
     pub(crate) cases: u64,
-    /// Those in which the model saw the rule broken. In the others it held, or was not evaluated.
+    /// Cases in which the model saw the rule broken. In the others it held, or was not evaluated.
     pub(crate) broken: u64,
 }
 
