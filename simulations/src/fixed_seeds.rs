@@ -54,26 +54,26 @@ short_runs! {
 }
 
 #[test]
-#[ignore = "slow unless optimised: cargo test --profile checked -p simulations -- --ignored"]
+#[ignore = "slow unless optimised: .ci/full simulations"]
 fn every_scenario_passes() {
     assert_passes("run --seeds 1..2");
 }
 
 #[test]
-#[ignore = "slow unless optimised: cargo test --profile checked -p simulations -- --ignored"]
+#[ignore = "slow unless optimised: .ci/full simulations"]
 fn random_faults_pass_under_more_seeds() {
     assert_passes("run minutes --seeds 3..10");
 }
 
 #[test]
-#[ignore = "slow unless optimised: cargo test --profile checked -p simulations -- --ignored"]
+#[ignore = "slow unless optimised: .ci/full simulations"]
 fn workload_passes_with_enough_nodes_for_starts_to_ask_only_their_witnesses() {
     assert_passes("run workload --nodes 9 --seeds 1..1");
 }
 
 /// A second process has other addresses and other static values, which must not change a run.
 #[test]
-#[ignore = "slow unless optimised: cargo test --profile checked -p simulations -- --ignored"]
+#[ignore = "slow unless optimised: .ci/full simulations"]
 fn another_process_replays_the_same_events() {
     const IS_CHILD: &str = "SIMULATIONS_REPLAY_CHILD";
     // These have disks, drains, suspended machines, wrong clocks and forged packets.

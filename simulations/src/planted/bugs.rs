@@ -268,7 +268,7 @@ fn on_all_cores<T: Sync>(items: &[T], work: impl Fn(&T) + Sync) {
 }
 
 #[test]
-#[ignore = "slow unless optimised: cargo test --profile checked -p simulations -- --ignored"]
+#[ignore = "slow unless optimised: .ci/full simulations"]
 fn every_bug_is_caught_and_without_one_nothing_is() {
     let cases = cases();
     let (missed, tried) = (Mutex::new(Vec::new()), Mutex::new(BTreeSet::new()));

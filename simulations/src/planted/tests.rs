@@ -102,7 +102,7 @@ fn violated(text: &str, planted: Option<Planted>) -> Vec<Invariant> {
 }
 
 #[test]
-#[ignore = "slow unless optimised: cargo test --profile checked -p simulations -- --ignored"]
+#[ignore = "slow unless optimised: .ci/full simulations"]
 fn every_invariant_notices_the_fault_that_breaks_it() {
     use Invariant::{
         F6, G1, H3, H4Repeats, H4Skips, L4, L7, N1, R7, S3, S4, V1End, V1Output, V1Start, V2,
@@ -210,7 +210,7 @@ const ROOM_CASES: [Case; 10] = [
 ];
 
 #[test]
-#[ignore = "slow unless optimised: cargo test --profile checked -p simulations -- --ignored"]
+#[ignore = "slow unless optimised: .ci/full simulations"]
 fn each_rule_of_the_workload_notices_the_fault_that_breaks_it() {
     assert_noticed(&WORKLOAD_CASES, |planted| {
         // Without timeouts, steps that hang would soon hold all slots.
@@ -241,7 +241,7 @@ gossip_interval_ms = 1000
 ";
 
 #[test]
-#[ignore = "slow unless optimised: cargo test --profile checked -p simulations -- --ignored"]
+#[ignore = "slow unless optimised: .ci/full simulations"]
 fn each_rule_for_rooms_notices_the_fault_that_breaks_it() {
     const CRASHES: &str = "[[fault]]\nkind = 'crash'\nat = 60\nevery = 15\nlasts = 2\nnode = 'any'";
     assert_noticed(&ROOM_CASES, |planted| {

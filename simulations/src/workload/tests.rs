@@ -25,7 +25,7 @@ pub(super) struct History {
     fault: Happening,
 }
 
-fn node(number: u32) -> Life {
+pub(super) fn node(number: u32) -> Life {
     Life { host: format!("n{number}"), number: 0 }
 }
 

@@ -11,6 +11,8 @@ mod client;
 mod followers;
 mod kinds;
 mod plan;
+#[cfg(test)]
+mod tests;
 mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};
