@@ -2,6 +2,7 @@
 
 use std::sync::Mutex;
 
+use super::serving::plug::Plug;
 use super::stopping::cluster;
 use super::*;
 use crate::Retry;
@@ -320,4 +321,24 @@ async fn retry_by_filter_finishes_all_families() {
         }
         close([a, b, admin]).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn retry_is_not_accepted_by_a_node_that_has_missed_the_failure_and_cannot_ask_the_owner() {
+    let (world, plug) = (World::default(), Plug::default());
+    let a = ready(builder("a", Seeds::None, Arc::default()).task(Order(world.clone()))).await;
+    let admin = builder("admin", seeds_of(Some(&a)), Arc::default());
+    let admin = ready(admin.network(Arc::new(plug.clone()))).await;
+    let order = admin.run::<Order>("order", Plan::Plain).await.unwrap();
+    until("it runs", || order.state() == Some(TaskState::Running)).await;
+    plug.set_cut(true);
+    a.get::<Order>("order").output().await.unwrap_err();
+    world.fix();
+    assert_eq!(order.state(), Some(TaskState::Running));
+    assert_eq!(order.retry().await, Err(HandleError::TimedOut));
+
+    plug.set_cut(false);
+    until("the failure is known", || order.state() == Some(TaskState::Failed)).await;
+    order.retry().await.unwrap();
+    finishes(&admin, "order").await;
 }

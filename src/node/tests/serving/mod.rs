@@ -5,7 +5,7 @@ mod casts;
 mod events;
 mod idle;
 mod missed;
-mod plug;
+pub(super) mod plug;
 mod replaced;
 mod sizes;
 

@@ -12,14 +12,14 @@ use crate::node::tests::fencing::Cable;
 
 /// Datagrams and streams can be cut separately.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Plug {
+pub(crate) struct Plug {
     pub(super) datagrams: Cable,
     pub(super) has_no_streams: watch::Sender<bool>,
     stall: Arc<Notify>,
 }
 
 impl Plug {
-    pub(super) fn set_cut(&self, is_cut: bool) {
+    pub(crate) fn set_cut(&self, is_cut: bool) {
         self.datagrams.cut.store(is_cut, Ordering::Relaxed);
         self.has_no_streams.send_replace(is_cut);
     }
