@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::{Notify, Semaphore, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use self::ends::Ends;
@@ -34,6 +34,8 @@ use crate::rules::time::Time;
 
 /// A batch ends with so many writes, or once it has so many bytes.
 const BATCH: (usize, usize) = (256, 4 << 20);
+/// One poll and one announcement can be on their way at once.
+const SESSION_REQUESTS: u32 = 2;
 /// A call may take so long, and a second more for each mebibyte.
 const PATIENCE: Duration = Duration::from_secs(5);
 /// The time for a call whose failure keeps the node from starting.
@@ -72,6 +74,8 @@ pub(crate) struct Client {
     grace: Duration,
     queue: Mutex<Queue>,
     queued: Notify,
+    /// A permit for each poll or announcement on its way. Both record the session in the store.
+    session_requests: Semaphore,
     reads: Reads,
     ends: Ends,
     poll_claims: PollClaims,
@@ -158,6 +162,7 @@ impl Client {
             grace,
             queue,
             queued,
+            session_requests: Semaphore::new(SESSION_REQUESTS as usize),
             reads,
             ends,
             poll_claims: PollClaims::default(),
@@ -335,6 +340,25 @@ impl Client {
 
     /// `claims` is as in [`Ledger::assign_and_claim`].
     pub(crate) async fn poll(&self, poll: &Poll, claims: &[usize]) -> Result<Assigned, StoreError> {
+        let _permit = self.session_requests.acquire().await;
+        self.send_poll(poll, claims).await
+    }
+
+    /// Waits for the polls and announcements on their way, and holds back all later ones. A request
+    /// that was only dropped could reach the store after `end_session`, and record the session again.
+    pub(crate) async fn stop_polls(&self) {
+        if let Ok(permits) = self.session_requests.acquire_many(SESSION_REQUESTS).await {
+            permits.forget();
+        }
+    }
+
+    /// Removes this session from the store, which frees its runs. After a failure, other nodes do that.
+    pub(crate) async fn end_session(&self) {
+        let poll = Poll { evict: vec![self.session.clone()], ..Poll::default() };
+        let _ = self.send_poll(&poll, &[]).await;
+    }
+
+    async fn send_poll(&self, poll: &Poll, claims: &[usize]) -> Result<Assigned, StoreError> {
         let sent = self.clock.boot();
         let polled = match self.store.ledger() {
             Some(ledger) => {
@@ -369,6 +393,7 @@ impl Client {
         &self,
         address: SocketAddr,
     ) -> Result<Vec<Option<SocketAddr>>, StoreError> {
+        let _permit = self.session_requests.acquire().await;
         patiently(STARTING, self.store.announce(&self.session, address)).await
     }
 

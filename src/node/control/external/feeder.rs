@@ -316,7 +316,7 @@ impl Feeder {
                 has_tasks,
                 it.shutdown.draining.is_some(),
                 if may_review { it.take_relinked() } else { BTreeSet::new() },
-                it.external.as_mut().is_some_and(|it| std::mem::take(&mut it.has_lost_task)),
+                it.take_stopped_losers(),
             )
         };
         let (heard, silence_floor, older, known_dead, has_tasks, is_draining, relinked, has_lost) =

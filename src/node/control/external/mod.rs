@@ -23,11 +23,10 @@ use crate::node::shared::QUEUE;
 use crate::node::shared::board::Board;
 use crate::node::shared::command::Command;
 use crate::rules::claim::{Claim, Phase, Spec};
-use crate::rules::ids::{Kind, SessionId};
+use crate::rules::ids::{Kind, Name, SessionId};
 use crate::rules::io::{Cause, Origin};
 use crate::rules::machine::{MachineConfig, Own};
 use crate::rules::mode::Mode;
-use crate::store::Poll;
 use crate::store::client::{self, Client};
 use crate::task::Arrival;
 
@@ -44,8 +43,8 @@ pub(crate) struct Stored {
     ends_drain: bool,
     /// The peers whose links have come back since the feeder last reviewed claims.
     relinked: BTreeSet<SessionId>,
-    /// A task has lost to another claim since the last beat.
-    has_lost_task: bool,
+    /// The tasks that have lost to another claim. Each stays until the first beat after it has stopped.
+    losers: BTreeSet<Name>,
     /// Leads the answers of writes back to the control loop.
     commands: mpsc::WeakSender<Command>,
     feeder: AbortOnDropHandle<()>,
@@ -81,7 +80,7 @@ impl Stored {
             freed,
             ends_drain: false,
             relinked: BTreeSet::new(),
-            has_lost_task: false,
+            losers: BTreeSet::new(),
             commands,
             feeder: AbortOnDropHandle::new(tokio::spawn(feeder.run())),
             _reader: AbortOnDropHandle::new(tokio::spawn(async move { reader.read_all().await })),
@@ -92,15 +91,17 @@ impl Stored {
 
     /// Gives up all runs that this session keeps, so that the next node finds them at once.
     async fn leave(self, board: &Board) {
-        self.feeder.abort();
-        let poll = Poll { evict: vec![self.client.session.clone()], ..Poll::default() };
+        let end_session = async {
+            let _ = timeout(FAREWELL / 2, self.client.stop_polls()).await;
+            self.feeder.abort();
+            self.client.end_session().await;
+        };
         let flush = async {
             if self.client.has_ledger() {
                 board.samples.flush(&self.client).await;
             }
         };
-        let both = async { tokio::join!(self.client.poll(&poll, &[]), flush) };
-        let _ = timeout(FAREWELL, both).await;
+        let _ = timeout(FAREWELL, async { tokio::join!(end_session, flush) }).await;
     }
 }
 
@@ -143,9 +144,21 @@ impl Control {
         self.external.iter().for_each(|stored| stored.freed.notify_one());
     }
 
-    /// A task has stopped for another claim, whose node may never claim the row: it may have put the task to sleep.
-    pub(crate) fn tell_feeder_of_loss(&mut self) {
-        self.external.iter_mut().for_each(|stored| stored.has_lost_task = true);
+    /// A task stops for another claim, whose node may never claim the row: it may have put the task to sleep.
+    pub(crate) fn tell_feeder_of_loss(&mut self, name: &Name) {
+        if let Some(stored) = &mut self.external {
+            stored.losers.insert(name.clone());
+        }
+    }
+
+    /// Whether such a task has stopped since the last call.
+    fn take_stopped_losers(&mut self) -> bool {
+        let Some(Stored { losers, .. }) = &mut self.external else { return false };
+        let before = losers.len();
+        losers.retain(|name| {
+            self.machine.own(name).is_some_and(|it| it.claim().phase == Phase::Running)
+        });
+        losers.len() < before
     }
 
     /// The drain has nothing left to move. It ends now, or once the store has the last states.

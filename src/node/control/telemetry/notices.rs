@@ -108,11 +108,14 @@ impl Control {
             Notice::StepCut(cut) => self.on_step_cut(cut),
             Notice::Ended { name, phase } => {
                 if phase == Phase::Superseded {
-                    self.tell_feeder_of_loss();
+                    self.tell_feeder_of_loss(&name);
                 }
                 self.on_task_ended(name, &phase)
             }
             Notice::Conflict { name, kept, stopped } => {
+                if stopped == self.me {
+                    self.tell_feeder_of_loss(&name);
+                }
                 return self.on_conflict(name, kept, stopped);
             }
             Notice::Reconciled { name, branches, seq } => {

@@ -1,10 +1,12 @@
 //! One node's connection to the store, which a test can break.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures_util::FutureExt;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use uuid::Uuid;
@@ -25,6 +27,8 @@ pub(crate) struct Connection {
     pub(super) has_versions: bool,
     /// The time that the answer to a poll is on its way.
     pub(super) poll_delay: Duration,
+    /// The time that a heartbeat or an announcement is on its way. It arrives even if its caller gives up.
+    pub(super) session_delay: Duration,
     /// The time that a write is on its way.
     pub(super) write_delay: Duration,
     /// The number of claims that were written.
@@ -45,6 +49,7 @@ impl Connection {
             is_broken,
             has_versions: true,
             poll_delay,
+            session_delay: Duration::ZERO,
             write_delay,
             claims,
             loses_claim,
@@ -55,6 +60,13 @@ impl Connection {
 
     pub(crate) fn set_broken(&self, is_broken: bool) {
         self.is_broken.store(is_broken, Ordering::Relaxed);
+    }
+
+    async fn delayed<T: Send + 'static>(
+        &self,
+        request: impl Future<Output = T> + Send + 'static,
+    ) -> T {
+        tokio::spawn(sleep(self.session_delay).then(|()| request)).await.unwrap()
     }
 
     fn reach(&self) -> Result<&MemoryStore, StoreError> {
@@ -82,6 +94,15 @@ impl Store for Connection {
 
     async fn read(&self, name: &Name) -> Result<Option<Record>, StoreError> {
         self.reach()?.read(name).await
+    }
+
+    async fn announce(
+        &self,
+        session: &str,
+        _: SocketAddr,
+    ) -> Result<Vec<Option<SocketAddr>>, StoreError> {
+        // As in Postgres, an announcement records its session.
+        self.assign(session, &Poll { beat: true, ..Poll::default() }).await.map(|_| Vec::new())
     }
 
     fn wakes(&self) -> watch::Receiver<()> {
@@ -118,6 +139,10 @@ impl Ledger for Connection {
         poll: &Poll,
         claims: &[usize],
     ) -> Result<Assigned, StoreError> {
+        if poll.beat && !self.session_delay.is_zero() {
+            let (store, session, poll) = (self.store.clone(), session.to_owned(), poll.clone());
+            return self.delayed(async move { store.assign(&session, &poll).await }).await;
+        }
         let claims = if self.has_versions { claims } else { &[] };
         let assigned = self.reach()?.assign_and_claim(session, "", poll, claims).await?;
         if !self.poll_delay.is_zero() {

@@ -4,6 +4,7 @@ use super::connection::Connection;
 use super::*;
 use crate::link::LinkEvent;
 use crate::node::control::Control;
+use crate::rules::claim::{Claim, Phase};
 use crate::rules::io::Event;
 
 #[tokio::test(start_paused = true)]
@@ -211,6 +212,17 @@ async fn claim_that_gossip_never_retracts_delays_no_sleeper_and_no_later_run() {
 
 #[tokio::test(start_paused = true)]
 async fn woken_task_continues_soon_after_losing_to_the_claim_from_before_its_sleep() {
+    lose_to_stale_claim(|stale, woken| stale.run.number = woken.run.number + 1).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn woken_task_continues_soon_after_yielding_to_a_stale_claim_with_a_higher_epoch() {
+    lose_to_stale_claim(|stale, woken| (stale.run, stale.epoch) = (woken.run, woken.epoch.next()))
+        .await;
+}
+
+/// `raise` puts the claim from before a task's sleep above that of the woken task.
+async fn lose_to_stale_claim(raise: fn(&mut Claim, Entry)) {
     let shop = Shop::new();
     let a = shop.node("a", None).await;
     a.run::<Planned>("long", Plan { steps: 1, work_s: 3600, ..Plan::default() }).await.unwrap();
@@ -225,8 +237,8 @@ async fn woken_task_continues_soon_after_losing_to_the_claim_from_before_its_sle
     let b = shop.node("b", Some(&a)).await;
     until("it wakes", || shop.begun("t") == [0, 1]).await;
 
-    // As a partition heals, gossip shows that claim for a moment, with a higher number of the run.
-    claim.run.number = b.whereis("t").unwrap().run.number + 1;
+    // As a partition heals, gossip shows that claim for a moment.
+    raise(&mut claim, b.whereis("t").unwrap());
     for claim in [Some(claim), None] {
         let event = Event::Claims { of: a.session().clone(), changes: vec![(name.clone(), claim)] };
         b.local().read(|it| Control::behind(it).unwrap().feed(event)).await.unwrap();
@@ -330,4 +342,29 @@ async fn sleeper_that_a_deploy_has_moved_leaves_memory() {
 #[tokio::test(start_paused = true)]
 async fn sleeper_that_a_crash_has_moved_leaves_memory() {
     moved_sleeper_leaves_memory(true).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_reaches_a_sleeper_whose_only_copy_in_gossip_was_superseded() {
+    let shop = Shop::new();
+    let a = shop.node("a", None).await;
+    let plan = Plan { listens: true, work_s: 1, ..sleeper(3600) };
+    a.run::<Planned>("t", plan).await.unwrap();
+    let name = Name::new("t").unwrap();
+    let of = name.clone();
+    let claim = a.local().read(move |it| it.machine().own(&of).map(|own| own.claim().clone()));
+    let mut claim = claim.await.unwrap().unwrap();
+    shop.until_asleep("t").await;
+    sleep(Duration::from_secs(3)).await;
+    a.cordon().await.unwrap();
+    let b = shop.node("b", Some(&a)).await;
+    // A new node asks the store anyway, until it has seen that it has a link to every session.
+    sleep(Duration::from_secs(10)).await;
+
+    claim.phase = Phase::Superseded;
+    let event = Event::Claims { of: a.session().clone(), changes: vec![(name, Some(claim))] };
+    b.local().read(|it| Control::behind(it).unwrap().feed(event)).await.unwrap();
+    let task = b.get::<Planned>("t");
+    until("gossip shows only that copy", || task.state() == Some(TaskState::Superseded)).await;
+    assert_eq!(task.call::<(), u32>(SOON, ()).await.unwrap(), 1);
 }
