@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::{Notify, Semaphore, oneshot, watch};
+use tokio::sync::{Notify, Semaphore, SemaphorePermit, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use self::ends::Ends;
@@ -340,8 +340,12 @@ impl Client {
 
     /// `claims` is as in [`Ledger::assign_and_claim`].
     pub(crate) async fn poll(&self, poll: &Poll, claims: &[usize]) -> Result<Assigned, StoreError> {
-        let _permit = self.session_requests.acquire().await;
+        let _permit = self.session_permit().await?;
         self.send_poll(poll, claims).await
+    }
+
+    async fn session_permit(&self) -> Result<SemaphorePermit<'_>, StoreError> {
+        self.session_requests.acquire().await.map_err(|_| StoreError::new("the node has left"))
     }
 
     /// Waits for the polls and announcements on their way, and holds back all later ones. A request
@@ -353,7 +357,9 @@ impl Client {
     }
 
     /// Removes this session from the store, which frees its runs. After a failure, other nodes do that.
+    /// Later polls and announcements fail, also if the wait of `stop_polls` was given up.
     pub(crate) async fn end_session(&self) {
+        self.session_requests.close();
         let poll = Poll { evict: vec![self.session.clone()], ..Poll::default() };
         let _ = self.send_poll(&poll, &[]).await;
     }
@@ -393,7 +399,7 @@ impl Client {
         &self,
         address: SocketAddr,
     ) -> Result<Vec<Option<SocketAddr>>, StoreError> {
-        let _permit = self.session_requests.acquire().await;
+        let _permit = self.session_permit().await?;
         patiently(STARTING, self.store.announce(&self.session, address)).await
     }
 

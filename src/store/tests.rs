@@ -139,3 +139,14 @@ async fn sleep_that_reaches_the_store_late_ends_on_time() {
     let _ = tokio::time::timeout(Duration::from_secs(1), client.write_all()).await;
     assert_eq!(store.describe(&name).await.unwrap().unwrap().status, Status::Sleeping(due_ms));
 }
+
+#[tokio::test(start_paused = true)]
+async fn ended_session_sends_no_further_heartbeat() {
+    let (store, beat) = (MemoryStore::default(), Poll { beat: true, ..Poll::default() });
+    let me = (&session("a"), String::new());
+    let client = Client::new(Arc::new(store.clone()), me, Arc::new(SystemClock), Duration::MAX);
+    client.poll(&beat, &[]).await.unwrap();
+    client.end_session().await;
+    client.poll(&beat, &[]).await.unwrap_err();
+    assert_eq!(store.poll("next", &beat).await.unwrap().beats, [("next".to_owned(), 1)]);
+}
