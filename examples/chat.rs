@@ -1,8 +1,8 @@
 //! A chat between processes, which demonstrates names, groups and calls.
 //!
-//! `cargo run --example chat` starts three processes and plays a short conversation. To chat
-//! yourself, run `cargo run --example chat -- anna` in one terminal. In other terminals, pass the
-//! address that the first process prints: `cargo run --example chat -- ben 127.0.0.1:PORT`.
+//! `cargo run -p handover --example chat` starts three processes and plays a short conversation. To chat
+//! yourself, run `cargo run -p handover --example chat -- anna` in one terminal. In other terminals, pass the
+//! address that the first process prints: `cargo run -p handover --example chat -- ben 127.0.0.1:PORT`.
 
 use std::future::ready;
 use std::io::{BufRead, BufReader, Write};

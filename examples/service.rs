@@ -1,8 +1,8 @@
 //! An HTTP service whose long-running work survives its deploys and crashes.
 //!
 //! ```text
-//! HTTP=127.0.0.1:8001 GOSSIP=127.0.0.1:7001 cargo run --example service
-//! HTTP=127.0.0.1:8002 GOSSIP=127.0.0.1:7002 SEED=127.0.0.1:7001 cargo run --example service
+//! HTTP=127.0.0.1:8001 GOSSIP=127.0.0.1:7001 cargo run -p handover --example service
+//! HTTP=127.0.0.1:8002 GOSSIP=127.0.0.1:7002 SEED=127.0.0.1:7001 cargo run -p handover --example service
 //! curl -X POST 127.0.0.1:8001/count/sheep/600
 //! curl 127.0.0.1:8002/count/sheep
 //! ```

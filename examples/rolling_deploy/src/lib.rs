@@ -201,7 +201,9 @@ fn introduce(corpus: &Corpus, jobs: &Jobs, plan: &Plan) {
         plan.at_least_ms / 1000
     );
     if cfg!(debug_assertions) {
-        println!("build      not optimised: with `cargo run --release`, the gaps are much shorter");
+        println!(
+            "build      not optimised: with `cargo run --release -p rolling_deploy`, the gaps are much shorter"
+        );
     }
     println!();
 }
