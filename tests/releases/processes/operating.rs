@@ -373,8 +373,25 @@ fn with_histograms(metrics: &str) -> String {
 }
 
 pub async fn replay(release: &'static str, worker: Build, program: PathBuf) {
+    let mut differences = Vec::new();
+    while let Err(difference) = try_replay(release, &worker, &program).await {
+        differences.push(difference);
+        assert!(differences.len() < 3, "{}", differences.join("\n"));
+    }
+}
+
+/// Whether an answer shows a flow in the moment after it has resumed, when it has no timeline yet.
+fn precedes_timeline(released: &Value, today: &Value) -> bool {
+    let [released, today] = [released, today].map(|json| json.get(0).unwrap_or(json));
+    let [released, today] = [released, today].map(|json| json.get("task").unwrap_or(json));
+    released["timeline"].is_object() && today["timeline"].is_null() && today["state"] == "running"
+}
+
+/// Returns the difference if a command's answer has met that moment, because only a new session can
+/// repeat a command. Panics at any other difference.
+async fn try_replay(release: &'static str, worker: &Build, program: &Path) -> Result<(), String> {
     let recorded = |file| fixtures::read(&format!("{release}/operating/{file}"));
-    let mut session = Session::start(release, &worker, &program).await;
+    let mut session = Session::start(release, worker, program).await;
     // A step of `flow/signal` fails with its worker's revision, which the timeline shows.
     let [then, now] = [release, worker.revision].map(|it| format!(r#""error":"{it}""#));
     for line in recorded("session.jsonl").replace(&then, &now).lines() {
@@ -385,11 +402,15 @@ pub async fn replay(release: &'static str, worker: Build, program: PathBuf) {
                 true => how.covers("", &released.json, &today.json),
                 false => Err(format!("the code was {}", released.code)),
             };
-            verdict.map_err(|difference| format!("{difference}\ntoday: {}", lines([today])))
+            let is_early = precedes_timeline(&released.json, &today.json);
+            (verdict.map_err(|it| format!("{it}\ntoday: {}", lines([today]))), is_early)
         };
         match released.step.starts_with('!') {
-            true => compare(Match::Changing).await.unwrap(),
-            false => eventually(async || compare(Match::Settled).await).await,
+            true => match compare(Match::Changing).await {
+                (verdict, true) => verdict?,
+                (verdict, false) => verdict.unwrap(),
+            },
+            false => eventually(async || compare(Match::Settled).await.0).await,
         }
     }
     let released = match worker.revision {
@@ -404,4 +425,5 @@ pub async fn replay(release: &'static str, worker: Build, program: PathBuf) {
     .await;
     let released = json_lines(recorded("events.jsonl").lines());
     eventually(async || Match::Changing.covers("events", &released, &session.events())).await;
+    Ok(())
 }
