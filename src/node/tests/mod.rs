@@ -34,6 +34,8 @@ use crate::test_support::{MemoryNetwork, TokioClock};
 mod backoff;
 mod blocking;
 mod changed_waits;
+#[cfg(feature = "redb")]
+mod changes;
 mod children;
 mod console;
 mod cut_steps;

@@ -1,0 +1,141 @@
+//! A cluster whose nodes stop, and start again with other settings.
+
+use futures_util::future::join_all;
+use tempfile::TempDir;
+
+use super::workload::{Order, Workload};
+use super::*;
+
+/// The settings of a deploy.
+#[derive(Clone)]
+pub(super) struct Setup {
+    /// Each node id has its own data directory, which outlives the node.
+    pub(super) has_disk: bool,
+    pub(super) has_queue: bool,
+    /// Whether the nodes register the workload's kind.
+    pub(super) has_kind: bool,
+    pub(super) adjust: Arc<dyn Fn(NodeBuilder) -> NodeBuilder>,
+}
+
+impl Setup {
+    pub(super) fn memory() -> Self {
+        Self { has_disk: false, has_queue: true, has_kind: true, adjust: Arc::new(|node| node) }
+    }
+
+    pub(super) fn disk() -> Self {
+        Self { has_disk: true, ..Self::memory() }
+    }
+
+    pub(super) fn without_queue(self) -> Self {
+        Self { has_queue: false, ..self }
+    }
+
+    /// Adds any other setting, such as a store.
+    pub(super) fn with(self, more: impl Fn(NodeBuilder) -> NodeBuilder + 'static) -> Self {
+        let before = self.adjust;
+        Self { adjust: Arc::new(move |node| more(before(node))), ..self }
+    }
+}
+
+pub(super) struct Cluster {
+    /// The live nodes, the oldest first.
+    pub(super) nodes: Vec<Node>,
+    pub(super) workload: Workload,
+    disks: TempDir,
+}
+
+impl Cluster {
+    pub(super) async fn new(ids: &[&str], setup: &Setup) -> Self {
+        log();
+        let disks = tempfile::tempdir().unwrap();
+        let mut cluster = Self { nodes: Vec::new(), workload: Workload::default(), disks };
+        cluster.start(ids, setup).await;
+        cluster
+    }
+
+    /// Starts the nodes a, b and c, and brings runs into every stage.
+    pub(super) async fn with_workload(setup: &Setup) -> Self {
+        let mut cluster = Self::new(&["a", "b", "c"], setup).await;
+        cluster.workload.start(&cluster.nodes).await;
+        cluster.workload.enqueue(&cluster.nodes).await;
+        cluster
+    }
+
+    pub(super) fn ids(&self) -> Vec<String> {
+        self.nodes.iter().map(|node| node.session().node.to_string()).collect()
+    }
+
+    /// Starts these nodes together, and waits until they are ready.
+    pub(super) async fn start(&mut self, ids: &[&str], setup: &Setup) {
+        for id in ids {
+            let node = simulated(Node::builder(cluster_name())).node_id(*id).revision("r1");
+            let mut node = node.seeds(seeds_of(self.nodes.last())).task(Asked);
+            if setup.has_kind {
+                node = node.task(Order(self.workload.effects.clone()));
+            }
+            if setup.has_queue {
+                node = node.queue();
+            }
+            if setup.has_disk {
+                node = node.data_dir(self.disks.path().join(id));
+            }
+            self.nodes.push((setup.adjust)(node).start().await.unwrap());
+        }
+        for node in &self.nodes {
+            timeout(3 * SOON, node.wait_ready()).await.expect("the node becomes ready").unwrap();
+        }
+    }
+
+    /// Stops these nodes together, and returns the reports of their drains.
+    pub(super) async fn drain(&mut self, ids: &[&str]) -> Vec<DrainReport> {
+        let is_named = |node: &mut Node| ids.contains(&node.session().node.as_str());
+        let leaving: Vec<Node> = self.nodes.extract_if(.., is_named).collect();
+        assert_eq!(leaving.len(), ids.len(), "not all of {ids:?} are live");
+        let stop = async |node: Node| {
+            let report = node.drain().await;
+            // A peer that leaves at the same time may miss the goodbye.
+            let left = node.leave().await;
+            assert!(matches!(left, Ok(()) | Err(LeaveError::Unheard { .. })), "{left:?}");
+            report
+        };
+        join_all(leaving.into_iter().map(stop)).await
+    }
+
+    /// Stops these nodes together. Each must exit with the code 0.
+    pub(super) async fn stop(&mut self, ids: &[&str]) {
+        for report in self.drain(ids).await {
+            assert_eq!(report.code(), 0, "{ids:?}: {report:?}");
+        }
+    }
+
+    /// Starts each new node, and then stops the oldest node, as a Deployment does.
+    pub(super) async fn replace(&mut self, new: &[&str], setup: &Setup) {
+        for (old, new) in self.ids().iter().zip(new) {
+            self.start(&[new], setup).await;
+            self.stop(&[old]).await;
+        }
+    }
+
+    /// Stops each node, and then starts it under the same id, as a StatefulSet does.
+    pub(super) async fn roll(&mut self, setup: &Setup) {
+        for id in self.ids() {
+            self.stop(&[&id]).await;
+            self.start(&[&id], setup).await;
+        }
+    }
+
+    /// Stops all nodes together, and starts them again.
+    pub(super) async fn restart(&mut self, setup: &Setup) {
+        let ids = self.ids();
+        let ids: Vec<&str> = ids.iter().map(String::as_str).collect();
+        self.stop(&ids).await;
+        self.start(&ids, setup).await;
+    }
+
+    /// Checks that each run continues where it was, and that no step has run twice.
+    pub(super) async fn assert_all_continue(self) {
+        let faults = self.workload.finish(&self.nodes).await;
+        assert!(faults.is_empty(), "{}", faults.join("\n"));
+        join_all(self.nodes.iter().map(Node::close)).await;
+    }
+}
