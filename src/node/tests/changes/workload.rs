@@ -6,6 +6,7 @@ use std::sync::Mutex;
 use futures_util::future::join_all;
 
 use super::*;
+use crate::clock::{Clock, ms};
 use crate::controls::Target;
 use crate::error::{Error, Result};
 use crate::flow::{Flow, FlowCx, StepCx};
@@ -45,7 +46,7 @@ pub(super) enum Stage {
 }
 
 impl Stage {
-    const STARTED: [Self; 11] = [
+    pub(super) const STARTED: [Self; 11] = [
         Self::Running,
         Self::Waiting,
         Self::Paused,
@@ -166,6 +167,11 @@ pub(super) struct Workload {
     runs: Vec<Run>,
 }
 
+/// As `Enqueue::after`, which reads the system's clock.
+pub(super) fn after(delay: Duration) -> Enqueue {
+    Enqueue { not_before_ms: Some(TokioClock.wall_ms() + ms(delay)), ..Enqueue::default() }
+}
+
 fn held_key() -> Target {
     Target::key("held").unwrap()
 }
@@ -199,8 +205,7 @@ impl Workload {
     /// Adds the queued stages, after [`Self::start`].
     pub(super) async fn enqueue(&mut self, nodes: &[Node]) {
         let held = Enqueue::default().key("held").unwrap();
-        for (stage, how) in [(Stage::Held, held), (Stage::Delayed, Enqueue::default().after(DELAY))]
-        {
+        for (stage, how) in [(Stage::Held, held), (Stage::Delayed, after(DELAY))] {
             for (name, node) in stage.names().zip(nodes.iter().cycle()) {
                 let accepted = Instant::now();
                 node.enqueue::<Order>(&name, stage, how.clone()).await.unwrap();
