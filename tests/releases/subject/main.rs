@@ -13,6 +13,7 @@ mod task;
 mod timing;
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -47,6 +48,9 @@ struct Options {
     /// The URL of the store. Without it the nodes keep a queue.
     #[arg(long)]
     database: Option<String>,
+    /// The data directory.
+    #[arg(long)]
+    data: Option<PathBuf>,
     /// Run no tasks.
     #[arg(long)]
     web: bool,
@@ -88,6 +92,10 @@ async fn start(options: Options) -> anyhow::Result<Node> {
     let node = match options.web {
         true => node,
         false => node.task(flows::Booking).task(flows::Digest).task(rooms::Room),
+    };
+    let node = match options.data {
+        Some(folder) => node.data_dir(folder),
+        None => node,
     };
     let node = match &options.database {
         Some(url) => node.store(Postgres::connect(url).await?),

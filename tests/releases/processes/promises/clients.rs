@@ -167,7 +167,7 @@ impl Client {
         }
         let at = now() + self.dice.around(left());
         let cause = match aim {
-            Aim::Move => Some(Call::MoveTo(cluster.any_node(&mut self.dice).id)),
+            Aim::Move => Some(Call::MoveTo(cluster.any_node(&mut self.dice).await.id)),
             Aim::Signalled => Some(Call::Signal(cluster.unique())),
             _ => None,
         };
@@ -206,7 +206,10 @@ impl Client {
                 None if self.is_group() => self.call_of(Cancel),
                 None => Call::Signal(self.cluster.unique()),
             };
-            let node = first.take().unwrap_or_else(|| self.cluster.any_node(&mut self.dice));
+            let node = match first.take() {
+                Some(node) => node,
+                None => self.cluster.any_node(&mut self.dice).await,
+            };
             self.cluster.ask(&node, &self.target, call).await;
             if self.dice.one_in(2) {
                 sleep(self.dice.millis(100)).await;
@@ -264,7 +267,7 @@ impl Client {
     }
 
     pub async fn ask(&mut self, call: Call) -> Answer {
-        let node = self.cluster.any_node(&mut self.dice);
+        let node = self.cluster.any_node(&mut self.dice).await;
         self.cluster.ask(&node, &self.target, call).await
     }
 }

@@ -59,20 +59,42 @@ type Effects = watch::Sender<Vec<(String, Effect)>>;
 pub struct Cluster {
     pub topology: Topology,
     folder: PathBuf,
-    database: Option<String>,
+    /// The URL that new nodes get.
+    database: RefCell<Option<String>>,
+    has_disks: bool,
     began: u64,
     file: RefCell<File>,
     requests: Cell<u64>,
     effects: RefCell<BTreeMap<String, Effects>>,
     /// The nodes that have not been told to stop, or are still draining.
-    nodes: RefCell<Vec<Node>>,
+    nodes: watch::Sender<Vec<Node>>,
 }
 
 impl Cluster {
-    pub fn new(topology: Topology, folder: &Path, database: Option<String>) -> Rc<Self> {
+    pub fn new(topology: Topology, folder: &Path, has_disks: bool) -> Rc<Self> {
         let file = RefCell::new(File::create(folder.join(HISTORY)).unwrap());
-        let ((requests, effects, nodes), folder) = (Default::default(), folder.to_owned());
-        Rc::new(Self { topology, folder, database, began: now(), file, requests, effects, nodes })
+        let ((database, requests, effects, nodes), folder) =
+            (Default::default(), folder.to_owned());
+        Rc::new(Self {
+            topology,
+            folder,
+            database,
+            has_disks,
+            began: now(),
+            file,
+            requests,
+            effects,
+            nodes,
+        })
+    }
+
+    /// Gives all nodes that start from now on this store, and no queue.
+    pub fn use_database(&self, url: String) {
+        self.database.replace(Some(url));
+    }
+
+    pub fn has_database(&self) -> bool {
+        self.database.borrow().is_some()
     }
 
     pub fn log(&self, what: What) {
@@ -93,8 +115,10 @@ impl Cluster {
         self.nodes.borrow().clone()
     }
 
-    pub fn any_node(&self, dice: &mut Dice) -> Node {
-        dice.pick(&self.nodes.borrow())
+    /// While all nodes are down, waits for the first that returns.
+    pub async fn any_node(&self, dice: &mut Dice) -> Node {
+        let mut nodes = self.nodes.subscribe();
+        dice.pick(&nodes.wait_for(|nodes| !nodes.is_empty()).await.unwrap())
     }
 
     /// The tasks whose last effect was on a node. Digests are left out: a cancel would drop their signals.
@@ -138,7 +162,10 @@ impl Cluster {
         command.args(["--id", id, "--revision", build.revision]);
         command.args(["--listen", &own_loopback(&self.folder)]);
         command.arg("--secret").arg(format!("that of {}", self.folder.display()));
-        command.args(self.database.iter().flat_map(|url| ["--database", url]));
+        command.args(self.database.borrow().iter().flat_map(|url| ["--database", url]));
+        if self.has_disks {
+            command.arg("--data").arg(self.folder.join(format!("data-{id}")));
+        }
         command.args(is_web.then_some("--web"));
         if self.topology != Topology::OnlyPostgres {
             for seed in self.nodes().iter().filter_map(|node| node.status.borrow().0) {
@@ -158,7 +185,7 @@ impl Cluster {
         let listens = timeout(PATIENCE, status.wait_for(|it| it.0.is_some())).await;
         assert!(listens.is_ok_and(|it| it.is_ok()), "{id} does not start");
         let node = Node { id: id.to_owned(), build: build.clone(), is_web, orders, status };
-        self.nodes.borrow_mut().push(node.clone());
+        self.nodes.send_modify(|nodes| nodes.push(node.clone()));
         node
     }
 
@@ -169,7 +196,7 @@ impl Cluster {
         let _ = node.orders.send(Order::Signal(signal));
         let has_ended = timeout(PATIENCE, node.orders.closed()).await.is_ok();
         assert!(has_ended, "{} does not end after {name}", node.id);
-        self.nodes.borrow_mut().retain(|other| !other.orders.same_channel(&node.orders));
+        self.nodes.send_modify(|nodes| nodes.retain(|it| !it.orders.same_channel(&node.orders)));
         self.log(What::Note(format!("{} has ended", node.id)));
     }
 

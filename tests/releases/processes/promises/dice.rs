@@ -25,6 +25,13 @@ impl Dice {
         choices[self.below(choices.len() as u64) as usize].clone()
     }
 
+    pub fn shuffled<T>(&mut self, mut items: Vec<T>) -> Vec<T> {
+        for last in (1..items.len()).rev() {
+            items.swap(last, self.below(last as u64 + 1) as usize);
+        }
+        items
+    }
+
     pub const fn millis(&mut self, most: u64) -> Duration {
         Duration::from_micros(self.below(most * 1000))
     }

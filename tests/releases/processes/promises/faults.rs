@@ -30,10 +30,11 @@ impl Faults<'_> {
         let mut turn = self.dice.below(3);
         while Instant::now() < end {
             sleep(Duration::from_secs(1) + self.dice.millis(2000)).await;
-            let (node, build) = (self.cluster.any_node(&mut self.dice), self.dice.pick(builds));
+            let (node, build) =
+                (self.cluster.any_node(&mut self.dice).await, self.dice.pick(builds));
             match turn % 3 {
                 0 => self.kill(&node, &build).await,
-                1 if self.database.is_some() => self.outage(&node).await,
+                1 if self.cluster.has_database() => self.outage(&node).await,
                 _ => self.deploy(&node, &build).await,
             }
             turn += 1;
@@ -50,7 +51,7 @@ impl Faults<'_> {
 
     /// Kills a node that has just accepted commands, or whose tasks have just got some.
     async fn kill(&mut self, node: &Node, build: &Build) {
-        let other = self.cluster.any_node(&mut self.dice);
+        let other = self.cluster.any_node(&mut self.dice).await;
         self.aim(&other, Some(node), 50);
         self.aim(node, None, 400);
         sleep(self.dice.millis(150)).await;
@@ -72,7 +73,7 @@ impl Faults<'_> {
     }
 
     /// Sends a new node requests for the tasks of another, before it is ready and just after.
-    async fn greet(&mut self, new: &Node, other: &Node) {
+    pub async fn greet(&mut self, new: &Node, other: &Node) {
         self.aim(other, Some(new), 50);
         new.ready().await;
         self.aim(other, Some(new), 10);

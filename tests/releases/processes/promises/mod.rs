@@ -3,8 +3,10 @@
 //!
 //! Each test runs one round, of about a minute. `PROMISES_SEED` sets the first round's seed, and with
 //! `PROMISES_SECONDS` further rounds begin until that time has passed. A seed fixes the clients'
-//! choices and the faults, but not the timing of the processes.
+//! choices and the faults, but not the timing of the processes. The tests of planned changes take
+//! longer, and run only if `PROMISES_SECONDS` is set.
 
+mod changes;
 mod check;
 mod clients;
 mod cluster;
@@ -23,6 +25,7 @@ use anyhow::{Result, anyhow, ensure};
 use libtest_mimic::{Completion, Trial};
 use tokio::task::LocalSet;
 
+use self::changes::Change;
 use self::check::{Fault, Verdict, check};
 use self::history::{Entry, What};
 use self::protocol::Answer;
@@ -42,6 +45,14 @@ pub enum Topology {
     Postgres,
     /// Two workers and a web node that share only Postgres.
     OnlyPostgres,
+    /// Three linked nodes that begin without a store, and go through a planned change.
+    Changing(Change),
+}
+
+impl Topology {
+    const fn needs_postgres(self) -> bool {
+        !matches!(self, Self::Queue | Self::Changing(Change::FullRestart))
+    }
 }
 
 pub fn tests() -> Vec<Trial> {
@@ -59,6 +70,12 @@ pub fn tests() -> Vec<Trial> {
         kept("promises::are_kept_without_a_store", Topology::Queue),
         kept("promises::are_kept_with_postgres", Topology::Postgres),
         kept("promises::are_kept_with_only_postgres", Topology::OnlyPostgres),
+        kept("promises::are_kept_in_full_restarts", Topology::Changing(Change::FullRestart)),
+        kept("promises::are_kept_in_a_rolling_switch", Topology::Changing(Change::RollingSwitch)),
+        kept(
+            "promises::are_kept_in_a_switch_after_a_stop",
+            Topology::Changing(Change::SwitchAfterStop),
+        ),
         test("5d8bce0::promises_are_broken_by_the_release", Topology::Postgres, Some(old), || {
             is_caught(old.program("subject")?)
         }),
@@ -84,7 +101,12 @@ fn test(
         if !release.map_or(Ok(true), Release::is_selected)? {
             return Ok(Completion::ignored_with("builds a release: set RELEASES=all"));
         }
-        if topology != Topology::Queue && should_ignore(&["initdb"]) {
+        if matches!(topology, Topology::Changing(_))
+            && std::env::var_os("PROMISES_SECONDS").is_none()
+        {
+            return Ok(Completion::ignored_with("slow: set PROMISES_SECONDS=0 for one round"));
+        }
+        if topology.needs_postgres() && should_ignore(&["initdb"]) {
             return Ok(Completion::ignored_with("needs Postgres"));
         }
         test().map(|()| Completion::Completed).map_err(|error| format!("{error:#}").into())

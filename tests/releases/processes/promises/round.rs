@@ -8,6 +8,7 @@ use rustix::process::Signal;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
+use super::changes::Change;
 use super::check::{Fault, GRACE, check};
 use super::clients::{Aim, Client};
 use super::cluster::{Cluster, PATIENCE};
@@ -20,7 +21,7 @@ use crate::fixtures::THIRD;
 use crate::postgres::Server;
 use crate::support::Build;
 
-/// The time in which transitions and faults fall.
+/// The time in which transitions and faults fall. A planned change doubles it.
 const STORM: Duration = Duration::from_secs(20);
 /// The number of tasks for each aim, and of groups.
 const TASKS: usize = 10;
@@ -33,8 +34,14 @@ const ROOMS: [u64; 4] = [60, 200, 1000, 1500];
 
 /// The nodes begin with all of `builds`, and end with the last one.
 pub async fn run(topology: Topology, builds: &[Build], seed: u64, folder: &Path) -> Vec<Entry> {
-    let mut database = if topology == Topology::Queue { None } else { Some(Server::new().await) };
-    let cluster = Cluster::new(topology, folder, database.as_ref().map(Server::url));
+    let mut database = if topology.needs_postgres() { Some(Server::new().await) } else { None };
+    let change = if let Topology::Changing(change) = topology { Some(change) } else { None };
+    // A rolling switch must work with and without data directories.
+    let has_disks = change.is_some_and(|it| it != Change::RollingSwitch || seed.is_multiple_of(2));
+    let cluster = Cluster::new(topology, folder, has_disks);
+    if let (Some(database), None) = (&database, change) {
+        cluster.use_database(database.url());
+    }
     for (number, id) in ["a", "b", "c"].into_iter().enumerate() {
         let is_web = topology == Topology::OnlyPostgres && id == "c";
         cluster.start(id, &builds[number % builds.len()], is_web).await.ready().await;
@@ -43,12 +50,13 @@ pub async fn run(topology: Topology, builds: &[Build], seed: u64, folder: &Path)
     let (dice, requests) = (root.dice.fork(), JoinSet::new());
     let mut faults =
         Faults { cluster: cluster.clone(), dice, database: database.as_mut(), requests };
-    let (end, mut clients) = (Instant::now() + STORM, start_clients(&mut root));
+    let storm = if change.is_some() { STORM * 2 } else { STORM };
+    let (end, mut clients) = (Instant::now() + storm, start_clients(&mut root, storm));
     let has_third_release = builds.iter().any(|build| build.revision == THIRD);
     if !has_third_release {
         // Later releases keep all promises during the upgrade too.
         cluster.log(What::Upgraded);
-        start_newer_clients(&mut root, &mut clients, end);
+        start_newer_clients(&mut root, &mut clients, storm);
     }
     let last = &builds[builds.len() - 1..];
     if builds.len() > 1 {
@@ -61,6 +69,13 @@ pub async fn run(topology: Topology, builds: &[Build], seed: u64, folder: &Path)
     }
     if has_third_release {
         cluster.log(What::Upgraded);
+    }
+    if let Some(change) = change {
+        faults.until(end - storm * 3 / 4, last).await;
+        faults.change(change).await;
+        faults.until(end - storm / 4, last).await;
+        // After a switch, this restart loses whatever is still only in the nodes' memory.
+        faults.restart_all().await;
     }
     faults.until(end - Duration::from_secs(3), last).await;
     for node in cluster.nodes() {
@@ -85,13 +100,13 @@ pub async fn run(topology: Topology, builds: &[Build], seed: u64, folder: &Path)
     cluster.history()
 }
 
-fn start_clients(root: &mut Client) -> JoinSet<()> {
+fn start_clients(root: &mut Client, storm: Duration) -> JoinSet<()> {
     let tasks = Aim::ALL.into_iter().flat_map(|aim| [(aim, ""); TASKS]);
     let groups = Aim::BY_FILTER.into_iter().flat_map(|aim| [(aim, "/"); GROUPS]);
     let mut clients = JoinSet::new();
     for (number, (aim, slash)) in tasks.chain(groups).enumerate() {
         let mut client = root.fork(format!("{aim:?}-{number}{slash}"));
-        let latest = STORM - if aim.is_slow() { SLEEP } else { Duration::from_secs(4) };
+        let latest = storm - if aim.is_slow() { SLEEP } else { Duration::from_secs(4) };
         let delay = client.dice.millis(latest.as_millis() as u64);
         clients.spawn_local(async move {
             sleep(delay).await;
@@ -102,10 +117,11 @@ fn start_clients(root: &mut Client) -> JoinSet<()> {
 }
 
 /// 0.2.0 lacks these flows and rooms.
-fn start_newer_clients(root: &mut Client, clients: &mut JoinSet<()>, end: Instant) {
+fn start_newer_clients(root: &mut Client, clients: &mut JoinSet<()>, storm: Duration) {
+    let end = Instant::now() + storm;
     for number in 0..BOOKINGS {
         let mut client = root.fork(format!("{BOOKING}{number}"));
-        let delay = client.dice.millis(STORM.as_millis() as u64 - 4000);
+        let delay = client.dice.millis(storm.as_millis() as u64 - 4000);
         clients.spawn_local(async move {
             sleep(delay).await;
             client.one_booking().await;
