@@ -86,7 +86,22 @@ impl Task {
         }
         owner.phase == Phase::Released
             && self.is_left_here(env, owner)
-            && env.staying_copies(owner) < 1
+            && !self.has_staying_replica(env, owner)
+    }
+
+    /// Whether a replica of a released task stays. The claim names nodes, and no owner corrects it
+    /// when one of them restarts without its copy.
+    fn has_staying_replica(&self, env: &Env, released: &Claim) -> bool {
+        let since = self.free_since.unwrap_or(env.now.at).back(env.config.timing.convergence());
+        let mut replicas = released.replicas.iter().filter(|node| **node != released.session.node);
+        replicas.any(|node| {
+            let sessions = env.members.iter().filter(|(session, peer)| {
+                session.node == *node && peer.gone.is_none_or(|(_, at)| at >= since)
+            });
+            *node != env.config.me.node
+                && env.members.session_of(node).is_some_and(|session| env.stays(session))
+                && sessions.count() == 1
+        })
     }
 
     /// How many others are known to live and to keep the end of a run that is kept here: those that say so in
