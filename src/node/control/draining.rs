@@ -42,6 +42,8 @@ pub(crate) struct Keepers {
     pub(crate) elsewhere: BTreeMap<Name, bool>,
     /// The names that no other node can run.
     pub(crate) unrunnable: BTreeSet<Name>,
+    /// The failed runs that nothing keeps for a retry.
+    pub(crate) failed: BTreeSet<Name>,
 }
 
 #[derive(Debug)]
@@ -183,7 +185,7 @@ impl Draining {
         &mut self,
         now: Time,
         own: &BTreeMap<Name, Claim>,
-        Keepers { unsaved, stored, in_store, linked, elsewhere, unrunnable }: &Keepers,
+        Keepers { unsaved, stored, in_store, linked, elsewhere, unrunnable, failed }: &Keepers,
         abort: Option<Signal>,
     ) -> &DrainReport {
         let mut report = DrainReport {
@@ -192,7 +194,7 @@ impl Draining {
             cut: self.cut.values().cloned().collect(),
             ..DrainReport::default()
         };
-        let mut abandoned = BTreeSet::new();
+        let mut abandoned = failed.clone();
         for (name, fate) in &self.fates {
             // A claim that still holds the name is more than what was once reported of it.
             if own.get(name).is_some_and(|claim| claim.phase.is_held())
@@ -289,6 +291,7 @@ mod tests {
             linked: nodes(linked).collect(),
             elsewhere,
             unrunnable,
+            failed: BTreeSet::new(),
         }
     }
 

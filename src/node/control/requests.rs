@@ -306,7 +306,8 @@ impl Control {
         let in_store = self.machine.all_own().filter(|own| self.needs_no_keeper(own.claim()));
         let in_store = in_store.map(name).collect();
         let unsaved = self.machine.unsaved().cloned().collect();
-        let keepers = Keepers { unsaved, stored, in_store, linked, elsewhere, unrunnable };
+        let failed = self.machine.failures_only_in_memory();
+        let keepers = Keepers { unsaved, stored, in_store, linked, elsewhere, unrunnable, failed };
         let Some(draining) = self.shutdown.draining.as_mut() else {
             return;
         };

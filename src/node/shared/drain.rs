@@ -40,6 +40,9 @@ pub struct DrainReport {
     /// The tasks that were not handed over. Either this node held the task until the end, or the
     /// task's last committed state is neither on another node nor on this node's disk. After this
     /// process ends, the task resumes from any checkpoint that a replica or a data directory has.
+    ///
+    /// The list includes the failed runs that only this node's memory has, because nobody can retry
+    /// them afterwards. [`Handle::dismiss`](crate::Handle::dismiss) gives such a run up.
     pub abandoned: Vec<Name>,
     /// The steps that were interrupted because the drain ran out of time, sorted by task.
     ///

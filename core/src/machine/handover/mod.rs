@@ -6,6 +6,7 @@
 pub(crate) mod balance;
 pub(crate) mod cut;
 pub(crate) mod drain;
+mod failures;
 pub(crate) mod incoming;
 pub(crate) mod pacing;
 pub(crate) mod parting;

@@ -102,7 +102,9 @@ impl Machine {
         }
         if depth == Depth::Full || keepers.is_empty() {
             let alone = self.tasks.iter().filter(|task| task.is_only_here(env, &keepers));
-            rehearsal.only_here = alone.map(|task| task.name.clone()).collect();
+            let mut names = self.failures_only_in_memory();
+            names.extend(alone.map(|task| task.name.clone()));
+            rehearsal.only_here = names.into_iter().collect();
         }
         rehearsal
     }
