@@ -25,6 +25,7 @@ pub(crate) mod data;
 mod directory;
 mod history;
 mod kinds;
+mod lack;
 pub(crate) mod log;
 mod node;
 mod schedule;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::why::lacking;
+use super::lack::lacking;
 use super::words::{count, list, span};
 use super::{DrainProgress, LongStep, Move, Obstacle, StopCheck, Taker, Verdict, Votes};
 use crate::rules::ids::NodeId;

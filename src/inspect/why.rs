@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::lack::lacking;
 use super::words::{count, list, ms, span};
 use super::{Activity, Unanswered, Why};
 use crate::registry::{Entry, TaskState};
@@ -13,7 +14,6 @@ use crate::rules::machine::{Bar, Holdup, Lack, Stopping};
 use crate::rules::message::Refusal;
 use crate::rules::mode::Mode;
 use crate::rules::time::Time;
-use crate::rules::undo::UndoStage;
 use crate::task::timeouts::{RUN, STEP};
 use crate::task::{Account, Held, Retry, SlotLimit};
 
@@ -673,44 +673,4 @@ fn failing(name: &str, activity: &Activity, is_inherited: bool) -> Why {
     Why::urgent(reason, text, advice)
         .with_command("pause", name)
         .urgent_if(lasts >= ms(FAILING.0) || attempts >= FAILING.1)
-}
-
-/// A word, what is lacking, and the next step. `other` is "other " where one node does not count.
-pub(crate) fn lacking(lack: &Lack, other: &str) -> (&'static str, String, String) {
-    let Lack { refusal, kind, version, nodes } = lack;
-    let nodes = nodes.as_ref().map_or_else(String::new, |nodes| format!(" {}", nodes.describe()));
-    match (refusal, version) {
-        (Refusal::Full, _) => (
-            "full",
-            format!("every {other}node{nodes} that runs {kind} is full"),
-            "raise `max_running`, or start another node".to_owned(),
-        ),
-        (Refusal::Excluded, _) => (
-            "no_matching_node",
-            format!("there is no {other}node{nodes} that runs {kind}"),
-            format!("start a node{nodes}"),
-        ),
-        (Refusal::Incompatible, Some(version)) if UndoStage::of_version(*version).is_some() => (
-            "no_reader",
-            format!("no {other}node can undo the steps of {kind}"),
-            "deploy a build that has the flow's undos".to_owned(),
-        ),
-        (Refusal::Incompatible, Some(version)) => (
-            "no_reader",
-            format!("no {other}node reads version {version} of the state of {kind}"),
-            format!("roll back, or deploy a build that reads version {version}"),
-        ),
-        (Refusal::Incompatible, None) => (
-            "no_kind",
-            format!("no {other}node runs the kind {kind}"),
-            format!("start a node that registers {kind}"),
-        ),
-        _ => (
-            "none_up",
-            format!(
-                "every {other}node{nodes} that runs {kind} is cordoned, starting, stopping or unreachable"
-            ),
-            "uncordon a node, or start another node".to_owned(),
-        ),
-    }
 }

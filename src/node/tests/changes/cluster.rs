@@ -5,6 +5,7 @@ use tempfile::TempDir;
 
 use super::workload::{Order, Workload};
 use super::*;
+use crate::inspect::Verdict;
 
 /// The settings of a deploy.
 #[derive(Clone)]
@@ -55,7 +56,11 @@ impl Cluster {
 
     /// Starts the nodes a, b and c, and brings runs into every stage.
     pub(super) async fn with_workload(setup: &Setup) -> Self {
-        let mut cluster = Self::new(&["a", "b", "c"], setup).await;
+        Self::with_workload_on(&["a", "b", "c"], setup).await
+    }
+
+    pub(super) async fn with_workload_on(ids: &[&str], setup: &Setup) -> Self {
+        let mut cluster = Self::new(ids, setup).await;
         cluster.workload.start(&cluster.nodes).await;
         cluster.workload.enqueue(&cluster.nodes).await;
         cluster
@@ -65,21 +70,26 @@ impl Cluster {
         self.nodes.iter().map(|node| node.session().node.to_string()).collect()
     }
 
+    /// Starts a node, which need not become ready.
+    pub(super) async fn launch(&mut self, id: &str, setup: &Setup) {
+        let node = simulated(Node::builder(cluster_name())).node_id(id).revision("r1");
+        let mut node = node.seeds(seeds_of(self.nodes.last())).task(Asked);
+        if setup.has_kind {
+            node = node.task(Order(self.workload.effects.clone()));
+        }
+        if setup.has_queue {
+            node = node.queue();
+        }
+        if setup.has_disk {
+            node = node.data_dir(self.disks.path().join(id));
+        }
+        self.nodes.push((setup.adjust)(node).start().await.unwrap());
+    }
+
     /// Starts these nodes together, and waits until they are ready.
     pub(super) async fn start(&mut self, ids: &[&str], setup: &Setup) {
         for id in ids {
-            let node = simulated(Node::builder(cluster_name())).node_id(*id).revision("r1");
-            let mut node = node.seeds(seeds_of(self.nodes.last())).task(Asked);
-            if setup.has_kind {
-                node = node.task(Order(self.workload.effects.clone()));
-            }
-            if setup.has_queue {
-                node = node.queue();
-            }
-            if setup.has_disk {
-                node = node.data_dir(self.disks.path().join(id));
-            }
-            self.nodes.push((setup.adjust)(node).start().await.unwrap());
+            self.launch(id, setup).await;
         }
         for node in &self.nodes {
             timeout(3 * SOON, node.wait_ready()).await.expect("the node becomes ready").unwrap();
@@ -130,6 +140,26 @@ impl Cluster {
         let ids: Vec<&str> = ids.iter().map(String::as_str).collect();
         self.stop(&ids).await;
         self.start(&ids, setup).await;
+    }
+
+    pub(super) async fn assert_may_not_stop(&self, id: &str, text: &str, advice: &str) {
+        sleep(3 * SECOND).await;
+        let obstacles = self.nodes[0].rehearse_stop(id).await.unwrap().obstacles;
+        let mut refusals = obstacles.iter().filter(|it| it.verdict == Verdict::No);
+        assert!(
+            refusals.any(|it| it.text.contains(text) && it.advice.contains(advice)),
+            "{obstacles:?}"
+        );
+    }
+
+    pub(super) async fn assert_first_screen_says(&self, text: &str, advice: &str) {
+        sleep(15 * SECOND).await;
+        for node in &self.nodes {
+            let troubles = node.overview().await.unwrap().troubles;
+            let matching = troubles.iter().filter(|it| it.why.text.contains(text));
+            let mut remedies = matching.filter_map(|it| it.why.advice.as_ref());
+            assert!(remedies.any(|it| it.contains(advice)), "{troubles:?}");
+        }
     }
 
     /// Checks that each run continues where it was, and that no step has run twice.

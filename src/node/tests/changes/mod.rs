@@ -7,7 +7,10 @@ use self::cluster::{Cluster, Setup};
 use super::*;
 
 mod cluster;
+mod drains;
+mod kinds;
 mod nodes;
+mod settings;
 mod workload;
 
 const SECOND: Duration = Duration::from_secs(1);
