@@ -17,6 +17,7 @@ use crate::machine::task::Task;
 use crate::machine::{Env, Machine};
 use crate::members::Peer;
 use crate::message::{Message, Refusal};
+use crate::mode::Mode;
 use crate::record::{NodeRecord, NodeState};
 use crate::time::Time;
 
@@ -338,12 +339,20 @@ impl Machine {
     }
 
     /// The goodbye overtakes gossip. Without these claims, a peer would try to take over the tasks
-    /// that other nodes have received, and would not know which steps were interrupted.
+    /// that other nodes have received, and would not know which steps were interrupted. A replica
+    /// that drains next would not know that it answers for a released task.
     fn send_last_claims(&mut self, peer: &SessionId) {
         let me = self.env.config.me.clone();
         let claims = self.tasks.iter().filter_map(|task| task.claims.get(&me));
         let needed = claims.filter(|claim| match &claim.phase {
             Phase::Transferred { to, .. } => to != peer,
+            Phase::Released
+                if !claim.unkept
+                    && claim.terms.mode != Mode::External
+                    && claim.replicas.contains(&peer.node) =>
+            {
+                true
+            }
             phase => phase.is_free() && claim.cut.is_some(),
         });
         self.env.send_claims(peer, needed);
