@@ -34,6 +34,8 @@ pub enum Feature {
     StoreCommands,
     /// Keeps dismissals, and does not report a dismissed failure as a problem.
     Dismissals,
+    /// Exchanges the order in which nodes stopped, and the final states of a joint drain (Rule 14).
+    Restarts,
     /// Applies the deltas of checkpoints (Rule 38).
     Deltas,
     /// Reads large messages, keyed calls, and the attachments of checkpoints; serves events (Rules 40 to 42).
@@ -48,6 +50,7 @@ impl NodeRecord {
             // Both came with 0.3.0.
             Feature::StoreCommands | Feature::Forwarding => self.reads_commands,
             Feature::Dismissals => self.dismisses,
+            Feature::Restarts => self.orders_restarts,
             Feature::Serving => self.serves,
             Feature::Deltas => self.applies_deltas,
             // 0.2.0 announces all of these with one flag.

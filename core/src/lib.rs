@@ -46,6 +46,7 @@ pub mod rates;
 pub mod reason;
 pub mod reconcile;
 pub mod record;
+pub mod restart;
 pub mod stored;
 pub mod time;
 pub mod timeline;

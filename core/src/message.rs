@@ -17,6 +17,7 @@ use super::later::{self, Known, grows};
 use super::lease::Epoch;
 use super::limits;
 use super::record::NodeState;
+use super::restart::RestartStatus;
 use super::time::Time;
 use super::timeline::FlowRecord;
 use super::votes::{Ballot, Denial};
@@ -325,6 +326,12 @@ pub enum Message {
         /// Name, run, the best branch's position and number of commits.
         #[serde(deserialize_with = "limits::rows::<_, _, { limits::FOUND }>")]
         offers: Vec<(Name, RunId, Option<Position>)>,
+    },
+    /// The sender's part in a full stop or restart (Rule 14). Goes only to nodes whose record
+    /// announces the feature.
+    Restart {
+        /// Replaces the sender's last status.
+        status: Box<RestartStatus>,
     },
     /// "Replace these runs by their tombstones" (Rule 32). This message and the next three go only
     /// to nodes whose record says that they retire.

@@ -263,6 +263,7 @@ mod tests {
             serves: false,
             reads_commands: false,
             dismisses: false,
+            orders_restarts: false,
         }
     }
 

@@ -150,6 +150,9 @@ pub struct NodeRecord {
     /// Announces dismissals. Read it with [`NodeRecord::supports`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dismisses: bool,
+    /// Announces that the node waits for the nodes that stopped last. Read it with [`NodeRecord::supports`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub orders_restarts: bool,
     /// Announces keyed calls, events and large messages. Read it with [`NodeRecord::supports`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub serves: bool,

@@ -19,6 +19,7 @@ use crate::file_lock::FileLock;
 use crate::rules::controls::Settings;
 use crate::rules::ids::{NodeId, SessionId};
 use crate::rules::limits;
+use crate::rules::restart::StopRecord;
 
 const LOCK: &str = "lock";
 const IDENTITY: &str = "identity";
@@ -125,6 +126,9 @@ struct Identity {
     /// The cluster's pauses and rates. A rollback to 466079c drops them.
     #[serde(default, skip_serializing_if = "Settings::is_empty")]
     settings: Settings,
+    /// Which nodes continued after this one. A rollback to 0.3.0 or older drops it.
+    #[serde(default, skip_serializing_if = "StopRecord::is_empty")]
+    last_stop: StopRecord,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -185,6 +189,7 @@ impl DataDirectory {
         let revision = known.as_ref().and_then(|known| known.revision.clone());
         let opening = known.as_ref().and_then(|known| known.opening);
         let settings = known.as_ref().map(|known| known.settings.clone()).unwrap_or_default();
+        let last_stop = known.as_ref().map(|known| known.last_stop.clone()).unwrap_or_default();
         let last = known.as_ref().map_or(nonce, |known| known.nonce);
         if let Some(known) = &known {
             if known.node != *node {
@@ -221,6 +226,7 @@ impl DataDirectory {
             tells_end: inheritance.ended || inheritance.killed,
             opening,
             settings,
+            last_stop,
         };
         write(path, &identity).map_err(unusable)?;
         let directory = Self { path: path.to_owned(), identity: Mutex::new(identity), lock };
@@ -270,8 +276,8 @@ impl DataDirectory {
     ///
     /// # Errors
     /// As the system says. A later process takes this one for one that was killed, then.
-    pub(crate) fn has_ended(&self) -> Result<(), DirectoryError> {
-        self.save(|identity| identity.ended = true)
+    pub(crate) fn has_ended(&self, record: StopRecord) -> Result<(), DirectoryError> {
+        self.save(|identity| (identity.ended, identity.last_stop) = (true, record))
     }
 
     /// Remembers a generation before it is used; a lower one than is known changes nothing.
@@ -315,6 +321,19 @@ impl DataDirectory {
     /// Merges the settings into the saved ones, so that the order of two calls does not matter.
     pub(crate) fn save_settings(&self, settings: Settings) -> Result<(), DirectoryError> {
         self.save(|identity| _ = identity.settings.merge(settings))
+    }
+
+    pub(crate) fn last_stop(&self) -> StopRecord {
+        self.identity.lock().unwrap_or_else(PoisonError::into_inner).last_stop.clone()
+    }
+
+    /// Does nothing after [`Self::has_ended`], so that a delayed write cannot replace the final record.
+    pub(crate) fn save_stop(&self, record: StopRecord) -> Result<(), DirectoryError> {
+        self.save(|identity| {
+            if !identity.ended {
+                identity.last_stop = record;
+            }
+        })
     }
 
     fn save(&self, change: impl FnOnce(&mut Identity)) -> Result<(), DirectoryError> {
@@ -466,7 +485,7 @@ mod tests {
             assert_eq!((before.ended, before.killed), (n == 3, n == 2 || n == 4), "{n}");
             directory.is_of(nonce(n)).unwrap();
             if ends {
-                directory.has_ended().unwrap();
+                directory.has_ended(StopRecord::default()).unwrap();
             }
         }
     }
@@ -541,6 +560,7 @@ mod tests {
             tells_end: false,
             opening: None,
             settings: Settings::default(),
+            last_stop: StopRecord::default(),
         };
         let temp = tempdir().unwrap();
         let write = |identity: &Identity| {

@@ -28,6 +28,7 @@ mod kinds;
 mod lack;
 pub(crate) mod log;
 mod node;
+pub(crate) mod restart;
 mod schedule;
 pub(crate) mod scope;
 mod stop;

@@ -428,6 +428,7 @@ impl Facts<'_> {
                 "bring back a node that holds the checkpoint; or resume the task, which then \
                  restarts from an older checkpoint or from the beginning",
             ),
+            Holdup::LastNodes(nodes) => super::restart::waits_for_nodes(nodes, self.me),
             Holdup::Trial { since, needs_node } => {
                 suspect(name, self.now.since(*since), *needs_node)
             }

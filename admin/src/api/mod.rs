@@ -273,6 +273,7 @@ async fn order_node(
     let order = match order.as_str() {
         "cordon" => NodeOrder::Cordon,
         "uncordon" => NodeOrder::Uncordon,
+        "stop-waiting" => NodeOrder::StopWaiting,
         "drain" => NodeOrder::Drain,
         _ => return Err(not_found()),
     };

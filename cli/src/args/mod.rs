@@ -167,6 +167,13 @@ Example:
         #[arg(value_parser = node)]
         node: NodeId,
     },
+    /// After a full restart, continue without the nodes that stopped last
+    #[command(after_help = "Example:\n  handover stop-waiting shop-1")]
+    StopWaiting {
+        /// Any node that waits; its peers follow it
+        #[arg(value_parser = node)]
+        node: NodeId,
+    },
     /// Report whether any task ran on two nodes at once
     #[command(after_help = "Example:\n  handover twice --since 1d --check")]
     Twice {

@@ -43,6 +43,7 @@ pub(crate) fn run(command: Command, common: &Common, out: &mut Out) -> Outcome {
         Command::Drain(args) => drain::run(&remote()?, out, &args),
         Command::Cordon { node } => orders::cordon(&remote()?, out, &node, true),
         Command::Uncordon { node } => orders::cordon(&remote()?, out, &node, false),
+        Command::StopWaiting { node } => orders::stop_waiting(&remote()?, out, &node),
         Command::Twice { since, check } => history::twice(&remote()?, out, since, check),
         Command::History(args) => history::list(&remote()?, out, &args),
         Command::Events => events::run(&remote()?, out, common.timeout),

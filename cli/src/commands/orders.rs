@@ -118,3 +118,11 @@ pub(super) fn cordon(remote: &Remote, out: &mut Out, node: &NodeId, on: bool) ->
     });
     Ok(Code::Done)
 }
+
+pub(super) fn stop_waiting(remote: &Remote, out: &mut Out, node: &NodeId) -> Outcome {
+    let answer = remote.order::<IgnoredAny>("node/stop-waiting", &[("node", node.to_string())])?;
+    out.either(&answer, |page| {
+        page.text(plain(format!("{node} and its peers continue with the states that they have")));
+    });
+    Ok(Code::Done)
+}

@@ -7,7 +7,7 @@ use handover::{Cx, Key, Mode, Node, Result, Step, Task};
 
 use super::running::handover;
 
-const COMMANDS: &str = "status why show tasks can-stop drain cordon uncordon twice history events pause resume cancel \
+const COMMANDS: &str = "status why show tasks can-stop drain cordon uncordon stop-waiting twice history events pause resume cancel \
                         retry move explain dir keygen completions data kinds pause-kind \
                         resume-kind pause-key resume-key rate schedules schedule";
 

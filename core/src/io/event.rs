@@ -188,6 +188,8 @@ pub enum Event {
     Rebalance(Rebalancing),
     /// The user stops taking new tasks, or takes them again.
     Cordon(bool),
+    /// The user continues without the nodes that a full restart waits for (Rule 14).
+    StopWaiting,
     /// Nothing runs any more where tasks would run here, since the code of these does not return; or, with none, something
     /// does again.
     Blocked(Option<Vec<Name>>),

@@ -261,6 +261,17 @@ pub enum CallError {
     /// This node is joining or fenced and cannot answer for the cluster. Nothing was started.
     #[error("this node has not joined its cluster yet: wait until it is ready")]
     NotReady,
+    /// An absent node may know more about the name (Rule 14). The call had no effect.
+    #[error(
+        "the cluster waits for {nodes}, which may have saved newer states before all nodes \
+         stopped: start {nodes}, or accept older states with `handover stop-waiting {here}`"
+    )]
+    AwaitsNodes {
+        /// The ids of the absent nodes.
+        nodes: String,
+        /// This node.
+        here: NodeId,
+    },
     /// The name's last run must undo its work first (Rule 39). Nothing was started.
     #[error("the name's previous run is undoing its work: wait until it has ended")]
     Undoing,

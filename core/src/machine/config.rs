@@ -7,6 +7,7 @@ use crate::ids::{Kind, SessionId};
 use crate::mode::{Mode, Terms, Voters};
 use crate::placement::{Rebalancing, Strategy};
 use crate::record::NodeRecord;
+use crate::restart::StopRecord;
 use crate::stored::StoredRun;
 use crate::timing::Timing;
 
@@ -46,6 +47,8 @@ pub struct MachineConfig {
     pub seeds: bool,
     /// The sessions the data directory remembers.
     pub members: Vec<SessionId>,
+    /// What the data directory records about the last stop.
+    pub last_stop: StopRecord,
     /// What the data directory holds.
     pub boot: Vec<StoredRun>,
     /// The tombstones that the data directory holds, and their budget.

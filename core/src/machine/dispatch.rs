@@ -83,6 +83,7 @@ impl Machine {
             }
             Event::Rebalance(how) => self.env.on_rebalance(how),
             Event::Cordon(on) => self.on_cordon(on),
+            Event::StopWaiting => self.env.stop_waiting(),
             Event::Blocked(by) => {
                 self.env.pulse.blocked_by = by;
                 // This process may end next, and others are to know whom to blame.
@@ -301,6 +302,7 @@ impl Machine {
             Message::Votes { votes } => votes.into_iter().for_each(|vote| {
                 self.on(&vote.name.clone(), |task, env| task.on_vote(env, from, vote));
             }),
+            Message::Restart { status } => self.env.on_restart_status(from, *status),
             Message::Retired { tombstones } => self.on_tombstones(tombstones),
             Message::ArchiveOffer => self.env.on_archive_offer(from),
             Message::ArchivePull { from: bucket, digests, up_to } => {

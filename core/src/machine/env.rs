@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use super::begin::restart::Restart;
 use super::config::MachineConfig;
+use super::handover::spreading::Spreading;
 use super::local::Local;
 use super::unresponsive::Unresponsive;
 use super::{
@@ -36,6 +38,8 @@ pub(crate) struct Env {
     pub numbers: holding::Numbers,
     pub versions: versions::Revisions,
     pub boot: boot::Boot,
+    pub restart: Restart,
+    pub spreading: Spreading,
     pub families: children::Families,
     pub retired: archiving::Retired,
     pub trials: quarantine::Trials,
@@ -95,6 +99,8 @@ impl Env {
             numbers: holding::Numbers::default(),
             versions: versions::Revisions::default(),
             boot: boot::Boot::default(),
+            restart: Restart::new(&config),
+            spreading: Spreading::default(),
             families: children::Families::default(),
             retired: archiving::Retired::new(now.at, &mut config),
             trials: quarantine::Trials::default(),

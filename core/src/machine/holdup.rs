@@ -25,6 +25,8 @@ pub enum Holdup {
     Unread(String),
     /// Its newest state is nowhere to be found; `resume` goes on without it.
     StateLost,
+    /// These nodes stopped after this one, and have not returned (Rule 14).
+    LastNodes(Vec<NodeId>),
     /// It waits for its trial (Rule 28).
     Trial {
         /// Since when it is parked.
@@ -100,6 +102,7 @@ impl Machine {
         let task = self.tasks.get(name)?;
         match task.mine() {
             Some(local) => task.own_holdup(&self.env, local),
+            None if task.may_be_stale(&self.env) => Some(Holdup::LastNodes(self.awaited_nodes())),
             None => task.vacancy(&self.env),
         }
     }

@@ -190,11 +190,13 @@ impl Machine {
         self.tick_join();
         self.env.tick_stability();
         self.tick_unresponsive();
+        self.env.tick_restart();
         self.tick_boot();
         self.tick_drain();
         self.env.tick_pacing();
         self.tick_backpressure();
         self.tick_balance();
+        self.tick_spreading();
         self.tick_relief();
         self.tick_copies();
         self.tick_retire();

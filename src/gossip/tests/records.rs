@@ -67,6 +67,7 @@ async fn three_nodes_learn_of_each_other_through_one_seed() {
         serves: false,
         reads_commands: false,
         dismisses: false,
+        orders_restarts: false,
     };
     b.gossip.set_record(&record).unwrap();
     b.gossip.set_load(Load { running: 3, full: true });
@@ -390,6 +391,7 @@ async fn a_node_that_says_too_much_of_itself_is_told_so() {
         serves: false,
         reads_commands: false,
         dismisses: false,
+        orders_restarts: false,
     };
     a.gossip.set_record(&record(200)).unwrap();
     let told = a.gossip.set_record(&record(600)).unwrap_err().to_string();

@@ -24,6 +24,7 @@ use crate::node::shared::executor::Executor;
 use crate::rules::archive::Archive;
 use crate::rules::controls::Settings;
 use crate::rules::ids::SessionId;
+use crate::rules::restart::StopRecord;
 use crate::rules::stored::{SIGN_OF_LIFE, StoredRun};
 use crate::rules::time::Time;
 
@@ -55,6 +56,9 @@ pub(crate) struct Keep {
     /// The members that were saved last.
     saved: BTreeMap<SessionId, SocketAddr>,
     saving: Option<(BTreeMap<SessionId, SocketAddr>, JoinHandle<bool>)>,
+    /// The stop record that is saved, or is being saved.
+    stop: Option<StopRecord>,
+    saving_stop: Option<JoinHandle<bool>>,
     /// What could not be saved is not tried again before.
     retry: Time,
     /// The last sign of life, and when the next one is due.
@@ -66,9 +70,9 @@ const RETRY: Duration = Duration::from_secs(10);
 
 impl Keep {
     /// Closes the store; the next process is told whether this one ended `in_order`.
-    pub(crate) fn close(self, in_order: bool) {
+    pub(crate) fn close(self, in_order: bool, record: StopRecord) {
         if let Some(directory) = self.directory.as_ref().filter(|_| in_order)
-            && let Err(error) = directory.has_ended()
+            && let Err(error) = directory.has_ended(record)
         {
             tracing::warn!(
                 target: "handover::node", %error,
@@ -95,6 +99,31 @@ impl Keep {
                 tracing::warn!(target: "handover::node", %error, "pauses and rates could not be saved, and may not survive a restart of all nodes");
             }
         }))
+    }
+
+    pub(crate) fn last_stop(&self) -> StopRecord {
+        self.directory.as_deref().map(DataDirectory::last_stop).unwrap_or_default()
+    }
+
+    /// Saves the stop record if it has changed, off the control thread.
+    pub(crate) fn save_stop(&mut self, record: impl FnOnce() -> StopRecord, now: Time) {
+        let Some(directory) = &self.directory else { return };
+        if let Some(done) = self.saving_stop.take_if(|it| it.is_finished())
+            && matches!(done.now_or_never(), Some(Ok(false) | Err(_)))
+        {
+            (self.stop, self.retry) = (None, now + RETRY);
+        }
+        let record = (self.saving_stop.is_none() && now >= self.retry).then(record);
+        let Some(record) = record.filter(|it| self.stop.as_ref() != Some(it)) else { return };
+        let directory = directory.clone();
+        self.stop = Some(record.clone());
+        self.saving_stop = Some(self.executor.blocking(move || {
+            let saved = directory.save_stop(record);
+            if let Err(error) = &saved {
+                tracing::warn!(target: "handover::node", %error, "the order in which nodes stop could not be saved; the node will try again");
+            }
+            saved.is_ok()
+        }));
     }
 
     /// Leaves a sign of life if one is due, off the control thread: the next process reads there how long this one lived.
@@ -312,6 +341,8 @@ fn assemble(
             executor,
             saved: members.iter().cloned().collect(),
             saving: None,
+            stop: None,
+            saving_stop: None,
             retry: Time::ZERO,
             sign: (None, Time::ZERO),
         },

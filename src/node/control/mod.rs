@@ -301,6 +301,7 @@ impl Control {
             (view.lacks_nodes, view.votes) = (lacks_nodes, votes);
             before != (lacks_nodes, votes)
         });
+        self.checkpoints.disk.save_stop(|| self.machine.stop_record(), now);
         if self.machine.claims_any() {
             self.checkpoints.disk.show_life(now, self.clock.wall_ms());
         }
@@ -427,7 +428,8 @@ impl Control {
         let (executor, disk, until) =
             (self.checkpoints.disk.executor, self.checkpoints.disk, Instant::now() + FLUSH);
         let answered = timeout_at(until, emptied(&mut stored)).await;
-        let closed = executor.blocking(move || disk.close(!deserted));
+        let record = self.machine.stop_record();
+        let closed = executor.blocking(move || disk.close(!deserted, record));
         if answered.is_err() || timeout_at(until, closed).await.is_err() {
             tracing::error!(target: "handover::task", "the disk does not keep up: the node ends without waiting for the checkpoint store to close");
         }

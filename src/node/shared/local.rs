@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
 use super::board::Board;
@@ -117,7 +117,17 @@ impl LocalNode {
     /// Has the cluster start a run, or join the one that it knows.
     pub(crate) async fn place(&self, spec: Spec, again: bool) -> Result<RunId, RunError> {
         let (name, kind, own) = (spec.name.clone(), spec.kind.clone(), spec.run.uuid);
-        let answer = self.call(|reply| Command::Run { spec, again, reply }).await?;
+        let (began, mut pause) = (Instant::now(), self.convergence / 100);
+        let answer = loop {
+            let answer =
+                self.call(|reply| Command::Run { spec: spec.clone(), again, reply }).await?;
+            let must_wait = matches!(answer, Some(Err(CallError::AwaitsNodes { .. })));
+            if !must_wait || began.elapsed() + pause >= self.call_timeout {
+                break answer;
+            }
+            yielding(pin!(sleep(pause))).await;
+            pause = (pause * 2).min(self.convergence / 2);
+        };
         match answer {
             None => Err(RunError::TimedOut),
             Some(Ok(run)) if run.uuid == own => Ok(run),
@@ -155,5 +165,15 @@ impl LocalNode {
             return Ok(None);
         }
         self.read(move |control| control.machine().older_node(feature)).await
+    }
+
+    /// Says which nodes the cluster waits for after a full restart, if it does.
+    pub(crate) async fn restart_wait(&self) -> Option<String> {
+        #[cfg(any(test, feature = "testing"))]
+        if self.detached.is_some() {
+            return None;
+        }
+        let error = self.read(|control| control.machine().restart_wait()).await.ok()??;
+        Some(error.to_string())
     }
 }

@@ -272,6 +272,7 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
         serves: true,
         reads_commands: true,
         dismisses: true,
+        orders_restarts: true,
     };
     sockets.gossip.set_record(&record)?;
     // Not before it can be heard of: what nobody knows proves nothing to anybody.
@@ -289,6 +290,7 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
             replicas: settings.replicas,
             seeds: settings.seeds.any(),
             members: disk.members.iter().map(|(session, _)| session.clone()).collect(),
+            last_stop: disk.keep.last_stop(),
             boot: disk.offers,
             archive,
             alive_ms: disk.alive_ms,

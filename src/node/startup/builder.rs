@@ -465,6 +465,9 @@ impl NodeBuilder {
 
     /// Sets what happens to a task whose newest acknowledged checkpoint is lost. Default: the task
     /// is parked.
+    ///
+    /// After a restart of all nodes, the default also waits for the nodes that stopped last. The
+    /// other choices wait for `boot_wait`, and then continue from the available states.
     pub fn on_lost_state(mut self, choice: OnLostState) -> Self {
         self.0.on_lost_state = choice;
         self

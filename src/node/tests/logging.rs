@@ -52,7 +52,7 @@ async fn a_node_says_at_its_start_that_the_last_process_was_not_told_to_stop() {
             DataDirectory::open(data.path(), &me.node, &cluster_name(), me.nonce).unwrap();
         last.is_of(me.nonce).unwrap();
         if !killed {
-            last.has_ended().unwrap();
+            last.has_ended(Default::default()).unwrap();
         }
         drop(last);
         let node = builder("a", Seeds::None, Arc::default()).data_dir(data.path());

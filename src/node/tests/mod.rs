@@ -47,6 +47,8 @@ mod fan_out;
 mod fencing;
 mod forwarding;
 mod fourth_release;
+#[cfg(feature = "redb")]
+mod full_stop;
 mod hostile;
 mod inspecting;
 mod large;

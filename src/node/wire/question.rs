@@ -140,6 +140,9 @@ pub enum NodeOrder {
     /// The node drains, as on SIGTERM. Its [`Node::drain_on`](crate::Node::drain_on) returns the
     /// report, after which most programs leave the cluster and exit. A drain cannot be undone.
     Drain,
+    /// After a restart of all nodes, the node and its peers continue without the nodes that stopped
+    /// last. Tasks then resume from older states. The command does nothing unless the node waits.
+    StopWaiting,
     /// A command from a newer release. This release does not execute it.
     #[doc(hidden)]
     Later,

@@ -141,18 +141,7 @@ impl Machine {
             let peers: Vec<SessionId> = self.env.members.live().cloned().collect();
             peers.iter().for_each(|peer| self.found_to(peer));
         }
-        let timing = &self.env.config.timing;
-        let patience =
-            if self.env.members.is_connected(self.env.now.at) || self.env.boot.missing.is_empty() {
-                timing.boot_wait
-            } else {
-                timing.alone_after
-            };
-        let waited = self.env.now.at.since(up_since);
-        // One interval more than needed, so that what the last of them knows is here too.
-        let settled = now.since(self.env.boot.heard_at) >= timing.gossip_interval * 2;
-        let heard = self.env.boot.missing.is_empty() && settled;
-        if !heard && waited < patience && !self.env.is_out_of_time() {
+        if !self.env.has_heard_former_peers() && !self.env.is_out_of_time() {
             return;
         }
         for name in self.env.agenda.found.clone() {
@@ -162,6 +151,20 @@ impl Machine {
 }
 
 impl Env {
+    /// Whether the nodes of the saved member list are back, or have had their time.
+    pub(crate) fn has_heard_former_peers(&self) -> bool {
+        let Some(up_since) = self.boot.up_since else { return false };
+        let (now, timing) = (self.now.at, &self.config.timing);
+        let are_back = self.boot.missing.is_empty();
+        // After a planned stop, `restart` knows which nodes matter.
+        let may_be_cut_off =
+            !(are_back || self.members.is_connected(now) || self.config.last_stop.is_planned);
+        let patience = if may_be_cut_off { timing.alone_after } else { timing.boot_wait };
+        // One interval more than needed, so that what the last of them knows is here too.
+        let settled = now.since(self.boot.heard_at) >= timing.gossip_interval * 2;
+        (are_back && settled) || now.since(up_since) >= patience
+    }
+
     /// Whether what was found here is to be given away now, whoever may still come.
     pub(crate) fn is_out_of_time(&self) -> bool {
         self.said.state == NodeState::Draining && !self.has_time_to_drain()

@@ -23,6 +23,10 @@ use crate::time::Time;
 #[derive(Clone, Debug)]
 pub(crate) struct Found {
     pub spec: Spec,
+    /// The best checkpoint that this node's disk had at the start.
+    pub best: Option<Position>,
+    /// When to ask the run's owner whether its state contains that checkpoint.
+    pub compare_at: Time,
     place: Place,
     /// The peers that have a run of the name on their disks, each with its best checkpoint.
     finders: BTreeMap<SessionId, (RunId, Option<Position>)>,
@@ -110,6 +114,9 @@ impl Task {
             return self.drop_found(env);
         }
         let best = self.held.get(&run).and_then(Branches::best).cloned();
+        if let Some(found) = &mut self.found {
+            found.best = best.as_ref().map(|header| header.position);
+        }
         env.push(Action::Found { name: self.name.clone(), run, best });
     }
 
@@ -156,7 +163,8 @@ impl Task {
             return false;
         }
         let finders = self.found.take().map(|older| older.finders).unwrap_or_default();
-        self.found = Some(Box::new(Found { spec: spec.clone(), place, finders }));
+        let (spec, compare_at) = (spec.clone(), Time::ZERO);
+        self.found = Some(Box::new(Found { spec, best: None, compare_at, place, finders }));
         env.agenda.found.insert(self.name.clone());
         true
     }
@@ -171,7 +179,14 @@ impl Task {
         let Some(found) = self.found.as_deref() else { return };
         if self.has_gone_on(&found.spec) || self.mine().is_some() {
             // Somebody has it, or it is free under the ordinary rules: the files are a replica now.
-            return self.drop_found(env);
+            return self.yield_found(env);
+        }
+        let since = match self.was_found_without_store(env) {
+            true => since.max(env.restart.waited_until),
+            false => since,
+        };
+        if self.may_be_stale(env) || (env.now.at < since && !env.is_out_of_time()) {
+            return;
         }
         let drains = env.said.state == NodeState::Draining;
         let gives = drains || env.said.state == NodeState::Cordoned;
@@ -196,6 +211,8 @@ impl Task {
             false if drains || waited >= turn + timing.silence_floor => Purpose::Custody,
             false => return,
         };
+        self.report_stale_resume(env);
+        env.begin_spreading();
         self.claim(env, spec, Cause::Boot, purpose);
         self.drop_found(env);
     }
@@ -241,7 +258,8 @@ impl Machine {
     /// the disk.
     pub(crate) fn has_finds(&self) -> bool {
         let is_here = |task: &&Task| task.found.as_deref().is_some_and(Found::is_here);
-        self.with_found_runs().filter(is_here).any(|task| task.found_first().is_some())
+        let is_open = |task: &Task| task.found_first().is_some() && !task.may_be_stale(&self.env);
+        self.with_found_runs().filter(is_here).any(is_open)
             && self.env.members.live().next().is_some()
     }
 

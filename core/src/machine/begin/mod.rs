@@ -2,12 +2,15 @@
 //!
 //! `start` chooses the node, `settle` and `answer` agree on that choice (after `voting` in the mode
 //! `quorum`), and `recover` finds the state and starts the loop. `boot` and `found` resume tasks
-//! from disk after a restart.
+//! from disk after a restart, `restart` makes them wait for the nodes that stopped last, and `late`
+//! handles a node that returns after that wait.
 
 pub(crate) mod answer;
 pub(crate) mod boot;
 pub(crate) mod found;
+pub(crate) mod late;
 pub(crate) mod recover;
+pub(crate) mod restart;
 pub(crate) mod settle;
 pub(crate) mod share;
 pub(crate) mod start;

@@ -92,6 +92,7 @@ impl Task {
         run: RunId,
         headers: Vec<Header>,
     ) {
+        self.compare_found(env, from, run, &headers);
         let Some(local) = &mut self.local else { return };
         if local.draft.run != run {
             return;

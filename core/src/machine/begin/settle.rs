@@ -457,7 +457,7 @@ impl Task {
     fn may_be_on_a_disk(&self, env: &Env, local: &Local, told: Past) -> bool {
         let past = env.boot.past(env.now.at, env.config.timing.boot_wait).max(told);
         let begun = |claim: &Claim| claim.run == local.draft.run && claim.phase.has_begun();
-        past == Past::Awaited
+        (past == Past::Awaited || env.delays_new_run(&local.spec.kind))
             && !planted(Bug::FilesOfOthersIgnored)
             && local.arrival.cause != Cause::Boot
             && !local.prior.checkpointed

@@ -140,6 +140,9 @@ impl Task {
     }
 
     fn place_anew(&mut self, env: &mut Env, mut spec: Spec, callers: Vec<Caller>) {
+        if env.delays_new_run(&spec.kind) {
+            return env.reply_to_all(callers, Err(env.awaits_nodes()));
+        }
         let last = self.last_run().max(env.tombstone(&self.name).map(|retired| retired.run));
         // Gossip shows a departed node's pause long after the run was resumed and left for the
         // store. A higher number keeps that command from applying again.

@@ -5,6 +5,7 @@ pub(crate) mod reconcile;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use crate::branch::Header;
 use crate::claim::{Claim, Phase};
 use crate::ids::{Name, SessionId};
 use crate::io::{Action, Cause, Notice};
@@ -40,6 +41,13 @@ pub(crate) struct Owed {
     pub claim: Claim,
     /// How often it was sent to this winner, the first time not counted.
     again: u32,
+}
+
+impl Owed {
+    /// A branch for whichever node runs the task.
+    pub(crate) fn new(header: Header, claim: Claim, now: Time) -> Self {
+        Self { gift: Gift::new(header, [], now), claim, again: 0 }
+    }
 }
 
 /// The conflicts with one session.

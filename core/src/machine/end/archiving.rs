@@ -212,7 +212,9 @@ impl Machine {
             Some(it) => !it.phase.is_terminal() || it.phase == Phase::Failed && !it.is_expired(),
             // Gossip or a disk may yet bring the parent.
             None => {
-                let up_for = self.env.boot.up_since().map(|up| self.env.now.at.since(up));
+                let since =
+                    self.env.boot.up_since().map(|up| up.max(self.env.restart.waited_until));
+                let up_for = since.map(|up| self.env.now.at.since(up));
                 up_for.is_none_or(|up_for| up_for < self.env.config.timing.dead_node_grace)
             }
         }

@@ -26,6 +26,9 @@ impl Task {
         if !matches!(env.said.state, NodeState::Up | NodeState::Cordoned) {
             return env.reply_to(caller, Err(CallError::NotReady));
         }
+        if self.delays_commands(env) {
+            return env.reply_to(caller, Err(env.awaits_nodes()));
+        }
         self.thaw_run(env, run);
         let refused = match self.claims.owner() {
             None => CallError::Unknown,

@@ -313,6 +313,11 @@ impl Machine {
             orphans.iter().for_each(|name| self.on(name, |task, env| task.take_up(env)));
             return;
         }
+        let is_hurried = drain.is_hurried();
+        if self.env.finish_own_tasks() && !is_hurried {
+            return;
+        }
+        let Some(drain) = &self.env.drain else { return };
         // Nobody takes a copy from a node that has lost its right to speak.
         let gives = !self.env.said.state.is_fenced();
         let is_relied_on = |task: &Task| gives && task.is_relied_on(&self.env);

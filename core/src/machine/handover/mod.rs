@@ -1,6 +1,6 @@
 //! The owner moves a task to another node.
 //!
-//! `drain` or `balance` decides to move it, `transfer` is the source's side and `incoming` the
+//! `drain`, `balance` or `spreading` decides to move it, `transfer` is the source's side and `incoming` the
 //! target's. `rehearsal` is the dry run of a drain.
 
 pub(crate) mod balance;
@@ -8,8 +8,10 @@ pub(crate) mod cut;
 pub(crate) mod drain;
 mod failures;
 pub(crate) mod incoming;
+pub(crate) mod joint;
 pub(crate) mod pacing;
 pub(crate) mod parting;
 pub(crate) mod rehearsal;
 pub(crate) mod relief;
+pub(crate) mod spreading;
 pub(crate) mod transfer;

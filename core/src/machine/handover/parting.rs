@@ -38,7 +38,7 @@ impl Task {
             return self.release(env);
         };
         // The replicas that an earlier owner has named may have only older states.
-        if targets.is_empty() || (local.latest.is_some() && env.holders(local) > 0) {
+        if targets.is_empty() || (local.latest.is_some() && self.is_passed_on(env, local)) {
             return self.release(env);
         }
         let lacking = targets.iter().any(|to| !local.replicas.copies.has(to, latest.position));
@@ -59,6 +59,19 @@ impl Task {
             return;
         }
         self.deliver(env, latest);
+    }
+
+    /// Whether a peer that stays has the last commit. In a joint drain, every replica needs it,
+    /// because any one of them may be the only one to return.
+    fn is_passed_on(&self, env: &Env, local: &Local) -> bool {
+        let is_hopeless =
+            |to: &SessionId| local.replicas.has_failed(to) || !env.members.is_heard(env.now.at, to);
+        let all_drain = || {
+            !self.draining_replicas(env).is_empty()
+                && !env.members.iter().any(|(_, peer)| env.may_keep(peer))
+        };
+        (env.holders(local) > 0 || all_drain())
+            && self.lacking_final_state(env, local).iter().all(is_hopeless)
     }
 
     /// Whether somebody may soon be there who can have it: it is kept until then, or goes on starting here.
@@ -104,6 +117,11 @@ impl Task {
         let holders = local.replicas.copies.holders(position).map(|holder| holder.node.clone());
         let holders: Vec<_> = holders.take(limits::OF_ONE).collect();
         let is_saved = env.holders(local) > 0 || self.has_ended_elsewhere(env, local);
+        if !self.lacking_final_state(env, local).is_empty() && !self.has_ended_elsewhere(env, local)
+        {
+            env.restart.own.has_unshared = true;
+            env.restart.told.clear();
+        }
         let Some(drain) = &mut env.drain else { return };
         if !is_saved {
             drain.unsaved.insert(self.name.clone(), position);
@@ -119,7 +137,9 @@ impl Task {
     pub(crate) fn parted(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         let refused = || local.replicas.willing() == 0;
-        if matches!(local.doing, Doing::Parting { .. }) && (env.holders(local) > 0 || refused()) {
+        if matches!(local.doing, Doing::Parting { .. })
+            && (self.is_passed_on(env, local) || refused())
+        {
             self.release(env);
         }
     }
@@ -127,11 +147,16 @@ impl Task {
     pub(crate) fn look_parting(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         let Doing::Parting { until, .. } = local.doing else { return };
-        if env.holders(local) > 0 || self.has_ended_elsewhere(env, local) {
+        if self.is_passed_on(env, local) || self.has_ended_elsewhere(env, local) {
             return self.release(env);
         }
         let asked = local.replicas.copies.to.clone();
-        if !asked.iter().filter_map(|session| env.members.get(session)).any(env.outlasting()) {
+        let lacking = self.lacking_final_state(env, local);
+        let is_any_left = match lacking.is_empty() {
+            true => asked.iter().filter_map(|it| env.members.get(it)).any(env.outlasting()),
+            false => lacking.iter().all(|it| asked.contains(it)),
+        };
+        if !is_any_left {
             // There may be others.
             return self.part(env);
         }

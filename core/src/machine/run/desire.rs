@@ -25,6 +25,9 @@ pub(super) enum Addressee {
 impl Task {
     /// A command that is given on this node. `confirm.rs` answers its caller.
     pub(crate) fn on_want(&mut self, env: &mut Env, call: u64, run: Option<RunId>, want: Want) {
+        if self.delays_commands(env) {
+            return env.reply_to(Caller::Here(call), Err(env.awaits_nodes()));
+        }
         let result = match self.addressee_of(env, run, want) {
             Addressee::Live(run, _) => {
                 let desired = match self.command_for(run, want) {

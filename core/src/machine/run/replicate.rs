@@ -12,6 +12,7 @@ use crate::claim::{Claim, Phase};
 use crate::deaths;
 use crate::ids::{RunId, SessionId};
 use crate::io::{Action, Notice};
+use crate::limits;
 use crate::machine::Env;
 use crate::machine::begin::recover::transfer_time;
 use crate::machine::copies::Copies;
@@ -60,7 +61,7 @@ impl Replicas {
         self.forced.is_some() && self.withheld >= self.forced
     }
 
-    fn has_failed(&self, peer: &SessionId) -> bool {
+    pub(crate) fn has_failed(&self, peer: &SessionId) -> bool {
         self.refused.contains(peer) || self.slow.contains(peer)
     }
 
@@ -167,10 +168,13 @@ impl Task {
     pub(crate) fn replica_targets(&self, env: &Env) -> Vec<SessionId> {
         let outlasts = env.outlasting();
         let replicas = self.local.as_deref().map(|local| &local.replicas);
-        self.spread(env).choose(&[], env.config.replicas, |session, peer| {
+        let mut targets = self.spread(env).choose(&[], env.config.replicas, |session, peer| {
             let doubts = outlasts(peer).then(|| env.doubts(session))?;
             Some(replicas.map_or(doubts, |replicas| replicas.doubts(session, doubts)))
-        })
+        });
+        targets.extend(self.draining_replicas(env));
+        targets.truncate(limits::OF_ONE);
+        targets
     }
 
     pub(crate) fn on_checkpoint_reply(

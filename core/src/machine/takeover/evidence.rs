@@ -140,6 +140,8 @@ impl Machine {
         }
         self.env.tell_gone(with);
         self.found_to(with);
+        self.env.restart.told.remove(with);
+        self.env.tick_restart();
         self.env.leave_again(with);
         self.env.retired.exchange.offer_again(with);
         self.env.retired.reminders.send_again(with);

@@ -153,6 +153,7 @@ fn record(voters: &Voters) -> NodeRecord {
         serves: false,
         reads_commands: false,
         dismisses: false,
+        orders_restarts: false,
         rollout: None,
     }
 }
@@ -182,6 +183,7 @@ pub(super) fn machine(me: usize, knows: &[Knows], timing: Timing, mode: Mode) ->
         known_dead: true,
         kind_limits: BTreeMap::new(),
         max_names: 100,
+        last_stop: Default::default(),
         on_lost_state: OnLostState::Restart,
         strategy: Strategy::default(),
         rebalancing: None,

@@ -6,6 +6,7 @@ mod balancing;
 mod churn;
 mod concurrent_starts;
 mod explorer;
+mod full_stop;
 mod handover;
 mod hearsay_of_nobody;
 mod hostile;

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::marker::PhantomData;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -15,7 +16,9 @@ use crate::node::backend::task::TaskRef;
 use crate::node::shared::error::RunError;
 use crate::node::shared::mail::MailError;
 use crate::post::{Body, Message};
+use crate::registry::TaskState;
 use crate::rules::ids::Name;
+use crate::rules::mode::Mode;
 use crate::task::Job;
 
 /// Long enough for the takeover from a node that has fallen silent.
@@ -24,7 +27,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(500)];
 
 /// Starts or joins the run of a name, and gives up at a deadline.
-type Start = Box<dyn FnOnce(Node, Name, Duration) -> BoxFuture<'static, Started> + Send>;
+type Start = Box<dyn Fn(Node, Name, Duration) -> BoxFuture<'static, Started> + Send>;
 type Started = Result<TaskRef, RunError>;
 
 /// A call that is sent when you `await` it. See [`Handle::ask`].
@@ -87,7 +90,9 @@ impl<T, R> Asking<T, R> {
     where
         T: Job,
     {
-        let start = |node: Node, name: Name, patience| -> BoxFuture<'static, Started> {
+        let args = Arc::new(args);
+        let start = move |node: Node, name: Name, patience| -> BoxFuture<'static, Started> {
+            let args = args.clone();
             Box::pin(
                 async move { start(&node, NewRun::of::<T>(name.as_str(), &args), patience).await },
             )
@@ -108,19 +113,63 @@ impl<T: 'static, R: Message> IntoFuture for Asking<T, R> {
     fn into_future(self) -> Self::IntoFuture {
         let Self { to, message, key, start, timeout, .. } = self;
         Box::pin(async move {
-            let (began, mut task) = (Instant::now(), to.recipient()?.clone());
-            let is_known = task.entry().is_some_and(|entry| !entry.expired);
-            if let Some(start) = start.filter(|_| !is_known) {
-                let name = task.name.clone();
-                let failed =
-                    |error: RunError| MailError::NotStarted { name, why: error.to_string() };
-                task = start(to.node.clone(), task.name, timeout).await.map_err(failed)?;
+            let (task, errand) = (to.recipient()?, Errand::Ask(key.as_deref()));
+            match start {
+                Some(start) => {
+                    start_and_ask((&to.node, task), start, errand, timeout, message).await
+                }
+                None => to.node.backend().send(task, errand, timeout, message).await,
             }
-            let (errand, left) =
-                (Errand::Ask(key.as_deref()), timeout.saturating_sub(began.elapsed()));
-            to.node.backend().send(&task, errand, left, message).await
         })
     }
+}
+
+/// Starts the task again if the run that the call has found steps back, as for a run on a disk.
+async fn start_and_ask<R: Message>(
+    (node, named): (&Node, &TaskRef),
+    start: Start,
+    errand: Errand<'_>,
+    patience: Duration,
+    message: Body,
+) -> Result<R, MailError> {
+    let Ok(bytes) = message.encoded() else {
+        // The delivery reports the error.
+        return node.backend().send(named, errand, patience, message).await;
+    };
+    let (began, mut pause) = (Instant::now(), RETRY[0]);
+    let left = || patience.saturating_sub(began.elapsed());
+    let state = || named.entry().filter(|entry| !entry.expired).map(|entry| entry.state);
+    let why = loop {
+        let task = match state() {
+            None | Some(TaskState::Superseded) => {
+                match start(node.clone(), named.name.clone(), left()).await {
+                    Ok(task) => task,
+                    Err(error) => break error.to_string(),
+                }
+            }
+            Some(_) => named.clone(),
+        };
+        let result = node.backend().send(&task, errand, left(), Body::Encoded(bytes.clone())).await;
+        // A store has the last word on its runs, and a handle from `run` means only that run.
+        let may_come = named.run.is_none()
+            && !node.local().board.view().closed
+            && node.local().mode != Mode::External
+            && state().is_none_or(|state| match state {
+                TaskState::Paused | TaskState::Quarantined => false,
+                state => state == TaskState::Superseded || !state.is_ended(),
+            });
+        if !may_come || !matches!(result, Err(MailError::NotFound { .. })) {
+            return result;
+        }
+        drop(result);
+        if left() <= pause {
+            break "no node ran the task within the call's time limit".to_owned();
+        }
+        sleep(pause).await;
+        pause = (pause * 2).min(RETRY[1]);
+    };
+    let why = node.local().restart_wait().await.unwrap_or(why);
+    Err(MailError::NotStarted { name: named.name.clone(), why })
 }
 
 async fn start(node: &Node, new: NewRun<'_>, patience: Duration) -> Started {

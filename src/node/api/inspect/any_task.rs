@@ -120,7 +120,17 @@ impl AnyTask {
     pub(crate) async fn describe(&self) -> Result<TaskInfo, HandleError> {
         let name = self.name.clone()?;
         let retired = || archived(self.node.registry().get(&name)?);
-        if let Some(summary) = self.node.backend().inactive(&name).await?.or_else(retired) {
+        let inactive = self.node.backend().inactive(&name);
+        let wait = match self.node.registry().get(&name) {
+            Some(entry) if entry.is_active() => None,
+            _ => self.node.local().restart_wait().await,
+        };
+        let inactive = match wait {
+            // The queue may wait too.
+            Some(_) => timeout(PATIENCE, inactive).await.unwrap_or(Ok(None))?,
+            None => inactive.await?,
+        };
+        if let Some(summary) = inactive.or_else(retired) {
             return self
                 .node
                 .describe_inactive(vec![summary])
@@ -129,7 +139,10 @@ impl AnyTask {
                 .ok_or(HandleError::Unknown);
         }
         self.node.local().await_recent_start(&name).await;
-        let mut owner = self.node.registry().get(&name).ok_or(HandleError::Unknown)?.session;
+        let unknown = wait.map_or(HandleError::Unknown, |wait| {
+            HandleError::Refused(format!("this node has no file of {name}, and {wait}"))
+        });
+        let mut owner = self.node.registry().get(&name).ok_or(unknown)?.session;
         let mut hops = 1;
         loop {
             let info = self.node.describe(vec![(name.clone(), owner)]).await?.pop();

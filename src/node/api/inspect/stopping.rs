@@ -76,7 +76,10 @@ impl Node {
     pub async fn order(&self, node: impl AsRef<str>, order: NodeOrder) -> Result<(), NodeError> {
         let (session, _) = self.session_of(node.as_ref()).await?;
         let node = session.node.clone();
-        let word = format!("{order:?}").to_lowercase();
+        let word = match order {
+            NodeOrder::StopWaiting => "stop-waiting".to_owned(),
+            _ => format!("{order:?}").to_lowercase(),
+        };
         if let Err(why) = self.local().inquire(session, Question::Order(order)).await? {
             return Err(NodeError::Unanswered { node, why });
         }

@@ -16,6 +16,7 @@ use crate::node::shared::QUEUE;
 use crate::node::shared::error::RunError;
 use crate::node::shared::local::LocalNode;
 use crate::node::shared::mail::MailError;
+use crate::registry::TaskState;
 use crate::rules::ids::{Kind, Name, RunId};
 use crate::rules::later::grows;
 use crate::rules::queue::{Queue, Waiter};
@@ -144,7 +145,8 @@ impl QueueBackend {
 
     /// Returns an empty page if the queue's task does not run, or runs on a node that lacks listings.
     async fn query_queue(&self, query: Query, until: Instant) -> Result<Page, RunError> {
-        if self.is_stopped() {
+        let is_on_disk = self.queue.state() == Some(TaskState::Stored);
+        if self.is_stopped() || (is_on_disk && self.queue.node.restart_wait().await.is_some()) {
             return Ok(Page::default());
         }
         let ask = Ask { query: Some(query), ..Ask::read(Name::new(QUEUE)?, None) };

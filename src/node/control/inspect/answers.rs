@@ -323,6 +323,7 @@ impl Control {
         match order {
             NodeOrder::Cordon => self.feed(Event::Cordon(true)),
             NodeOrder::Uncordon => self.feed(Event::Cordon(false)),
+            NodeOrder::StopWaiting => self.feed(Event::StopWaiting),
             NodeOrder::Drain => {
                 self.drain(self.shutdown.drain_budget, oneshot::channel().0);
                 self.board.update(|view| !std::mem::replace(&mut view.ordered_to_drain, true));

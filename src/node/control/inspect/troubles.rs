@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::inspect::Why;
+use crate::inspect::restart::waits_for_nodes;
 use crate::inspect::why::code_of;
 use crate::inspect::words::{count, list, ms, span};
 use crate::node::control::Control;
@@ -267,6 +268,9 @@ impl Control {
                     "check its disk",
                 )
             });
-        vec![unstored, damage]
+        let awaited = self.machine.awaited_nodes();
+        let waits = (!awaited.is_empty() && self.machine.state() != NodeState::Joining)
+            .then(|| waits_for_nodes(&awaited, &self.me.node));
+        vec![waits, unstored, damage]
     }
 }

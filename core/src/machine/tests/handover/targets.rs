@@ -80,6 +80,7 @@ fn a_receiver_that_cannot_run_it_after_all_refuses_before_the_task_stops() {
         serves: false,
         reads_commands: false,
         dismisses: false,
+        orders_restarts: false,
         address: "127.0.0.1:1".parse().unwrap(),
         revision: "r1".to_owned(),
         since_ms: 1,

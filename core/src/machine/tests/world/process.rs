@@ -22,6 +22,7 @@ use crate::mode::{Mode, Voters};
 use crate::placement::Rebalancing;
 use crate::placement::Strategy;
 use crate::record::{NodeRecord, NodeState, Versions};
+use crate::restart::StopRecord;
 use crate::stored::{SIGN_OF_LIFE, StoredDeaths, StoredEnd, StoredRun};
 use crate::time::Time;
 use crate::timing::Timing;
@@ -48,6 +49,7 @@ pub(in super::super) struct Setup {
     pub max_running: u32,
     pub max_names: usize,
     pub retires: bool,
+    pub orders_restarts: bool,
     pub has_ledger: bool,
     pub max_ended_bytes: usize,
     pub kind_limit: Option<usize>,
@@ -81,6 +83,7 @@ impl Default for Setup {
             max_running: 1000,
             max_names: 100_000,
             retires: false,
+            orders_restarts: false,
             has_ledger: false,
             max_ended_bytes: DEFAULT_BUDGET,
             kind_limit: None,
@@ -104,6 +107,7 @@ pub(in super::super) struct Disk {
     /// Each with the time at which it was written.
     pub tombstones: BTreeMap<Name, (Time, Tombstone)>,
     pub members: BTreeSet<SessionId>,
+    pub last_stop: StopRecord,
     pub nonce: Option<Uuid>,
     /// The last sign of life of that process, if it has died.
     pub alive_ms: Option<u64>,
@@ -154,6 +158,7 @@ impl World {
             serves: false,
             reads_commands: setup.retires,
             dismisses: false,
+            orders_restarts: setup.orders_restarts,
         };
         let stored = disk.runs.values().map(|run| StoredRun {
             spec: run.spec.clone(),
@@ -182,6 +187,7 @@ impl World {
             replicas: setup.replicas,
             seeds: setup.seeds,
             members: disk.members.iter().cloned().collect(),
+            last_stop: if setup.durable { disk.last_stop.clone() } else { StopRecord::default() },
             boot: if setup.durable { stored.collect() } else { Vec::new() },
             alive_ms: disk.alive_ms.take(),
             durable: setup.durable,
@@ -287,7 +293,8 @@ impl World {
 
     /// What a process leaves behind.
     pub(in super::super) fn disk_of(&self, session: &SessionId) -> Disk {
-        self.nodes[session].disk.clone()
+        let node = &self.nodes[session];
+        Disk { last_stop: node.machine.stop_record(), ..node.disk.clone() }
     }
 
     pub(super) fn is_alive(&self, session: &SessionId) -> bool {

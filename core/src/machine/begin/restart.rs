@@ -1,0 +1,252 @@
+//! After a stop of all nodes, tasks wait for the nodes that stopped last (Rule 14).
+//!
+//! [`crate::restart`] computes which nodes are missing. This file exchanges the records, and applies the result.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::compat::Feature;
+use crate::ids::{Kind, NodeId, SessionId};
+use crate::io::{CallError, Notice};
+use crate::machine::task::Task;
+use crate::machine::{Env, Machine, MachineConfig, OnLostState};
+use crate::message::Message;
+use crate::mode::Mode;
+use crate::restart::{self, Present, RestartStatus, StopRecord, bounded};
+use crate::time::Time;
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Restart {
+    pub own: RestartStatus,
+    pub peers: BTreeMap<SessionId, RestartStatus>,
+    /// The peers that were sent `own` as it is now.
+    pub told: BTreeSet<SessionId>,
+    missing_successors: BTreeSet<NodeId>,
+    missing_companions: BTreeSet<NodeId>,
+    /// The end of the last wait of this node's files.
+    pub waited_until: Time,
+    /// The nodes for which this node has waited in vain.
+    given_up: BTreeSet<NodeId>,
+    /// The cluster may have resumed without this node's newer states.
+    pub may_be_ahead: bool,
+    has_warned: bool,
+}
+
+impl Restart {
+    pub(crate) fn new(config: &MachineConfig) -> Self {
+        let record = config.last_stop.clone();
+        let peers = config.members.iter().filter(|_| !record.is_planned);
+        let peers_at_crash = bounded(peers.map(|it| it.node.clone()));
+        Self {
+            may_be_ahead: record.is_planned && record.successors.is_empty(),
+            own: RestartStatus { record, peers_at_crash, ..RestartStatus::default() },
+            ..Self::default()
+        }
+    }
+
+    fn missing(&self) -> impl Iterator<Item = &NodeId> {
+        self.missing_successors.union(&self.missing_companions)
+    }
+}
+
+impl Machine {
+    /// The absent nodes whose data directories this node waits for after a full restart.
+    pub fn awaited_nodes(&self) -> Vec<NodeId> {
+        self.env.awaited_nodes()
+    }
+
+    /// The same, as the reason why a call has failed.
+    pub fn restart_wait(&self) -> Option<CallError> {
+        self.env.restart.missing().next().map(|_| self.env.awaits_nodes())
+    }
+}
+
+impl Env {
+    pub(crate) fn awaited_nodes(&self) -> Vec<NodeId> {
+        self.restart.missing().cloned().collect()
+    }
+
+    /// Whether an absent node may have a run of any name. A store knows its own names.
+    pub(crate) fn delays_new_run(&self, kind: &Kind) -> bool {
+        self.restart.missing().next().is_some() && self.config.mode_of(kind) != Mode::External
+    }
+
+    /// Whether an absent node may have newer states than this node's files.
+    fn has_stale_files(&self) -> bool {
+        let left_early = !self.config.last_stop.successors.is_empty();
+        !self.restart.missing_successors.is_empty()
+            || (left_early && !self.restart.missing_companions.is_empty())
+    }
+
+    pub(crate) fn on_restart_status(&mut self, from: &SessionId, status: RestartStatus) {
+        if self.members.get(from).is_none() {
+            return;
+        }
+        let was_current = self.restart.peers.get(from).is_some_and(|it| it.is_current);
+        if status.is_current && !was_current {
+            self.spread_to_newcomer();
+        }
+        self.join_spreading(status.spreads_for);
+        self.restart.may_be_ahead |= status.record.skipped.contains(&self.config.me.node);
+        self.restart.peers.insert(from.clone(), status);
+        self.tick_restart();
+    }
+
+    /// The operator, or `on_lost_state`, accepts the states that the present nodes have.
+    pub(crate) fn stop_waiting(&mut self) {
+        let missing = bounded(self.awaited_nodes());
+        if missing.is_empty() {
+            return;
+        }
+        self.tell(Notice::Warning(format!(
+            "the cluster continues without {}, so tasks may repeat work or start afresh",
+            listed(&missing)
+        )));
+        self.become_current(missing);
+        self.restart.own.record.companions.clear();
+        self.tick_restart();
+    }
+
+    pub(crate) fn tick_restart(&mut self) {
+        if !self.config.record.supports(Feature::Restarts) {
+            return;
+        }
+        let members = &self.members;
+        self.restart.peers.retain(|peer, _| members.get(peer).is_some());
+        self.restart.told.retain(|peer| members.get(peer).is_some());
+        self.find_missing();
+        let Some(up_since) = self.boot.up_since() else { return self.send_restart_status() };
+        if self.has_stale_files() {
+            // Gossip needs this time to bring the ends and commands that a returning node has.
+            self.restart.waited_until = self.now.at + self.config.timing.convergence();
+        }
+        if self.restart.missing_successors.is_empty() {
+            self.follow_cluster();
+        }
+        self.send_restart_status();
+        let is_overdue = self.now.at.since(up_since) >= self.config.timing.boot_wait;
+        if !is_overdue || self.drain.is_some() || self.restart.missing().next().is_none() {
+            return;
+        }
+        if self.config.on_lost_state != OnLostState::Park {
+            self.stop_waiting();
+        } else if !std::mem::replace(&mut self.restart.has_warned, true) {
+            self.tell(Notice::Warning(self.awaits_nodes().to_string()));
+        }
+    }
+
+    /// The answer to a call that has to wait.
+    pub(crate) fn awaits_nodes(&self) -> CallError {
+        let nodes = listed(self.restart.missing());
+        CallError::AwaitsNodes { nodes, here: self.config.me.node.clone() }
+    }
+
+    fn present(&self) -> Present<'_> {
+        // The record of a joining node counts at once, but its files count only when it is up.
+        let is_present = |session: &SessionId| {
+            let is_awaited = || self.restart.missing().any(|node| *node == session.node);
+            self.members.get(session).is_some_and(|it| it.is_live() || it.joins() && !is_awaited())
+        };
+        let peers = self.restart.peers.iter().filter(|(session, _)| is_present(session));
+        let all = peers.chain([(&self.config.me, &self.restart.own)]);
+        all.map(|(session, status)| (&session.node, status)).collect()
+    }
+
+    fn find_missing(&mut self) {
+        let present = self.present();
+        // A node of an older release resumes tasks without waiting, and sends no record.
+        let is_mixed = self.members.iter().any(|(_, peer)| {
+            peer.is_live() && peer.record.is_some() && !peer.supports(Feature::Restarts)
+        });
+        let missing = match is_mixed {
+            true => Default::default(),
+            false => (
+                restart::missing_successors(&present),
+                restart::missing_companions(&present, self.config.replicas),
+            ),
+        };
+        let is_skipped = |node: &&NodeId| {
+            present.values().any(|it| it.is_current && it.record.skipped.contains(node))
+        };
+        let given_up = self.restart.missing().filter(is_skipped).chain(&self.restart.given_up);
+        self.restart.given_up = bounded(given_up.cloned());
+        (self.restart.missing_successors, self.restart.missing_companions) = missing;
+    }
+
+    /// No successor is missing: this node becomes current, and keeps its record equal to its peers'.
+    fn follow_cluster(&mut self) {
+        let own = &self.restart.own;
+        if own.is_current || self.present().values().any(|it| it.continues(&own.record)) {
+            self.become_current(BTreeSet::new());
+        } else if self.drain.is_some() || self.has_heard_former_peers() {
+            let absent = self.boot.missing().map(|(node, _)| node);
+            self.become_current(absent.filter(|it| own.peers_at_crash.contains(it)).collect());
+        }
+    }
+
+    fn become_current(&mut self, without: BTreeSet<NodeId>) {
+        let present = self.present();
+        let origin = present.values().filter_map(|it| it.record.origin).min();
+        // A skipped node stays on the list until it has returned, and has read the list.
+        let sources = present.values().filter(|_| !self.restart.own.is_current).copied();
+        let skipped = sources.chain([&self.restart.own]).flat_map(|it| &it.record.skipped);
+        let skipped = skipped.filter(|node| present.get(node).is_none_or(|it| !it.is_current));
+        let record = StopRecord {
+            origin: origin.or(Some(self.config.me.nonce)),
+            companions: self.restart.missing_companions.clone(),
+            skipped: bounded(skipped.cloned().chain(without)),
+            ..StopRecord::default()
+        };
+        let own = &mut self.restart.own;
+        if !own.is_current || own.record != record {
+            (own.is_current, own.record) = (true, record);
+            own.peers_at_crash.clear();
+            self.restart.told.clear();
+        }
+    }
+
+    pub(crate) fn send_restart_status(&mut self) {
+        let due = self.members.iter().filter(|(session, peer)| {
+            peer.supports(Feature::Restarts)
+                && !self.restart.told.contains(session)
+                && (peer.linked || self.relay_to(session).is_some())
+        });
+        for to in due.map(|(session, _)| session.clone()).collect::<Vec<_>>() {
+            let spreads_for = self.spreads_for();
+            let status = Box::new(RestartStatus { spreads_for, ..self.restart.own.clone() });
+            self.send(&to, Message::Restart { status });
+            self.restart.told.insert(to);
+        }
+    }
+}
+
+impl Task {
+    /// Whether the run is on a disk, and an absent node may have advanced it.
+    pub(crate) fn may_be_stale(&self, env: &Env) -> bool {
+        env.has_stale_files() && self.was_found_without_store(env)
+    }
+
+    pub(crate) fn was_found_without_store(&self, env: &Env) -> bool {
+        self.found_first().is_some_and(|it| !env.config.last_stop.kinds_in_store.contains(&it.kind))
+    }
+
+    /// Whether an absent node may have a later command or end, which would overrule a command given now.
+    pub(crate) fn delays_commands(&self, env: &Env) -> bool {
+        let is_held = self.claims.iter().any(|claim| claim.phase.is_held());
+        self.may_be_stale(env) || (env.has_stale_files() && !is_held && !env.config.has_ledger)
+    }
+
+    /// Reports a run that is about to resume although an awaited node has not returned.
+    pub(crate) fn report_stale_resume(&self, env: &mut Env) {
+        if !env.restart.given_up.is_empty() && self.was_found_without_store(env) {
+            let what = format!(
+                "continued from a checkpoint that may be older than the one on {}",
+                listed(&env.restart.given_up)
+            );
+            env.tell(Notice::StateLost { name: self.name.clone(), what });
+        }
+    }
+}
+
+fn listed<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
+    nodes.into_iter().map(NodeId::as_str).collect::<Vec<_>>().join(", ")
+}

@@ -1,0 +1,133 @@
+//! After a full restart, the node that has resumed the tasks shares them with the nodes that return (Rule 14).
+//!
+//! Unlike `balance`, this counts sleeping tasks too: idle tasks that serve calls add nothing to a node's load.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use crate::compat::Feature;
+use crate::ids::SessionId;
+use crate::io::Cause;
+use crate::machine::doing::Doing;
+use crate::machine::local::Local;
+use crate::machine::task::Task;
+use crate::machine::{Env, Machine};
+use crate::mode::Mode;
+use crate::placement::Candidate;
+use crate::record::{Load, NodeState};
+use crate::time::Time;
+
+/// A node that returns within this time gets its share.
+const WINDOW: Duration = Duration::from_secs(600);
+/// The most moves that are under way at a time.
+const AT_ONCE: usize = 64;
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Spreading {
+    window_ends: Time,
+    /// Passes end then, unless a node comes or a task leaves.
+    active_until: Time,
+    next_pass: Time,
+    /// The number of tasks that this node had in the last pass.
+    last_count: u32,
+}
+
+/// The number of unfinished tasks of each node.
+type Counts = BTreeMap<SessionId, u32>;
+
+impl Env {
+    /// This node resumes a run from a disk.
+    pub(crate) fn begin_spreading(&mut self) {
+        if self.config.record.supports(Feature::Restarts) && self.spreads_for().is_zero() {
+            self.join_spreading(WINDOW);
+            self.restart.told.clear();
+        }
+        self.spread_to_newcomer();
+    }
+
+    pub(crate) fn join_spreading(&mut self, rest: Duration) {
+        if self.spreads_for().is_zero() {
+            self.spreading.window_ends = self.now.at + rest.min(WINDOW);
+        }
+    }
+
+    pub(crate) fn spreads_for(&self) -> Duration {
+        self.spreading.window_ends.since(self.now.at)
+    }
+
+    pub(crate) fn spread_to_newcomer(&mut self) {
+        let timing = &self.config.timing;
+        // Gossip first has to show which tasks the other nodes have.
+        self.spreading.next_pass = self.now.at + timing.convergence();
+        self.spreading.active_until = self.spreading.next_pass + timing.silence_floor;
+    }
+}
+
+impl Machine {
+    pub(crate) fn tick_spreading(&mut self) {
+        let (now, env) = (self.env.now.at, &mut self.env);
+        let Spreading { window_ends, active_until, next_pass, last_count } = env.spreading;
+        if now < next_pass || now >= window_ends.min(active_until) {
+            return;
+        }
+        env.spreading.next_pass = now + env.config.timing.gossip_interval + env.members.lag();
+        if env.said.state != NodeState::Up {
+            return;
+        }
+        let mut counts = Counts::new();
+        for owner in self.tasks.iter().filter_map(Task::next_owner) {
+            *counts.entry(owner.clone()).or_default() += 1;
+        }
+        env.spreading.last_count = counts.get(&env.config.me).copied().unwrap_or(0);
+        if env.spreading.last_count < last_count {
+            env.spreading.active_until = now + env.config.timing.silence_floor;
+        }
+        let mut moving = self.tasks.locals().filter(|local| local.hand.is_some()).count();
+        for name in self.tasks.local_names(may_spread) {
+            if moving >= AT_ONCE {
+                break;
+            }
+            moving += usize::from(self.on(&name, |task, env| task.share(env, &mut counts)));
+        }
+    }
+}
+
+/// A task that has moved once may have to move again when a third node returns.
+fn may_spread(local: &Local) -> bool {
+    matches!(local.doing, Doing::Running)
+        && matches!(local.arrival.cause, Cause::Boot | Cause::Moved)
+        && local.hand.is_none()
+        && local.draft.terms.mode != Mode::External
+        && !local.draft.is_blamed()
+}
+
+impl Task {
+    fn next_owner(&self) -> Option<&SessionId> {
+        let target = self.mine().and_then(|local| Some(&local.hand.as_deref()?.to));
+        target.or_else(|| self.claims.owner().filter(|it| it.phase.is_held()).map(|it| &it.session))
+    }
+
+    /// Offers the task to a node that has clearly fewer tasks. Returns false if there is none.
+    fn share(&mut self, env: &mut Env, counts: &mut Counts) -> bool {
+        let Some(local) = &self.local else { return false };
+        let (spec, version) = (local.spec.clone(), self.state_version(local));
+        let load = |of: &SessionId| Load { running: *counts.get(of).unwrap_or(&0), full: false };
+        let mine = env.as_candidate(load(&env.config.me));
+        let mut others = self.candidates(env, &spec, version, &BTreeSet::new());
+        others.iter_mut().for_each(|it| it.load = load(it.session));
+        // In a deploy, the drains move the tasks.
+        let is_alike = |it: &Candidate<'_>| it.record.revision == mine.record.revision;
+        others.retain(|it| is_alike(it) && mine.has_clearly_more_than(it));
+        if others.is_empty() {
+            return false;
+        }
+        // The strategy may want the task here.
+        others.push(mine);
+        let chosen = env.config.strategy.choose(&spec, &others);
+        let Some(to) = chosen.filter(|to| **to != env.config.me).cloned() else { return false };
+        *counts.entry(to.clone()).or_default() += 1;
+        counts.entry(env.config.me.clone()).and_modify(|count| *count = count.saturating_sub(1));
+        let tried = env.members.live().cloned().collect();
+        self.offer_to(env, to, tried)
+    }
+}

@@ -1,0 +1,270 @@
+//! An operator stops every node, and the nodes return in another order or not at all (Rule 14).
+
+use std::time::Duration;
+
+use super::world::{Disk, MS, Setup, World, name};
+use crate::claim::{Phase, Want};
+use crate::ids::SessionId;
+use crate::io::{CallError, Event, Notice};
+use crate::machine::{Holdup, OnLostState};
+use crate::record::NodeState;
+use crate::time::Time;
+
+const S: Duration = Duration::from_secs(1);
+
+fn durable() -> Setup {
+    Setup { durable: true, replicas: 2, orders_restarts: true, ..Setup::default() }
+}
+
+/// A cluster that runs the task "a". `nodes` has each node's last session.
+struct Cluster {
+    world: World,
+    nodes: Vec<SessionId>,
+    setup: Setup,
+    stopped: Time,
+}
+
+impl Cluster {
+    fn new(seed: u64, size: usize, setup: Setup) -> Self {
+        let (mut world, nodes) = World::cluster_of(seed, size, &setup);
+        world.goal = 100_000;
+        world.start(&nodes[0], "a");
+        world.run_for(S * 2);
+        Self { world, nodes, setup, stopped: Time::ZERO }
+    }
+
+    /// Three nodes that have stopped in the order of their numbers.
+    fn stopped_in_turn(setup: Setup) -> Self {
+        let mut it = Self::new(1, 3, setup);
+        (0..3).for_each(|node| it.stop(&[node]));
+        it
+    }
+
+    /// Each node leaves as soon as its own drain is over.
+    fn stop(&mut self, which: &[usize]) {
+        let mut left: Vec<_> = which.iter().map(|at| self.nodes[*at].clone()).collect();
+        left.iter().for_each(|node| self.world.drain(node, S * 25));
+        let deadline = self.world.now + S * 10;
+        while !left.is_empty() {
+            assert!(self.world.now < deadline, "{left:?} do not leave");
+            self.world.run_for(MS * 5);
+            for node in &left {
+                if self.world.nodes[node].left.is_some() {
+                    self.world.crash(node);
+                } else if self.world.nodes[node].drained.is_some() {
+                    self.world.give(node, Event::Leave);
+                }
+            }
+            left.retain(|node| self.world.nodes[node].alive);
+        }
+        self.stopped = self.world.now;
+        self.world.run_for(S * 2);
+    }
+
+    fn start(&mut self, which: &[usize]) {
+        for at in which {
+            let (old, setup) = (&self.nodes[*at], Setup { seeds: false, ..self.setup.clone() });
+            self.nodes[*at] = self.world.boot(old.node.as_str(), setup, self.world.disk_of(old));
+        }
+        let is_up =
+            |w: &World, at: usize| w.nodes[&self.nodes[at]].machine.state() == NodeState::Up;
+        self.world.run_until(S * 90, "up", |w| which.iter().all(|at| is_up(w, *at)));
+        self.world.run_for(S * 15);
+    }
+
+    fn awaited(&self, at: usize) -> Vec<String> {
+        let machine = &self.world.nodes[&self.nodes[at]].machine;
+        machine.awaited_nodes().iter().map(ToString::to_string).collect()
+    }
+
+    fn told(&self, test: fn(&Notice) -> bool) -> usize {
+        self.nodes.iter().map(|node| self.world.told(node, test)).sum()
+    }
+
+    #[track_caller]
+    fn assert_waits_for(&self, at: usize, missing: &[&str]) {
+        assert_eq!(self.awaited(at), missing);
+        assert_eq!(self.world.nodes[&self.nodes[at]].machine.state(), NodeState::Up);
+        assert!(self.world.since("a", self.stopped).is_empty());
+    }
+
+    #[track_caller]
+    fn assert_no_step_repeats(&self, task: &str) {
+        assert_eq!(self.world.running(task).len(), 1, "waits for {:?}", self.awaited(0));
+        for pair in self.world.since(task, Time::ZERO).windows(2) {
+            assert_eq!((pair[0].run, pair[0].to_seq), (pair[1].run, pair[1].from_seq), "{pair:?}");
+        }
+    }
+}
+
+#[test]
+fn task_waits_for_the_last_node_in_every_order_of_return() {
+    for order in [[0, 1, 2], [1, 0, 2], [0, 2, 1], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
+        let mut it = Cluster::stopped_in_turn(durable());
+        for (turn, node) in order.into_iter().enumerate() {
+            it.start(&[node]);
+            assert_eq!(it.awaited(node).is_empty(), order[..=turn].contains(&2), "{order:?}");
+        }
+        it.assert_no_step_repeats("a");
+        assert_eq!(it.told(|it| matches!(it, Notice::Reconciled { .. })), 0);
+    }
+}
+
+#[test]
+fn wait_survives_another_stop_and_a_crash() {
+    let mut it = Cluster::stopped_in_turn(durable());
+    it.start(&[0, 1]);
+    let holdup = it.world.nodes[&it.nodes[1]].machine.holdup(&name("a"));
+    assert_eq!(holdup, Some(Holdup::LastNodes(vec![it.nodes[2].node.clone()])));
+    it.stop(&[1]);
+    it.world.crash(&it.nodes[0]);
+    it.start(&[0, 1]);
+    it.assert_waits_for(0, &["n2"]);
+    it.start(&[2]);
+    it.assert_no_step_repeats("a");
+}
+
+#[test]
+fn empty_nodes_neither_end_the_wait_nor_start_a_saved_name_afresh() {
+    for has_disk in [false, true] {
+        let mut it = Cluster::new(2, 3, durable());
+        it.stop(&[0, 1]);
+        it.world.start(&it.nodes[2], "late");
+        it.world.run_for(S * 2);
+        it.stop(&[2]);
+        let setup = Setup { durable: has_disk, seeds: false, ..durable() };
+        let empty = it.world.boot("new", setup, Disk::default());
+        it.world.run_for(S * 80);
+        it.start(&[0, 1]);
+        for node in [&empty, &it.nodes[0]] {
+            for call in [it.world.start(node, "late"), it.world.want(node, "a", Want::Pause)] {
+                let reply = &it.world.nodes[node].replies[&call];
+                assert!(matches!(reply, Err(CallError::AwaitsNodes { .. })), "{reply:?}");
+            }
+        }
+        it.assert_waits_for(0, &["n2"]);
+        it.start(&[2]);
+        it.assert_no_step_repeats("late");
+    }
+}
+
+#[test]
+fn commands_that_only_the_last_node_has_apply() {
+    for (want, phase) in [(Want::Pause, Phase::Paused), (Want::Cancel, Phase::Cancelled)] {
+        let mut it = Cluster::new(3, 2, durable());
+        it.stop(&[0]);
+        it.world.want(&it.nodes[1], "a", want);
+        it.world.run_for(S);
+        it.stop(&[1]);
+        it.start(&[0]);
+        it.start(&[1]);
+        assert!(it.world.since("a", it.stopped).is_empty());
+        assert_eq!(it.world.owner(&it.nodes[0], "a").unwrap().phase, phase);
+    }
+}
+
+#[test]
+fn any_node_of_a_joint_drain_resumes_from_the_final_state() {
+    for seed in 0..6 {
+        let mut it = Cluster::new(seed, 3, durable());
+        it.stop(&[0, 1, 2]);
+        it.start(&[seed as usize % 3]);
+        it.assert_no_step_repeats("a");
+    }
+}
+
+#[test]
+fn new_names_wait_while_all_copies_of_a_task_may_be_absent() {
+    let mut it = Cluster::new(4, 5, durable());
+    it.stop(&[0, 1, 2, 3, 4]);
+    it.start(&[0, 1]);
+    assert_eq!(it.awaited(0), ["n2", "n3", "n4"]);
+    it.start(&[2]);
+    assert!(it.awaited(0).is_empty());
+    it.assert_no_step_repeats("a");
+}
+
+#[test]
+fn node_that_returns_to_a_running_cluster_waits_for_nobody() {
+    let mut it = Cluster::new(5, 2, durable());
+    it.stop(&[0]);
+    it.nodes.push(it.world.boot("new", durable(), Disk::default()));
+    it.world.run_for(S * 3);
+    it.stop(&[1]);
+    it.start(&[0]);
+    assert!(it.awaited(0).is_empty());
+    it.stop(&[2]);
+    it.world.crash(&it.nodes[0]);
+    it.start(&[0]);
+    it.world.run_for(S * 60);
+    it.world.runner("a");
+}
+
+#[test]
+fn successor_that_crashed_does_not_speak_for_the_last_node() {
+    let mut it = Cluster::new(6, 3, durable());
+    it.stop(&[0]);
+    it.world.crash(&it.nodes[1]);
+    it.world.run_for(S * 15);
+    it.stop(&[2]);
+    it.start(&[0, 1]);
+    it.assert_waits_for(1, &["n2"]);
+}
+
+#[test]
+fn continuing_without_the_last_node_is_reported_and_reconciled_later() {
+    for on_lost_state in [OnLostState::Park, OnLostState::UseOlder, OnLostState::Restart] {
+        let mut it = Cluster::new(7, 3, Setup { on_lost_state, ..durable() });
+        it.stop(&[0]);
+        it.stop(&[1]);
+        it.world.run_for(S * 60);
+        it.stop(&[2]);
+        let newest = it.world.since("a", Time::ZERO).last().unwrap().to_seq;
+        it.start(&[0, 1]);
+        if on_lost_state == OnLostState::Park {
+            it.assert_waits_for(0, &["n2"]);
+            it.world.give(&it.nodes[0], Event::StopWaiting);
+            it.world.run_for(S * 5);
+        }
+        assert!((1..newest).contains(&it.world.since("a", it.stopped)[0].from_seq));
+        assert_eq!(it.told(|it| matches!(it, Notice::StateLost { .. })), 1);
+        it.start(&[2]);
+        assert_eq!(it.told(|it| matches!(it, Notice::Reconciled { .. })), 1);
+        assert!(it.world.since("a", it.stopped).last().unwrap().from_seq >= newest);
+    }
+}
+
+#[test]
+fn late_state_of_a_name_that_started_afresh_is_reported() {
+    let mut it = Cluster::new(8, 2, durable());
+    it.stop(&[0]);
+    it.world.start(&it.nodes[1], "late");
+    it.world.run_for(S * 2);
+    it.stop(&[1]);
+    it.start(&[0]);
+    it.world.give(&it.nodes[0], Event::StopWaiting);
+    it.world.start(&it.nodes[0], "late");
+    it.world.run_for(S * 2);
+    it.start(&[1]);
+    assert_eq!(
+        it.told(|it| matches!(it, Notice::StateLost { name, .. } if name.as_str() == "late")),
+        1
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn tasks_are_spread_over_the_nodes_that_return() {
+    for order in [[0, 1, 2], [2, 1, 0]] {
+        let mut it = Cluster::new(9, 3, durable());
+        let tasks: Vec<_> = (0..17).map(|number| format!("t{number}")).collect();
+        tasks.iter().for_each(|task| _ = it.world.start(&it.nodes[0], task));
+        it.world.run_for(S);
+        (0..3).for_each(|node| it.stop(&[node]));
+        order.into_iter().for_each(|node| it.start(&[node]));
+        let count = |node| tasks.iter().filter(|task| &it.world.runner(task) == node).count();
+        let counts: Vec<_> = it.nodes.iter().map(count).collect();
+        assert!(counts.iter().all(|count| (4..=8).contains(count)), "{counts:?}");
+        tasks.iter().for_each(|task| it.assert_no_step_repeats(task));
+    }
+}

@@ -1,0 +1,126 @@
+//! Which data directories a cluster needs after all of its nodes have stopped (Rule 14).
+//!
+//! Other releases read this too: see "How formats may grow" in CONTRIBUTING.md before you change it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use serde::{Deserialize, Deserializer, Serialize};
+use uuid::Uuid;
+
+use crate::ids::{Kind, NodeId};
+use crate::limits;
+
+/// What a data directory records about the order in which the nodes stopped.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StopRecord {
+    /// The nonce of the cluster's first session. Nodes that start empty during a full stop get a
+    /// later origin, which shows that they know nothing of the stopped cluster.
+    pub origin: Option<Uuid>,
+    /// The node had begun to drain, and so knew its successors.
+    pub is_planned: bool,
+    /// The nodes with a data directory that continued after this node.
+    #[serde(deserialize_with = "set")]
+    pub successors: BTreeSet<NodeId>,
+    /// The nodes that stopped last together, and have not returned since.
+    #[serde(deserialize_with = "set")]
+    pub companions: BTreeSet<NodeId>,
+    /// The nodes without which the cluster has resumed. They may return with newer states.
+    #[serde(deserialize_with = "set")]
+    pub skipped: BTreeSet<NodeId>,
+    /// The kinds whose states were in a store, and need no other node's directory.
+    #[serde(deserialize_with = "set")]
+    pub kinds_in_store: BTreeSet<Kind>,
+}
+
+impl StopRecord {
+    /// Whether nothing is recorded.
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// What a node tells its peers about its last stop, and about its drain.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RestartStatus {
+    /// The record of its data directory.
+    pub record: StopRecord,
+    /// The peers of its last process, if that process crashed.
+    #[serde(deserialize_with = "set")]
+    pub peers_at_crash: BTreeSet<NodeId>,
+    /// The node waits for no successor: it belongs to a running cluster.
+    pub is_current: bool,
+    /// The node drains, and has no task left.
+    pub is_drained: bool,
+    /// The drain has released a task whose final state a draining replica lacks.
+    pub has_unshared: bool,
+    /// For how much longer a returning node gets its share of the tasks.
+    pub spreads_for: Duration,
+}
+
+impl RestartStatus {
+    /// Whether this node runs in the cluster in which `record` was written.
+    pub(crate) fn continues(&self, record: &StopRecord) -> bool {
+        self.is_current && !self.is_drained && self.shares_past_with(record)
+    }
+
+    fn shares_past_with(&self, record: &StopRecord) -> bool {
+        self.record.origin.is_some_and(|own| record.origin.is_none_or(|other| own <= other))
+    }
+
+    /// Whether `node` may have run after this node's last process.
+    fn may_precede(&self, node: &NodeId) -> bool {
+        self.record.successors.contains(node) || self.peers_at_crash.contains(node)
+    }
+}
+
+/// The nodes that are up, with this node.
+pub(crate) type Present<'a> = BTreeMap<&'a NodeId, &'a RestartStatus>;
+
+/// The absent nodes that may have newer states than all present nodes.
+pub(crate) fn missing_successors(present: &Present<'_>) -> BTreeSet<NodeId> {
+    let of_node = |(node, status): (&NodeId, &RestartStatus)| {
+        let record = &status.record;
+        // A successor that is back knows better which nodes ran after it.
+        let later = record.successors.iter().filter_map(|it| present.get(it));
+        let later = later.filter(|it| it.shares_past_with(record) && !it.may_precede(node));
+        let absent = record.successors.iter().filter(|it| !present.contains_key(it));
+        let missing = absent.filter(|it| later.clone().all(|later| later.may_precede(it)));
+        missing.cloned().collect::<Vec<_>>()
+    };
+    bounded(not_superseded(present).flat_map(of_node))
+}
+
+/// The absent nodes that stopped last together, if they may have all copies of a task.
+pub(crate) fn missing_companions(present: &Present<'_>, replicas: usize) -> BTreeSet<NodeId> {
+    let of_node = |(_, status): (&NodeId, &RestartStatus)| {
+        let current = present.values().filter(|it| it.continues(&status.record));
+        let absent = status.record.companions.iter().filter(|it| !present.contains_key(it));
+        let missing =
+            absent.filter(|it| current.clone().all(|peer| peer.record.companions.contains(it)));
+        missing.cloned().collect::<Vec<_>>()
+    };
+    bounded(not_superseded(present).map(of_node).filter(|it| it.len() > replicas).flatten())
+}
+
+/// Leaves out the nodes that return to a running cluster, whose records are out of date.
+fn not_superseded<'a>(
+    present: &'a Present<'_>,
+) -> impl Iterator<Item = (&'a NodeId, &'a RestartStatus)> {
+    present.iter().map(|(node, status)| (*node, *status)).filter(|(_, status)| {
+        status.is_current || !present.values().any(|peer| peer.continues(&status.record))
+    })
+}
+
+/// As many items as a record may list.
+pub(crate) fn bounded<T: Ord>(items: impl IntoIterator<Item = T>) -> BTreeSet<T> {
+    BTreeSet::from_iter(items).into_iter().take(limits::LISTED).collect()
+}
+
+fn set<'de, D: Deserializer<'de>, T: Deserialize<'de> + Ord>(
+    reader: D,
+) -> Result<BTreeSet<T>, D::Error> {
+    Ok(limits::list::<_, T, { limits::LISTED }>(reader)?.into_iter().collect())
+}
