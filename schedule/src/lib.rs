@@ -34,6 +34,7 @@ mod console;
 mod removed;
 mod served;
 mod sleep;
+mod starting;
 mod surprises;
 mod times;
 
@@ -130,14 +131,19 @@ impl Schedules {
         }
     }
 
-    /// Waits until the node is ready, and starts each schedule's task unless the cluster already
-    /// has it. A new schedule begins with its next occurrence. Logs a warning for each misleading
-    /// expression, such as `*/90` in the minute field. Cancel-safe.
+    /// Starts each schedule's task unless the cluster already has it. A new schedule begins with its
+    /// next occurrence. Logs a warning for each misleading expression, such as `*/90` in the minute
+    /// field. Cancel-safe.
+    ///
+    /// The call waits for the node to become ready and for the tasks to start, but for at most 7 s,
+    /// or 1 s if no seed answers. It then returns `Ok`, and the node starts the tasks as soon as it
+    /// can, and logs each failed attempt. So your service can serve, and react to a stop signal.
     ///
     /// # Errors
     /// [`RunError::UnknownSchedule`] if the node has registered other schedules, which lack one of
     /// these. Nothing is started then. A node that has registered none learns that from the other
-    /// nodes, which takes about ten seconds. For schedules that are made at run time, see
+    /// nodes, which takes about ten seconds, and only logs it if the call has returned by then.
+    /// For schedules that are made at run time, see
     /// [`Times::sleep`].
     ///
     /// The other errors are those of [`Node::run`]. It is safe to call this method again after one.
@@ -150,15 +156,17 @@ impl Schedules {
             times.surprises().iter().for_each(|surprise| warn_about(name, times, surprise));
         }
         node.set_schedule_source(Arc::new(console::Console(self.clone())));
-        node.wait_ready().await?;
-        for name in self.0.keys() {
-            node.rerun::<Self>(task_name(name), name.clone()).await?;
+        let names: Vec<String> = self.0.keys().cloned().collect();
+        let have_started = starting::start_soon(node, &names).await?;
+        if have_started {
+            starting::check_known(node, &names).await?;
         }
-        for name in self.0.keys().filter(|_| registered.is_none()) {
-            removed::check_known(node, name).await?;
-        }
-        let names = self.0.keys().cloned().collect();
-        tokio::spawn(removed::restart_ended(node.downgrade(), names));
+        let node = node.downgrade();
+        tokio::spawn(async move {
+            if have_started || starting::start_later(&node, &names).await {
+                removed::restart_ended(node, names).await;
+            }
+        });
         Ok(())
     }
 

@@ -249,6 +249,11 @@ impl Machine {
         self.spec_of(name, run).map(|spec| &spec.kind).or_else(|| self.archived_kind(name, run))
     }
 
+    /// Whether this node has seeds, and has met no peer yet.
+    pub fn awaits_seeds(&self) -> bool {
+        self.env.config.seeds && self.env.members.asked().next().is_none()
+    }
+
     /// The run of a name that was ordered to be cancelled. The run may not have ended yet.
     pub fn cancelled_run(&self, name: &Name) -> Option<RunId> {
         self.run_wanted(name, crate::claim::Want::Cancel)

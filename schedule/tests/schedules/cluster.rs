@@ -194,6 +194,21 @@ fn every_second(name: &str) -> Schedules {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn start_returns_while_the_seeds_are_down_and_the_schedule_begins_later() {
+    let (tick, schedules) = (Tick::default(), every_second("tick"));
+    let silent_seed = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    let mut timing = Timing::default();
+    timing.alone_after = Duration::from_secs(15);
+    let node = Node::builder(observer::cluster_name()).revision("r1").timing(timing);
+    let node = node.seeds(silent_seed.local_addr().unwrap()).task(tick.clone());
+    let node = node.task(schedules.clone()).start().await.unwrap();
+    timeout(Duration::from_secs(6), schedules.start(&node)).await.unwrap().unwrap();
+    assert!(!node.is_ready());
+    tick.next().await;
+    node.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_schedule_that_no_node_has_registered_is_refused() {
     let node = Tick::default().node_with("a", every_second("tick"), None, None).await;
     let web = Node::builder(observer::cluster_name()).node_id("web").revision("r1");

@@ -68,6 +68,12 @@ impl Node {
         task_of(&*self.local().kinds.get(&Kind::new(T::KIND).ok()?)?.erased)
     }
 
+    /// For `handover-schedule` only: whether this node has seeds, and has met no peer yet.
+    #[doc(hidden)]
+    pub async fn awaits_seeds(&self) -> bool {
+        self.local().read(|control| control.machine().awaits_seeds()).await.unwrap_or(false)
+    }
+
     fn schedule_source(&self) -> Option<Arc<dyn ScheduleSource>> {
         let source = self.local().board.schedules.lock().unwrap_or_else(PoisonError::into_inner);
         source.as_ref()?.downcast_ref().cloned()
