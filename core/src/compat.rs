@@ -36,6 +36,8 @@ pub enum Feature {
     Dismissals,
     /// Exchanges the order in which nodes stopped, and the final states of a joint drain (Rule 14).
     Restarts,
+    /// Tells the last run of a name to a node that is about to start it (Rule 8).
+    LastRuns,
     /// Applies the deltas of checkpoints (Rule 38).
     Deltas,
     /// Reads large messages, keyed calls, and the attachments of checkpoints; serves events (Rules 40 to 42).
@@ -51,6 +53,7 @@ impl NodeRecord {
             Feature::StoreCommands | Feature::Forwarding => self.reads_commands,
             Feature::Dismissals => self.dismisses,
             Feature::Restarts => self.orders_restarts,
+            Feature::LastRuns => self.tells_runs,
             Feature::Serving => self.serves,
             Feature::Deltas => self.applies_deltas,
             // 0.2.0 announces all of these with one flag.

@@ -259,6 +259,7 @@ mod tests {
             retention: BTreeMap::new(),
             inspects: false,
             retires: false,
+            tells_runs: false,
             applies_deltas: false,
             serves: false,
             reads_commands: false,

@@ -27,7 +27,7 @@ const CANCELLED: usize = 10_000;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Waiter {
     /// The run that the task will have. Its number is 1 if the task [joins](Self::joins_any_run)
-    /// any run, and otherwise 0.
+    /// any run, 2 if it [is the first run](Self::mark_as_first_run) of its name, and otherwise 0.
     #[serde(rename = "s")]
     pub spec: Spec,
     /// The higher starts first.
@@ -57,6 +57,17 @@ impl Waiter {
     pub const fn joins_any_run(&self) -> bool {
         self.spec.run.number == 1
     }
+
+    /// Marks a task that was accepted because its name seemed to have no run. If a retained run
+    /// turns up after all, the task does not start. Older releases ignore the mark.
+    pub const fn mark_as_first_run(&mut self) {
+        self.spec.run.number = 2;
+    }
+
+    /// Whether the task gives way to a run that has ended and is still retained.
+    pub const fn joins_retained_run(&self) -> bool {
+        self.spec.run.number != 0
+    }
 }
 
 /// The run that the cluster has for a name.
@@ -66,13 +77,15 @@ pub enum Seen {
     Live(Uuid),
     /// The run has finished or failed.
     Ended(Uuid),
+    /// The run has finished or failed, and its retention has passed.
+    Expired(Uuid),
     /// The run was cancelled.
     Cancelled(Uuid),
 }
 
 impl Seen {
     const fn run(self) -> Uuid {
-        let (Self::Live(run) | Self::Ended(run) | Self::Cancelled(run)) = self;
+        let (Self::Live(run) | Self::Ended(run) | Self::Expired(run) | Self::Cancelled(run)) = self;
         run
     }
 }
@@ -244,6 +257,9 @@ impl Queue {
                 (_, Some(_)) => self.turns.insert(*arrival, waiter),
                 (Some(seen @ Seen::Live(_)), None) => self.start(name, seen),
                 (Some(seen), None) if waiter.joins_any_run() => self.start(name, seen),
+                (Some(seen @ Seen::Ended(_)), None) if waiter.joins_retained_run() => {
+                    self.start(name, seen);
+                }
                 (_, None) => {}
             }
         }

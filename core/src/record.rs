@@ -144,6 +144,9 @@ pub struct NodeRecord {
     /// Announces that the node reads commands from the store. Read it with [`NodeRecord::supports`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub reads_commands: bool,
+    /// Announces that the node tells the last run of a name. Read it with [`NodeRecord::supports`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub tells_runs: bool,
     /// Announces that the node applies deltas. Read it with [`NodeRecord::supports`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub applies_deltas: bool,

@@ -382,6 +382,8 @@ pub enum Event {
     },
     /// An operator has dismissed a failure: see [`Failure`](crate::archive::Failure).
     Dismissed(Tombstone),
+    /// A peer has answered a question about a name with this tombstone.
+    FetchedTombstone(Tombstone),
     /// The answer to [`Action::Archive`](super::Action::Archive), also if the write has failed.
     Archived {
         /// As in the action.

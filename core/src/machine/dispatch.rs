@@ -158,7 +158,7 @@ impl Machine {
             Event::LastProgress { name, run, progress } => {
                 self.on(&name, |task, _| task.last_progress = Some(Box::new((run, progress))));
             }
-            Event::Dismissed(dismissal) => self.on_tombstones(vec![dismissal]),
+            Event::Dismissed(it) | Event::FetchedTombstone(it) => self.on_tombstones(vec![it]),
             Event::Archived { number } => {
                 self.env.retired.written.1 = number;
                 self.env.pull_archive();

@@ -76,6 +76,7 @@ impl Task {
     pub(crate) fn drop_claim(&mut self, env: &mut Env, session: &SessionId) {
         let Some(dropped) = env.known.claims.remove(&mut self.claims, session) else { return };
         env.agenda.dirty.insert(self.name.clone());
+        self.expect_tombstone(env, &dropped);
         // Whoever publishes an end knows how old it is: who heard of it late forgets it with that one.
         let is_expired = dropped.expired && self.claims.is_empty();
         // The same holds for an end of the ledger whose tombstone was lost on its way. With that end,

@@ -37,6 +37,7 @@ mod tests;
 
 use std::time::Duration;
 
+pub use begin::last_run::{Intent, LastRun};
 pub use config::{MachineConfig, OnLostState};
 use env::Env;
 pub use handover::drain::GOODBYE;
@@ -202,6 +203,7 @@ impl Machine {
         self.tick_retire();
         self.tick_archive();
         self.env.tick_exchange();
+        self.env.tick_gaps();
         self.env.tick_reminders();
         self.tick_burials();
         self.env.tick_inquiry();

@@ -184,3 +184,13 @@ proptest! {
         prop_assert!(queue.turns.is_empty() && queue.bytes == 0);
     }
 }
+
+#[test]
+fn a_first_run_gives_way_only_to_an_end_that_is_retained() {
+    let mut first = waiter("job");
+    first.mark_as_first_run();
+    let mut queue = queue([first]);
+    assert!(!queue.observe(&name("job"), Some(Seen::Expired(OTHER))));
+    assert!(queue.observe(&name("job"), Some(Seen::Ended(OTHER))));
+    assert_eq!(queue.waiting(), 0);
+}

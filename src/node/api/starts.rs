@@ -52,8 +52,9 @@ impl Node {
     /// Like [`Node::run`], but starts a new run if the last run with this name has ended.
     ///
     /// The new run uses these `args`, may be of another kind, and may be placed on any node. A run
-    /// that has not ended is joined. The new run follows a flow that is being cancelled, but any
-    /// other task may be joined even then: wait for its end first.
+    /// that has not ended is joined, unless it was cancelled: the call then waits for its end.
+    /// A run has ended for all nodes' calls once any caller has its output, or the saved answer
+    /// of its last step.
     ///
     /// # Errors
     /// The same as for [`Node::run`].

@@ -153,7 +153,12 @@ async fn start_stored(
     {
         return enqueue(spec).await;
     }
-    let run = match super::undo::place(node, spec.clone(), again).await {
+    // The store can have an end before gossip has it.
+    let placed = match again && store.active_run(&name).is_some() {
+        true => cluster::place_again(node, spec.clone()).await,
+        false => super::undo::place(node, spec.clone(), again).await,
+    };
+    let run = match placed {
         Err(RunError::UnknownKind(_)) if soon_runs_unlinked(backend, &spec).await => {
             return enqueue(spec).await;
         }

@@ -13,7 +13,7 @@ use crate::node::shared::control_loop::{ControlLoop, Roll};
 use crate::node::shared::unlinked::Unlinked;
 use crate::node::wire::question::Question;
 use crate::node::wire::{Answer, Query};
-use crate::rules::archive::Body;
+use crate::rules::archive::{Body, Tombstone};
 use crate::rules::claim::Want;
 use crate::rules::compat::Feature;
 use crate::rules::controls::{ControlChange, Settings};
@@ -84,6 +84,26 @@ impl ControlLoop for Control {
         if let Some(witness) = order.first().copied().cloned() {
             self.ask_of(&witness, query, Asker::Handle(reply));
         }
+    }
+
+    fn ask_last_run(
+        &mut self,
+        peer: &SessionId,
+        name: Name,
+        reply: oneshot::Sender<Option<Answer>>,
+    ) {
+        if self
+            .machine
+            .members()
+            .get(peer)
+            .is_some_and(|it| it.linked && it.supports(Feature::LastRuns))
+        {
+            self.ask_of(peer, Query::LastRun { name }, Asker::Handle(reply));
+        }
+    }
+
+    fn keep_tombstone(&mut self, tombstone: Tombstone) {
+        self.feed(Event::FetchedTombstone(tombstone));
     }
 
     fn change_controls(&mut self, change: &ControlChange) -> (Settings, Option<JoinHandle<()>>) {

@@ -180,6 +180,18 @@ impl Control {
                 let kind = entry.and_then(|entry| self.machine.kind_of(&name, entry.run).cloned());
                 self.reply(whom, kind.map(Answer::Kind));
             }
+            Query::LastRun { name } => {
+                let last = self.machine.last_run(&name);
+                let is_retired =
+                    self.board.registry.get(&name).is_some_and(|it| it.retired.is_some());
+                let tombstone = self
+                    .machine
+                    .archives()
+                    .get(&name)
+                    .filter(|it| is_retired && !it.in_ledger)
+                    .map(Box::new);
+                self.reply(whom, Some(Answer::LastRun { last, tombstone }));
+            }
             Query::Yielded { name } => {
                 let since = self.telemetry.tally.runs_since(&name);
                 let runs_for = since.map(|since| self.clock.boot().since(since));

@@ -11,7 +11,7 @@ use super::unlinked::Unlinked;
 use crate::inspect::{Happened, History, HistoryQuery, NodeInfo, TaskInfo, Unanswered, Why};
 use crate::node::wire::question::Question;
 use crate::node::wire::{Answer, Query};
-use crate::rules::archive::Body;
+use crate::rules::archive::{Body, Tombstone};
 use crate::rules::claim::Want;
 use crate::rules::compat::Feature;
 use crate::rules::controls::{ControlChange, Settings};
@@ -51,6 +51,17 @@ pub(crate) trait ControlLoop: Any {
 
     /// Sends a query to a witness of its name, or to the name's owner (Rule 13).
     fn ask_witness(&mut self, query: Query, reply: oneshot::Sender<Option<Answer>>);
+
+    /// Asks a peer for the last run of a name. Drops `reply` if the peer cannot be asked yet.
+    fn ask_last_run(
+        &mut self,
+        peer: &SessionId,
+        name: Name,
+        reply: oneshot::Sender<Option<Answer>>,
+    );
+
+    /// Keeps a tombstone that came with a peer's answer.
+    fn keep_tombstone(&mut self, tombstone: Tombstone);
 
     // Pauses and rates that the nodes keep.
 

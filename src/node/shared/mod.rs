@@ -13,6 +13,7 @@ pub(super) mod explain;
 pub(super) mod inquiry;
 pub(super) mod kinds;
 pub(super) mod lanes;
+mod last_run;
 pub(super) mod local;
 pub(super) mod mail;
 pub(super) mod metrics;

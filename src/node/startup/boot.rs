@@ -268,6 +268,7 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
         retention: kinds.retentions(),
         inspects: true,
         retires: true,
+        tells_runs: true,
         applies_deltas: true,
         serves: true,
         reads_commands: true,

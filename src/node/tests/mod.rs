@@ -58,6 +58,7 @@ mod logging;
 mod manifests;
 mod many;
 mod names;
+mod once;
 mod overload;
 mod paused;
 mod placing;

@@ -207,6 +207,7 @@ fn records_of_the_first_release_are_read_and_written_alike() {
         retention: BTreeMap::new(),
         inspects: false,
         retires: false,
+        tells_runs: false,
         applies_deltas: false,
         serves: false,
         reads_commands: false,

@@ -16,10 +16,12 @@ use self::delta::CheckpointDelta;
 use self::question::{Question, Reply};
 use crate::inspect::log::{Page, Seen};
 pub(super) use crate::msgpack::{decode, decode_next, encode};
+use crate::rules::archive::Tombstone;
 use crate::rules::branch::{Position, Progress};
 use crate::rules::ids::{Kind, Name, RunId, SessionId};
 use crate::rules::later::grows;
 use crate::rules::limits;
+use crate::rules::machine::LastRun;
 use crate::rules::message::{Message, Unfit};
 use crate::rules::names;
 
@@ -146,6 +148,11 @@ pub(crate) enum Query {
     },
     /// A question of a person. Only to nodes whose record says that they inspect.
     Inspect(Box<Question>),
+    /// Which run did the name have last? Only to nodes with `Feature::LastRuns`.
+    LastRun {
+        /// The task.
+        name: Name,
+    },
     /// Something that only a later build asks. Its asker is told at once that this node does not know. Never sent.
     #[serde(skip_serializing)]
     Later,
@@ -162,6 +169,7 @@ impl Query {
             | Self::State { name, .. }
             | Self::Kind { name, .. }
             | Self::CurrentKind { name }
+            | Self::LastRun { name }
             | Self::Yielded { name } => Some(name),
             Self::Inspect(_) | Self::Later => None,
         }
@@ -184,6 +192,13 @@ pub(crate) enum Answer {
     RunsFor(Duration),
     /// The answer to [`Query::Inspect`].
     Inspected(Box<Reply>),
+    /// The answer to [`Query::LastRun`].
+    LastRun {
+        /// `None` if the node knows no run of the name.
+        last: Option<LastRun>,
+        /// The run's tombstone, if the run has left gossip.
+        tombstone: Option<Box<Tombstone>>,
+    },
     /// Something that only a later build answers: the asker waits no longer, and asks elsewhere. Never sent.
     #[serde(skip_serializing)]
     Later,

@@ -8,6 +8,7 @@
 pub(crate) mod answer;
 pub(crate) mod boot;
 pub(crate) mod found;
+pub(crate) mod last_run;
 pub(crate) mod late;
 pub(crate) mod recover;
 pub(crate) mod restart;

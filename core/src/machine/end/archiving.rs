@@ -11,6 +11,7 @@ use crate::family::{self, Parent};
 use crate::ids::{Kind, Name, RunId, SessionId};
 use crate::io::{Action, Notice};
 use crate::limits;
+use crate::machine::begin::last_run::Gaps;
 use crate::machine::{Env, Machine, MachineConfig};
 use crate::message::Message;
 use crate::time::Time;
@@ -37,6 +38,7 @@ pub(crate) struct Retired {
     /// [`Env::may_retire`] at the last tick.
     pub is_allowed: bool,
     pub exchange: Exchange,
+    pub gaps: Gaps,
     pub reminders: Reminders,
     /// The number of the last [`Action::Archive`], and of the last one that was answered.
     pub written: (u64, u64),
@@ -59,6 +61,7 @@ impl Retired {
             retractions: VecDeque::new(),
             is_allowed: false,
             exchange: Exchange::default(),
+            gaps: Gaps::default(),
             reminders: Reminders::default(),
             written: (0, 0),
             unsent: (Vec::new(), 0),

@@ -46,6 +46,11 @@ enum Step {
 }
 
 impl Exchange {
+    /// The peers whose offered archives this node has yet to pull completely.
+    pub(crate) fn unpulled(&self) -> impl Iterator<Item = &SessionId> {
+        self.cursors.keys()
+    }
+
     /// A link has come up, and the peer may have missed tombstones.
     pub(crate) fn offer_again(&mut self, to: &SessionId) {
         self.offered.remove(to);

@@ -144,6 +144,7 @@ impl Machine {
         self.env.tick_restart();
         self.env.leave_again(with);
         self.env.retired.exchange.offer_again(with);
+        self.env.expect_archive_of(with);
         self.env.retired.reminders.send_again(with);
         self.ask_again(with);
         self.env.backpressure.forget(with);
@@ -206,6 +207,7 @@ impl Machine {
     }
 
     pub(crate) fn on_back(&mut self, session: &SessionId) {
+        self.env.expect_archive_of(session);
         self.ask_again(session);
         if let Some(peer) = self.env.members.entry(session, self.env.now.at) {
             peer.announced = false;

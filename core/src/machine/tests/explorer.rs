@@ -149,6 +149,7 @@ fn record(voters: &Voters) -> NodeRecord {
         retention: BTreeMap::new(),
         inspects: false,
         retires: false,
+        tells_runs: false,
         applies_deltas: false,
         serves: false,
         reads_commands: false,

@@ -15,6 +15,7 @@ use crate::node::shared::throttled::MAX_HOLD_BACK;
 use crate::post::Request;
 use crate::registry::Entry;
 use crate::rules::ids::Name;
+use crate::rules::machine::LastRun;
 use crate::rules::queue::Waiter;
 
 /// The time that a new child gets to start before a checkpoint is made for it, for each task in the
@@ -114,7 +115,7 @@ impl Kept {
         &mut self,
         node: &LocalNode,
         ask: &Ask,
-        waiter: Waiter,
+        mut waiter: Waiter,
         again: bool,
     ) -> Result<(), NodeClosed> {
         let (name, follow) = (&ask.name, ask.follow.unwrap_or_default());
@@ -130,12 +131,23 @@ impl Kept {
         let is_cancelled = again
             && live.is_some()
             && (live == follow.cancelled || live == cancelled_run(node, name).await?);
+        let missed = missed_run(known.as_ref(), ask);
         if live.is_none() && self.queue.is_follow_up(name) {
             // No run is before the waiting task, so the call joins that task, as it does in a store.
+        } else if let Some(last) = missed {
+            // As a follow-up, the task stays if late gossip shows that run as live.
+            if ask.follow.is_some() {
+                self.queue.follow_up(waiter, (!last.is_over).then_some(last.run.uuid));
+            } else if last.is_expired {
+                self.queue.add(waiter);
+            }
         } else if follow.any_run || is_cancelled {
             self.queue.follow_up(waiter, live.filter(|_| !is_cancelled));
             self.observe(node, name);
-        } else if !known.is_some_and(|entry| joins(&entry, ask)) {
+        } else if !known.as_ref().is_some_and(|entry| joins(entry, ask)) {
+            if !again && known.is_none() {
+                waiter.mark_as_first_run();
+            }
             self.queue.add(waiter);
         }
         Ok(())
@@ -214,6 +226,11 @@ impl Kept {
             None => known.as_ref().is_none_or(|entry| entry.run.uuid < *run),
         });
         let has_started = |run| joined.as_ref().is_some_and(|it| it.run.uuid == run);
+        let missed = missed_run(known.as_ref(), ask).filter(|last| joins_missed(last, ask));
+        if let Some(last) = missed.filter(|_| waiting.is_none()) {
+            let found = Found { started: true, ..Found::ready(last.run.uuid, last.kind.clone()) };
+            return request.answer(Some(found));
+        }
         let found = match (waiting, cancelled.filter(|(run, _)| !has_started(*run)), joined) {
             (Some(waiter), ..) => {
                 let is_read = ask.add.is_none() && ask.child.is_none();
@@ -246,4 +263,17 @@ impl Kept {
 fn joins(entry: &Entry, ask: &Ask) -> bool {
     let joins_ended = ask.child.is_some() || ask.add.as_ref().is_some_and(|(_, again)| !again);
     !entry.state.is_ended() || (joins_ended && !entry.expired) || ask.run == Some(entry.run.uuid)
+}
+
+/// The run that the caller has found, if gossip has yet to bring it to this node.
+fn missed_run<'a>(known: Option<&Entry>, ask: &'a Ask) -> Option<&'a LastRun> {
+    let is_earlier = |entry: &Entry, last: &LastRun| {
+        entry.run.number < last.run.number && !last.is_expired && ask.run != Some(entry.run.uuid)
+    };
+    ask.last.as_ref().filter(|last| known.is_none_or(|entry| is_earlier(entry, last)))
+}
+
+/// Whether an `enqueue` is answered with the [missed run](missed_run).
+const fn joins_missed(last: &LastRun, ask: &Ask) -> bool {
+    ask.follow.is_none() && !last.is_expired
 }

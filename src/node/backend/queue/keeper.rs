@@ -20,6 +20,7 @@ use crate::node::shared::local::LocalNode;
 use crate::registry::{Change, Entry, TaskEvent, TaskState};
 use crate::rules::family::{self, Bond};
 use crate::rules::ids::Name;
+use crate::rules::machine::Intent;
 use crate::rules::queue::{Queue, Seen};
 use crate::task::{Branch, Cx, Reconciled, Retry, Step, Task};
 
@@ -209,8 +210,8 @@ impl Kept {
                 waiter.key().cloned(),
                 Duration::from_millis(now_ms.saturating_sub(waiter.due_ms())),
             );
-            let (spec, again) =
-                (waiter.spec.clone().with_limit(waiter.limit.clone()), !waiter.joins_any_run());
+            let spec = waiter.spec.clone().with_limit(waiter.limit.clone());
+            let again = !waiter.joins_retained_run() || self.queue.is_follow_up(&spec.name);
             let (name, kind) = (spec.name.clone(), spec.kind.clone());
             if controls().paused_kinds.contains_key(&kind) {
                 refused.insert(kind);
@@ -226,6 +227,16 @@ impl Kept {
                 || follows_cancelled_run(&self.queue, node, &name).await?
             {
                 self.queue.cancel(&name, spec.run.uuid);
+                continue;
+            }
+            // The queue may have moved to a node that lacks the name's tombstone.
+            let last = tokio::select! {
+                biased;
+                last = node.last_run(&name, Intent::Claim) => last,
+                () = cx.leaving() => break,
+            };
+            if last.is_err() {
+                refused.insert(kind);
                 continue;
             }
             if self.observe(node, &name) {
@@ -281,9 +292,10 @@ impl Kept {
 }
 
 fn seen(node: &LocalNode, name: &Name) -> Option<Seen> {
-    let Entry { run, state, .. } = node.registry().get(name)?;
+    let Entry { run, state, expired, .. } = node.registry().get(name)?;
     Some(match state {
         TaskState::Cancelled => Seen::Cancelled(run.uuid),
+        state if state.is_ended() && expired => Seen::Expired(run.uuid),
         state if state.is_ended() => Seen::Ended(run.uuid),
         _ => Seen::Live(run.uuid),
     })

@@ -8,6 +8,7 @@ use super::listing::Query;
 use crate::node::shared::records::summary;
 use crate::rules::claim::Spec;
 use crate::rules::ids::{Kind, Name};
+use crate::rules::machine::LastRun;
 use crate::rules::queue::Waiter;
 use crate::store::{End, Limit, Record, Stage, Summary, Waits, Work};
 
@@ -40,6 +41,9 @@ pub(super) struct Ask {
     /// task replies at once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) retry: Option<(Name, u32)>,
+    /// With `add`: the name's last run, as the caller's node has found it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) last: Option<LastRun>,
 }
 
 impl Ask {
@@ -55,6 +59,7 @@ impl Ask {
             hold_back: None,
             cancelled_after: None,
             retry: None,
+            last: None,
         }
     }
 
@@ -68,7 +73,7 @@ impl Ask {
 pub(super) struct Follow {
     /// Whether the caller asked for a [follow-up](crate::Enqueue::follow_up).
     pub(super) any_run: bool,
-    /// A run that was cancelled before the call, and has not ended yet.
+    /// A run that was cancelled or had ended before the call. The queue may still see it as live.
     pub(super) cancelled: Option<Uuid>,
 }
 

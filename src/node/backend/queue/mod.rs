@@ -36,6 +36,7 @@ use crate::post::{Body, Message};
 use crate::registry::{Entry, TaskState};
 use crate::rules::claim::{Spec, Want};
 use crate::rules::ids::{Kind, Name, RunId};
+use crate::rules::machine::Intent;
 use crate::rules::nodes::Nodes;
 use crate::rules::queue::Waiter;
 use crate::store::{Count, Enqueue, Filter, Listing, Record, Summary};
@@ -59,20 +60,25 @@ impl Backend for QueueBackend {
 
     async fn enqueue(&self, spec: Spec, how: Enqueue) -> Result<(Uuid, Kind), RunError> {
         let (name, run) = (spec.name.clone(), spec.run.uuid);
-        // The queue's node may not have received the cancellation yet.
-        let cancelled = if how.again { cancelled_run(self.node(), &name).await? } else { None };
+        let intent = if how.again { Intent::Again } else { Intent::Enqueue };
+        // The queue's node may not have heard of that run yet, or of its end or cancellation.
+        let last = self.node().last_run(&name, intent).await?;
+        let cancelled = last.as_ref().filter(|it| how.again && it.is_over).map(|it| it.run.uuid);
         let follow = (how.follow_up || cancelled.is_some())
             .then_some(Follow { any_run: how.follow_up, cancelled });
         let (not_before_ms, limit) =
             (how.not_before_ms.unwrap_or(0), how.limit.map(|it| (it.key, it.max)));
         let waiter = Waiter { spec, priority: how.priority, not_before_ms, limit };
-        let ask = Ask { add: Some((waiter, how.again)), follow, ..Ask::read(name, Some(run)) };
+        let ask =
+            Ask { add: Some((waiter, how.again)), follow, last, ..Ask::read(name, Some(run)) };
         let found = self.ask_queue(ask).await?.ok_or(RunError::QueueFull)?;
         Ok((found.run, found.kind))
     }
 
     async fn start_child(&self, cx: &Cx, new: NewRun<'_>, spec: Spec) -> Result<TaskRef, RunError> {
-        if let Some(child) = self.offer_child(cx, spec.clone(), false).await? {
+        if self.node().last_run(&spec.name, Intent::Claim).await?.is_none()
+            && let Some(child) = self.offer_child(cx, spec.clone(), false).await?
+        {
             return Ok(child);
         }
         match self.as_dyn().run(new, false, Nodes::all()).await {

@@ -14,7 +14,7 @@ use crate::node::tests::fencing::Cable;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Plug {
     pub(super) datagrams: Cable,
-    pub(super) has_no_streams: watch::Sender<bool>,
+    pub(crate) has_no_streams: watch::Sender<bool>,
     stall: Arc<Notify>,
 }
 

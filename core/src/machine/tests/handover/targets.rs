@@ -76,6 +76,7 @@ fn a_receiver_that_cannot_run_it_after_all_refuses_before_the_task_stops() {
     let versions = |kind: &str, newest| (Kind::new(kind).unwrap(), Versions { oldest: 1, newest });
     let record = |kinds: Vec<_>| NodeRecord {
         retires: false,
+        tells_runs: false,
         applies_deltas: false,
         serves: false,
         reads_commands: false,

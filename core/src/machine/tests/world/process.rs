@@ -154,6 +154,7 @@ impl World {
             retention: BTreeMap::new(),
             inspects: false,
             retires: setup.retires,
+            tells_runs: false,
             applies_deltas: false,
             serves: false,
             reads_commands: setup.retires,

@@ -1,0 +1,146 @@
+//! A start depends on the last run of its name, and gossip may not have brought the latest news of
+//! that run. This file chooses the peers that the caller's node asks first (Rule 8).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::claim::{Claim, Phase};
+use crate::compat::Feature;
+use crate::ids::{Kind, Name, RunId, SessionId};
+use crate::lease::Epoch;
+use crate::machine::task::Task;
+use crate::machine::{Env, Machine};
+use crate::members::Peer;
+use crate::time::Time;
+use crate::{limits, placement};
+
+/// A name's last run, as one node knows it. The greater of two values is the later news.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct LastRun {
+    /// The run.
+    pub run: RunId,
+    /// The epoch of its claim. A retry has a higher epoch than the failure before it.
+    pub epoch: Epoch,
+    /// The run has ended, or was cancelled and is about to end.
+    pub is_over: bool,
+    /// Its retention has passed, so no call joins it.
+    pub is_expired: bool,
+    /// Its kind.
+    pub kind: Kind,
+}
+
+/// What a caller is about to do with a name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Intent {
+    /// Claim the name. Settling finds a live run, but can miss a retired one.
+    Claim,
+    /// Promise a run that starts later, unless the name has one.
+    Enqueue,
+    /// Join a live run, or follow one that is over.
+    Again,
+}
+
+/// The signs that a peer knows of ends that this node has missed, each with its expiry.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Gaps {
+    /// Peers that have just become reachable, and have yet to offer their archives.
+    peers: BTreeMap<SessionId, Time>,
+    /// Names whose last claim a peer has retracted before any tombstone arrived.
+    names: BTreeMap<Name, (SessionId, Time)>,
+}
+
+impl Env {
+    pub(crate) fn expect_archive_of(&mut self, peer: &SessionId) {
+        if self.members.get(peer).is_some() {
+            let until = self.now.at + self.config.timing.convergence() + self.members.slack(peer);
+            self.retired.gaps.peers.insert(peer.clone(), until);
+        }
+    }
+
+    pub(crate) fn tick_gaps(&mut self) {
+        let (now, Gaps { peers, names }) = (self.now.at, &mut self.retired.gaps);
+        peers.retain(|_, until| now < *until);
+        names.retain(|_, (_, until)| now < *until);
+    }
+}
+
+impl Task {
+    /// Datagrams recover from a partition before links do, so a retraction can overtake its tombstone.
+    pub(crate) fn expect_tombstone(&self, env: &mut Env, retracted: &Claim) {
+        if self.claims.is_empty()
+            && !retracted.expired
+            && retracted.phase != Phase::Superseded
+            && !self.is_in_ledger(env)
+            && env.retired.gaps.names.len() < env.config.max_names
+        {
+            let until = env.now.at + env.config.timing.silence_floor * 2;
+            env.retired.gaps.names.insert(self.name.clone(), (retracted.session.clone(), until));
+        }
+    }
+
+    fn run_in_gossip(&self, env: &Env) -> Option<LastRun> {
+        let holder = self
+            .claims
+            .holder()
+            .filter(|claim| claim.phase != Phase::Superseded && !env.is_buried(&claim.session))?;
+        // The owner and the replicas have an end before it is published.
+        let Claim { run, epoch, phase, .. } = self.kept_end(env, holder).unwrap_or(holder);
+        let is_cancelled = self.desired_of(*run).is_some_and(|it| it.want.is_cancel());
+        Some(LastRun {
+            run: *run,
+            epoch: *epoch,
+            is_over: phase.is_terminal() || is_cancelled,
+            is_expired: phase.is_terminal() && !self.is_retained(env),
+            kind: self.spec_of(*run)?.kind.clone(),
+        })
+    }
+}
+
+impl Machine {
+    /// The last run of a name, in gossip or in the archive.
+    pub fn last_run(&self, name: &Name) -> Option<LastRun> {
+        self.tasks.get(name).and_then(|task| task.run_in_gossip(&self.env)).or_else(|| {
+            let retired = self.env.tombstone(name).filter(|it| !it.in_ledger)?;
+            let (run, epoch, is_expired) = (retired.run, retired.epoch, retired.is_expired());
+            Some(LastRun { run, epoch, is_over: true, is_expired, kind: retired.kind })
+        })
+    }
+
+    /// The peers whose [last run](Self::last_run) of a name could change the outcome of a call.
+    /// A peer whose link or record is about to arrive is among them.
+    pub fn peers_to_consult(&self, name: &Name, intent: Intent) -> BTreeSet<&SessionId> {
+        let (env, last) = (&self.env, self.last_run(name));
+        if intent != Intent::Again && last.as_ref().is_some_and(|it| !it.is_expired) {
+            return BTreeSet::new();
+        }
+        let responds = |peer: &&SessionId| !env.unresponsive.contains(peer);
+        let reachable = || env.members.live().filter(|it| env.is_linked(it)).filter(responds);
+        let ahead = env.retired.gaps.peers.keys().chain(env.retired.exchange.unpulled());
+        let mut peers: BTreeSet<&SessionId> = ahead.filter(responds).collect();
+        match self.tasks.get(name).and_then(|task| task.claims.holder()) {
+            Some(holder) if intent != Intent::Again || holder.phase.is_terminal() => {}
+            Some(holder) if holder.session == env.config.me => {}
+            Some(holder) if reachable().any(|peer| *peer == holder.session) => {
+                peers.insert(&holder.session);
+            }
+            // A replica may have the end.
+            Some(_) => peers.extend(reachable()),
+            None if last.is_some() => {}
+            None => {
+                peers.extend(env.retired.gaps.names.get(name).map(|(peer, _)| peer));
+                // Two witnesses, because one of them may have joined since the start (Rule 13).
+                if intent != Intent::Claim && env.members.live().count() >= limits::ALWAYS_ASKED {
+                    peers.extend(placement::rendezvous(name, reachable()).into_iter().take(2));
+                }
+            }
+        }
+        let may_answer = |peer: &Peer| {
+            peer.gone.is_none() && (peer.record.is_none() || peer.supports(Feature::LastRuns))
+        };
+        peers.retain(|peer| env.members.get(peer).is_some_and(may_answer));
+        peers
+    }
+}
