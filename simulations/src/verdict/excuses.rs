@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Excuse {
     StartedInFault,
-    ResubmittedAtHeal,
+    EndOutOfReach,
     AcceptedInFault,
     SecondCopy,
     DiscardedState,

@@ -147,10 +147,10 @@ impl Client {
                 requests.push((life.clone(), JobRequest { name: name.clone(), job, call }));
             }
         }
-        for (life, JobRequest { name, call, .. }) in &requests {
+        for (_, JobRequest { name, call, .. }) in &requests {
             match call {
                 Call::Command(command) => model.command_sent(name, *command),
-                Call::Submit => model.submitted(name, life),
+                Call::Submit => model.submitted(name),
                 Call::Message(_) => model.called(name),
                 _ => {}
             }

@@ -126,10 +126,10 @@ pub(super) struct Facts {
     pub(super) may_be_lost: bool,
     /// The task's code returned its output, or gave up, during a failover.
     pub(super) ended_in_failover: bool,
-    /// The process that enqueues the ended job again, until it has its answer.
-    pub(super) resubmitter: Option<Life>,
-    /// That call was under way just as a partition healed, when a queue can miss a retired run (Rule 32).
-    pub(super) was_resubmitted_at_heal: bool,
+    /// The client has submitted the job again after its end.
+    pub(super) was_resubmitted: bool,
+    /// A second run then began on a node that reached nobody who knew of the end (Rule 32).
+    pub(super) ran_again_uninformed: bool,
     pub(super) runs: BTreeSet<String>,
     /// A time at which the task had surely not started.
     pub(super) unstarted_at: Nanos,

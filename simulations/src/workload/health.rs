@@ -1,6 +1,6 @@
 //! Which promises the faults suspend, and for how long.
 
-use super::{GOSSIP, PATIENCE, SECOND};
+use super::{PATIENCE, SECOND};
 use crate::fabric::Nanos;
 use crate::scenario::FaultKind;
 use crate::timeline::{Happening, Timeline};
@@ -22,8 +22,6 @@ pub(super) struct Health {
     pub(super) is_partitioned: bool,
     /// The cause of that is the network, and not only a stalled process.
     pub(super) is_split: bool,
-    /// A partition of the network has just ended, and its sides may not have exchanged their archives.
-    pub(super) is_healing: bool,
     /// A failover is about to lose what the store accepts, or has just done so.
     pub(super) store_forgets: bool,
     /// The store does not answer one node, or any.
@@ -39,10 +37,7 @@ impl Health {
         self.is_clean = faults.iter().all(|fault| fault.kind == FaultKind::Drain);
         self.is_partitioned = faults.iter().any(|fault| partitions(fault.kind));
         let stalls = |kind| matches!(kind, FaultKind::Pause | FaultKind::Suspend);
-        let splits = || faults.iter().filter(|fault| partitions(fault.kind) && !stalls(fault.kind));
-        self.is_split = splits().next().is_some();
-        self.is_healing =
-            splits().filter_map(|fault| fault.until).any(|at| (at..at + GOSSIP).contains(&now));
+        self.is_split = faults.iter().any(|fault| partitions(fault.kind) && !stalls(fault.kind));
         self.store_forgets = faults.iter().any(|fault| fault.kind == FaultKind::Failover);
         self.is_store_away = faults.iter().any(|fault| {
             // A request that was sent just before the store's return has yet to time out.
@@ -67,7 +62,7 @@ fn recovered(fault: &Happening) -> Option<Nanos> {
     })
 }
 
-const fn partitions(kind: FaultKind) -> bool {
+pub(super) const fn partitions(kind: FaultKind) -> bool {
     use FaultKind::{Cut, CutOneWay, Pause, Reject, Suspend, Weather};
     matches!(kind, Cut | CutOneWay | Reject | Pause | Suspend | Weather)
 }

@@ -13,6 +13,7 @@ mod findings;
 mod flows;
 mod follow_ups;
 mod health;
+mod informed;
 mod model;
 mod plan;
 mod rooms;

@@ -15,6 +15,7 @@ use super::findings::Findings;
 use super::flows::Accounts;
 use super::follow_ups::Indexes;
 use super::health::Health;
+use super::informed::Informed;
 use super::plan::{Action, Job, Script};
 use super::rooms::Rooms;
 use super::sagas::Sagas;
@@ -89,6 +90,7 @@ pub(super) struct Model {
     pub(super) health: Health,
     /// The processes that are ready, and do not drain.
     pub(super) ready: BTreeSet<Life>,
+    informed: Informed,
     pub(super) tasks: BTreeMap<String, Facts>,
     pub(super) watches: BTreeMap<String, Watch>,
     pub(super) indexes: Indexes,
@@ -116,6 +118,7 @@ impl Model {
             cluster,
             health: Health::default(),
             ready: BTreeSet::new(),
+            informed: Informed::default(),
             tasks: BTreeMap::new(),
             watches: BTreeMap::new(),
             indexes: Indexes::default(),
@@ -144,7 +147,7 @@ impl Model {
         self.health.update(self.now(), timeline, ready.len() == self.cluster.nodes);
         self.note_faults_for_rooms();
         self.ready = ready.into_iter().collect();
-        self.note_resubmissions_at_heal();
+        self.informed.update(self.now(), timeline, &self.ready, self.is_calm_for(0));
     }
 
     /// Whether the cluster has been calm for this long.
@@ -230,6 +233,7 @@ impl Model {
             self.note_free_places();
         }
         self.tasks.get_mut(name).into_iter().for_each(Facts::follow_retried_ancestor);
+        self.note_uninformed_run(attempt, life);
         self.check_step(attempt, life);
         self.check_sleep(name, script, position);
         let is_lax = self.is_lax();
@@ -246,8 +250,8 @@ impl Model {
         }
         task.runs.insert(attempt.run.clone());
         // The job is submitted again once, which explains one more run.
-        let may_run_again = task.was_resubmitted_at_heal && task.runs.len() == 2;
-        let excuse = Excuse::ResubmittedAtHeal.when(may_run_again).or(task.start_excuse());
+        let may_run_again = task.ran_again_uninformed && task.runs.len() == 2;
+        let excuse = Excuse::EndOutOfReach.when(may_run_again).or(task.start_excuse());
         self.findings.check_unless(excuse, Invariant::W1, name, task.runs.len() == 1, || {
             "has a second run".into()
         });
@@ -337,7 +341,7 @@ impl Model {
         let is_retried = task.commanded.is_some_and(|it| it.command == Command::Retry);
         let is_second_run = task.runs.iter().any(|run| *run != attempt.run);
         let rerun_excuse =
-            Excuse::ResubmittedAtHeal.when(task.was_resubmitted_at_heal).or(task.lost_row_excuse());
+            Excuse::EndOutOfReach.when(task.ran_again_uninformed).or(task.lost_row_excuse());
         let findings = &mut self.findings;
         findings.check_unless(
             rerun_excuse.filter(|_| is_second_run),
@@ -473,29 +477,26 @@ impl Model {
     }
 
     /// The client submits a job, for the first time or again.
-    pub(super) fn submitted(&mut self, name: &str, by: &Life) {
+    pub(super) fn submitted(&mut self, name: &str) {
         let is_lax = self.is_lax();
         let Some(task) = self.tasks.get_mut(name) else { return };
         task.is_exempt |= is_lax && task.accepted.is_none();
-        task.resubmitter = (task.end.is_some() && task.job.queueing.is_some()).then(|| by.clone());
+        task.was_resubmitted |= task.end.is_some();
         task.has_intervened |= task.accepted.is_some();
-        self.note_resubmissions_at_heal();
     }
 
-    /// A call from before the heal counts too, because it may reach the queue only now.
-    fn note_resubmissions_at_heal(&mut self) {
-        if self.health.is_healing && !self.cluster.has_store {
-            for task in self.tasks.values_mut() {
-                task.was_resubmitted_at_heal |=
-                    task.resubmitter.as_ref().is_some_and(|it| self.ready.contains(it));
-            }
+    /// Only the node of a run's first step counts, because the run may move afterwards.
+    fn note_uninformed_run(&mut self, attempt: &Attempt<'_>, life: &Life) {
+        let is_uninformed = !self.cluster.has_store && !self.informed.contains(life);
+        if let Some(task) = self.tasks.get_mut(attempt.name) {
+            task.ran_again_uninformed |=
+                is_uninformed && task.was_resubmitted && !task.runs.contains(&attempt.run);
         }
     }
 
     pub(super) fn submission_answered(&mut self, name: &str, is_accepted: bool) {
         let (now, is_lax) = (self.now(), self.is_lax());
         let Some(task) = self.tasks.get_mut(name) else { return };
-        task.resubmitter = None;
         if !is_accepted || task.accepted.is_some() {
             return;
         }

@@ -23,6 +23,7 @@ pub(super) struct History {
     pub(super) model: Model,
     timeline: Timeline,
     fault: Happening,
+    ready: Vec<Life>,
 }
 
 pub(super) fn node(number: u32) -> Life {
@@ -41,7 +42,7 @@ impl History {
         });
         let (from, until) = (100 * SECOND, Some(130 * SECOND));
         let fault = Happening { kind, whom: String::new(), from, until, unheard: Vec::new() };
-        Self { model, timeline: Timeline::default(), fault }
+        Self { model, timeline: Timeline::default(), fault, ready: vec![node(1), node(2)] }
     }
 
     /// Lets time pass until this second, as the world does.
@@ -51,7 +52,7 @@ impl History {
             if self.model.now() == self.fault.from {
                 self.timeline.happenings.push(self.fault.clone());
             }
-            self.model.observe(&self.timeline, vec![node(1), node(2)]);
+            self.model.observe(&self.timeline, self.ready.clone());
             self.model.check_waits();
         }
         self
@@ -60,7 +61,7 @@ impl History {
     fn submit(&mut self, name: &str, job: Job) -> &mut Self {
         let job = Job { at: self.model.now(), ..job };
         self.model.tasks.insert(name.to_owned(), Facts { job, ..Facts::default() });
-        self.model.submitted(name, &node(1));
+        self.model.submitted(name);
         self.model.submission_answered(name, true);
         self
     }
@@ -95,35 +96,41 @@ fn queued() -> Job {
     Job { queueing: Some(Queueing::default()), ..Job::default() }
 }
 
-/// A job finishes before the fault, is submitted again, and has a second run.
-fn resubmitted(mut history: History, job: Job, [sent, answered]: [u64; 2]) -> History {
-    history.at(90).submit(JOB, job).step(JOB, "first", Exit::Done).end(JOB, End::Finished);
-    history.at(sent).model.submitted(JOB, &node(1));
-    history.at(answered).model.submission_answered(JOB, true);
-    history.at(160).step(JOB, "second", Exit::Done);
+/// A job finishes before the fault, is submitted again, and has a second run on the second host.
+/// The fault separates the hosts. If `restarts`, the second host gets a new process meanwhile.
+fn resubmitted(mut history: History, restarts: bool, second: u64) -> History {
+    history.fault.unheard = vec![(node(1).host, node(2).host)];
+    history.at(90).submit(JOB, queued()).step(JOB, "first", Exit::Done).end(JOB, End::Finished);
+    let life = Life { number: restarts.into(), ..node(2) };
+    history.at(105).ready[1] = life.clone();
+    history.at(110).model.submitted(JOB);
+    history.model.submission_answered(JOB, true);
+    history.at(second).begin(JOB, "second", &life);
+    history.model.step_ends(JOB, &life, Exit::Done);
     history
 }
 
 #[test]
-fn an_ended_job_may_run_again_only_if_it_is_enqueued_as_a_partition_heals() {
-    for (fault, has_store, job, call, is_allowed) in [
-        (Cut, false, queued(), [131, 131], true),
-        (Cut, false, queued(), [125, 140], true),
-        (Cut, false, queued(), [110, 129], false),
-        (Cut, false, queued(), [135, 135], false),
-        (Cut, false, Job::default(), [131, 131], false),
-        (Cut, true, queued(), [131, 131], false),
-        (Pause, false, queued(), [131, 131], false),
-        (Failover, true, queued(), [131, 131], false),
+fn an_ended_job_may_run_again_only_on_a_node_that_reaches_nobody_who_knows_of_the_end() {
+    for (fault, has_store, restarts, second, is_allowed) in [
+        (Cut, false, true, 110, true),
+        (Cut, false, true, 131, true),
+        (Pause, false, true, 110, true),
+        (Cut, false, true, 135, false),
+        (Cut, false, false, 110, false),
+        (Cut, false, false, 131, false),
+        (Crash, false, true, 110, false),
+        (Cut, true, true, 110, false),
+        (Failover, true, true, 131, false),
     ] {
-        resubmitted(History::new(fault, has_store), job, call)
+        resubmitted(History::new(fault, has_store), restarts, second)
             .assert_verdict(is_allowed, "runs after its end");
     }
 }
 
 #[test]
-fn a_heal_excuses_no_third_run() {
-    let mut history = resubmitted(History::new(Cut, false), queued(), [131, 131]);
+fn an_end_out_of_reach_excuses_no_third_run() {
+    let mut history = resubmitted(History::new(Cut, false), true, 110);
     history.step(JOB, "third", Exit::Done).assert_verdict(false, "has a second run");
 }
 
