@@ -42,8 +42,14 @@ const HOMES: [(&str, &[&str]); 2] =
     [("Control", &["node/control/"]), ("Node", &["node/api/", "node/startup/"])];
 
 /// The ways to ask whether a node has a store, or whether a task is in it.
-const STORE_QUESTIONS: [&[&str]; 5] =
-    [&["has_ledger"], &["is_in_ledger"], &[".", "ledger"], &[".", "external"], &[".", "in_store"]];
+const STORE_QUESTIONS: [&[&str]; 6] = [
+    &["has_ledger"],
+    &["uses_ledger"],
+    &["is_in_ledger"],
+    &[".", "ledger"],
+    &[".", "external"],
+    &[".", "in_store"],
+];
 
 /// The parts of `node` that may ask, and why. All others call a method of `Backend`.
 const MAY_ASK: [(&str, &str); 6] = [

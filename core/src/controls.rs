@@ -117,6 +117,29 @@ impl Controls {
         }
     }
 
+    /// The changes that set these pauses and rates.
+    #[doc(hidden)]
+    pub fn changes(&self) -> Vec<ControlChange> {
+        let kinds = self.paused_kinds.iter().map(|(kind, it)| (Target::Kind(kind.clone()), it));
+        let keys = self.paused_keys.iter().map(|(key, it)| (Target::Key(key.clone()), it));
+        let pauses =
+            kinds.chain(keys).map(|(target, it)| ControlChange::Pause(target, it.reason.clone()));
+        let rates =
+            self.rates.iter().map(|(key, it)| ControlChange::SetRate(key.clone(), Some(*it)));
+        pauses.chain(rates).collect()
+    }
+
+    /// Adds the ended pauses of `other`, and with `whole` also its present pauses and its rates.
+    #[doc(hidden)]
+    pub fn include(&mut self, other: &Self, whole: bool) {
+        other.ended.iter().for_each(|(target, span)| self.ended.push(target.clone(), *span));
+        if whole {
+            self.paused_kinds.extend(other.paused_kinds.clone());
+            self.paused_keys.extend(other.paused_keys.clone());
+            self.rates.extend(other.rates.clone());
+        }
+    }
+
     /// Returns false if a change would add a pause or a rate beyond [`Controls::MAX`].
     pub fn has_capacity_for(&self, change: &ControlChange) -> bool {
         let count = |it: &Self| it.paused_kinds.len() + it.paused_keys.len() + it.rates.len();
@@ -160,6 +183,7 @@ const PAUSED_KEY: &str = "paused_key";
 const ENDED: &str = "ended/";
 const RATE: &str = "rate";
 const LONG_STEPS: &str = "long_steps";
+const MISSED_STORE: &str = "missed_store";
 
 /// The latest value under one topic and name. Nodes pass on topics that they do not know.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -263,6 +287,16 @@ impl Settings {
     /// The length of a kind's steps, if a node has reported that they outlast the drain budget.
     pub fn long_steps(&self, kind: &Kind) -> Option<Duration> {
         self.get(LONG_STEPS, kind.as_str())?.value.parse().ok().map(Duration::from_millis)
+    }
+
+    /// Records that a node has lacked a store which its cluster had used.
+    pub fn set_missed_store(&mut self, unix_ms: u64) {
+        self.set(MISSED_STORE, "", Some(String::new()), unix_ms);
+    }
+
+    /// Whether that was recorded.
+    pub fn has_missed_store(&self) -> bool {
+        self.get(MISSED_STORE, "").is_some()
     }
 
     fn get(&self, topic: &str, name: &str) -> Option<&Setting> {

@@ -22,6 +22,7 @@ pub mod controls;
 pub mod delta;
 pub mod family;
 pub mod ids;
+pub mod import;
 pub mod inbox;
 pub mod io;
 pub mod later;

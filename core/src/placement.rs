@@ -278,7 +278,11 @@ mod tests {
     fn chosen(name: &Name, running: &[u32]) -> usize {
         let (record, nodes) = (record("r1", 1, None), (0..running.len()).map(session));
         let nodes: Vec<SessionId> = nodes.collect();
-        let loads = running.iter().map(|running| Load { running: *running, full: false });
+        let loads = running.iter().map(|running| Load {
+            running: *running,
+            full: false,
+            ..Load::default()
+        });
         let candidates: Vec<Candidate<'_>> = nodes
             .iter()
             .zip(loads)
@@ -337,7 +341,7 @@ mod tests {
     fn the_newest_revision_goes_before_the_least_load_and_a_rollout_number_before_both() {
         let nodes: Vec<SessionId> = (0..2).map(session).collect();
         let pick = |old: NodeRecord, new: NodeRecord| {
-            let load = |running| Load { running, full: false };
+            let load = |running| Load { running, full: false, ..Load::default() };
             let candidates = [
                 Candidate { session: &nodes[0], record: &old, load: load(0) },
                 Candidate { session: &nodes[1], record: &new, load: load(5_000) },
@@ -356,7 +360,11 @@ mod tests {
         let candidate = |(number, session): (usize, &'static SessionId)| {
             let record: &'static NodeRecord =
                 Box::leak(Box::new(if number == 0 { old.clone() } else { new.clone() }));
-            Candidate { session, record, load: Load { running: 5 * number as u32, full: false } }
+            Candidate {
+                session,
+                record,
+                load: Load { running: 5 * number as u32, full: false, ..Load::default() },
+            }
         };
         let nodes: &'static [SessionId] = nodes.leak();
         let candidates: Vec<Candidate<'_>> = nodes.iter().enumerate().map(candidate).collect();

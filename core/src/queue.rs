@@ -16,6 +16,8 @@ use super::claim::Spec;
 use super::family::{self, Bond, Parent};
 use super::ids::{Kind, Name, RunId};
 
+/// The name of the queue's task, and of its kind.
+pub const KIND: &str = "handover.queue";
 /// The number of tasks, and the bytes of arguments, at which the queue is full.
 pub const MOST: (usize, usize) = (50_000, 16 << 20);
 /// The additional capacity for children, so that a queue full of parents cannot lock them out.
@@ -131,6 +133,23 @@ impl Queue {
     /// All waiting tasks, in no useful order.
     pub fn waiters(&self) -> impl Iterator<Item = &Waiter> {
         self.waiting.values().map(|(_, waiter)| waiter)
+    }
+
+    /// All waiting tasks, the oldest first.
+    pub fn in_order_of_arrival(&self) -> Vec<&Waiter> {
+        let mut all = Vec::from_iter(self.waiting.values());
+        all.sort_unstable_by_key(|(arrival, _)| *arrival);
+        all.into_iter().map(|(_, waiter)| waiter).collect()
+    }
+
+    /// Drops a task that now waits in a store.
+    pub fn forget(&mut self, name: &Name) {
+        self.remove(name);
+    }
+
+    /// Drops the cancellations of the kinds that are now in a store.
+    pub fn forget_cancellations(&mut self, is_stored: impl Fn(&Kind) -> bool) {
+        self.cancelled.retain(|(.., kind)| !is_stored(kind));
     }
 
     /// Whether the task that waits under a name is a [follow-up](Self::follow_up).

@@ -13,6 +13,8 @@ use super::ids::{Kind, Label};
 use super::later;
 use super::limits;
 use super::location::Location;
+use crate::claim::is_default;
+use crate::import::ImportStage;
 
 /// Where a session stands in its life; carried by the header of every datagram (Rule 2).
 #[derive(
@@ -166,11 +168,17 @@ impl NodeRecord {
     pub const MAX_RETENTION: Duration = Duration::from_secs(3650 * 24 * 3600);
 }
 
-/// A session's changing load, for placement only.
+/// A session's changing load, for placement, and its part in an import.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Load {
     /// Tasks running or about to.
     pub running: u32,
     /// Takes nothing more: the only load that bears on takeover (Rule 13).
     pub full: bool,
+    /// Whether the node has a store, and how far it is with its import (Rule 43).
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub import: ImportStage,
+    /// The number of things that the node's stage still waits for.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub import_left: u32,
 }

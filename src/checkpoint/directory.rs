@@ -1,5 +1,6 @@
 //! The data directory: who it belongs to, and what a node must remember of its last life.
 
+mod import;
 #[cfg(feature = "redb")]
 pub(crate) mod peek;
 
@@ -129,6 +130,9 @@ struct Identity {
     /// Which nodes continued after this one. A rollback to 0.3.0 or older drops it.
     #[serde(default, skip_serializing_if = "StopRecord::is_empty")]
     last_stop: StopRecord,
+    /// Where the last process kept its records. An older release drops this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    import: Option<crate::rules::import::ImportStage>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -190,6 +194,7 @@ impl DataDirectory {
         let opening = known.as_ref().and_then(|known| known.opening);
         let settings = known.as_ref().map(|known| known.settings.clone()).unwrap_or_default();
         let last_stop = known.as_ref().map(|known| known.last_stop.clone()).unwrap_or_default();
+        let import = known.as_ref().and_then(|known| known.import);
         let last = known.as_ref().map_or(nonce, |known| known.nonce);
         if let Some(known) = &known {
             if known.node != *node {
@@ -227,6 +232,7 @@ impl DataDirectory {
             opening,
             settings,
             last_stop,
+            import,
         };
         write(path, &identity).map_err(unusable)?;
         let directory = Self { path: path.to_owned(), identity: Mutex::new(identity), lock };
@@ -561,6 +567,7 @@ mod tests {
             opening: None,
             settings: Settings::default(),
             last_stop: StopRecord::default(),
+            import: None,
         };
         let temp = tempdir().unwrap();
         let write = |identity: &Identity| {

@@ -2,6 +2,8 @@
 
 mod batcher;
 mod ends;
+pub(crate) mod import;
+pub(crate) mod import_rows;
 pub(crate) mod poll_claims;
 mod reads;
 mod sleepers;
@@ -67,6 +69,7 @@ pub(crate) struct Client {
     pub(crate) session: String,
     revision: String,
     pub(crate) heartbeats: Heartbeats,
+    pub(crate) import: import::Import,
     pub(crate) sleeper_news: sleepers::SleeperNews,
     clock: SharedClock,
     store_clock: StoreClock,
@@ -157,6 +160,7 @@ impl Client {
             revision,
             heartbeats,
             sleeper_news: sleepers::SleeperNews::default(),
+            import: import::Import::default(),
             clock,
             store_clock,
             grace,
@@ -498,7 +502,11 @@ impl Client {
     pub(crate) fn takes_sleepers(&self) -> bool {
         let sight = self.sight.borrow();
         let is_settled = sight.write_failed_at.is_none_or(|at| at.elapsed() >= LATE_WRITE);
-        sight.heard.is_some() && sight.older.is_none() && sight.trouble().is_none() && is_settled
+        sight.heard.is_some()
+            && sight.older.is_none()
+            && sight.trouble().is_none()
+            && is_settled
+            && !self.import.stage().is_before_switch()
     }
 
     /// The time of the last write that has failed.

@@ -43,7 +43,7 @@ pub struct Limit {
 
 impl Enqueue {
     /// The end of the year 9999, which every database can write.
-    const LATEST_MS: u64 = 253_402_300_799_000;
+    pub(crate) const LATEST_MS: u64 = 253_402_300_799_000;
 
     /// Sets the priority. Tasks with a higher priority start first, but never preempt a running
     /// task. Default: 0.

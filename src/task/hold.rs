@@ -40,6 +40,8 @@ pub(crate) struct Arrival {
     pub(crate) is_sole: bool,
     /// A node in another mode wrote its checkpoint.
     pub(crate) foreign: bool,
+    /// The runs that may need a row before the claim (Rule 43): the task's children, and then itself.
+    pub(crate) without_rows: Vec<Spec>,
     /// The store keeps its record for so long after its end.
     pub(crate) retention: Duration,
     /// Gossip settles two copies that hear each other within this time.
@@ -57,6 +59,8 @@ pub(crate) struct Hold {
     stopping: CancellationToken,
     /// A claim is unanswered, and may have succeeded.
     is_claiming: AtomicBool,
+    /// The run may lack a row, until its first claim is answered.
+    is_importing: AtomicBool,
     /// [`Arrival::is_sole`] has been true since the task started. Only then may it sleep in the store.
     pub(super) is_sole: AtomicBool,
     /// The last backoff: the step of the state that it follows, and when it began.
@@ -78,6 +82,7 @@ impl Hold {
         }
         Arc::new(Self {
             is_sole: AtomicBool::new(arrival.is_sole),
+            is_importing: AtomicBool::new(!arrival.without_rows.is_empty()),
             arrival,
             spec,
             lease,
@@ -104,6 +109,9 @@ impl Hold {
         if let Some(epoch) = self.arrival.poll_claim {
             return (Answer::Holds(epoch), false);
         }
+        if self.is_importing() {
+            Box::pin(self.reserve_rows()).await;
+        }
         let offer = has.map(|header| Offer {
             writer: (!self.arrival.foreign).then(|| session_text(&header.writer)),
             lease: header.position.epoch.0,
@@ -114,10 +122,28 @@ impl Hold {
         self.is_claiming.store(true, Ordering::Release);
         let (answer, is_suspect) = self.client().claim(self.write(Change::Claim(claim))).await;
         self.is_claiming.store(false, Ordering::Release);
+        self.is_importing.store(false, Ordering::Release);
         if let Answer::Holds(epoch) | Answer::HoldsFrom(epoch, _) = answer {
             self.orders.send_modify(|orders| orders.token = Some(epoch));
         }
         (answer, is_suspect)
+    }
+
+    pub(super) fn is_importing(&self) -> bool {
+        self.is_importing.load(Ordering::Acquire)
+    }
+
+    /// A claim would create a row without the run's limit. The children come first, because a ledger
+    /// ends a new child of a cancelled run without its undos.
+    async fn reserve_rows(&self) {
+        let (client, mut sights) = (self.client(), self.client().sights());
+        for specs in self.arrival.without_rows.chunks(256) {
+            let reserve =
+                || Vec::from_iter(specs.iter().map(|spec| client.reserve_row(spec, false)));
+            while futures_util::future::try_join_all(reserve()).await.is_err() {
+                super::changed(&mut sights).await;
+            }
+        }
     }
 
     /// Tells the store that the task begins or ceases to wait. The future completes with the answer;

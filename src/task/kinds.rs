@@ -102,6 +102,15 @@ impl Kinds {
         Ok(())
     }
 
+    /// Adds one of the library's kinds that a node with a ledger runs only until its import (Rule 43).
+    pub(crate) fn register_for_import<J: Job>(&mut self, job: J) -> Result<(), RegisterError> {
+        let kind = Kind::new(J::kind())?;
+        self.kinds.remove(&kind);
+        self.register(job)?;
+        self.kinds.entry(kind).and_modify(|it| it.mode = Some(Mode::Available));
+        Ok(())
+    }
+
     /// Every kind with the state versions it reads and writes, for the node's record.
     pub(crate) fn versions(&self) -> BTreeMap<Kind, Versions> {
         let versions = |(kind, of): (&Kind, &Registered)| (kind.clone(), of.versions);
@@ -122,7 +131,10 @@ impl Kinds {
 
     /// Whether a store decides about every kind, on a node with this mode.
     pub(crate) fn are_all_external(&self, of_node: Mode) -> bool {
-        self.kinds.values().all(|kind| kind.mode.unwrap_or(of_node) == Mode::External)
+        self.kinds.iter().all(|(kind, it)| {
+            let is_for_import = kind.is_internal() && it.mode.is_some();
+            is_for_import || it.mode.unwrap_or(of_node) == Mode::External
+        })
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -278,6 +278,13 @@ impl Line {
         *self.start.insert(start)
     }
 
+    /// Moves the run's start in the kept state, so that its time limit leaves out `by`.
+    pub(crate) fn postpone_start(&mut self, by: Duration) {
+        if let Some(start) = self.kept.as_mut().and_then(|(header, _)| header.start.as_mut()) {
+            start.unix_ms = start.unix_ms.saturating_add(crate::clock::ms(by));
+        }
+    }
+
     /// Makes the kept state an uncommitted one of this lease, if its header lacks the run's retry.
     pub(crate) fn record_retry(&mut self) {
         let is_retried = |start: Option<RunStart>| start.is_some_and(|start| start.retried);

@@ -258,10 +258,10 @@ impl Runner {
             tracker: TaskTracker::new(),
             polls: Polls::default(),
             inbox: Inbox::new(Arc::clone(&self.config.office), owner),
-            inboxes: match arrival.as_ref().filter(|arrival| arrival.client.has_ledger()) {
-                Some(arrival) => arrival.client.clone(),
-                None => Arc::clone(&self.config.inboxes),
-            },
+            inboxes: super::signals::inboxes(
+                &self.config.inboxes,
+                arrival.as_ref().map(|it| &it.client),
+            ),
             queue: self.config.queue.clone().filter(|_| arrival.is_none()),
             reader: OnceLock::new(),
             accepts_loss: past.as_is,
@@ -397,6 +397,12 @@ impl Runner {
         self.tasks.get(name).and_then(|it| it.hold.as_ref()).is_some_and(|hold| hold.holds(run))
     }
 
+    /// Whether a task's loop has yet to give its run a row.
+    pub(crate) fn is_importing(&self, name: &Name) -> bool {
+        let running = self.tasks.get(name).filter(|it| !it.is_over());
+        running.and_then(|it| it.hold.as_ref()).is_some_and(|hold| hold.is_importing())
+    }
+
     /// Asks the external store whether it still accepts each task.
     pub(crate) fn check_holds(&self) {
         self.tasks.values().filter_map(|entry| entry.hold.as_ref()).for_each(Hold::recheck);
@@ -424,10 +430,15 @@ impl Runner {
     }
 
     /// Has a task's code choose what state goes on; it may take its time, and block.
-    pub(crate) fn reconcile(&self, spec: Spec, epoch: Epoch, branches: Vec<(Header, Bytes)>) {
+    pub(crate) fn reconcile(
+        &self,
+        spec: Spec,
+        mode: Mode,
+        epoch: Epoch,
+        branches: Vec<(Header, Bytes)>,
+    ) {
         let (kind, limits) = (self.config.kinds.get(&spec.kind), self.config.kinds.limits());
         let events = self.events.clone();
-        let mode = kind.as_ref().and_then(|kind| kind.mode).unwrap_or(self.config.mode);
         let choose = move || {
             let chosen = match mode {
                 // The store has accepted one line alone, and says at the next claim whether it is this one.

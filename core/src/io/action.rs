@@ -56,6 +56,8 @@ pub enum Action {
     },
     /// Publish my load.
     PublishLoad(Load),
+    /// This node's import has entered a stage (Rule 43).
+    ImportStage(crate::import::ImportStage),
     /// Run a task.
     Start {
         /// What.

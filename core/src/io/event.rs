@@ -151,6 +151,13 @@ pub enum Event {
         /// What is wanted.
         want: Want,
     },
+    /// The node reports on its stage of an import (Rule 43).
+    ImportProgress {
+        /// The number of things that the stage still waits for on this node.
+        left: usize,
+    },
+    /// The ledger has the row for this claim of a run without a loop.
+    Imported(Box<Claim>),
     /// A pause, resume or cancel that has its version already, from the task's row in the store.
     Commanded {
         /// The task.

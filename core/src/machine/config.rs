@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::archive::Archive;
 use crate::ids::{Kind, SessionId};
+use crate::import::ImportStage;
 use crate::mode::{Mode, Terms, Voters};
 use crate::placement::{Rebalancing, Strategy};
 use crate::record::NodeRecord;
@@ -59,6 +60,8 @@ pub struct MachineConfig {
     pub durable: bool,
     /// Whether the store of the mode `external` answers for tasks that have ended or sleep.
     pub has_ledger: bool,
+    /// The stage of this node's import into the ledger (Rule 43). The machine advances it.
+    pub import: ImportStage,
     /// Whether a refused reconnect proves death (Rule 5).
     pub known_dead: bool,
     /// How many tasks of a kind this node takes at most; none where there is no limit.
@@ -78,12 +81,34 @@ pub struct MachineConfig {
 impl MachineConfig {
     /// In which mode tasks of a kind run here.
     pub fn mode_of(&self, kind: &Kind) -> Mode {
+        match self.configured_mode_of(kind) {
+            Mode::External if self.import == ImportStage::Waiting => Mode::Available,
+            mode => mode,
+        }
+    }
+
+    /// Whether the ledger answers for the tasks in the mode `external`.
+    pub const fn uses_ledger(&self) -> bool {
+        self.has_ledger && !self.import.is_before_switch()
+    }
+
+    /// Whether a store has the runs of a kind, so that they need no node's memory or disk.
+    pub(crate) fn is_in_store(&self, kind: &Kind) -> bool {
+        self.mode_of(kind) == Mode::External && !self.import.is_before_switch()
+    }
+
+    /// The same as [`Self::mode_of`], once every node has the store.
+    pub(crate) fn configured_mode_of(&self, kind: &Kind) -> Mode {
         self.kind_modes.get(kind).copied().unwrap_or(self.mode)
     }
 
     /// In which modes tasks can run here.
     pub fn modes(&self) -> BTreeSet<Mode> {
-        let kinds = self.record.kinds.keys();
+        // A node with a ledger has the queue and the inboxes only for an import.
+        let is_for_import = |kind: &Kind| {
+            self.has_ledger && kind.is_internal() && self.kind_modes.contains_key(kind)
+        };
+        let kinds = self.record.kinds.keys().filter(|kind| !is_for_import(kind));
         let modes: BTreeSet<Mode> = kinds.map(|kind| self.mode_of(kind)).collect();
         if modes.is_empty() { BTreeSet::from([self.mode]) } else { modes }
     }

@@ -72,6 +72,10 @@ impl Machine {
             Event::Want { call, name, run, want } => {
                 self.on(&name, |task, env| task.on_want(env, call, run, want));
             }
+            Event::ImportProgress { left } => self.on_import_progress(left),
+            Event::Imported(claim) => {
+                self.on(&claim.name, |task, env| task.on_imported(env, &claim))
+            }
             Event::Commanded { name, run, want, version } => {
                 self.on(&name, |task, env| task.on_commanded(env, run, want, version));
             }

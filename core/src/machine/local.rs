@@ -51,6 +51,8 @@ pub(crate) struct Local {
     pub hand: Option<Box<Hand>>,
     /// Who has voted for my claim (Rule 25).
     pub votes: Votes,
+    /// An import has written the row for this claim (Rule 43).
+    pub is_imported: bool,
 }
 
 /// How the task came to this node, and what for. It stays the same when a claim steps over another one.
@@ -207,6 +209,7 @@ impl Local {
             outlives: None,
             hand: None,
             votes: Votes::default(),
+            is_imported: false,
         }
     }
 

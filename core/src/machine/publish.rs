@@ -66,6 +66,7 @@ impl Shown {
 impl Task {
     /// Publishes my claim of a name as the task has it now.
     pub(crate) fn publish(&mut self, env: &mut Env) {
+        self.mark_if_without_row(env);
         let Some(local) = &mut self.local else { return };
         local.draft.version = local.draft.version.saturating_add(1);
         let (claim, busy) = (local.claim(), env.numbers.holding.busy());
@@ -167,6 +168,9 @@ impl Machine {
     pub(crate) fn set_state(&mut self, state: NodeState) {
         if self.env.said.state == state {
             return;
+        }
+        if self.env.said.state == NodeState::Joining {
+            self.join_import();
         }
         self.env.said.state = state;
         self.env.tell(Notice::State(state));

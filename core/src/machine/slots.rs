@@ -77,7 +77,8 @@ impl Env {
     /// The tasks that this node runs, or is about to run, and whether it has a free slot.
     pub(crate) fn load_now(&self) -> Load {
         let running = u32::try_from(self.numbers.holding.running()).unwrap_or(u32::MAX);
-        Load { running, full: self.pulse.blocked_by.is_some() || self.free_slots() == 0 }
+        let full = self.pulse.blocked_by.is_some() || self.free_slots() == 0;
+        Load { running, full, import: self.config.import, import_left: self.import_left() }
     }
 
     pub(crate) fn free_slots(&self) -> usize {

@@ -211,6 +211,7 @@ impl Machine {
         self.state() == NodeState::Up
             && env.drain.is_none()
             && env.pulse.blocked_by.is_none()
+            && !env.config.import.is_before_switch()
             && self.names() < env.config.max_names
     }
 
@@ -218,7 +219,7 @@ impl Machine {
     pub fn room_in(&self, mode: Mode) -> (usize, Vec<(Kind, usize)>) {
         let (env, config) = (&self.env, &self.env.config);
         let takes = self.state() == NodeState::Up && env.drain.is_none() && !env.load_now().full;
-        let all = if takes { env.free_slots() } else { 0 };
+        let all = if takes && !config.import.is_before_switch() { env.free_slots() } else { 0 };
         let kinds = config.record.kinds.keys().filter(|kind| config.mode_of(kind) == mode);
         let of_kind = |kind: &Kind| all.min(env.free_slots_of(kind));
         (all, kinds.map(|kind| (kind.clone(), of_kind(kind))).collect())

@@ -71,7 +71,7 @@ async fn three_nodes_learn_of_each_other_through_one_seed() {
         orders_restarts: false,
     };
     b.gossip.set_record(&record).unwrap();
-    b.gossip.set_load(Load { running: 3, full: true });
+    b.gossip.set_load(Load { running: 3, full: true, ..Load::default() });
     b.put(&name(1), Some("one"));
     c.until_record(&b, &name(1), Some("one")).await;
     c.until_event(

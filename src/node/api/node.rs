@@ -257,7 +257,7 @@ impl Node {
     }
 
     pub(crate) fn backend(&self) -> &dyn Backend {
-        &*self.0.backend
+        self.0.backend()
     }
 
     pub(crate) fn registry(&self) -> &Registry {

@@ -46,7 +46,7 @@ async fn forward(node: &Weak<Inner>, board: &Board, mut mailbox: Mailbox) {
     let mut changes = board.registry.changes_of(&name);
     let (mut since, mut pause) = (Instant::now(), RETRY[0]);
     while let Some(node) = node.upgrade() {
-        match attempt(&*node.backend, &mailbox, since.elapsed()).await {
+        match attempt(node.backend(), &mailbox, since.elapsed()).await {
             Ok(true) => (since, pause) = (Instant::now(), RETRY[0]),
             Ok(false) => {}
             Err(cause) => mailbox.drop_casts(cause),

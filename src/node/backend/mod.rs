@@ -17,6 +17,7 @@ pub(super) mod bulk;
 pub(super) mod casts;
 mod cluster;
 pub(super) mod feed;
+mod importing;
 pub(super) mod inbox;
 mod ledger;
 pub(super) mod messages;
@@ -40,6 +41,7 @@ use uuid::Uuid;
 
 use self::basic::BasicBackend;
 use self::cluster::ClusterBackend;
+use self::importing::ImportingBackend;
 use self::ledger::LedgerBackend;
 use self::messages::Wake;
 use self::queue::QueueBackend;
@@ -60,6 +62,7 @@ use crate::rules::branch::{Header, Progress};
 use crate::rules::claim::{Spec, Want};
 use crate::rules::controls::ControlChange;
 use crate::rules::ids::{Kind, Name};
+use crate::rules::import::ImportStage;
 use crate::rules::inbox::StoredSignal;
 use crate::rules::nodes::Nodes;
 use crate::rules::rates::{Permits, Rate};
@@ -72,22 +75,71 @@ use crate::task::codec::Limits;
 /// The parts of a `Node`. The node ends when this value is dropped.
 pub(crate) struct Inner {
     pub(crate) local: Arc<LocalNode>,
-    pub(crate) backend: Box<dyn Backend>,
+    backend: Chosen,
     feeds: feed::Feeds,
 }
 
+enum Chosen {
+    Fixed(Box<dyn Backend>),
+    Ledger(Box<ImportingBackend>),
+}
+
 impl Inner {
-    /// Chooses the backend.
-    pub(crate) fn new(local: LocalNode, store: Option<Arc<Client>>) -> Self {
+    /// Chooses the backend. Calls wait for up to `joins_within`, until a node with a ledger has met its peers.
+    pub(crate) fn new(
+        local: LocalNode,
+        store: Option<Arc<Client>>,
+        joins_within: Duration,
+    ) -> Self {
         let local = Arc::new(local);
         let store = store.map(|client| StoreAccess { node: local.clone(), client });
-        let backend: Box<dyn Backend> = match (store, QueueBackend::new(&local)) {
-            (Some(store), _) if store.client.has_ledger() => Box::new(LedgerBackend(store)),
-            (Some(store), _) => Box::new(BasicBackend(store)),
-            (None, Some(queue)) => Box::new(queue),
-            (None, None) => Box::new(ClusterBackend(local.clone())),
+        let backend = match (store, QueueBackend::new(&local)) {
+            (Some(store), Some(nodes)) if store.client.has_ledger() => {
+                let (ledger, undecided_until) =
+                    (LedgerBackend(store), local.started + joins_within);
+                Chosen::Ledger(Box::new(ImportingBackend { nodes, ledger, undecided_until }))
+            }
+            (Some(store), _) => Chosen::Fixed(Box::new(BasicBackend(store))),
+            (None, Some(queue)) if queue.is_registered() => Chosen::Fixed(Box::new(queue)),
+            (None, _) => Chosen::Fixed(Box::new(ClusterBackend(local.clone()))),
         };
         Self { local, backend, feeds: feed::Feeds::default() }
+    }
+
+    pub(crate) fn backend(&self) -> &dyn Backend {
+        match &self.backend {
+            Chosen::Fixed(backend) => &**backend,
+            Chosen::Ledger(it) if it.import().stage() == ImportStage::Done => &it.ledger,
+            Chosen::Ledger(it) => &**it,
+        }
+    }
+
+    /// Whether a store answers for the kinds that have no mode of their own.
+    pub(crate) fn has_runs_in_store(&self) -> bool {
+        self.local.mode == crate::Mode::External
+            && self.importing().is_none_or(|it| !it.import().stage().is_before_switch())
+    }
+
+    /// Both backends of a node with a ledger.
+    fn importing(&self) -> Option<&ImportingBackend> {
+        match &self.backend {
+            Chosen::Fixed(_) => None,
+            Chosen::Ledger(it) => Some(it),
+        }
+    }
+
+    /// The backend for inboxes and forwarders, which serve the calls that an import waits for.
+    fn backend_without_waits(&self) -> &dyn Backend {
+        self.importing().map_or_else(|| self.backend(), ImportingBackend::current)
+    }
+
+    /// Completes when an import enters its next stage. The future does not keep the node alive.
+    fn next_import_stage(&self) -> impl Future<Output = ()> + use<> {
+        let before = self.importing().map(|it| (it.ledger.0.client.clone(), it.import().stage()));
+        async move {
+            let Some((client, before)) = before else { return std::future::pending().await };
+            client.import.until(|stage| stage != before).await;
+        }
     }
 
     /// The node that runs a step.

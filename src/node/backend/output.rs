@@ -83,7 +83,7 @@ fn stored_output(task: &TaskRef, record: Record) -> Result<Bytes, OutputError> {
 }
 
 /// Waits until the run has ended.
-async fn ended(task: &TaskRef) -> Result<(TaskState, RunId, String), OutputError> {
+pub(super) async fn ended(task: &TaskRef) -> Result<(TaskState, RunId, String), OutputError> {
     let name = &task.name;
     let mut changes = task.node.registry().changes_of(name);
     let unknown = sleep(task.node.hearsay_of(task.run));

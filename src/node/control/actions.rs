@@ -74,6 +74,7 @@ impl Control {
                 self.show_state(state);
             }
             Action::PublishLoad(load) => self.gossip.set_load(load),
+            Action::ImportStage(stage) => self.enter_import_stage(stage),
             Action::Start { spec, lease, from, lineage, seq, as_is, failed, closely, proof } => {
                 if let Origin::Checkpoint { header, .. } = &from {
                     self.note_progress(header);
@@ -111,7 +112,14 @@ impl Control {
             Action::Reepoch { name, lease } => self.runner.reepoch(&name, lease),
             Action::Reconcile { spec, epoch, branches } => {
                 self.telemetry.tally.reconciling(&spec.name);
-                self.runner.reconcile(spec, epoch, branches);
+                let config = self.machine.config();
+                // Until the switch, no ledger has chosen between the branches.
+                let mode = if config.import.is_before_switch() {
+                    crate::Mode::Available
+                } else {
+                    config.mode_of(&spec.kind)
+                };
+                self.runner.reconcile(spec, mode, epoch, branches);
             }
             Action::Stop { name, how } => self.runner.stop(&name, how),
             Action::CommitAll => self.runner.commit_all(),

@@ -25,6 +25,8 @@ use crate::rules::archive::Archive;
 use crate::rules::controls::Settings;
 use crate::rules::ids::SessionId;
 use crate::rules::restart::StopRecord;
+
+use crate::rules::import::ImportStage;
 use crate::rules::stored::{SIGN_OF_LIFE, StoredRun};
 use crate::rules::time::Time;
 
@@ -123,6 +125,24 @@ impl Keep {
                 tracing::warn!(target: "handover::node", %error, "the order in which nodes stop could not be saved; the node will try again");
             }
             saved.is_ok()
+        }));
+    }
+
+    /// Where the last process of this node kept its records (Rule 43).
+    pub(crate) fn import_stage(&self) -> ImportStage {
+        self.directory.as_deref().map(DataDirectory::import_stage).unwrap_or_default()
+    }
+
+    /// Saves the stage off the control thread, if the node has a data directory.
+    pub(crate) fn save_import_stage(&self, stage: ImportStage) {
+        let Some(directory) = self.directory.clone().filter(|_| stage != ImportStage::Undecided)
+        else {
+            return;
+        };
+        drop(self.executor.blocking(move || {
+            if let Err(error) = directory.save_import_stage(stage) {
+                tracing::warn!(target: "handover::node", %error, "the data directory could not record whether this node has a store");
+            }
         }));
     }
 

@@ -104,6 +104,8 @@ pub(super) struct Control {
     pub(super) names: Registrations,
     /// The external store, if the node has one.
     pub(super) external: Option<Stored>,
+    /// See `NodeBuilder::without_store`.
+    pub(super) has_left_store: bool,
     pub(super) telemetry: Telemetry,
     pub(super) inspection: Inspection,
     pub(super) controls: Exchange,
@@ -315,6 +317,7 @@ impl Control {
             if self.shedding.may_scan() {
                 self.set_gauges();
                 self.look_at_runtime();
+                self.look_for_store();
                 self.mark_waiting(capacity::MARKS);
             }
             self.report_unlinked(now);

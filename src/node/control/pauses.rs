@@ -35,6 +35,17 @@ pub(in crate::node) struct Exchange {
     paces_since: Option<Time>,
 }
 
+impl Exchange {
+    pub(super) fn of_nodes(&self) -> crate::rules::controls::Controls {
+        self.settings.controls()
+    }
+
+    /// Whether a node of this cluster has lacked a store that the cluster had used.
+    pub(super) fn knows_of_store(&self) -> bool {
+        self.settings.has_missed_store()
+    }
+}
+
 impl Control {
     /// Returns the new settings, and the write to this node's disk.
     pub(super) fn change_controls(
@@ -52,10 +63,42 @@ impl Control {
         }
     }
 
-    fn apply_settings(&self) -> Option<JoinHandle<()>> {
-        if !self.machine.config().has_ledger {
-            self.board.controls.set(0, self.controls.settings.controls());
+    /// Records that this node lacks its cluster's store, for its disk and for the nodes that follow it.
+    pub(in crate::node) fn note_missing_store(&mut self) {
+        if !self.has_left_store {
+            tracing::error!(target: "handover::store", "this node has no store, but its cluster has used one: restore the `store` setting");
         }
+        self.controls.settings.set_missed_store(self.clock.wall_ms());
+        self.spread_settings();
+    }
+
+    /// Removes the pauses and rates that a ledger has now, so that no later import brings them back.
+    pub(super) fn remove_controls_of_nodes(&mut self) {
+        for change in self.controls.of_nodes().changes() {
+            let removal = match change {
+                ControlChange::Pause(target, _) => ControlChange::Resume(target),
+                ControlChange::SetRate(key, _) => ControlChange::SetRate(key, None),
+                other => other,
+            };
+            self.controls.settings.change(&removal, self.clock.wall_ms());
+        }
+        self.apply_settings();
+    }
+
+    pub(super) fn obey_settings(&self) {
+        self.board
+            .controls
+            .set_of_nodes(self.controls.of_nodes(), !self.machine.config().uses_ledger());
+    }
+
+    fn spread_settings(&mut self) {
+        self.apply_settings();
+        let peers: Vec<SessionId> = self.peers_with(Feature::Controls).cloned().collect();
+        peers.iter().for_each(|peer| self.send_settings(peer));
+    }
+
+    fn apply_settings(&self) -> Option<JoinHandle<()>> {
+        self.obey_settings();
         self.checkpoints.disk.save_settings(&self.controls.settings)
     }
 
@@ -112,9 +155,7 @@ impl Control {
             }
         }
         if has_changed {
-            self.apply_settings();
-            let peers: Vec<SessionId> = self.peers_with(Feature::Controls).cloned().collect();
-            peers.iter().for_each(|peer| self.send_settings(peer));
+            self.spread_settings();
         }
     }
 

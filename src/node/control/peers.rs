@@ -7,8 +7,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::node::shared::is_implicit;
 use crate::node::shared::status::PeerStatus;
-use crate::node::shared::{FORWARDER, INBOX};
 use crate::rules::ids::{NodeId, SessionId};
 use crate::rules::io::Gone;
 use crate::rules::members::{Members, Peer};
@@ -285,7 +285,7 @@ impl Peers {
                 .record
                 .iter()
                 .flat_map(|record| record.kinds.keys())
-                .filter(|kind| ![INBOX, FORWARDER].contains(&kind.as_str()))
+                .filter(|kind| !is_implicit(kind.as_str(), peer.load.import))
                 .cloned()
                 .collect(),
         };

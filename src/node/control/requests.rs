@@ -17,7 +17,7 @@ use crate::node::shared::command::Command;
 use crate::node::shared::drain::DrainReport;
 use crate::node::shared::event::NodeEvent;
 use crate::node::shared::status::{KindStatus, RunningTask, Status};
-use crate::node::shared::{FORWARDER, INBOX, metrics};
+use crate::node::shared::{is_implicit, metrics};
 use crate::node::wire::{Answer, Query, Wire};
 use crate::registry::{Entry, TaskState};
 use crate::rules::archive::Body;
@@ -399,7 +399,7 @@ impl Control {
             }
         }
         // The user has not registered these kinds.
-        kinds.retain(|kind, _| ![INBOX, FORWARDER].contains(&kind.as_str()));
+        kinds.retain(|kind, _| !is_implicit(kind.as_str(), self.machine.config().import));
         kinds
     }
 }

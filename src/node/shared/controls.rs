@@ -1,7 +1,7 @@
 //! This node's copy of the cluster's pauses and rates (Rule 34).
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::sync::watch;
 
@@ -15,6 +15,15 @@ pub(crate) struct CurrentControls {
     controls: watch::Sender<Arc<Controls>>,
     /// Their version in the ledger.
     version: AtomicU64,
+    sources: Mutex<Sources>,
+}
+
+#[derive(Debug, Default)]
+struct Sources {
+    ledger: Controls,
+    nodes: Controls,
+    /// Whether the nodes' pauses and rates apply. Their ended pauses always count.
+    obeys_nodes: bool,
 }
 
 impl CurrentControls {
@@ -33,13 +42,25 @@ impl CurrentControls {
     /// Reads the controls from the ledger. If a slow read overwrites a newer one, the version
     /// differs from that of the next poll, which then reads again.
     pub(crate) async fn refresh(&self, client: &Client) -> Result<(), StoreError> {
-        client.controls().await.map(|(version, controls)| self.set(version, controls))
+        let (version, controls) = client.controls().await?;
+        self.change(|sources| {
+            self.version.store(version, Ordering::Relaxed);
+            sources.ledger = controls;
+        });
+        Ok(())
     }
 
-    pub(crate) fn set(&self, version: u64, controls: Controls) {
-        self.controls.send_if_modified(|current| {
-            self.version.store(version, Ordering::Relaxed);
-            std::mem::replace(current, Arc::new(controls)) != *current
-        });
+    /// Sets the controls that the nodes exchange.
+    pub(crate) fn set_of_nodes(&self, controls: Controls, obeys_nodes: bool) {
+        self.change(|sources| (sources.nodes, sources.obeys_nodes) = (controls, obeys_nodes));
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Sources)) {
+        let mut sources = self.sources.lock().unwrap_or_else(PoisonError::into_inner);
+        change(&mut sources);
+        let mut controls = sources.ledger.clone();
+        controls.include(&sources.nodes, sources.obeys_nodes);
+        self.controls
+            .send_if_modified(|current| std::mem::replace(current, Arc::new(controls)) != *current);
     }
 }

@@ -28,12 +28,32 @@ pub(super) mod work;
 
 use uuid::{NoContext, Timestamp, Uuid};
 
-/// The name of the queue's task, and of its kind.
-pub(crate) const QUEUE: &str = "handover.queue";
+use crate::rules::ids::{InvalidName, Name};
+use crate::rules::import::ImportStage;
+pub(crate) use crate::rules::queue::KIND as QUEUE;
+
 /// The kind of inboxes. An inbox is named `handover.inbox/RUN`.
 pub(crate) const INBOX: &str = "handover.inbox";
 /// The kind of the tasks that take signals from run to run.
 pub(crate) const FORWARDER: &str = "handover.forwarder";
+
+/// Stands between the read and the unread ids in an inbox's output. A node of 0.2.0 takes it for one more id.
+pub(crate) const UNREAD: i64 = i64::MIN;
+
+pub(crate) fn inbox_of(run: Uuid) -> Result<Name, InvalidName> {
+    Name::new(format!("{INBOX}/{run}"))
+}
+
+/// All ids in the output of an inbox.
+pub(crate) fn signal_ids(output: &[u8]) -> Vec<i64> {
+    let ids: Vec<i64> = crate::msgpack::decode(output).unwrap_or_default();
+    ids.into_iter().filter(|id| *id != UNREAD).collect()
+}
+
+/// Whether the library has registered a kind by itself, on a node in this stage of an import.
+pub(crate) fn is_implicit(kind: &str, stage: ImportStage) -> bool {
+    matches!(kind, INBOX | FORWARDER) || (kind == QUEUE && stage > ImportStage::NoStore)
+}
 
 /// A version 7 uuid of that time, from the clock seam so that a simulation replays.
 pub(crate) fn fresh_uuid(wall_ms: u64) -> Uuid {

@@ -20,6 +20,8 @@ use crate::gossip::{Gossip, GossipConfig, GossipError, GossipEvent, GossipLimits
 use crate::link::{LinkConfig, LinkError, LinkEvent, LinkLimits, Links};
 use crate::node::Node;
 use crate::node::backend::Inner;
+use crate::node::backend::inbox::{Forwarder, InboxTask};
+use crate::node::backend::queue::Keeper;
 use crate::node::control::blocking::Runtime;
 use crate::node::control::calls::Calls;
 use crate::node::control::checkpoints::Checkpoints;
@@ -37,10 +39,12 @@ use crate::node::shared::command::Command;
 use crate::node::shared::error::StartError;
 use crate::node::shared::executor::{Executor, Running};
 use crate::node::shared::local::LocalNode;
+use crate::node::shared::{FORWARDER, INBOX, QUEUE};
 use crate::node::shared::{fresh_uuid, metrics};
 use crate::post::Offices;
 use crate::rules::archive::Archive;
 use crate::rules::ids::SessionId;
+use crate::rules::import::ImportStage;
 use crate::rules::limits;
 use crate::rules::machine::{Machine, MachineConfig};
 use crate::rules::record::NodeRecord;
@@ -77,10 +81,19 @@ async fn start_unboxed(mut config: Config) -> Result<Node, StartError> {
     let settings = &mut config.settings;
     let has_ledger = settings.store.as_ref().is_some_and(|store| store.ledger().is_some());
     let has_all_inboxes = has_ledger && settings.kinds.are_all_external(settings.mode());
-    if !has_all_inboxes && !settings.kinds.is_empty() {
-        settings.kinds.register(crate::node::backend::inbox::InboxTask)?;
-        settings.kinds.register(crate::node::backend::inbox::Forwarder)?;
+    if !settings.kinds.is_empty() {
+        if has_all_inboxes {
+            settings.kinds.register_for_import(InboxTask)?;
+            settings.kinds.register_for_import(Forwarder)?;
+        } else {
+            settings.kinds.register(InboxTask)?;
+            settings.kinds.register(Forwarder)?;
+        }
+        if has_ledger {
+            settings.kinds.register_for_import(Keeper)?;
+        }
     }
+    let joins_within = if settings.seeds.any() { config.timing.solo_after } else { Duration::ZERO };
     let kinds = Arc::new(std::mem::take(&mut settings.kinds));
     let board = Arc::new(Board::new(settings.event_backlog));
     let (commands, queue) = mpsc::channel(COMMANDS);
@@ -139,10 +152,10 @@ async fn start_unboxed(mut config: Config) -> Result<Node, StartError> {
         #[cfg(any(test, feature = "testing"))]
         detached: None,
     };
-    let inner = Arc::new(Inner::new(local, up.store));
+    let inner = Arc::new(Inner::new(local, up.store, joins_within));
     let weak = Arc::downgrade(&inner);
     host.get_or_init(|| weak);
-    tokio::spawn(inner.backend.check_sleepers());
+    tokio::spawn(inner.backend().check_sleepers());
     let board = Arc::clone(&inner.local.board);
     tokio::spawn(crate::node::backend::casts::forward_casts(Arc::downgrade(&inner), board));
     let node = Node(inner);
@@ -279,6 +292,18 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
     // Not before it can be heard of: what nobody knows proves nothing to anybody.
     disk.is_of(me.nonce).await?;
     let (kind_limits, finish_here) = (kinds.limits_by_kind(), kinds.finished_here());
+    let recorded = disk.keep.import_stage();
+    let import = match &client {
+        Some(client) if client.has_ledger() => ImportStage::at_start(recorded),
+        Some(_) => ImportStage::Unknown,
+        None => ImportStage::NoStore,
+    };
+    let mut kind_modes = kinds.modes();
+    if kinds.is_empty() && import > ImportStage::NoStore {
+        // A node without kinds may still hold the ends of these tasks, which get no rows.
+        let own = [QUEUE, INBOX, FORWARDER].into_iter().flat_map(crate::rules::ids::Kind::new);
+        kind_modes.extend(own.map(|kind| (kind, crate::Mode::Available)));
+    }
     let machine = Machine::new(
         clock::now(&*clock),
         MachineConfig {
@@ -286,7 +311,8 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
             record,
             timing,
             mode: settings.mode(),
-            kind_modes: kinds.modes(),
+            kind_modes,
+            import,
             voters: config.voters.clone(),
             replicas: settings.replicas,
             seeds: settings.seeds.any(),
@@ -374,6 +400,7 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
         discovery,
         names,
         external: stored,
+        has_left_store: settings.has_left_store,
         telemetry: Telemetry::new(now),
         checkpoints: Checkpoints::new(disk.worker, disk.keep),
         peers: Peers::default(),
@@ -389,6 +416,10 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
         deltas: Default::default(),
     };
     control.merge_settings(control.checkpoints.disk.settings());
+    if import == ImportStage::NoStore && recorded >= ImportStage::Copying {
+        control.note_missing_store();
+    }
+    control.enter_import_stage(import);
     let inputs = Inputs {
         commands,
         gossip: gossip_inputs,

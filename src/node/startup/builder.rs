@@ -284,6 +284,14 @@ impl NodeBuilder {
         self
     }
 
+    /// States that this node has no [store](Self::store) on purpose, although its cluster uses one or
+    /// has used one. Otherwise the first screen reports the missing store. The tasks in the store stay
+    /// there. See `docs/operations/changing.md`.
+    pub fn without_store(mut self) -> Self {
+        (self.0.store, self.0.has_left_store) = (None, true);
+        self
+    }
+
     /// Sets the ids of the nodes that vote in [`Mode::Quorum`]. Default: no voters.
     ///
     /// Give every node the same list, whatever its own mode. This node ignores the votes of nodes

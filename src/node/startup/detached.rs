@@ -85,7 +85,11 @@ impl Detached {
             running: Running::spawn(Executor::Current, async {}).map_err(StartError::Thread)?,
             detached: Some(to_signals),
         };
-        Ok(Self { node: Node(Arc::new(Inner::new(local, None))), commands, signals })
+        Ok(Self {
+            node: Node(Arc::new(Inner::new(local, None, Duration::ZERO))),
+            commands,
+            signals,
+        })
     }
 
     /// The node and its mailboxes, as a runner needs them.

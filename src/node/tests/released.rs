@@ -228,7 +228,7 @@ fn records_of_the_first_release_are_read_and_written_alike() {
     let inspects = NodeRecord { retention, inspects: true, ..node.clone() };
     check_wire("nodes_that_inspect", [("with_retention", inspects)]);
     check_wire("nodes", [("plain", node), ("with_all_fields", full)]);
-    check_wire("loads", [("full", Load { running: 3, full: true })]);
+    check_wire("loads", [("full", Load { running: 3, full: true, ..Load::default() })]);
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Durable signals, as a task's code sees them (Rule 33).
 
+mod importing;
 mod reader;
 mod unread;
 
@@ -14,6 +15,7 @@ use serde::de::DeserializeOwned;
 use sha2::{Digest, Sha256};
 use tokio::time::sleep;
 
+pub(crate) use self::importing::inboxes;
 pub(crate) use self::reader::{Inboxes, Reader, SignalFacts};
 pub(crate) use self::unread::{is_full, report_unread};
 use super::{Cx, Wait};

@@ -34,6 +34,11 @@ pub(crate) trait Inboxes: Send + Sync {
     /// end. A ledger learns of them through the task's `Hold` instead.
     async fn note_last_reads(&self, _of: &Spec, _ids: Vec<i64>) {}
 
+    /// Whether a task on the nodes keeps signals of this name or run, which a ledger would lack.
+    fn has_signals_of(&self, _task: &Name, _run: Option<uuid::Uuid>) -> bool {
+        false
+    }
+
     /// Completes when a fetch may find a wanted signal. Cancel-safe.
     async fn changed(&self, of: &Spec, wanted: Wanted);
 }

@@ -50,8 +50,12 @@ impl TaskLoop {
         if !(has_begun && self.manners.timeouts.limits_run() && hold.client().versions_commands()) {
             return Ok(());
         }
-        self.manners.past.paused =
-            self.read_row(hold).await?.map(|row| row.paused_for).unwrap_or_default();
+        let in_row = self.read_row(hold).await?.map(|row| row.paused_for).unwrap_or_default();
+        let in_gossip = std::mem::replace(&mut self.manners.past.paused, in_row);
+        if !hold.arrival.without_rows.is_empty() {
+            // The row of an imported run lacks its earlier pauses.
+            self.line.postpone_start(in_gossip.saturating_sub(in_row));
+        }
         Ok(())
     }
 

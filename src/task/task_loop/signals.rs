@@ -114,9 +114,10 @@ impl TaskLoop {
         let (ids, hold) = (ids.unwrap_or_default(), self.wires.hold.clone());
         let (inboxes, spec) = (&self.cx.shared().inboxes, &self.spec);
         let noting = async {
-            match hold.filter(|hold| hold.client().has_ledger()) {
-                Some(hold) => hold.note_last_reads(ids).await,
-                None => inboxes.note_last_reads(spec, ids).await,
+            // During an import, both need to know.
+            inboxes.note_last_reads(spec, ids.clone()).await;
+            if let Some(hold) = hold.filter(|hold| hold.client().has_ledger()) {
+                hold.note_last_reads(ids).await;
             }
         };
         tokio::select! {

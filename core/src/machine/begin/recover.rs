@@ -159,7 +159,7 @@ impl Task {
             };
         }
         // The store has the state (Rule 30).
-        if local.draft.terms.mode == Mode::External {
+        if local.draft.terms.mode == Mode::External && !env.config.import.is_before_switch() {
             return self.start(env, io::Origin::Initial);
         }
         if !finding.everyone {

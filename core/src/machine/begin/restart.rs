@@ -10,7 +10,7 @@ use crate::io::{CallError, Notice};
 use crate::machine::task::Task;
 use crate::machine::{Env, Machine, MachineConfig, OnLostState};
 use crate::message::Message;
-use crate::mode::Mode;
+
 use crate::restart::{self, Present, RestartStatus, StopRecord, bounded};
 use crate::time::Time;
 
@@ -67,7 +67,7 @@ impl Env {
 
     /// Whether an absent node may have a run of any name. A store knows its own names.
     pub(crate) fn delays_new_run(&self, kind: &Kind) -> bool {
-        self.restart.missing().next().is_some() && self.config.mode_of(kind) != Mode::External
+        self.restart.missing().next().is_some() && !self.config.is_in_store(kind)
     }
 
     /// Whether an absent node may have newer states than this node's files.
@@ -232,7 +232,7 @@ impl Task {
     /// Whether an absent node may have a later command or end, which would overrule a command given now.
     pub(crate) fn delays_commands(&self, env: &Env) -> bool {
         let is_held = self.claims.iter().any(|claim| claim.phase.is_held());
-        self.may_be_stale(env) || (env.has_stale_files() && !is_held && !env.config.has_ledger)
+        self.may_be_stale(env) || (env.has_stale_files() && !is_held && !env.config.uses_ledger())
     }
 
     /// Reports a run that is about to resume although an awaited node has not returned.

@@ -48,10 +48,12 @@ impl Task {
     pub(crate) fn is_in_ledger(&self, env: &Env) -> bool {
         let is_external = match (self.local.as_deref(), &self.spec) {
             (Some(local), _) if local.draft.terms.mode == Mode::External => true,
+            // The run has no row until it is imported.
+            (Some(_), _) => false,
             (_, Some(spec)) => env.config.mode_of(&spec.kind) == Mode::External,
             (_, None) => false,
         };
-        env.config.has_ledger && is_external
+        env.config.uses_ledger() && is_external
     }
 
     /// Counts the task among the ended ones, and among the ends that this node keeps whole.

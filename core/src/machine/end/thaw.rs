@@ -7,6 +7,7 @@ use crate::claim::{Claim, Phase};
 use crate::ids::RunId;
 use crate::machine::Env;
 use crate::machine::task::Task;
+use crate::mode::Mode;
 use crate::stored::StoredRun;
 
 impl Task {
@@ -77,6 +78,10 @@ impl Task {
         }
         let (mut claim, spec) = (tombstone.claim(), tombstone.spec());
         claim.terms = env.config.terms_of(&spec.kind);
+        if env.config.has_ledger && claim.terms.mode == Mode::External {
+            // The run has no row until it is imported.
+            claim.terms.mode = Mode::Available;
+        }
         let output = tombstone.body.as_ref().and_then(|body| body.output.clone());
         let at = env.now.at.back(tombstone.age);
         self.claims.raise(claim.epoch);

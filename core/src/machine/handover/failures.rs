@@ -8,7 +8,6 @@ use crate::archive::{BUCKETS, Failure};
 use crate::claim::Phase;
 use crate::ids::{Kind, Name};
 use crate::machine::{Env, Machine};
-use crate::mode::Mode;
 
 impl Machine {
     /// The failed runs that are not dismissed, and that no remaining node, disk or store keeps.
@@ -18,8 +17,7 @@ impl Machine {
             return BTreeSet::new();
         }
         let without_disk = env.time_without_disk();
-        let is_only_here =
-            |kind: &Kind, age| age < without_disk && env.config.mode_of(kind) != Mode::External;
+        let is_only_here = |kind: &Kind, age| age < without_disk && !env.config.is_in_store(kind);
         let in_gossip = self.tasks.iter().filter_map(|task| {
             let claim = task.claims.owner().filter(|claim| claim.phase == Phase::Failed)?;
             let end = task.end.as_deref().filter(|_| task.copied_run(env) == Some(claim.run))?;

@@ -45,7 +45,7 @@ impl Machine {
             record.companions = bounded(record.companions.into_iter().chain(companions));
         }
         let kinds = env.config.record.kinds.keys();
-        let in_store = kinds.filter(|kind| env.config.mode_of(kind) == Mode::External);
+        let in_store = kinds.filter(|kind| env.config.is_in_store(kind));
         let (successors, kinds_in_store) = (bounded(successors), bounded(in_store.cloned()));
         StopRecord { is_planned: true, successors, kinds_in_store, ..record }
     }
@@ -67,8 +67,11 @@ fn takes_final_states(peer: &Peer) -> bool {
 impl Env {
     /// Whether data directories, and no store, keep the states of some kind.
     fn relies_on_disk(&self) -> bool {
-        let mut modes = self.config.kind_modes.values().chain([&self.config.mode]);
-        self.config.durable && modes.any(|mode| *mode != Mode::External)
+        let has_other_mode = || self.config.modes().iter().any(|mode| *mode != Mode::External);
+        self.config.durable
+            && (self.config.import.is_importing()
+                || self.config.mode != Mode::External
+                || has_other_mode())
     }
 
     fn drains_jointly(&self) -> bool {

@@ -75,7 +75,8 @@ impl Machine {
         let drains = |peer: &Peer| peer.is_live() && peer.state == NodeState::Draining;
         let mut rehearsal = Rehearsal {
             has_keeper: !keepers.is_empty(),
-            stored: env.config.modes().iter().all(|mode| *mode == Mode::External),
+            stored: !env.config.import.is_importing()
+                && env.config.modes().iter().all(|mode| *mode == Mode::External),
             durable: env.config.durable,
             draining: nodes(&|peer| drains(peer) && peer.load.running > 0),
             joining: nodes(&Peer::joins),

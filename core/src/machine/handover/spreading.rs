@@ -111,7 +111,8 @@ impl Task {
     fn share(&mut self, env: &mut Env, counts: &mut Counts) -> bool {
         let Some(local) = &self.local else { return false };
         let (spec, version) = (local.spec.clone(), self.state_version(local));
-        let load = |of: &SessionId| Load { running: *counts.get(of).unwrap_or(&0), full: false };
+        let load =
+            |of: &SessionId| Load { running: *counts.get(of).unwrap_or(&0), ..Load::default() };
         let mine = env.as_candidate(load(&env.config.me));
         let mut others = self.candidates(env, &spec, version, &BTreeSet::new());
         others.iter_mut().for_each(|it| it.load = load(it.session));

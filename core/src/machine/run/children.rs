@@ -58,6 +58,12 @@ impl Env {
         }
     }
 
+    /// The children of a run that are known here.
+    pub(crate) fn children_of(&self, spec: &crate::claim::Spec) -> impl Iterator<Item = &Name> {
+        let parent = Parent { name: spec.name.clone(), run: family::tag(spec.run) };
+        self.families.0.get(&parent).into_iter().flat_map(|family| &family.children)
+    }
+
     /// Whether any run of a name has children that are known here.
     pub(crate) fn has_children(&self, name: &Name) -> bool {
         let of = |run| Parent { name: name.clone(), run };

@@ -166,6 +166,7 @@ pub(super) fn machine(me: usize, knows: &[Knows], timing: Timing, mode: Mode) ->
     let voters: Voters = voting.map(|i| session(i).node).collect();
     let record = record(&voters);
     let config = MachineConfig {
+        import: Default::default(),
         me: session(me),
         record: record.clone(),
         timing,

@@ -88,7 +88,7 @@ fn a_burst_is_spread_evenly_although_load_reports_predate_most_of_it() {
     for i in 0..240 {
         if i == 150 {
             for peer in &nodes[1..] {
-                let load = Load { running: 1, full: false };
+                let load = Load { running: 1, full: false, ..Load::default() };
                 world.give(&nodes[0], Event::Load { of: peer.clone(), load });
             }
         }

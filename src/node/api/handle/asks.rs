@@ -18,7 +18,6 @@ use crate::node::shared::mail::MailError;
 use crate::post::{Body, Message};
 use crate::registry::TaskState;
 use crate::rules::ids::Name;
-use crate::rules::mode::Mode;
 use crate::task::Job;
 
 /// Long enough for the takeover from a node that has fallen silent.
@@ -153,7 +152,7 @@ async fn start_and_ask<R: Message>(
         // A store has the last word on its runs, and a handle from `run` means only that run.
         let may_come = named.run.is_none()
             && !node.local().board.view().closed
-            && node.local().mode != Mode::External
+            && !node.0.has_runs_in_store()
             && state().is_none_or(|state| match state {
                 TaskState::Paused | TaskState::Quarantined => false,
                 state => state == TaskState::Superseded || !state.is_ended(),

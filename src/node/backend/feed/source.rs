@@ -15,7 +15,6 @@ use crate::post::{Batch, EventPosition, Fetch, Log, Purpose, Undeliverable};
 use crate::registry::{Entry, TaskState};
 use crate::rules::ids::SessionId;
 use crate::rules::lease::Epoch;
-use crate::rules::mode::Mode;
 use crate::store::{Status, Summary};
 
 /// A fetch is renewed after this time. The task's node forgets a much older one.
@@ -359,7 +358,7 @@ impl Source {
 
     /// None if the store or the queue does not answer.
     async fn describe(&self) -> Option<Option<Summary>> {
-        timeout(STORE, self.node.backend.describe(&self.task.name, None)).await.ok()?.ok()
+        timeout(STORE, self.node.backend().describe(&self.task.name, None)).await.ok()?.ok()
     }
 
     /// For a task without a loop, as far as gossip knows.
@@ -372,7 +371,7 @@ impl Source {
                 return Next::RestInactive;
             }
             (Some(row), Some(run)) if row.run != run => {
-                let is_queued = self.node.local.mode != Mode::External && !row.status.is_ended();
+                let is_queued = !self.node.has_runs_in_store() && !row.status.is_ended();
                 return self.replaced(is_queued.then_some(row.run));
             }
             (Some(row), _) => row,
@@ -416,13 +415,13 @@ impl Source {
         let is_current = entry.is_some_and(|entry| self.has_row_of(entry))
             && self.buffer.read(|it| it.log.as_ref().is_some_and(|log| log.last() == it.saved))
             && !self.buffer.read(State::awaits_proof)
-            && !self.node.backend.may_have_unlinked()
+            && !self.node.backend().may_have_unlinked()
             && !self.was_cut_off();
         let relinks = self.node.local.board.relinks();
         if is_current {
             return Next::RestInactive;
         }
-        match timeout(STORE, self.node.backend.stored_checkpoint(&row.name, row.run)).await {
+        match timeout(STORE, self.node.backend().stored_checkpoint(&row.name, row.run)).await {
             Ok(Ok(Some((header, state)))) => {
                 let saved = self.buffer.read(|state| state.saved);
                 self.buffer.absorb(Batch::stored(header, state), round, origin);
@@ -443,7 +442,7 @@ impl Source {
     fn pause_for_unlinked(&mut self) -> Option<Duration> {
         let next = (self.unlinked_pause * 2).min(UNLINKED[1]);
         let pause = std::mem::replace(&mut self.unlinked_pause, next);
-        self.node.backend.may_have_unlinked().then_some(pause)
+        self.node.backend().may_have_unlinked().then_some(pause)
     }
 
     /// Readers that come now get the run's events from the first one.
@@ -463,7 +462,7 @@ impl Source {
         let began = Instant::now();
         if let Some(run) = self.run() {
             let task = TaskRef::stored(&self.task.node, self.task.name.clone(), run);
-            if matches!(self.node.backend.ended_record(&task).await, Ok(Some(_))) {
+            if matches!(self.node.backend().ended_record(&task).await, Ok(Some(_))) {
                 return sleep(RETRY[1].saturating_sub(began.elapsed())).await;
             }
         }
@@ -539,10 +538,10 @@ impl Source {
         if !entry.in_store {
             return Some(false);
         }
-        if self.node.backend.is_unavailable() {
+        if self.node.backend().is_unavailable() {
             return None;
         }
-        let read = self.node.backend.stored_checkpoint(&entry.name, entry.run.uuid);
+        let read = self.node.backend().stored_checkpoint(&entry.name, entry.run.uuid);
         Some(timeout(STORE, read).await.ok()?.ok()?.is_some_and(|(header, state)| {
             let log = Log::of(Batch::stored(header, state).page);
             positions.iter().any(|it| log.has(*it))
@@ -553,7 +552,7 @@ impl Source {
     fn is_isolated(&self, entry: &Entry) -> bool {
         entry.in_store
             && entry.session == self.node.local.session
-            && self.node.backend.is_unavailable()
+            && self.node.backend().is_unavailable()
     }
 
     /// Whether the last batch came from the end of the loop that `entry` names.

@@ -1,9 +1,7 @@
 //! The ids of an inbox's signals, as its output and its replies carry them.
 
+use crate::node::shared::UNREAD;
 use crate::rules::inbox::Inbox;
-
-/// Stands between the read and the unread ids. A node of 0.2.0 takes it for one more id.
-const UNREAD: i64 = i64::MIN;
 
 /// See the module.
 #[derive(Debug, Default)]

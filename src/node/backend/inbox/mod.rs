@@ -5,6 +5,7 @@
 //! queued or in a long step.
 
 mod forwarder;
+mod import;
 mod listed;
 mod task;
 
@@ -18,6 +19,7 @@ use uuid::Uuid;
 pub(crate) use self::forwarder::Forwarder;
 pub(super) use self::forwarder::forward;
 use self::forwarder::forwarder_of;
+pub(super) use self::import::is_repetition;
 use self::listed::Listed;
 pub(crate) use self::task::InboxTask;
 use self::task::{InboxReply, InboxRequest};
@@ -28,12 +30,13 @@ use crate::inspect::TaskInfo;
 use crate::node::shared::INBOX;
 use crate::node::shared::board::Board;
 use crate::node::shared::error::{OutputError, RunError, SignalError};
+use crate::node::shared::inbox_of;
 use crate::node::shared::local::LocalNode;
 use crate::node::shared::mail::PATIENCE;
 use crate::post::{Body, Message};
 use crate::registry::TaskState;
 use crate::rules::claim::Spec;
-use crate::rules::ids::{InvalidName, Name};
+use crate::rules::ids::Name;
 use crate::rules::inbox::{MAX_SIGNALS, StoredSignal, Wanted};
 use crate::task::signals::Inboxes;
 use crate::task::yielding::yielding;
@@ -44,10 +47,6 @@ const RESEND: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(2
 const WATCH: Duration = Duration::from_secs(30);
 /// The time for which an inbox may delay the end of its run, if only a report depends on it.
 const REPORT: Duration = Duration::from_secs(1);
-
-fn inbox_of(run: Uuid) -> Result<Name, InvalidName> {
-    Name::new(format!("{INBOX}/{run}"))
-}
 
 /// Adds a signal to a run's inbox, and retries until the inbox has answered. If the run has
 /// ended, only a repetition of an earlier signal succeeds.
@@ -192,6 +191,11 @@ impl Board {
 
 #[async_trait]
 impl Inboxes for Board {
+    fn has_signals_of(&self, task: &Name, run: Option<Uuid>) -> bool {
+        let names = [forwarder_of(task).ok(), run.and_then(|run| inbox_of(run).ok())];
+        names.iter().flatten().any(|name| self.registry.get(name).is_some_and(|it| it.is_active()))
+    }
+
     async fn fetch(&self, of: &Spec, mut wanted: Wanted) -> Result<Vec<StoredSignal>, String> {
         let mut all = Vec::new();
         loop {

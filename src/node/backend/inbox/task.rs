@@ -19,9 +19,13 @@ use crate::post::Request;
 use crate::registry::{Entry, TaskState};
 use crate::rules::compat::Feature;
 use crate::rules::ids::Name;
+use crate::rules::import::ImportStage;
 use crate::rules::inbox::{Inbox, MAX_SIGNAL_BYTES, StoredSignal, Wanted};
+use crate::store::Status;
 use crate::store::{End, Stage};
+use crate::task::signals::Inboxes;
 use crate::task::signals::report_unread;
+use crate::task::yielding::yielding;
 use crate::task::{Branch, Cx, Reconciled, Retry, Step, Task};
 
 /// The maximum number of messages that share a checkpoint.
@@ -32,6 +36,8 @@ const WATCHERS: usize = 4;
 const PAGE: usize = MAX_SIGNAL_BYTES + 4096;
 /// The interval at which the inbox looks for a run that gossip does not show.
 const AUDIT: Duration = Duration::from_secs(60);
+/// The interval at which an inbox checks whether its forwarder has finished its import.
+const LOOK: Duration = Duration::from_millis(50);
 /// The inbox ends if no node has known its run for this long. The run may be on a stopped node's disk.
 const ORPHANED: Duration = Duration::from_secs(3600);
 
@@ -102,6 +108,11 @@ impl Task for InboxTask {
         let mut audit = Instant::now() + AUDIT;
         loop {
             state.answer();
+            let next_stage = Inner::of(cx)?.next_import_stage();
+            let import = yielding(std::pin::pin!(state.import(cx, task))).await?;
+            if import == Import::Complete {
+                return Ok(Step::Done(Listed::of(&state.inbox, &state.last_reads).encode()));
+            }
             let entry = board.registry.get(task).filter(|it| it.run.uuid == cx.run().uuid);
             let mut is_over = entry.as_ref().is_some_and(|it| it.is_final());
             if Instant::now() >= audit {
@@ -116,11 +127,13 @@ impl Task for InboxTask {
                 return Ok(Step::More);
             }
             let first = tokio::select! {
-                biased;
-                Ok(()) = changes.next() => continue,
-                () = sleep_until(audit) => continue,
-                request = cx.receive() => request,
-            };
+                            biased;
+                            Ok(()) = changes.next() => continue,
+                            () = sleep_until(audit) => continue,
+            () = next_stage => continue,
+            () = tokio::time::sleep(LOOK), if import == Import::AfterForwarder => continue,
+                            request = cx.receive() => request,
+                        };
             let Some(first) = first else { return Ok(Step::More) };
             let more = std::iter::from_fn(|| cx.try_receive()).take(BATCH);
             let mut has_changed = false;
@@ -153,7 +166,55 @@ impl Task for InboxTask {
     }
 }
 
+/// How far an inbox is with moving its signals into a ledger.
+#[derive(PartialEq)]
+enum Import {
+    NotDue,
+    AfterForwarder,
+    Complete,
+}
+
 impl InboxState {
+    /// Moves the signals to the run's row, if it has one (Rule 43).
+    async fn import(&mut self, cx: &Cx, task: &Name) -> Result<Import> {
+        let (node, run) = (Inner::of(cx)?, cx.run().uuid);
+        let Some(client) = node.importing().map(|it| &it.ledger.0.client) else {
+            return Ok(Import::NotDue);
+        };
+        let is_due = match client.import.stage() {
+            ImportStage::Finishing => true,
+            // A node without the store has started this inbox, and its first signal must get in.
+            ImportStage::Done => {
+                self.inbox.ids().next().is_some()
+                    && node.local.registry().get(task).is_none_or(|it| it.in_store)
+            }
+            _ => false,
+        };
+        if !is_due {
+            return Ok(Import::NotDue);
+        }
+        let Some(row) = client.describe(task).await?.filter(|row| row.run == run) else {
+            client.import.leave_on_nodes(&cx.shared().spec.name);
+            return Ok(Import::NotDue);
+        };
+        // Only the forwarder knows which run each of its signals would start.
+        if node.local.board.has_signals_of(task, None) {
+            return Ok(Import::AfterForwarder);
+        }
+        let listed =
+            Listed::of(&self.inbox, if row.status.is_ended() { &self.last_reads } else { &[] });
+        client.import_signal_keys(task, run, &listed.read).await;
+        let is_final = matches!(row.status, Status::Finished | Status::Cancelled);
+        for signal in self.inbox.unread() {
+            if listed.unread.contains(&signal.id)
+                && !(is_final && self.accounted.contains(&signal.id))
+            {
+                super::import::signal(client, (task, run), signal).await;
+            }
+        }
+        Ok(Import::Complete)
+    }
+
     /// Returns whether the answer needs a checkpoint.
     fn apply(&mut self, request: Request<InboxRequest>) -> bool {
         let is_write = match &request.message {
@@ -230,7 +291,13 @@ impl InboxState {
                     node.local.read(move |it| it.machine().kind_of(&name, run).cloned()).await?
                 }
                 Some(entry) => entry.retired,
-                None => node.backend.describe(task, None).await.ok().flatten().map(|it| it.kind),
+                None => node
+                    .backend_without_waits()
+                    .describe(task, None)
+                    .await
+                    .ok()
+                    .flatten()
+                    .map(|it| it.kind),
             };
             report_unread(task, kind.as_ref(), unread.len());
         }
@@ -250,7 +317,7 @@ impl InboxState {
         let forwarder = node.local.registry().get(&forwarder_of(task)?);
         let may_start = forwarder.is_some_and(|it| !it.state.is_ended())
             && entry.as_ref().is_none_or(|it| it.state.is_ended() && it.run.uuid < run);
-        Ok(match node.backend.record(task, Some(run)).await {
+        Ok(match node.backend_without_waits().record(task, Some(run)).await {
             Ok(Some(record)) if record.run == run => {
                 matches!(record.stage, Stage::Ended(End::Finished(_) | End::Cancelled))
             }

@@ -179,7 +179,11 @@ impl Backend for LedgerBackend {
         let command = Command::new(task.name.clone(), run, Action::Signal(signal.clone()));
         match self.0.ask(command).await {
             Ok(Answer::Run(..)) => Ok(true),
-            Ok(Answer::Ended(..)) => Err(SignalError::Ended),
+            Ok(Answer::Ended(..)) => {
+                let is_known =
+                    inbox::is_repetition(&task.node, (&task.name, Some(run)), signal).await;
+                is_known.then_some(true).ok_or(SignalError::Ended)
+            }
             Ok(answer) if answer == INBOX_FULL => Err(SignalError::Full),
             Ok(_) => Err(HandleError::Superseded.into()),
             Err(RunError::Closed(closed)) => Err(closed.into()),
@@ -198,6 +202,9 @@ impl Backend for LedgerBackend {
         if !self.0.client.passes_signals_on() {
             let why = "`or_follow_up` needs a ledger that implements `Ledger::passes_signals_on`";
             return Err(RunError::Refused(why.to_owned()).into());
+        }
+        if inbox::is_repetition(&self.0.node, (&next.name, None), signal).await {
+            return Ok(());
         }
         let action = Action::Forward { signal: signal.clone(), next: Work::of(&next) };
         let Spec { name, run, kind: asked, .. } = next;

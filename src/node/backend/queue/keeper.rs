@@ -94,6 +94,10 @@ impl Task for Keeper {
 
     async fn step(&self, cx: &mut Cx, (): &(), kept: &mut Kept) -> Result<Step<()>> {
         kept.answer_saved(&Inner::of(cx)?.local).await;
+        let mut next_stage = std::pin::pin!(Inner::of(cx)?.next_import_stage());
+        if let Some(step) = kept.step_of_import(cx).await? {
+            return Ok(step);
+        }
         // The node ends with its last handle, so none is held while the step waits.
         let mut changes = match kept.changes.take() {
             Some(changes) => changes,
@@ -103,12 +107,13 @@ impl Task for Keeper {
         while !has_changed && !kept.unsaved.is_due() && Instant::now() < idle {
             let wake = kept.unsaved.due_or(kept.pace.next_pass);
             let (change, first) = tokio::select! {
-                biased;
-                () = cx.leaving() => break,
-                change = changes.recv() => (Some(change), None),
-                request = cx.receive() => (None, request),
-                () = sleep_until(wake) => (None, None),
-            };
+                            biased;
+                            () = cx.leaving() => break,
+            () = &mut next_stage => break,
+                            change = changes.recv() => (Some(change), None),
+                            request = cx.receive() => (None, request),
+                            () = sleep_until(wake) => (None, None),
+                        };
             let inner = Inner::of(cx)?;
             let node = &*inner.local;
             let more = std::iter::from_fn(|| changes.try_recv().ok().map(Ok));
@@ -186,7 +191,11 @@ impl Kept {
             cancel_if_live(node, name, run).await?;
         }
         self.retries.forget_ended(node);
-        Ok(self.queue.catch_up(|name| seen(node, name)))
+        Ok(self.catch_up(node))
+    }
+
+    pub(super) fn catch_up(&mut self, node: &LocalNode) -> bool {
+        self.queue.catch_up(|name| seen(node, name))
     }
 
     /// Starts tasks in the order of their turns, and plans the next pass. Returns whether the

@@ -4,6 +4,7 @@ mod answers;
 mod cancellations;
 mod children;
 mod gates;
+mod import;
 mod keeper;
 mod listing;
 mod messages;
@@ -152,9 +153,12 @@ impl Backend for QueueBackend {
 }
 
 impl QueueBackend {
-    /// `None` unless the node has registered the queue's task.
+    /// Whether the node has registered the queue's task.
+    pub(super) fn is_registered(&self) -> bool {
+        Kind::new(QUEUE).is_ok_and(|kind| self.node().kinds.get(&kind).is_some())
+    }
+
     pub(super) fn new(node: &Arc<LocalNode>) -> Option<Self> {
-        node.kinds.get(&Kind::new(QUEUE).ok()?)?;
         Some(Self {
             queue: TaskRef::named(node, Name::new(QUEUE).ok()?),
             cancellations: Cancellations::default(),

@@ -2,6 +2,7 @@
 
 mod commands;
 mod feeder;
+mod import;
 mod paused;
 mod poll_claims;
 mod stale_claims;
@@ -24,6 +25,7 @@ use crate::node::shared::board::Board;
 use crate::node::shared::command::Command;
 use crate::rules::claim::{Claim, Phase, Spec};
 use crate::rules::ids::{Kind, Name, SessionId};
+use crate::rules::import::ImportStage;
 use crate::rules::io::{Cause, Origin};
 use crate::rules::machine::{MachineConfig, Own};
 use crate::rules::mode::Mode;
@@ -48,6 +50,8 @@ pub(crate) struct Stored {
     /// Leads the answers of writes back to the control loop.
     commands: mpsc::WeakSender<Command>,
     feeder: AbortOnDropHandle<()>,
+    import: import::Progress,
+    _importer: Option<AbortOnDropHandle<Option<()>>>,
     _writer: AbortOnDropHandle<()>,
     _reader: AbortOnDropHandle<()>,
     /// The lock of `NodeBuilder::single_process`.
@@ -75,7 +79,10 @@ impl Stored {
             freed: freed.clone(),
             predecessors: ended.unwrap_or_default().into(),
         };
+        let importer = client.has_ledger().then(|| tokio::spawn(feeder.clone().import_all()));
         Self {
+            import: import::Progress::default(),
+            _importer: importer.map(AbortOnDropHandle::new),
             client,
             freed,
             ends_drain: false,
@@ -123,9 +130,19 @@ impl Control {
         let stored =
             self.external.as_ref().filter(|_| config.mode_of(&spec.kind) == Mode::External)?;
         let own = self.machine.own(&spec.name);
+        // The claim dates from before the import, and the loop starts again under a new claim.
+        if own.is_some_and(|own| own.claim().terms.mode != Mode::External) {
+            return None;
+        }
         let wrote = from.header().zip(own).and_then(|(header, own)| own.mode_of(&header.writer));
         let fresh = own.is_some_and(|own| own.cause() == Some(Cause::Start));
         let is_new = fresh && from.header().is_none();
+        let foreign =
+            config.import.is_before_switch() || wrote.is_some_and(|mode| mode != Mode::External);
+        let without_rows = match foreign && config.has_ledger {
+            true => [self.machine.open_children(spec), vec![spec.clone()]].concat(),
+            false => Vec::new(),
+        };
         Some(Arrival {
             poll_claim: stored.client.take_poll_claim(&spec.name, spec.run.uuid, is_new),
             client: stored.client.clone(),
@@ -133,7 +150,8 @@ impl Control {
             follows_refusal: own.is_some_and(Own::follows_refusal),
             fresh,
             is_sole: own.is_some_and(Own::is_sole),
-            foreign: wrote.is_some_and(|mode| mode != Mode::External),
+            foreign,
+            without_rows,
             retention: retention(config, &spec.kind),
             settles_in: self.silence_floor,
         })
@@ -185,7 +203,9 @@ impl Control {
     fn awaits_store(&self) -> bool {
         self.external.as_ref().is_some_and(|Stored { client, .. }| {
             let is_alone = self.peers.staying(self.machine.members()).next().is_none();
-            !client.is_idle() && (client.trouble().is_none() || is_alone)
+            // The last node's memory may have the only record of the ends that are not imported yet.
+            let has_unimported_ends = is_alone && client.import.stage() == ImportStage::Finishing;
+            has_unimported_ends || (!client.is_idle() && (client.trouble().is_none() || is_alone))
         })
     }
 
@@ -202,6 +222,7 @@ impl Control {
         self.external.as_ref().is_some_and(|Stored { client, .. }| {
             claim.terms.mode == Mode::External
                 && claim.phase != Phase::Running
+                && !client.import.stage().is_before_switch()
                 && !client.has_pending(&claim.name)
         })
     }

@@ -224,7 +224,9 @@ impl Control {
         let is_well = |claim: &Claim| match claim.phase {
             Phase::Running | Phase::Finished | Phase::Cancelled => true,
             // The asking node lists these from the store.
-            Phase::Failed => claim.terms.mode == Mode::External && self.machine.config().has_ledger,
+            Phase::Failed => {
+                claim.terms.mode == Mode::External && self.machine.config().uses_ledger()
+            }
             _ => false,
         };
         let claims = self.machine.all_own().map(Own::claim);
@@ -250,8 +252,11 @@ impl Control {
             }
         });
         let of_node = self.own_troubles().into_iter().map(|why| {
+            // Each node names other tasks in these, so they are not grouped.
+            let names_tasks =
+                matches!(&*why.reason, "started_without_store" | "displaced_by_store");
             (
-                why.reason.clone(),
+                if names_tasks { why.text.clone() } else { why.reason.clone() },
                 Trouble { task: None, node: Some(self.me.node.clone()), why, alike: 0 },
             )
         });

@@ -216,7 +216,11 @@ impl Control {
                 format!("start a node that registers {kind}, or cancel the task"),
             );
         }
-        if is_own && self.external.is_some() && mode != Mode::External {
+        if is_own
+            && self.external.is_some()
+            && !config.import.is_before_switch()
+            && mode != Mode::External
+        {
             return Why::urgent(
                 "other_mode",
                 format!("waits in the store, but {me} runs the kind {kind} in the mode {mode}"),

@@ -59,7 +59,8 @@ impl Control {
         nodes.dedup_by(|later, earlier| later.1.gone.is_some() && later.0.node == earlier.0.node);
         let (missed, twice) =
             (self.inspection.symptoms.missed().to_vec(), self.machine.goes_on_alone());
-        Roll { nodes, deploy: summary::deploy(&records), full, missed, twice }
+        let deploy = summary::deploy(&records).into_iter().chain(self.import_progress());
+        Roll { nodes, deploy: deploy.reduce(|a, b| format!("{a}; {b}")), full, missed, twice }
     }
 
     /// Counts the tasks that this node holds, and that no ledger counts. Each registered kind occurs.
@@ -70,7 +71,8 @@ impl Control {
         let mut counts: BTreeMap<_, u32> = registered.collect();
         for own in self.machine.all_own() {
             let Some(entry) = self.board.registry.get(&own.claim().name) else { continue };
-            let is_counted = entry.retired.is_some() || (config.has_ledger && is_in_ledger(&entry));
+            let is_counted =
+                entry.retired.is_some() || (config.uses_ledger() && is_in_ledger(&entry));
             if entry.session == self.me && !entry.expired && !is_counted {
                 let rest = self.runner.read_account(&entry.name, Rest::of).unwrap_or_default();
                 *counts.entry((own.kind(), entry.state, rest)).or_default() += 1;

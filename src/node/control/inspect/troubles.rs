@@ -73,6 +73,7 @@ impl Control {
             self.of_network(),
             self.of_disk(),
             vec![self.of_store()],
+            self.import_troubles(),
         ];
         troubles.into_iter().flatten().flatten().collect()
     }

@@ -11,6 +11,8 @@ mod drains;
 mod kinds;
 mod nodes;
 mod settings;
+mod store;
+mod traffic;
 mod workload;
 
 const SECOND: Duration = Duration::from_secs(1);

@@ -175,6 +175,7 @@ impl World {
             archive.insert(&Tombstone { age: it.age + self.now.since(*at), ..it.clone() });
         }
         let config = MachineConfig {
+            import: Default::default(),
             me: session.clone(),
             record: record.clone(),
             timing: setup.timing.clone(),

@@ -11,10 +11,13 @@ use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
 use crate::error::{Error, Result};
+use crate::node::backend::importing::ImportingBackend;
+use crate::node::backend::inbox::import;
 use crate::node::backend::inbox::listed::Listed;
 use crate::node::backend::inbox::task::InboxRequest;
 use crate::node::backend::inbox::{list, post};
 use crate::node::backend::queue::cancelled_run;
+use crate::node::backend::store::StoreAccess;
 use crate::node::backend::{Backend, Inner};
 use crate::node::shared::error::{RunError, SignalError};
 use crate::node::shared::{FORWARDER, fresh_uuid};
@@ -22,9 +25,12 @@ use crate::post::Request;
 use crate::registry::TaskState;
 use crate::rules::claim::Spec;
 use crate::rules::ids::{Name, RunId};
+use crate::rules::import::ImportStage;
 use crate::rules::inbox::{MAX_SIGNALS, StoredSignal, has_room};
 use crate::store::{Enqueue, Status};
+use crate::task::signals::Inboxes;
 use crate::task::signals::report_unread;
+use crate::task::yielding::yielding;
 use crate::task::{Branch, Cx, Reconciled, Retry, Step, Task};
 
 /// The maximum number of signals that share a checkpoint.
@@ -125,13 +131,21 @@ impl Task for Forwarder {
         let mut first = state.unanswered.is_empty().then(|| cx.try_receive()).flatten();
         loop {
             let node = Inner::of(cx)?;
+            let next_stage = node.next_import_stage();
+            if let Some(importing) = node.importing().filter(|_| first.is_none())
+                && yielding(std::pin::pin!(state.import(importing, cx, args))).await?
+            {
+                return Ok(Step::Done(state.last_keys()));
+            }
             let more = std::iter::from_fn(|| cx.try_receive()).take(BATCH);
             let requests =
                 first.take().map(|first| Vec::from_iter([first].into_iter().chain(more)));
             let working = async {
                 match requests {
-                    Some(requests) => state.accept(&*node.backend, args, requests).await,
-                    None => state.advance(&*node.backend, &args.task).await,
+                    Some(requests) => {
+                        state.accept(node.backend_without_waits(), args, requests).await
+                    }
+                    None => state.advance(node.backend_without_waits(), &args.task).await,
                 }
             };
             let next = timeout(PATIENCE, working).await.unwrap_or_else(|_| {
@@ -153,16 +167,17 @@ impl Task for Forwarder {
                 Next::End => return Ok(Step::Done(state.last_keys())),
             };
             tokio::select! {
-                biased;
-                Ok(()) = changes.next() => {}
-                request = cx.receive() => match request {
-                    None => return Ok(Step::More),
-                    request => first = request,
-                },
-                () = sleep(pause) => {
-                    state.keys.get_or_insert_with(|| args.keys.clone());
-                }
-            }
+                            biased;
+                            Ok(()) = changes.next() => {}
+            () = next_stage => {}
+                            request = cx.receive() => match request {
+                                None => return Ok(Step::More),
+                                request => first = request,
+                            },
+                            () = sleep(pause) => {
+                                state.keys.get_or_insert_with(|| args.keys.clone());
+                            }
+                        }
         }
     }
 
@@ -189,6 +204,62 @@ impl State {
     fn knows(&self, id: i64) -> bool {
         self.keys.as_ref().is_some_and(|keys| keys.contains(&id))
             || self.letters.iter().any(|letter| letter.signal.id == id)
+    }
+
+    /// Moves the letters into a ledger, if the name has its runs there (Rule 43). Returns whether it has.
+    async fn import(
+        &mut self,
+        to: &ImportingBackend,
+        cx: &Cx,
+        Args { task, keys }: &Args,
+    ) -> Result<bool> {
+        let StoreAccess { node, client } = &to.ledger.0;
+        let is_stored = self.letters.first().map(|letter| to.ledger.0.takes(&letter.next.kind));
+        match (client.import.stage(), is_stored) {
+            (stage, _) if stage < ImportStage::Copying => return Ok(false),
+            (ImportStage::Done, None) | (_, Some(false)) => {
+                client.import.leave_on_nodes(&cx.shared().spec.name);
+                return Ok(false);
+            }
+            _ => client.import.until(|stage| !stage.is_before_switch()).await,
+        }
+        to.until_row(task).await;
+        let row = client.describe(task).await?;
+        self.keys.get_or_insert_with(|| keys.clone());
+        let mut unread = Vec::new();
+        if let (Some(target), Some(Letter { next, .. })) =
+            (self.target, self.letters.first().cloned())
+        {
+            match row.as_ref().filter(|row| row.run == target.run).map(|row| &row.status) {
+                Some(status) if !status.is_ended() => {
+                    let listed = list(&to.nodes, target.run, false).await.map_err(Error::retry)?;
+                    listed.iter().for_each(|listed| self.forget_read(target.run, listed));
+                    let of = Spec { run: RunId { number: 0, uuid: target.run }, ..next };
+                    unread =
+                        node.board.fetch(&of, Default::default()).await.map_err(Error::retry)?;
+                }
+                status => {
+                    self.leave(&to.nodes, task, target, status == Some(&Status::Cancelled)).await?
+                }
+            }
+        }
+        if let Some(row) = row {
+            client
+                .import_signal_keys(task, row.run, self.keys.as_deref().unwrap_or_default())
+                .await;
+            // In the order of the inbox, which also has the signals for this run alone.
+            for signal in unread {
+                match self.letters.iter().find(|letter| letter.signal.id == signal.id) {
+                    Some(letter) => import::forward(client, &letter.next, &signal).await,
+                    None => import::signal(client, (task, row.run), &signal).await,
+                }
+            }
+        }
+        for Letter { next, signal, .. } in &self.letters {
+            import::forward(client, next, signal).await;
+        }
+        self.unanswered.drain(..).for_each(|request| request.answer(true));
+        Ok(true)
     }
 
     fn last_keys(&self) -> Vec<i64> {

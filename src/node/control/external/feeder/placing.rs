@@ -233,7 +233,10 @@ impl Feeder {
         Some(true)
     }
 
-    async fn output(&self, entry: &Entry) -> Option<bytes::Bytes> {
+    pub(in crate::node::control::external) async fn output(
+        &self,
+        entry: &Entry,
+    ) -> Option<bytes::Bytes> {
         for attempt in 0..=entry.replicas.len() + 1 {
             let query = Query::Output { name: entry.name.clone(), run: entry.run };
             let asked = self.request(|reply| Command::Ask { query, attempt, reply });

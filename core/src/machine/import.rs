@@ -1,0 +1,372 @@
+//! Which runs still need a row in the ledger, and when an import enters its next stage (Rule 43).
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::Machine;
+use super::doing::{Doing, Why};
+use super::env::Env;
+use super::local::Local;
+use super::task::Task;
+use crate::archive::{BUCKETS, Tombstone};
+use crate::branch::Header;
+use crate::claim::{Claim, Phase, Spec, Want};
+use crate::ids::{Kind, Name, NodeId};
+use crate::import::ImportStage;
+use crate::io::{Action, Stop};
+use crate::members::Peer;
+use crate::mode::Mode;
+use crate::record::NodeState;
+use crate::time::Time;
+
+/// The most buckets of the archive that one search reads.
+const BUCKETS_AT_ONCE: u32 = 512;
+
+/// This node's part of an import, beside [`MachineConfig::import`](super::MachineConfig::import).
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Import {
+    /// What this node has left to do in its stage. `None` until that is reported.
+    left: Option<u32>,
+    stage_began: Time,
+    /// Since when no node has had anything left in this stage.
+    complete_since: Option<Time>,
+    /// One of this node's claims may lack a row. Saves a pass over all tasks in the stage `Done`.
+    may_lack_rows: bool,
+}
+
+/// A run without a loop, which needs a row.
+#[derive(Clone, Debug)]
+pub struct ImportedRun {
+    /// This node's claim, or the claim that a tombstone stands for.
+    pub claim: Claim,
+    /// The run's spec.
+    pub spec: Spec,
+    /// The newest checkpoint of a run that has not ended.
+    pub latest: Option<Header>,
+    /// The output or the last state, if a tombstone has it.
+    pub output: Option<Bytes>,
+    /// The time since the end, or else the length of all pauses.
+    pub elapsed: Duration,
+}
+
+impl From<Tombstone> for ImportedRun {
+    fn from(tombstone: Tombstone) -> Self {
+        let (claim, spec) = (tombstone.claim(), tombstone.spec());
+        let output = tombstone.body.and_then(|body| body.output);
+        Self { claim, spec, latest: None, output, elapsed: tombstone.age }
+    }
+}
+
+/// The work of this node in its stage of an import.
+#[derive(Clone, Debug, Default)]
+pub struct ImportWork {
+    /// The next runs to write.
+    pub runs: Vec<ImportedRun>,
+    /// The number of tasks that the stage still waits for, including `runs`.
+    pub left: usize,
+    /// One of those tasks.
+    pub example: Option<Name>,
+}
+
+impl Env {
+    /// Whether this node gives rows to the runs of a kind. It cannot know the mode of a kind that
+    /// it does not register, and assumes its own mode only during an import.
+    fn imports(&self, kind: &Kind) -> bool {
+        let config = &self.config;
+        config.import >= ImportStage::Claiming
+            && config.mode_of(kind) == Mode::External
+            && (config.import.is_importing() || config.record.kinds.contains_key(kind))
+    }
+
+    /// The peers without a store that share tasks with this node. A silent peer counts until it is
+    /// forgotten, because it may only be partitioned.
+    fn peers_without_store(&self) -> impl Iterator<Item = &NodeId> {
+        let config = &self.config;
+        let is_external = |kind| config.configured_mode_of(kind) == Mode::External;
+        let is_shared = move |kind| match config.record.kinds.is_empty() {
+            true => is_external(kind),
+            false => config.record.kinds.contains_key(kind) && is_external(kind),
+        };
+        let shares = move |kind| {
+            is_shared(kind)
+                || (Kind::as_str(kind) == crate::queue::KIND && config.mode == Mode::External)
+        };
+        let peers = self.members.iter().filter(move |&(_, peer)| {
+            peer.load.import == ImportStage::NoStore
+                && (is_member(peer) || (peer.was_met() && !peer.is_surely_gone()))
+                && peer.record.iter().flat_map(|record| record.kinds.keys()).any(shares)
+        });
+        peers.map(|(session, _)| &session.node)
+    }
+
+    /// The number that this node publishes. It is not 0 before the stage's first report.
+    pub(crate) fn import_left(&self) -> u32 {
+        if self.config.import.is_importing() { self.import.left.unwrap_or(1) } else { 0 }
+    }
+}
+
+fn is_member(peer: &Peer) -> bool {
+    peer.gone.is_none() && peer.state != NodeState::Leaving
+}
+
+impl Task {
+    /// Makes sure that a claim without a loop names the mode `external` only if its run has a row.
+    /// Call this before the claim is published.
+    pub(crate) fn mark_if_without_row(&mut self, env: &mut Env) {
+        let Some(local) = self.local.as_deref_mut().filter(|it| env.imports(&it.spec.kind)) else {
+            return;
+        };
+        let came_without_row = || {
+            let others = self.claims.iter().filter(|it| it.session != env.config.me);
+            let last = others.filter(|it| it.run == local.draft.run).max_by_key(|it| it.epoch);
+            local.steps.began.is_none() && last.is_some_and(|it| it.terms.mode != Mode::External)
+        };
+        if (local.phase().is_kept() || local.phase().is_terminal())
+            && !local.is_imported
+            && (env.config.import.is_before_switch() || came_without_row())
+        {
+            local.draft.terms.mode = Mode::Available;
+        }
+        env.import.may_lack_rows |= local.draft.terms.mode != Mode::External;
+    }
+
+    /// This node's claim, if its run needs a row.
+    fn without_row(&self, env: &Env) -> Option<&Local> {
+        self.local.as_deref().filter(|local| {
+            local.draft.terms.mode != Mode::External
+                && env.imports(&local.spec.kind)
+                && (local.phase().is_held() || local.phase().is_terminal() && !local.draft.expired)
+        })
+    }
+
+    /// Whether a run lacks a node that has its state and could import it.
+    fn is_unsettled(&self, env: &Env) -> bool {
+        let Some(owner) = self.claims.owner() else {
+            return self.found.is_some() || self.end.as_deref().is_some_and(|it| !it.claim.expired);
+        };
+        let is_published = |it: &Claim| it.phase.is_terminal() && !env.is_void(it);
+        match &owner.phase {
+            Phase::Superseded => false,
+            phase if phase.is_terminal() => !owner.expired && !self.claims.iter().any(is_published),
+            _ if env.is_void(owner) || owner.lost => true,
+            // Under traffic, some task is always starting until the calls wait.
+            phase => {
+                env.config.import == ImportStage::Copying
+                    && !(phase.is_kept() || *phase == Phase::Running)
+            }
+        }
+    }
+
+    fn to_import(&self, env: &Env, local: &Local) -> Option<ImportedRun> {
+        let elapsed = match self.published_end() {
+            Some(at) => env.now.at.since(at),
+            None if local.lies_here() && local.phase().is_kept() => {
+                let pauses = self.desired_of(local.draft.run).map(|it| it.pauses);
+                let pauses = pauses.unwrap_or_default().after(Want::Run, env.now.wall_ms);
+                Duration::from_millis(pauses.ended_ms)
+            }
+            None => return None,
+        };
+        let latest = local.latest.as_deref().filter(|_| !local.is_over()).cloned();
+        let (claim, spec) = (local.claim(), local.spec.clone());
+        Some(ImportedRun { claim, spec, latest, output: None, elapsed })
+    }
+
+    /// The ledger has the run of this claim.
+    pub(crate) fn on_imported(&mut self, env: &mut Env, claim: &Claim) {
+        let is_same =
+            |it: Claim| (it.run, it.epoch, &it.phase) == (claim.run, claim.epoch, &claim.phase);
+        if let Some(local) = self.local.as_deref_mut().filter(|local| is_same(local.claim())) {
+            (local.is_imported, local.draft.terms.mode) = (true, Mode::External);
+            self.retiring = None;
+            self.publish(env);
+        }
+        let archived = env.tombstone(&self.name).filter(|it| !it.in_ledger && is_same(it.claim()));
+        if let Some(mut tombstone) = archived {
+            (tombstone.in_ledger, tombstone.pinned) = (true, false);
+            if let Some(body) = &mut tombstone.body {
+                (body.output, body.record, body.args) = (None, None, Bytes::new());
+            }
+            env.archive(&tombstone);
+            env.announce_retired(tombstone);
+        }
+    }
+}
+
+/// The first stage in which a run in this phase gets its row. The row of a cancelled run comes last,
+/// because the ledger cancels each child that follows it.
+const fn stage_of(phase: &Phase) -> ImportStage {
+    match phase {
+        Phase::Paused | Phase::Parked { .. } | Phase::Quarantined => ImportStage::Copying,
+        Phase::Failed | Phase::Finished => ImportStage::Copying,
+        Phase::Cancelled => ImportStage::Finishing,
+        _ => ImportStage::Claiming,
+    }
+}
+
+impl Machine {
+    /// The peers without a store that share tasks with this node.
+    pub fn peers_without_store(&self) -> Vec<NodeId> {
+        self.env.peers_without_store().cloned().collect()
+    }
+
+    /// Finds up to `most` of this node's runs that are due for their rows.
+    pub fn import_work(&self, most: usize) -> ImportWork {
+        let (env, mut work) = (&self.env, ImportWork::default());
+        let stage = env.config.import;
+        let awaits_owners = match stage {
+            ImportStage::Claiming => true,
+            // Calls wait in this stage. A run that is left behind gets its row when it has an owner.
+            ImportStage::Copying => {
+                env.now.at.since(env.import.stage_began) < env.config.timing.silence_floor * 2
+            }
+            ImportStage::Finishing => false,
+            ImportStage::Done if env.import.may_lack_rows => false,
+            _ => return work,
+        };
+        for task in self.tasks.iter() {
+            let due =
+                task.without_row(env).filter(|it| stage_of(it.phase()) <= stage && !it.draft.lost);
+            if due.is_some() || (awaits_owners && task.is_unsettled(env)) {
+                work.left += 1;
+                work.example.get_or_insert_with(|| task.name.clone());
+            }
+            let due = due.filter(|_| work.runs.len() < most);
+            work.runs.extend(due.and_then(|local| task.to_import(env, local)));
+        }
+        work
+    }
+
+    /// Adds the archive's runs to `work`, until that has about `most`. The search continues at `bucket`.
+    pub fn add_archived_work(&self, work: &mut ImportWork, bucket: &mut u32, most: usize) {
+        let (env, archives) = (&self.env, self.archives().read());
+        let phases = match env.config.import {
+            // A late write of a failure could undo a retry, so failures go while the calls wait.
+            ImportStage::Copying => &[Phase::Failed][..],
+            // A peer without a store would forget the runs.
+            ImportStage::Done if env.peers_without_store().next().is_some() => return,
+            ImportStage::Finishing | ImportStage::Done => {
+                &[Phase::Failed, Phase::Finished, Phase::Cancelled]
+            }
+            _ => return,
+        };
+        let is_left_to_peers = |kind: &Kind| {
+            let peers = env.members.iter().filter(|(_, peer)| is_member(peer));
+            !env.config.record.kinds.contains_key(kind)
+                && peers.flat_map(|(_, peer)| &peer.record).any(|it| it.kinds.contains_key(kind))
+        };
+        let mut due = Vec::from_iter(archives.replicated.counts());
+        due.retain(|(kind, phase, _)| {
+            phases.contains(phase) && env.imports(kind) && !is_left_to_peers(kind)
+        });
+        work.left += due.iter().map(|(.., count)| count).sum::<usize>();
+        if due.iter().any(|(_, phase, _)| *phase != Phase::Cancelled) {
+            due.retain(|(_, phase, _)| *phase != Phase::Cancelled);
+        }
+        let is_due = |it: &Tombstone| {
+            !it.is_expired()
+                && due.iter().any(|(kind, phase, _)| (*kind, phase) == (&it.kind, &it.phase))
+        };
+        for _ in 0..BUCKETS_AT_ONCE {
+            if due.is_empty() || work.runs.len() >= most {
+                return;
+            }
+            let next = archives.replicated.next_bucket(*bucket);
+            if next == BUCKETS {
+                return *bucket = 0;
+            }
+            *bucket = next + 1;
+            work.runs
+                .extend(archives.replicated.read(next..next + 1).filter(is_due).map(Into::into));
+        }
+    }
+
+    /// The archived run of a name, if it needs a row.
+    pub fn archived_to_import(&self, name: &Name) -> Option<ImportedRun> {
+        let is_due =
+            |it: &Tombstone| !it.in_ledger && !it.is_expired() && self.env.imports(&it.kind);
+        self.env.tombstone(name).filter(is_due).map(Into::into)
+    }
+
+    /// The children of a run that could still have work to undo.
+    pub fn open_children(&self, of: &Spec) -> Vec<Spec> {
+        let children = self.env.children_of(of).filter_map(|name| self.tasks.get(name));
+        let open = children.filter(|it| {
+            match it.claims.owner().or(it.end.as_deref().map(|it| &it.claim)) {
+                Some(claim) => {
+                    !claim.expired && !matches!(claim.phase, Phase::Finished | Phase::Cancelled)
+                }
+                None => it.found.is_some(),
+            }
+        });
+        open.filter_map(|it| it.spec.clone()).filter(|it| self.env.imports(&it.kind)).collect()
+    }
+
+    /// Chooses the stage of a node that has just joined.
+    pub(crate) fn join_import(&mut self) {
+        let peers = self.env.members.iter().filter(|(_, peer)| is_member(peer));
+        let peers = Vec::from_iter(peers.map(|(_, peer)| peer.load.import));
+        let must_wait = self.env.peers_without_store().next().is_some();
+        self.enter_stage(self.env.config.import.after_joining(&peers, must_wait));
+    }
+
+    /// The node reports what it has left to do in its stage.
+    pub(crate) fn on_import_progress(&mut self, left: usize) {
+        let (stage, now) = (self.env.config.import, self.env.now.at);
+        if self.env.said.state == NodeState::Joining {
+            return;
+        }
+        self.env.import.may_lack_rows = left > 0;
+        if left > 0 {
+            self.restart_without_rows();
+        }
+        let env = &mut self.env;
+        let awaited = match stage {
+            ImportStage::Waiting => env.peers_without_store().count(),
+            // Their disks may have runs that no other node knows (Rule 14).
+            _ if stage.is_before_switch() => env.awaited_nodes().len(),
+            _ => 0,
+        };
+        env.import.left = Some(u32::try_from(left + awaited).unwrap_or(u32::MAX));
+        let is_behind = |peer: &Peer| {
+            is_member(peer) && stage.waits_for(peer.load.import, peer.load.import_left)
+        };
+        if left + awaited > 0 || env.members.iter().any(|(_, peer)| is_behind(peer)) {
+            env.import.complete_since = None;
+        // A task may have moved to a peer since that peer's report.
+        } else if now.since(*env.import.complete_since.get_or_insert(now))
+            >= env.config.timing.gossip_interval
+        {
+            self.enter_stage(stage.next());
+        }
+    }
+
+    /// Starts each loop again that has begun without a row. This is a handover without a target,
+    /// which ends where it began: it cuts no step, and serves the open calls first.
+    fn restart_without_rows(&mut self) {
+        let is_due = |task: &&Task| {
+            task.without_row(&self.env)
+                .is_some_and(|it| matches!(it.doing, Doing::Running) && it.hand.is_none())
+        };
+        let tasks = self.tasks.iter().filter(is_due).filter(|_| self.env.drain.is_none());
+        for name in Vec::from_iter(tasks.map(|task| task.name.clone())) {
+            self.on(&name, |task, _| task.edit(|it| it.doing = Doing::Stopping(Why::Transfer)));
+            self.env.push(Action::Stop { name, how: Stop::WithSlot });
+        }
+    }
+
+    fn enter_stage(&mut self, stage: ImportStage) {
+        let env = &mut self.env;
+        let before = std::mem::replace(&mut env.config.import, stage);
+        if before == stage {
+            return;
+        }
+        env.import = Import { stage_began: env.now.at, may_lack_rows: true, ..Import::default() };
+        env.push(Action::ImportStage(stage));
+        if stage == ImportStage::Finishing {
+            // The imported ends can retire now.
+            env.agenda.later.extend(env.known.claims.names_of(&env.config.me));
+        }
+    }
+}

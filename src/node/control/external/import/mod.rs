@@ -1,0 +1,158 @@
+//! Gives rows to the runs that began without the store (Rule 43). The machine says which runs are
+//! due. The queue, the inboxes and the forwarders write their own contents, and then end.
+
+mod report;
+mod runs;
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::{sleep, timeout};
+
+use super::feeder::Feeder;
+use crate::node::control::Control;
+use crate::node::shared::{FORWARDER, INBOX, QUEUE};
+use crate::rules::archive::BUCKETS;
+use crate::rules::claim::Phase;
+use crate::rules::ids::Name;
+use crate::rules::import::ImportStage;
+use crate::rules::io::Event;
+use crate::rules::machine::ImportedRun;
+use crate::rules::time::Time;
+use crate::store::StoreError;
+use crate::store::client::Client;
+
+/// A round writes about this many runs, or this many bytes of their states.
+const ROUND: (usize, usize) = (512, 32 << 20);
+/// The pause after a round that has written nothing: during an import, and otherwise.
+const PAUSE: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(1)];
+
+/// The control thread's memory of an import.
+#[derive(Debug, Default)]
+pub(super) struct Progress {
+    has_copied_controls: bool,
+    /// Where the search of the archive continues.
+    bucket: Option<u32>,
+    /// The number of things that the stage waits for, and when that or the stage last changed.
+    left: (usize, Time),
+    example: Option<Name>,
+    /// The number of names that were started without the store, and when it last changed.
+    reported: (usize, Time),
+}
+
+impl Feeder {
+    /// Imports until the node ends.
+    pub(super) async fn import_all(self) -> Option<()> {
+        loop {
+            let (client, stage) = (self.client.clone(), self.client.import.stage());
+            let (runs, lacks_controls) = self.read(move |it| it.import_round(&client)).await??;
+            if lacks_controls && let Err(error) = self.import_controls().await? {
+                tracing::warn!(target: "handover::store", "pauses and rates cannot be imported yet: {error}");
+                sleep(PAUSE[1]).await;
+            }
+            let (mut writes, mut bytes) = (Vec::new(), 0);
+            for run in runs {
+                if bytes < ROUND.1
+                    && let Some(loaded) = self.load(run).await
+                {
+                    bytes += loaded.len();
+                    writes.push(self.import_run(loaded));
+                }
+            }
+            if !join_all(writes).await.contains(&Some(())) {
+                let pause = PAUSE[usize::from(!stage.is_importing())];
+                let _ = timeout(pause, self.client.import.until(|now| now != stage)).await;
+            }
+        }
+    }
+
+    async fn import_controls(&self) -> Option<Result<(), StoreError>> {
+        let changes = self.read(|control| control.controls.of_nodes().changes()).await?;
+        let copying = async {
+            for change in changes {
+                self.client.control(&change).await?;
+            }
+            self.board.controls.refresh(&self.client).await
+        };
+        let result = copying.await;
+        let is_copied = result.is_ok();
+        self.read(move |control| {
+            control.external.iter_mut().for_each(|it| it.import.has_copied_controls = is_copied);
+        })
+        .await?;
+        Some(result)
+    }
+}
+
+impl Control {
+    /// Reports the stage's progress to the machine. Returns the next runs to write, and whether the
+    /// pauses and rates are due.
+    fn import_round(&mut self, client: &Client) -> Option<(Vec<ImportedRun>, bool)> {
+        let (stage, now) = (self.machine.config().import, self.clock.boot());
+        let progress = &mut self.external.as_mut()?.import;
+        let mut state = client.import.state();
+        state.is_return = self.controls.knows_of_store();
+        state.has_peer_without_store = !self.machine.peers_without_store().is_empty();
+
+        let mut work = self.machine.import_work(ROUND.0);
+        let awaited = std::mem::take(&mut state.awaited);
+        work.runs.extend(awaited.iter().filter_map(|name| self.machine.archived_to_import(name)));
+        // Each node has the whole archive, and begins elsewhere in it.
+        let bucket = progress.bucket.get_or_insert(self.me.nonce.as_u128() as u32 % BUCKETS);
+        self.machine.add_archived_work(&mut work, bucket, ROUND.0);
+
+        let own = matches!(stage, ImportStage::Copying | ImportStage::Finishing)
+            .then(|| self.machine.all_own().filter(|own| own.claim().phase.is_held()));
+        for own in own.into_iter().flatten() {
+            let (name, phase) = (&own.claim().name, &own.claim().phase);
+            let is_awaited = match own.kind().as_str() {
+                QUEUE => !phase.is_kept(),
+                INBOX | FORWARDER => stage == ImportStage::Finishing && !phase.is_kept(),
+                _ => *phase == Phase::Running && self.runner.is_importing(name),
+            };
+            if is_awaited && !state.staying.contains(name) {
+                work.left += 1;
+                work.example.get_or_insert_with(|| name.clone());
+            }
+        }
+        let lacks_controls = stage == ImportStage::Copying && !progress.has_copied_controls;
+        work.left += match stage {
+            ImportStage::Waiting | ImportStage::Claiming => usize::from(client.trouble().is_some()),
+            // A caller may have stopped polling its call.
+            ImportStage::Closing if now.since(progress.left.1) < self.silence_floor => state.calls,
+            _ => usize::from(lacks_controls),
+        };
+        if progress.left.0 != work.left && stage != ImportStage::Closing {
+            progress.left = (work.left, now);
+        }
+        if progress.reported.0 != state.started_without_store.len() {
+            progress.reported = (state.started_without_store.len(), now);
+        }
+        progress.example = work.example;
+        drop(state);
+        self.feed(Event::ImportProgress { left: work.left });
+        Some((work.runs, lacks_controls))
+    }
+
+    /// Passes the machine's stage on to the calls, the tasks and the disk.
+    pub(crate) fn enter_import_stage(&mut self, stage: ImportStage) {
+        if let Some(stored) = &mut self.external {
+            let import = &stored.client.import;
+            if stage.is_importing() || import.stage().is_importing() {
+                tracing::info!(target: "handover::store", "{}", report::activity(stage));
+            }
+            stored.import.left = (0, self.clock.boot());
+            import.state().is_return = self.controls.knows_of_store();
+            if stage == ImportStage::Done {
+                import.state().staying.clear();
+            }
+            import.set_stage(stage);
+            stored.freed.notify_one();
+        }
+        if stage == ImportStage::Finishing {
+            self.remove_controls_of_nodes();
+        }
+        self.obey_settings();
+        self.checkpoints.disk.save_import_stage(stage);
+    }
+}

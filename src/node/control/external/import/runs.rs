@@ -1,0 +1,192 @@
+//! Writes the row of a run that has no loop: it is paused, parked or quarantined, or has ended.
+//! Each step returns `None` if it has to be repeated in a later round.
+
+use bytes::Bytes;
+use tokio::sync::oneshot;
+
+use crate::checkpoint::{Request, envelope};
+use crate::clock::ms;
+use crate::error::one_line;
+use crate::node::control::external::feeder::Feeder;
+use crate::node::control::external::retention;
+use crate::node::control::pending::{Pending, Whom};
+use crate::node::shared::{inbox_of, signal_ids};
+use crate::node::wire;
+use crate::registry::TaskState;
+use crate::rules::archive::Failure;
+use crate::rules::branch::Header;
+use crate::rules::claim::{Phase, Want};
+use crate::rules::io::Event;
+use crate::rules::machine::ImportedRun;
+use crate::store::client::import_rows::{RowFor, is_placeholder};
+use crate::store::{
+    Action, Answer, Change, Checkpoint, Claim, Command, End, Held, Offer, Summary, Work, Write,
+};
+use crate::task::last::Ending;
+
+/// The lease of the claim that saves a stopped run's state. Every loop has a higher one.
+const LEASE: u64 = 1;
+
+/// A run with its state or its output.
+pub(super) struct Loaded {
+    run: ImportedRun,
+    bytes: Bytes,
+}
+
+impl Loaded {
+    pub(super) fn len(&self) -> usize {
+        self.bytes.len()
+    }
+}
+
+impl Feeder {
+    /// Reads a run's state or output from this node's checkpoints.
+    pub(super) async fn load(&self, run: ImportedRun) -> Option<Loaded> {
+        let (name, id) = (run.claim.name.clone(), run.claim.run);
+        let request = match (&run.latest, &run.claim.phase) {
+            (Some(Header { position, writer, .. }), _) => {
+                Request::Load { name, run: id, position: *position, writer: writer.clone() }
+            }
+            (None, Phase::Finished | Phase::Failed) if run.output.is_none() => {
+                Request::Output { name, run: id }
+            }
+            _ => return Some(Loaded { bytes: run.output.clone().unwrap_or_default(), run }),
+        };
+        let (reply, answer) = oneshot::channel();
+        self.read(|control| control.ask_store(Pending::Output(Whom::Here(reply)), request)).await?;
+        let bytes = match answer.await.ok()? {
+            Some(wire::Answer::Output(bytes)) => bytes,
+            _ if run.latest.is_some() => return None,
+            _ => Bytes::new(),
+        };
+        Some(Loaded { run, bytes })
+    }
+
+    /// Writes a run's row, and tells the machine.
+    pub(super) async fn import_run(&self, Loaded { run, bytes }: Loaded) -> Option<()> {
+        let has_ended = run.claim.phase.is_terminal();
+        let row = match self.client.reserve_row(&run.spec, has_ended).await.ok()? {
+            RowFor::Missing => Some(None),
+            RowFor::Present(row) => Some(Some(*row).filter(|row| !is_placeholder(row))),
+            RowFor::Taken => None,
+        };
+        match row {
+            Some(row) if has_ended => self.import_end(&run, bytes, row).await?,
+            Some(row) => self.import_stopped(&run, bytes, row).await?,
+            None if has_ended => {}
+            None => {
+                let (name, run) = (run.claim.name, Some(run.claim.run));
+                // No caller has the number 0.
+                let cancel = Event::Want { call: 0, name, run, want: Want::CancelWithoutUndo };
+                return self.read(|control| control.feed(cancel)).await.and(None);
+            }
+        }
+        self.read(|control| control.feed(Event::Imported(Box::new(run.claim)))).await
+    }
+
+    async fn import_stopped(
+        &self,
+        run: &ImportedRun,
+        state: Bytes,
+        row: Option<Summary>,
+    ) -> Option<()> {
+        let (name, id) = (&run.claim.name, run.claim.run.uuid);
+        let write = |change| Write { name: name.clone(), run: id, change };
+        let checkpoint = match &run.latest {
+            Some(header) => {
+                let bytes = envelope::encode(header, &state).ok()?.into();
+                Some(Checkpoint { seq: header.position.seq, bytes })
+            }
+            None => None,
+        };
+        let offer = checkpoint.as_ref().map(|it| Offer { writer: None, lease: LEASE, seq: it.seq });
+        let (work, revives) = (Work::of(&run.spec), run.claim.retried.is_some());
+        let claim = Claim { work, lease: LEASE, over: None, offer, fresh: false, revives };
+        match self.client.ask(write(Change::Claim(claim))).await {
+            Answer::Holds(epoch) | Answer::HoldsFrom(epoch, _) => {
+                let held = Held { lease: LEASE, epoch };
+                self.client.ask(write(Change::Keep { held, checkpoint, release: true })).await;
+            }
+            // That session has died, and is about to be evicted.
+            Answer::HeldBy(holder) if holder != self.client.session => return None,
+            _ => {}
+        }
+        let is_latest_command =
+            self.client.import.stage().is_before_switch() && row.is_none_or(|it| it.version == 0);
+        if run.claim.phase == Phase::Paused && is_latest_command && self.client.versions_commands()
+        {
+            // The ledger counts a pause from its version on, and `run_timeout` leaves it out.
+            let now = self.client.next_version(0, Want::Pause);
+            let version = Some(now.saturating_sub(ms(run.elapsed).saturating_mul(1000)) | 1);
+            self.client
+                .ask(Command { version, ..Command::new(name.clone(), id, Action::Pause) })
+                .await;
+        }
+        Some(())
+    }
+
+    async fn import_end(
+        &self,
+        run: &ImportedRun,
+        mut bytes: Bytes,
+        row: Option<Summary>,
+    ) -> Option<()> {
+        let (claim, kind) = (run.claim.clone(), run.spec.kind.clone());
+        let facts = self.read(move |control| {
+            let (name, run) = (&claim.name, claim.run);
+            let record = control.machine.flow_record(name, run).map(Box::new);
+            let failure = Failure { name, run, epoch: claim.epoch };
+            (
+                Ending { progress: control.progress_of(name, run), record },
+                retention(control.machine.config(), &kind),
+                control.machine.archives().is_dismissed(failure),
+            )
+        });
+        let (ending, retention, is_dismissed) = facts.await?;
+        let (name, id, phase) = (&run.claim.name, run.claim.run.uuid, &run.claim.phase);
+        let ended_ms = self.clock.wall_ms().saturating_sub(ms(run.elapsed));
+        if *phase == Phase::Failed && row.as_ref().is_some_and(|it| it.version / 1000 > ended_ms) {
+            // The row was retried after this failure.
+            return Some(());
+        }
+        if bytes.is_empty()
+            && *phase != Phase::Cancelled
+            && let Some(entry) = self.board.registry.get(name).filter(|it| it.run.uuid == id)
+        {
+            // This node has only heard of the end.
+            bytes = self.output(&entry).await.unwrap_or_default();
+        }
+        let inbox = self.board.registry.get(&inbox_of(id).ok()?);
+        if let Some(inbox) = inbox.filter(|it| it.state == TaskState::Finished && !it.expired) {
+            let ids = self.output(&inbox).await.map(|it| signal_ids(&it)).unwrap_or_default();
+            self.client.import_signal_keys(name, id, &ids).await;
+        }
+        let (end, checkpoint) = match phase {
+            Phase::Finished => {
+                (End::Finished(bytes), ending.encode().map(|bytes| Checkpoint { seq: 0, bytes }))
+            }
+            Phase::Failed => (End::Failed(one_line(&run.claim.note)), for_retry(&bytes)),
+            _ => (End::Cancelled, None),
+        };
+        let answer = if end == End::Cancelled && self.client.keeps_undos() {
+            // The run has ended, so any undos in its row are done or were waived.
+            let cancel = Action::CancelWithoutUndo { retention };
+            self.client.ask(Command::new(name.clone(), id, cancel)).await
+        } else {
+            let change = Change::End { held: None, end, checkpoint, retention };
+            self.client.ask(Write { name: name.clone(), run: id, change }).await
+        };
+        if is_dismissed && let Some(row) = self.client.describe(name).await.ok()? {
+            self.client.dismiss(&[row]).await.ok()?;
+        }
+        (!matches!(answer, Answer::HeldBy(_))).then_some(())
+    }
+}
+
+/// The last state of a failed run. Only a retry continues from it, and that lifts the run's time limit.
+fn for_retry(packed: &Bytes) -> Option<Checkpoint> {
+    let (mut header, state) = envelope::decode(packed).ok()?;
+    header.start.iter_mut().for_each(|start| start.retried = true);
+    let bytes = envelope::encode(&header, &state).ok()?.into();
+    Some(Checkpoint { seq: header.position.seq, bytes })
+}

@@ -1,0 +1,257 @@
+//! A cluster gets a store, or loses the setting for its store (Rule 43).
+
+use super::traffic::{Does, Recorder, Traffic};
+use super::workload::{Order, Stage, after};
+use super::*;
+use crate::controls::Target;
+use crate::rules::import::ImportStage;
+use crate::store::{Enqueue, Filter, Ledger, MemoryStore, Status};
+
+fn new_store() -> MemoryStore {
+    MemoryStore::with_clock(Arc::new(TokioClock))
+}
+
+impl Setup {
+    fn with_store(&self, store: &MemoryStore) -> Self {
+        let store = store.clone();
+        self.clone().without_queue().with(move |node| node.store(store.clone()))
+    }
+
+    fn with_recorder(self, recorder: &Recorder) -> Self {
+        let recorder = recorder.clone();
+        // Most ends then leave gossip for the archive.
+        self.with(move |node| node.task(recorder.clone()).max_names(200))
+    }
+}
+
+impl Cluster {
+    async fn until_stage(&self, stage: ImportStage) {
+        let began = Instant::now();
+        for node in &self.nodes {
+            while node.local().read(|it| it.machine().config().import).await.unwrap() < stage {
+                if began.elapsed() > 2 * SOON {
+                    panic!(
+                        "{stage:?}: {:?}",
+                        node.overview().await.map(|it| (it.deploy, it.troubles))
+                    );
+                }
+                sleep(SECOND / 100).await;
+            }
+        }
+    }
+
+    /// Replaces all nodes with nodes that know only what the store has.
+    async fn assert_store_has_all(mut self, store: &MemoryStore) {
+        self.until_stage(ImportStage::Done).await;
+        self.restart(&Setup::memory().with_store(store)).await;
+        self.assert_all_continue().await;
+    }
+
+    async fn reported(&self, reason: &str) -> Option<String> {
+        let troubles = self.nodes[0].overview().await.unwrap().troubles;
+        let texts = troubles.into_iter().filter(|it| it.why.reason == reason).map(|it| it.why.text);
+        texts.reduce(|all, text| all + "; " + &text)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn a_rolling_deploy_gives_every_run_its_row() {
+    let (store, mut cluster) = (new_store(), Cluster::with_workload(&Setup::memory()).await);
+    cluster.replace(&["d", "e", "f"], &Setup::memory().with_store(&store)).await;
+    cluster.assert_store_has_all(&store).await;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn runs_continue_on_the_nodes_that_have_imported_them() {
+    let (store, mut cluster) = (new_store(), Cluster::with_workload(&Setup::disk()).await);
+    cluster.roll(&Setup::disk().with_store(&store)).await;
+    cluster.until_stage(ImportStage::Done).await;
+    cluster.assert_all_continue().await;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn data_directories_are_imported_after_a_stop() {
+    let (store, mut cluster) = (new_store(), Cluster::with_workload(&Setup::disk()).await);
+    cluster.restart(&Setup::disk().with_store(&store)).await;
+    cluster.assert_store_has_all(&store).await;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn an_import_waits_for_the_directory_of_the_node_that_stopped_last() {
+    let (store, mut cluster) = (new_store(), Cluster::with_workload(&Setup::disk()).await);
+    for id in ["a", "b", "c"] {
+        cluster.stop(&[id]).await;
+        sleep(5 * SECOND).await;
+    }
+    cluster.start(&["a", "b"], &Setup::disk().with_store(&store)).await;
+    sleep(SOON).await;
+    cluster.start(&["c"], &Setup::disk().with_store(&store)).await;
+    cluster.assert_store_has_all(&store).await;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn a_directory_that_returns_after_the_import_changes_nothing() {
+    let (store, mut cluster) = (new_store(), Cluster::with_workload(&Setup::disk()).await);
+    cluster.stop(&["a", "b", "c"]).await;
+    cluster.start(&["a", "b"], &Setup::disk().with_store(&store)).await;
+    cluster.until_stage(ImportStage::Done).await;
+    sleep(10 * SECOND).await;
+    cluster.start(&["c"], &Setup::disk().with_store(&store)).await;
+    cluster.until_stage(ImportStage::Done).await;
+    cluster.assert_all_continue().await;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn an_import_continues_if_one_node_or_all_stop_in_any_stage() {
+    for stage in [ImportStage::Claiming, ImportStage::Copying, ImportStage::Finishing] {
+        for before in [Setup::memory(), Setup::disk()] {
+            println!("{stage:?}, with disks: {}", before.has_disk);
+            let (store, mut cluster) = (new_store(), Cluster::with_workload(&before).await);
+            cluster.replace(&["d", "e", "f"], &before.with_store(&store)).await;
+            cluster.until_stage(stage).await;
+            match before.has_disk {
+                true => cluster.restart(&before.with_store(&store)).await,
+                false => cluster.stop(&["d"]).await,
+            }
+            cluster.assert_store_has_all(&store).await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn a_deploy_that_is_rolled_back_has_written_nothing() {
+    let (store, mut cluster) = (new_store(), Cluster::with_workload(&Setup::memory()).await);
+    cluster.replace(&["d", "e"], &Setup::memory().with_store(&store)).await;
+    sleep(5 * SECOND).await;
+    let deploy = cluster.nodes[1].overview().await.unwrap().deploy.unwrap();
+    assert!(deploy.ends_with("when every node has the store (not yet: c)"), "{deploy}");
+    cluster.replace(&["g", "h", "i"], &Setup::memory()).await;
+    assert_eq!(
+        store.list(&Filter { with_active: true, ..Filter::default() }).await.unwrap().total,
+        0
+    );
+    assert_eq!(cluster.reported("store_missing").await, None);
+    cluster.assert_all_continue().await;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn each_call_during_an_import_takes_effect_once() {
+    for delay in 0..4 {
+        let (store, recorder) = (new_store(), Recorder::default());
+        let before = Setup::memory().with_recorder(&recorder);
+        let mut cluster = Cluster::new(&["a", "b"], &before).await;
+        cluster.start(&["c", "d"], &before.with_store(&store)).await;
+        let traffic = Traffic::through(&cluster.nodes[2]).await;
+        for id in ["a", "b"] {
+            sleep(2 * SECOND + SECOND * delay / 30).await;
+            cluster.stop(&[id]).await;
+        }
+        cluster.until_stage(ImportStage::Done).await;
+        sleep(3 * SECOND).await;
+        traffic.assert_each_once(&recorder).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn an_import_keeps_limits_order_follow_ups_dismissals_and_the_archive() {
+    let (store, recorder) = (new_store(), Recorder::default());
+    let before = Setup::memory().with_recorder(&recorder);
+    let mut cluster = Cluster::new(&["a"], &before).await;
+    let node = cluster.nodes[0].clone();
+    let failed = node.run::<Order>("failed", Stage::Failed).await.unwrap();
+    failed.output().await.unwrap_err();
+    failed.dismiss().await.unwrap();
+    let one = || Enqueue::default().limit("one", 1).unwrap();
+    node.enqueue::<Recorder>("blocker", Does::ReadAll, one()).await.unwrap();
+    for number in 0..60 {
+        let does = Does::Record(number);
+        node.run::<Recorder>(format!("ended/{number}"), does)
+            .await
+            .unwrap()
+            .output()
+            .await
+            .unwrap();
+        node.enqueue::<Recorder>(format!("queued/{number}"), does, one()).await.unwrap();
+    }
+    node.get::<Recorder>("queued/59").cancel().await.unwrap();
+    node.enqueue::<Recorder>("queued/urgent", Does::Record(99), one().priority(1)).await.unwrap();
+    node.run::<Order>("followed", Stage::Sleeping).await.unwrap();
+    node.enqueue::<Order>("followed", Stage::Failed, Enqueue::default().follow_up()).await.unwrap();
+    node.pause_all(Target::kind("other").unwrap(), "a reason").await.unwrap();
+
+    cluster.replace(&["b"], &before.with_store(&store)).await;
+    cluster.until_stage(ImportStage::Done).await;
+    cluster.restart(&before.with_store(&store)).await;
+    let node = &cluster.nodes[0];
+    let row = async |name| store.describe(&Name::new(name).unwrap()).await.unwrap().unwrap();
+    for number in 0..60 {
+        let ended = node.run::<Recorder>(format!("ended/{number}"), Does::Record(0)).await.unwrap();
+        assert_eq!(ended.output().await, Ok(number));
+    }
+    assert!(row("failed").await.dismissed);
+    assert_eq!(row("queued/59").await.status, Status::Cancelled);
+    assert!(node.controls().paused_kinds.values().map(|it| &it.reason).eq(["a reason"]));
+    sleep(5 * SECOND).await;
+    assert_eq!(recorder.of("queued"), [0; 0], "the running task still has the only slot");
+    node.get::<Recorder>("blocker").cancel().await.unwrap();
+    sleep(6 * SOON).await;
+    assert_eq!(recorder.of("queued"), Vec::from_iter([99].into_iter().chain(0..59)));
+    assert_eq!(row("followed").await.status, Status::Failed, "the follow-up has run");
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn a_forgotten_store_is_reported_and_its_rows_continue_when_it_returns() {
+    let store = new_store();
+    let with_store = Setup::memory().with_store(&store);
+    let mut cluster = Cluster::with_workload(&with_store).await;
+    cluster.replace(&["d", "e", "f"], &Setup::memory()).await;
+    // These nodes never meet a node that has the store.
+    cluster.replace(&["g", "h", "i"], &Setup::memory()).await;
+    assert!(cluster.reported("store_missing").await.is_some());
+    cluster.nodes[0].run::<Order>("new", Stage::Finished).await.unwrap();
+    cluster.nodes[0].enqueue::<Order>("Held/0", Stage::Failed, after(SOON * 100)).await.unwrap();
+
+    cluster.replace(&["j", "k", "l"], &with_store).await;
+    cluster.until_stage(ImportStage::Done).await;
+    assert_eq!(cluster.reported("store_missing").await, None);
+    let started = cluster.reported("started_without_store").await.unwrap();
+    assert!(started.contains(" new"), "{started}");
+    assert!(cluster.reported("displaced_by_store").await.unwrap().contains(" Held/0"));
+    // A parent without the store starts its finished child again, and that name is reported.
+    let mut faults = cluster.workload.finish(&cluster.nodes).await;
+    faults.retain(|it| {
+        !it.split_once(':')
+            .is_some_and(|(name, _)| name.ends_with("/part/0") && started.contains(name))
+    });
+    assert_eq!(faults, [""; 0], "{started}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_learns_of_its_store_from_its_disk_and_the_row_wins_its_name_back() {
+    let (store, recorder) = (new_store(), Recorder::default());
+    let without = Setup::disk().with_recorder(&recorder);
+    let mut cluster = Cluster::new(&["a"], &without.with_store(&store)).await;
+    let later = after(10 * SECOND);
+    cluster.nodes[0].enqueue::<Recorder>("job", Does::Record(1), later).await.unwrap();
+    for _ in 0..2 {
+        cluster.restart(&without).await;
+        assert!(cluster.reported("store_missing").await.is_some());
+    }
+    cluster.nodes[0].run::<Recorder>("job", Does::ReadAll).await.unwrap();
+    cluster.restart(&without.clone().with(NodeBuilder::without_store)).await;
+    assert_eq!(cluster.reported("store_missing").await, None);
+
+    cluster.restart(&without.with_store(&store)).await;
+    until("the row's run continues", || recorder.of("job") == [1]).await;
+    assert!(cluster.reported("displaced_by_store").await.unwrap().ends_with(": job"));
+}
