@@ -424,7 +424,9 @@ fn every_enum_that_nodes_send_each_other_says_how_unknown_variants_are_read() {
             }
             found += 1;
             let grows = source.contains(&format!("grows!({name}"))
-                || source.contains(&format!("Public for {name}"));
+                || source.contains(&format!("Public for {name}"))
+// A number, of which every value is read.
+|| before.contains(r#"from = "u8""#);
             assert!(
                 grows,
                 "{name}: mark it with `grows!`; \"How formats may grow\" in CONTRIBUTING.md"
