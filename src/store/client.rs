@@ -6,16 +6,16 @@ pub(crate) mod import;
 pub(crate) mod import_rows;
 pub(crate) mod poll_claims;
 mod reads;
+mod session;
 mod sleepers;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
-use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::{Notify, Semaphore, SemaphorePermit, oneshot, watch};
+use tokio::sync::{Notify, Semaphore, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use self::ends::Ends;
@@ -25,8 +25,8 @@ use super::heartbeats::Heartbeats;
 use super::pace::Pace;
 use super::versions::{FIRST_TIMED, StoreClock, next_version};
 use super::{
-    Action, Answer, Applied, Assigned, Change, Checkpoint, Command, End, Filter, Ledger, Poll,
-    Sample, Store, StoreError, Summary, Write, Written,
+    Action, Answer, Applied, Change, Checkpoint, Command, End, Filter, Ledger, Sample, Store,
+    StoreError, Summary, Write, Written,
 };
 use crate::clock::SharedClock;
 use crate::rules::claim::Want;
@@ -340,71 +340,6 @@ impl Client {
                 Waiter::Callback(then) => then(answer),
             }
         }
-    }
-
-    /// `claims` is as in [`Ledger::assign_and_claim`].
-    pub(crate) async fn poll(&self, poll: &Poll, claims: &[usize]) -> Result<Assigned, StoreError> {
-        let _permit = self.session_permit().await?;
-        self.send_poll(poll, claims).await
-    }
-
-    async fn session_permit(&self) -> Result<SemaphorePermit<'_>, StoreError> {
-        self.session_requests.acquire().await.map_err(|_| StoreError::new("the node has left"))
-    }
-
-    /// Waits for the polls and announcements on their way, and holds back all later ones. A request
-    /// that was only dropped could reach the store after `end_session`, and record the session again.
-    pub(crate) async fn stop_polls(&self) {
-        if let Ok(permits) = self.session_requests.acquire_many(SESSION_REQUESTS).await {
-            permits.forget();
-        }
-    }
-
-    /// Removes this session from the store, which frees its runs. After a failure, other nodes do that.
-    /// Later polls and announcements fail, also if the wait of `stop_polls` was given up.
-    pub(crate) async fn end_session(&self) {
-        self.session_requests.close();
-        let poll = Poll { evict: vec![self.session.clone()], ..Poll::default() };
-        let _ = self.send_poll(&poll, &[]).await;
-    }
-
-    async fn send_poll(&self, poll: &Poll, claims: &[usize]) -> Result<Assigned, StoreError> {
-        let sent = self.clock.boot();
-        let polled = match self.store.ledger() {
-            Some(ledger) => {
-                let request = ledger.assign_and_claim(&self.session, &self.revision, poll, claims);
-                patiently(PATIENCE, request).await
-            }
-            None => patiently(PATIENCE, self.store.poll(&self.session, poll))
-                .await
-                .map(|polled| Assigned { polled, ..Assigned::default() }),
-        };
-        if let Ok(assigned) = &polled {
-            self.store_clock.record(assigned.clock_us, sent, self.clock.boot());
-            self.sleeper_news.report(assigned);
-        }
-        self.note(0, polled.as_ref().err());
-        if let Err(error) = &polled
-            && claims.iter().any(|claims| *claims > 0)
-        {
-            // The poll may be waiting for a standby. No other one follows it until a write commits.
-            self.note(1, Some(error));
-            self.queued.notify_one();
-        }
-        self.ends.report(polled.as_ref().ok());
-        polled
-    }
-
-    pub(crate) async fn admit(&self, cluster: &str) -> Result<(), StoreError> {
-        patiently(STARTING, self.store.admit(cluster)).await
-    }
-
-    pub(crate) async fn announce(
-        &self,
-        address: SocketAddr,
-    ) -> Result<Vec<Option<SocketAddr>>, StoreError> {
-        let _permit = self.session_permit().await?;
-        patiently(STARTING, self.store.announce(&self.session, address)).await
     }
 
     /// Whether the store answers for tasks that sleep or have ended. Only then may commands be sent.
