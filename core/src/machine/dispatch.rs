@@ -74,7 +74,7 @@ impl Machine {
             }
             Event::ImportProgress { left } => self.on_import_progress(left),
             Event::Imported(claim) => {
-                self.on(&claim.name, |task, env| task.on_imported(env, &claim))
+                self.on(&claim.name, |task, env| task.on_imported(env, &claim));
             }
             Event::Commanded { name, run, want, version } => {
                 self.on(&name, |task, env| task.on_commanded(env, run, want, version));

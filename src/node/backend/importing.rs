@@ -302,7 +302,7 @@ impl Backend for ImportingBackend {
     }
 
     async fn hold_back(&self, kind: &Kind, key: &Name, delay: Duration) {
-        self.current().hold_back(kind, key, delay).await
+        self.current().hold_back(kind, key, delay).await;
     }
 
     async fn list(&self, filter: &Filter) -> Result<Listing, RunError> {

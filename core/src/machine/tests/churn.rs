@@ -26,6 +26,7 @@ fn sizes(machine: &Machine) -> Vec<(&'static str, usize)> {
     let Machine { env, tasks } = machine;
     // Without `..`: whoever adds a collection has to say here how long it is.
     let Env {
+        import: _,
         members,
         graves: Graves { buried, epitaphs, looked: _ },
         evidence:

@@ -121,7 +121,7 @@ impl Flow for Order {
                 }
             }
             Stage::Waiting | Stage::Paused | Stage::Cancelled => {
-                output += f.signal("go", GO).await?
+                output += f.signal("go", GO).await?;
             }
             Stage::Signalled => {
                 f.signal("go", GO).await?;

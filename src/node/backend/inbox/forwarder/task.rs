@@ -239,7 +239,7 @@ impl State {
                         node.board.fetch(&of, Default::default()).await.map_err(Error::retry)?;
                 }
                 status => {
-                    self.leave(&to.nodes, task, target, status == Some(&Status::Cancelled)).await?
+                    self.leave(&to.nodes, task, target, status == Some(&Status::Cancelled)).await?;
                 }
             }
         }
