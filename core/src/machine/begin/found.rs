@@ -212,6 +212,7 @@ impl Task {
             false => return,
         };
         self.report_stale_resume(env);
+        self.report_fresh_start(env);
         env.begin_spreading();
         self.claim(env, spec, Cause::Boot, purpose);
         self.drop_found(env);

@@ -20,17 +20,10 @@ impl Task {
             return self.drop_found(env);
         };
         let Some(owner) = self.claims.owner() else { return self.drop_found(env) };
-        if owner.run != run && owner.run.number <= run.number {
-            let what = format!(
-                "started afresh while {} was away with the state of an earlier run, which is \
-                 not merged",
-                env.config.me.node
-            );
-            env.tell(Notice::StateLost { name: self.name.clone(), what });
-        }
         // An owner reconciles the branches that it has itself, and a store has the newest state.
         let is_settled = self.mine().is_some() || owner.terms.mode == Mode::External;
         if owner.run != run || owner.phase.is_terminal() || is_settled {
+            self.report_fresh_start(env);
             return self.drop_found(env);
         }
         let has_state = owner.phase == Phase::Running || owner.phase.is_kept();
@@ -40,6 +33,23 @@ impl Task {
         {
             found.compare_at = env.now.at + env.config.timing.silence_floor;
             env.send(&owner.session, Message::FindState { name: self.name.clone(), run });
+        }
+    }
+
+    /// Reports the state on this disk as lost, if the name has got another run in its place.
+    pub(crate) fn report_fresh_start(&self, env: &mut Env) {
+        let Some(run) = self.checkpoint_ahead(env).map(|header| header.run) else { return };
+        if self
+            .claims
+            .iter()
+            .any(|it| it.has_won() && it.run.number <= run.number && it.run.uuid > run.uuid)
+        {
+            let what = format!(
+                "started afresh while {} was away with the state of an earlier run, which is \
+                 not merged",
+                env.config.me.node
+            );
+            env.tell(Notice::StateLost { name: self.name.clone(), what });
         }
     }
 

@@ -1,6 +1,8 @@
 //! The last nodes with data directories drain together, and exchange their final states. Each drain
 //! also records which nodes continue after it (Rule 14).
 
+use std::time::Duration;
+
 use crate::compat::Feature;
 use crate::ids::SessionId;
 use crate::io::Gone;
@@ -11,6 +13,9 @@ use crate::members::Peer;
 use crate::mode::Mode;
 use crate::record::NodeState;
 use crate::restart::{StopRecord, bounded};
+
+/// A drain lasts this long at least, so that an idle node notices peers that were stopped with it.
+const MIN_DRAIN: Duration = Duration::from_millis(100);
 
 impl Machine {
     /// What the data directory should say if the process ended now.
@@ -91,7 +96,12 @@ impl Env {
                 && self.members.is_heard(self.now.at, session)
                 && self.restart.peers.get(session).is_none_or(|it| !it.is_drained)
         };
-        self.drains_jointly() && self.members.iter().any(is_busy)
+        let may_drain =
+            |peer: &Peer| peer.keeps() && has_disk(peer) && peer.supports(Feature::Restarts);
+        let is_early = self.relies_on_disk()
+            && self.drain.as_ref().is_some_and(|drain| drain.lasts(self.now.at) < MIN_DRAIN)
+            && self.members.iter().any(|(_, peer)| may_drain(peer));
+        is_early || (self.drains_jointly() && self.members.iter().any(is_busy))
     }
 }
 
