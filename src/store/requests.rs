@@ -92,6 +92,7 @@ pub enum Change {
         /// How the run ended.
         end: End,
         /// The last state of a failed run, or the last progress and the record of a finished one.
+        /// A state is saved only with `held`.
         checkpoint: Option<Checkpoint>,
         /// The time after which the record may be deleted.
         retention: Duration,

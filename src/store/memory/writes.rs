@@ -70,7 +70,7 @@ impl Tables {
             }
             Change::End { held, end, checkpoint, retention } => {
                 row.may_end(me, *held, end, epochs)?;
-                row.keep(checkpoint.as_ref());
+                row.keep(checkpoint.as_ref().filter(|_| held.is_some()));
                 if *end == End::Cancelled {
                     // Only the holder ends a run with undos. If another node has ended it in gossip, it starts again.
                     if row.undo.is_some() {

@@ -84,6 +84,33 @@ impl Feeder {
         self.read(|control| control.feed(Event::Imported(Box::new(run.claim)))).await
     }
 
+    /// Only a row's holder can save a state. The inner `None` means that the row needs no state from here.
+    async fn claim_row(
+        &self,
+        run: &ImportedRun,
+        state: Option<&Checkpoint>,
+    ) -> Option<Option<Held>> {
+        let offer = state.map(|it| Offer { writer: None, lease: LEASE, seq: it.seq });
+        let revives = run.claim.retried.is_some() && !run.claim.phase.is_terminal();
+        let claim = Claim {
+            work: Work::of(&run.spec),
+            lease: LEASE,
+            over: None,
+            offer,
+            fresh: false,
+            revives,
+        };
+        let (name, run) = (run.claim.name.clone(), run.claim.run.uuid);
+        match self.client.ask(Write { name, run, change: Change::Claim(claim) }).await {
+            Answer::Holds(epoch) | Answer::HoldsFrom(epoch, _) => {
+                Some(Some(Held { lease: LEASE, epoch }))
+            }
+            // That session is importing the run too, or has died and is about to be evicted.
+            Answer::HeldBy(holder) if holder != self.client.session => None,
+            _ => Some(None),
+        }
+    }
+
     async fn import_stopped(
         &self,
         run: &ImportedRun,
@@ -91,7 +118,7 @@ impl Feeder {
         row: Option<Summary>,
     ) -> Option<()> {
         let (name, id) = (&run.claim.name, run.claim.run.uuid);
-        let write = |change| Write { name: name.clone(), run: id, change };
+
         let checkpoint = match &run.latest {
             Some(header) => {
                 let bytes = envelope::encode(header, &state).ok()?.into();
@@ -99,17 +126,9 @@ impl Feeder {
             }
             None => None,
         };
-        let offer = checkpoint.as_ref().map(|it| Offer { writer: None, lease: LEASE, seq: it.seq });
-        let (work, revives) = (Work::of(&run.spec), run.claim.retried.is_some());
-        let claim = Claim { work, lease: LEASE, over: None, offer, fresh: false, revives };
-        match self.client.ask(write(Change::Claim(claim))).await {
-            Answer::Holds(epoch) | Answer::HoldsFrom(epoch, _) => {
-                let held = Held { lease: LEASE, epoch };
-                self.client.ask(write(Change::Keep { held, checkpoint, release: true })).await;
-            }
-            // That session has died, and is about to be evicted.
-            Answer::HeldBy(holder) if holder != self.client.session => return None,
-            _ => {}
+        if let Some(held) = self.claim_row(run, checkpoint.as_ref()).await? {
+            let change = Change::Keep { held, checkpoint, release: true };
+            self.client.ask(Write { name: name.clone(), run: id, change }).await;
         }
         let is_latest_command =
             self.client.import.stage().is_before_switch() && row.is_none_or(|it| it.version == 0);
@@ -173,7 +192,11 @@ impl Feeder {
             let cancel = Action::CancelWithoutUndo { retention };
             self.client.ask(Command::new(name.clone(), id, cancel)).await
         } else {
-            let change = Change::End { held: None, end, checkpoint, retention };
+            let held = match end {
+                End::Failed(_) => self.claim_row(run, checkpoint.as_ref()).await?,
+                _ => None,
+            };
+            let change = Change::End { held, end, checkpoint, retention };
             self.client.ask(Write { name: name.clone(), run: id, change }).await
         };
         if is_dismissed && let Some(row) = self.client.describe(name).await.ok()? {
