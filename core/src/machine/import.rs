@@ -11,7 +11,7 @@ use super::local::Local;
 use super::task::Task;
 use crate::archive::{BUCKETS, Tombstone};
 use crate::branch::Header;
-use crate::claim::{Claim, Phase, Spec, Want};
+use crate::claim::{Claim, Desired, Phase, Spec, Want};
 use crate::ids::{Kind, Name, NodeId};
 use crate::import::ImportStage;
 use crate::io::{Action, Stop};
@@ -65,6 +65,8 @@ pub struct ImportWork {
     pub runs: Vec<ImportedRun>,
     /// The number of tasks that the stage still waits for, including `runs`.
     pub left: usize,
+    /// How many of those this node has to write.
+    pub unwritten: usize,
     /// One of those tasks.
     pub example: Option<Name>,
 }
@@ -140,22 +142,41 @@ impl Task {
         })
     }
 
-    /// Whether a run lacks a node that has its state and could import it.
+    /// Whether the stage waits for a run to get an owner that has its state, and could import it.
     fn is_unsettled(&self, env: &Env) -> bool {
-        let Some(owner) = self.claims.owner() else {
-            return self.found.is_some() || self.end.as_deref().is_some_and(|it| !it.claim.expired);
+        let stage = env.config.import;
+        // A run that is left behind gets its row when it has an owner.
+        let has_time =
+            env.now.at.since(env.import.stage_began) < env.config.timing.silence_floor * 2;
+        let is_awaited = match stage {
+            ImportStage::Claiming => true,
+            // Calls wait in this stage.
+            ImportStage::Copying => has_time,
+            // Only the inboxes and forwarders are left, which have no rows themselves.
+            ImportStage::Finishing => self.spec.as_ref().is_some_and(|it| it.kind.is_internal()),
+            _ => false,
         };
         let is_published = |it: &Claim| it.phase.is_terminal() && !env.is_void(it);
-        match &owner.phase {
-            Phase::Superseded => false,
-            phase if phase.is_terminal() => !owner.expired && !self.claims.iter().any(is_published),
-            _ if env.is_void(owner) || owner.lost => true,
-            // Under traffic, some task is always starting until the calls wait.
-            phase => {
-                env.config.import == ImportStage::Copying
-                    && !(phase.is_kept() || *phase == Phase::Running)
+        let is_stopping = |it: &Desired| it.want != Want::Run && !it.want.is_undo();
+        is_awaited
+            && match self.claims.owner() {
+                None => {
+                    self.found.is_some()
+                        || (has_time && self.end.as_deref().is_some_and(|it| !it.claim.expired))
+                }
+                Some(owner) => match &owner.phase {
+                    Phase::Superseded => false,
+                    phase if phase.is_terminal() => {
+                        has_time && !owner.expired && !self.claims.iter().any(is_published)
+                    }
+                    _ if env.is_void(owner) || owner.lost => true,
+                    // Under traffic, some task is always starting or stopping until the calls wait.
+                    _ if stage == ImportStage::Claiming => false,
+                    // Its row lacks a pause or a cancel until it has stopped.
+                    Phase::Running => self.desired_of(owner.run).is_some_and(is_stopping),
+                    phase => !phase.is_kept(),
+                },
             }
-        }
     }
 
     fn to_import(&self, env: &Env, local: &Local) -> Option<ImportedRun> {
@@ -215,20 +236,16 @@ impl Machine {
     pub fn import_work(&self, most: usize) -> ImportWork {
         let (env, mut work) = (&self.env, ImportWork::default());
         let stage = env.config.import;
-        let awaits_owners = match stage {
-            ImportStage::Claiming => true,
-            // Calls wait in this stage. A run that is left behind gets its row when it has an owner.
-            ImportStage::Copying => {
-                env.now.at.since(env.import.stage_began) < env.config.timing.silence_floor * 2
-            }
-            ImportStage::Finishing => false,
-            ImportStage::Done if env.import.may_lack_rows => false,
+        match stage {
+            ImportStage::Claiming | ImportStage::Copying | ImportStage::Finishing => {}
+            ImportStage::Done if env.import.may_lack_rows => {}
             _ => return work,
-        };
+        }
         for task in self.tasks.iter() {
             let due =
                 task.without_row(env).filter(|it| stage_of(it.phase()) <= stage && !it.draft.lost);
-            if due.is_some() || (awaits_owners && task.is_unsettled(env)) {
+            work.unwritten += usize::from(due.is_some());
+            if due.is_some() || task.is_unsettled(env) {
                 work.left += 1;
                 work.example.get_or_insert_with(|| task.name.clone());
             }
@@ -260,7 +277,8 @@ impl Machine {
         due.retain(|(kind, phase, _)| {
             phases.contains(phase) && env.imports(kind) && !is_left_to_peers(kind)
         });
-        work.left += due.iter().map(|(.., count)| count).sum::<usize>();
+        let count = due.iter().map(|(.., count)| count).sum::<usize>();
+        (work.left, work.unwritten) = (work.left + count, work.unwritten + count);
         if due.iter().any(|(_, phase, _)| *phase != Phase::Cancelled) {
             due.retain(|(_, phase, _)| *phase != Phase::Cancelled);
         }
@@ -308,7 +326,9 @@ impl Machine {
         let peers = self.env.members.iter().filter(|(_, peer)| is_member(peer));
         let peers = Vec::from_iter(peers.map(|(_, peer)| peer.load.import));
         let must_wait = self.env.peers_without_store().next().is_some();
-        self.enter_stage(self.env.config.import.after_joining(&peers, must_wait));
+        if self.env.config.import > ImportStage::NoStore {
+            self.enter_stage(self.env.config.import.after_joining(&peers, must_wait));
+        }
     }
 
     /// The node reports what it has left to do in its stage.
@@ -335,8 +355,9 @@ impl Machine {
         if left + awaited > 0 || env.members.iter().any(|(_, peer)| is_behind(peer)) {
             env.import.complete_since = None;
         // A task may have moved to a peer since that peer's report.
-        } else if now.since(*env.import.complete_since.get_or_insert(now))
-            >= env.config.timing.gossip_interval
+        } else if stage.is_importing()
+            && now.since(*env.import.complete_since.get_or_insert(now))
+                >= env.config.timing.gossip_interval
         {
             self.enter_stage(stage.next());
         }
@@ -358,10 +379,7 @@ impl Machine {
 
     fn enter_stage(&mut self, stage: ImportStage) {
         let env = &mut self.env;
-        let before = std::mem::replace(&mut env.config.import, stage);
-        if before == stage {
-            return;
-        }
+        env.config.import = stage;
         env.import = Import { stage_began: env.now.at, may_lack_rows: true, ..Import::default() };
         env.push(Action::ImportStage(stage));
         if stage == ImportStage::Finishing {

@@ -108,23 +108,21 @@ impl Backend for ImportingBackend {
 
     async fn ended_record(&self, task: &TaskRef) -> Result<Option<Record>, OutputError> {
         self.until_decided().await;
-        let on_nodes = async {
-            match self.nodes.ended_record(task).await? {
-                None => output::ended(task).await.map(|_| None),
-                record => Ok(record),
-            }
-        };
-        if self.import().stage().is_before_switch() {
-            // The wait may last for days, and the run can leave gossip after the switch.
+        let mut views = self.node().board.views();
+        // The wait may last for days, and the run can leave gossip after the switch.
+        while let stage = self.import().stage()
+            && stage.is_before_switch()
+        {
+            let on_nodes = async {
+                match self.nodes.ended_record(task).await? {
+                    None => output::ended(task).await.map(|_| None),
+                    record => Ok(record),
+                }
+            };
             tokio::select! {
                 biased;
-                () = self.import().until(|stage| stage >= ImportStage::Closing) => {}
-                record = on_nodes => return record,
-            }
-            let mut views = self.node().board.views();
-            tokio::select! {
-                biased;
-                () = self.import().until(|stage| !stage.is_before_switch()) => {}
+                () = self.import().until(|now| now != stage) => {}
+                record = on_nodes, if stage < ImportStage::Closing => return record,
                 _ = views.wait_for(|view| view.closed) => return Err(NodeClosed.into()),
             }
         }

@@ -25,7 +25,6 @@ use crate::node::shared::board::Board;
 use crate::node::shared::command::Command;
 use crate::rules::claim::{Claim, Phase, Spec};
 use crate::rules::ids::{Kind, Name, SessionId};
-use crate::rules::import::ImportStage;
 use crate::rules::io::{Cause, Origin};
 use crate::rules::machine::{MachineConfig, Own};
 use crate::rules::mode::Mode;
@@ -201,10 +200,10 @@ impl Control {
 
     /// Whether a drain has to wait for the store. It does without a store that is away, if other nodes have copies.
     fn awaits_store(&self) -> bool {
-        self.external.as_ref().is_some_and(|Stored { client, .. }| {
+        self.external.as_ref().is_some_and(|Stored { client, import, .. }| {
             let is_alone = self.peers.staying(self.machine.members()).next().is_none();
             // The last node's memory may have the only record of the ends that are not imported yet.
-            let has_unimported_ends = is_alone && client.import.stage() == ImportStage::Finishing;
+            let has_unimported_ends = is_alone && import.has_unwritten_runs;
             has_unimported_ends || (!client.is_idle() && (client.trouble().is_none() || is_alone))
         })
     }

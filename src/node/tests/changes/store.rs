@@ -237,6 +237,24 @@ async fn a_forgotten_store_is_reported_and_its_rows_continue_when_it_returns() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_call_on_a_node_that_returns_with_an_old_directory_reaches_the_row() {
+    let store = new_store();
+    let with_store = Setup::disk().with_store(&store);
+    let mut cluster = Cluster::new(&["a", "b"], &Setup::disk()).await;
+    cluster.nodes[0].run::<Order>("order", Stage::Waiting).await.unwrap();
+    cluster.stop(&["b"]).await;
+    cluster.restart(&with_store).await;
+    cluster.until_stage(ImportStage::Done).await;
+    sleep(5 * SECOND).await;
+    // The call comes before the node has joined.
+    let _ = timeout(SECOND / 20, cluster.start(&["b"], &with_store)).await;
+    assert!(!cluster.nodes[1].is_ready());
+    cluster.nodes[1].get::<Order>("order").cancel().await.unwrap();
+    let row = store.describe(&Name::new("order").unwrap()).await.unwrap().unwrap();
+    assert!(matches!(row.status, Status::Cancelled | Status::Cancelling), "{row:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_node_learns_of_its_store_from_its_disk_and_the_row_wins_its_name_back() {
     let (store, recorder) = (new_store(), Recorder::default());
     let without = Setup::disk().with_recorder(&recorder);

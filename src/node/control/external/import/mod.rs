@@ -18,6 +18,7 @@ use crate::rules::ids::Name;
 use crate::rules::import::ImportStage;
 use crate::rules::io::Event;
 use crate::rules::machine::ImportedRun;
+use crate::rules::record::NodeState;
 use crate::rules::time::Time;
 use crate::store::StoreError;
 use crate::store::client::Client;
@@ -31,6 +32,8 @@ const PAUSE: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(1)
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     has_copied_controls: bool,
+    /// Runs are due for their rows, and the ledger already answers for them.
+    pub(super) has_unwritten_runs: bool,
     /// Where the search of the archive continues.
     bucket: Option<u32>,
     /// The number of things that the stage waits for, and when that or the stage last changed.
@@ -129,6 +132,7 @@ impl Control {
             progress.reported = (state.started_without_store.len(), now);
         }
         progress.example = work.example;
+        progress.has_unwritten_runs = work.unwritten > 0 && stage >= ImportStage::Finishing;
         drop(state);
         self.feed(Event::ImportProgress { left: work.left });
         Some((work.runs, lacks_controls))
@@ -138,7 +142,10 @@ impl Control {
     pub(crate) fn enter_import_stage(&mut self, stage: ImportStage) {
         if let Some(stored) = &mut self.external {
             let import = &stored.client.import;
-            if stage.is_importing() || import.stage().is_importing() {
+            if import.stage() != ImportStage::Unknown
+                && stage != ImportStage::Closing
+                && (stage.is_importing() || import.stage().is_importing())
+            {
                 tracing::info!(target: "handover::store", "{}", report::activity(stage));
             }
             stored.import.left = (0, self.clock.boot());
@@ -146,7 +153,9 @@ impl Control {
             if stage == ImportStage::Done {
                 import.state().staying.clear();
             }
-            import.set_stage(stage);
+            // The peers may be further than this node's disk knows, so calls wait until it has joined.
+            let is_unsure = stage.is_importing() && self.machine.state() == NodeState::Joining;
+            import.set_stage(if is_unsure { ImportStage::Closing } else { stage });
             stored.freed.notify_one();
         }
         if stage == ImportStage::Finishing {
