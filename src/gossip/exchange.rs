@@ -18,16 +18,13 @@ use super::declined::Declined;
 use super::digest::Shown;
 
 /// The longest a SYN is waited for.
-const MAX_PATIENCE: Duration = Duration::from_secs(2);
+pub(super) const MAX_PATIENCE: Duration = Duration::from_secs(2);
 
 /// A large answer needs this long to arrive, fragments asked for again included.
 const IN_FLIGHT: Duration = Duration::from_millis(200);
 
 /// Questions without an answer until somebody is told: some twenty seconds.
 const IN_VAIN: u32 = 20;
-
-/// The same for returns from silence, each of which resets that count.
-const RETURNS_IN_VAIN: u32 = 4;
 
 /// How long an idle peer's figures are kept.
 const KEEP: Duration = Duration::from_secs(60);
@@ -63,8 +60,6 @@ pub(super) enum Ask {
 struct Exchange {
     asked: Option<Asked>,
     unanswered: u32,
-    /// How often the peer has come back from silence since its last answer.
-    returns: u32,
     /// Twice the last round trip that was measured, and half as long again for every SYN that was not answered.
     patience: Duration,
     /// The last large answer: to which versions, and when.
@@ -105,13 +100,7 @@ impl Exchanges {
 
     /// A peer that was silent is back: what was under way to it is lost.
     pub(super) fn forget(&mut self, peer: SocketAddr) {
-        let Some(old) = self.peers.remove(&peer) else { return };
-        let new = self.with(peer, old.used);
-        new.returns = old.returns.saturating_add(1);
-        // If answers are lost in both directions, the pauses between SYNs look like silence.
-        if new.returns == RETURNS_IN_VAIN {
-            new.unanswered = IN_VAIN - 1;
-        }
+        self.peers.remove(&peer);
     }
 
     /// The engine starts afresh: nobody answers to it yet.
@@ -123,7 +112,7 @@ impl Exchanges {
     pub(super) fn answered(&mut self, from: SocketAddr, now: Time) {
         let least = self.least;
         let exchange = self.with(from, now);
-        (exchange.unanswered, exchange.returns) = (0, 0);
+        exchange.unanswered = 0;
         if let Some(Asked { at, again: false }) = exchange.asked.take() {
             exchange.patience = (now.since(at) * 2).clamp(least, MAX_PATIENCE.max(least));
         }
@@ -168,7 +157,6 @@ impl Exchanges {
         let exchange = self.peers.entry(peer).or_insert(Exchange {
             asked: None,
             unanswered: 0,
-            returns: 0,
             patience: self.least,
             large: None,
             declined: Arc::default(),

@@ -311,9 +311,14 @@ impl Peers {
 
     /// Where sessions heard lately are reached.
     pub(super) fn reachable(&self, now: Time) -> Vec<SocketAddr> {
+        self.heard_within(now, self.silent_after)
+    }
+
+    /// The same, for another length of silence.
+    pub(super) fn heard_within(&self, now: Time, silence: Duration) -> Vec<SocketAddr> {
         self.sessions
             .iter()
-            .filter(|(_, peer)| now.since(peer.heard) <= self.silent_after)
+            .filter(|(_, peer)| now.since(peer.heard) <= silence)
             .filter_map(|(session, _)| self.reach(session))
             .collect()
     }

@@ -166,8 +166,11 @@ impl Socket for ChannelSocket {
                 return Ok(());
             }
             self.asked = now;
-            // A process that is gone answers nothing either.
-            if ask == Ask::InVain && lock(&self.shared.peers).reachable(now).contains(&to) {
+            // A process that is gone answers nothing either. A live peer's own SYNs may be as rare as ours.
+            let silence = super::exchange::MAX_PATIENCE * 2;
+            if ask == Ask::InVain
+                && lock(&self.shared.peers).heard_within(now, silence).contains(&to)
+            {
                 let _ = self.notes.try_send(Note::Unanswered(to));
             }
         } else if let Some(answered) = &self.processing {
