@@ -29,6 +29,10 @@ pub(crate) struct Import {
     /// What this node has left to do in its stage. `None` until that is reported.
     left: Option<u32>,
     stage_began: Time,
+    /// A peer had switched to the ledger before this stage began, so the cluster does not wait for it.
+    is_late: bool,
+    /// This node has had nothing left in this stage, at least for a moment.
+    was_done: bool,
     /// Since when no node has had anything left in this stage.
     complete_since: Option<Time>,
     /// One of this node's claims may lack a row. Saves a pass over all tasks in the stage `Done`.
@@ -102,6 +106,14 @@ impl Env {
         peers.map(|(session, _)| &session.node)
     }
 
+    fn has_time_for_stage(&self) -> bool {
+        self.now.at.since(self.import.stage_began) < self.config.timing.silence_floor * 2
+    }
+
+    fn has_peer_past(&self, stage: ImportStage) -> bool {
+        self.members.iter().any(|(_, peer)| is_member(peer) && peer.load.import > stage)
+    }
+
     /// The number that this node publishes. It is not 0 before the stage's first report.
     pub(crate) fn import_left(&self) -> u32 {
         if self.config.import.is_importing() { self.import.left.unwrap_or(1) } else { 0 }
@@ -124,8 +136,11 @@ impl Task {
             let last = others.filter(|it| it.run == local.draft.run).max_by_key(|it| it.epoch);
             local.steps.began.is_none() && last.is_some_and(|it| it.terms.mode != Mode::External)
         };
+        let has_written_end =
+            local.steps.began.is_some() && matches!(local.phase(), Phase::Finished | Phase::Failed);
         if (local.phase().is_kept() || local.phase().is_terminal())
             && !local.is_imported
+            && !has_written_end
             && (env.config.import.is_before_switch() || came_without_row())
         {
             local.draft.terms.mode = Mode::Available;
@@ -146,9 +161,9 @@ impl Task {
     fn is_unsettled(&self, env: &Env) -> bool {
         let stage = env.config.import;
         // A run that is left behind gets its row when it has an owner.
-        let has_time =
-            env.now.at.since(env.import.stage_began) < env.config.timing.silence_floor * 2;
+        let has_time = env.has_time_for_stage();
         let is_awaited = match stage {
+            _ if env.import.is_late && stage.is_before_switch() => has_time && self.found.is_some(),
             ImportStage::Claiming => true,
             // Calls wait in this stage.
             ImportStage::Copying => has_time,
@@ -349,16 +364,26 @@ impl Machine {
             _ => 0,
         };
         env.import.left = Some(u32::try_from(left + awaited).unwrap_or(u32::MAX));
+        env.import.was_done |= left + awaited == 0;
         let is_behind = |peer: &Peer| {
             is_member(peer) && stage.waits_for(peer.load.import, peer.load.import_left)
         };
-        if left + awaited > 0 || env.members.iter().any(|(_, peer)| is_behind(peer)) {
-            env.import.complete_since = None;
+        let is_complete =
+            left + awaited == 0 && !env.members.iter().any(|(_, peer)| is_behind(peer));
+        env.import.complete_since = is_complete.then(|| env.import.complete_since.unwrap_or(now));
         // A task may have moved to a peer since that peer's report.
-        } else if stage.is_importing()
-            && now.since(*env.import.complete_since.get_or_insert(now))
-                >= env.config.timing.gossip_interval
-        {
+        let has_lasted = env
+            .import
+            .complete_since
+            .is_some_and(|since| now.since(since) >= env.config.timing.gossip_interval);
+        let advances = match stage {
+            ImportStage::Waiting | ImportStage::Finishing => has_lasted,
+            _ if !stage.is_importing() => false,
+            _ if env.import.is_late => is_complete,
+            // That peer has seen the stage complete. Its new work must not keep this node's calls waiting.
+            _ => has_lasted || (env.import.was_done && env.has_peer_past(stage)),
+        };
+        if advances {
             self.enter_stage(stage.next());
         }
     }
@@ -380,7 +405,9 @@ impl Machine {
     fn enter_stage(&mut self, stage: ImportStage) {
         let env = &mut self.env;
         env.config.import = stage;
-        env.import = Import { stage_began: env.now.at, may_lack_rows: true, ..Import::default() };
+        let is_late = env.has_peer_past(stage.max(ImportStage::Copying));
+        env.import =
+            Import { is_late, stage_began: env.now.at, may_lack_rows: true, ..Import::default() };
         env.push(Action::ImportStage(stage));
         if stage == ImportStage::Finishing {
             // The imported ends can retire now.

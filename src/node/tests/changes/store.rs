@@ -255,6 +255,25 @@ async fn a_call_on_a_node_that_returns_with_an_old_directory_reaches_the_row() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn calls_wait_briefly_on_every_node_while_a_backlog_is_worked_off() {
+    let (store, mut cluster) = (new_store(), Cluster::new(&["a"], &Setup::memory()).await);
+    for number in 0..600 {
+        let how = Enqueue::default().limit("backlog", 8).unwrap();
+        cluster.nodes[0]
+            .enqueue::<Order>(format!("job/{number}"), Stage::Finished, how)
+            .await
+            .unwrap();
+    }
+    cluster.start(&["b", "c", "d"], &Setup::memory().with_store(&store)).await;
+    cluster.stop(&["a"]).await;
+    let switched = timeout(5 * SECOND, cluster.until_stage(ImportStage::Finishing)).await;
+    assert!(switched.is_ok(), "{:?}", cluster.nodes[0].overview().await.unwrap().deploy);
+    let last = store.describe(&Name::new("job/599").unwrap()).await.unwrap().unwrap();
+    assert!(!last.status.is_ended(), "the backlog has outlasted the import");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_node_learns_of_its_store_from_its_disk_and_the_row_wins_its_name_back() {
     let (store, recorder) = (new_store(), Recorder::default());
     let without = Setup::disk().with_recorder(&recorder);

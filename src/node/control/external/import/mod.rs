@@ -114,7 +114,8 @@ impl Control {
                 _ => *phase == Phase::Running && self.runner.is_importing(name),
             };
             if is_awaited && !state.staying.contains(name) {
-                work.left += 1;
+                let queued = self.checkpoints.progress.get(name).filter(|_| name.as_str() == QUEUE);
+                work.left += queued.map_or(1, |(_, progress)| progress.total.max(1) as usize);
                 work.example.get_or_insert_with(|| name.clone());
             }
         }
@@ -125,8 +126,10 @@ impl Control {
             ImportStage::Closing if now.since(progress.left.1) < self.silence_floor => state.calls,
             _ => usize::from(lacks_controls),
         };
-        if progress.left.0 != work.left && stage != ImportStage::Closing {
-            progress.left = (work.left, now);
+        // While calls wait, the whole stage counts as a stall.
+        let do_calls_wait = matches!(stage, ImportStage::Closing | ImportStage::Copying);
+        if std::mem::replace(&mut progress.left.0, work.left) != work.left && !do_calls_wait {
+            progress.left.1 = now;
         }
         if progress.reported.0 != state.started_without_store.len() {
             progress.reported = (state.started_without_store.len(), now);

@@ -79,8 +79,9 @@ impl Control {
             )),
             None => None,
         };
-        let is_stalled =
-            stage.is_importing() && now.since(since) >= STALLED[usize::from(!do_calls_wait)];
+        let is_stalled = stage.is_importing()
+            && stored.client.trouble().is_none()
+            && now.since(since) >= STALLED[usize::from(!do_calls_wait)];
         let stalled = awaited.filter(|_| is_stalled).map(|(awaited, advice)| {
             let waited = span(ms(now.since(since)));
             let text = format!(
