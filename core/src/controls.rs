@@ -129,6 +129,24 @@ impl Controls {
         pauses.chain(rates).collect()
     }
 
+    /// Drops the rates that `newer` has too, and the pauses that it has had since they began.
+    #[doc(hidden)]
+    pub fn drop_known(&mut self, newer: &Self) {
+        let has_ended = |target: Target, pause: &Pause| {
+            newer
+                .ended
+                .iter()
+                .any(|(of, (_, until))| *of == target && *until >= pause.since_unix_ms)
+        };
+        self.paused_kinds.retain(|kind, pause| {
+            !newer.paused_kinds.contains_key(kind) && !has_ended(Target::Kind(kind.clone()), pause)
+        });
+        self.paused_keys.retain(|key, pause| {
+            !newer.paused_keys.contains_key(key) && !has_ended(Target::Key(key.clone()), pause)
+        });
+        self.rates.retain(|key, _| !newer.rates.contains_key(key));
+    }
+
     /// Adds the ended pauses of `other`, and with `whole` also its present pauses and its rates.
     #[doc(hidden)]
     pub fn include(&mut self, other: &Self, whole: bool) {

@@ -20,7 +20,7 @@ pub(crate) struct CurrentControls {
 
 #[derive(Debug, Default)]
 struct Sources {
-    ledger: Controls,
+    stored: Controls,
     nodes: Controls,
     /// Whether the nodes' pauses and rates apply. Their ended pauses always count.
     obeys_nodes: bool,
@@ -45,7 +45,7 @@ impl CurrentControls {
         let (version, controls) = client.controls().await?;
         self.change(|sources| {
             self.version.store(version, Ordering::Relaxed);
-            sources.ledger = controls;
+            sources.stored = controls;
         });
         Ok(())
     }
@@ -58,7 +58,7 @@ impl CurrentControls {
     fn change(&self, change: impl FnOnce(&mut Sources)) {
         let mut sources = self.sources.lock().unwrap_or_else(PoisonError::into_inner);
         change(&mut sources);
-        let mut controls = sources.ledger.clone();
+        let mut controls = sources.stored.clone();
         controls.include(&sources.nodes, sources.obeys_nodes);
         self.controls
             .send_if_modified(|current| std::mem::replace(current, Arc::new(controls)) != *current);

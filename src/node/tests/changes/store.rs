@@ -274,6 +274,21 @@ async fn calls_wait_briefly_on_every_node_while_a_backlog_is_worked_off() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_old_directory_does_not_bring_back_a_pause_that_was_lifted_in_the_store() {
+    let (with_store, key) = (Setup::disk().with_store(&new_store()), Target::key("key").unwrap());
+    let mut cluster = Cluster::new(&["a", "b"], &Setup::disk()).await;
+    cluster.nodes[0].pause_all(key.clone(), "").await.unwrap();
+    cluster.stop(&["a", "b"]).await;
+    for (id, pauses) in [("a", 1), ("b", 0)] {
+        cluster.start(&[id], &with_store).await;
+        cluster.until_stage(ImportStage::Done).await;
+        assert_eq!(cluster.nodes[0].controls().paused_keys.len(), pauses, "{id}");
+        cluster.nodes[0].resume_all(key.clone()).await.unwrap();
+        cluster.stop(&[id]).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_node_learns_of_its_store_from_its_disk_and_the_row_wins_its_name_back() {
     let (store, recorder) = (new_store(), Recorder::default());
     let without = Setup::disk().with_recorder(&recorder);

@@ -70,9 +70,11 @@ impl Feeder {
     }
 
     async fn import_controls(&self) -> Option<Result<(), StoreError>> {
-        let changes = self.read(|control| control.controls.of_nodes().changes()).await?;
+        let mut controls = self.read(|control| control.controls.of_nodes()).await?;
         let copying = async {
-            for change in changes {
+            // This node's disk may be older than another node's import.
+            controls.drop_known(&self.client.controls().await?.1);
+            for change in controls.changes() {
                 self.client.control(&change).await?;
             }
             self.board.controls.refresh(&self.client).await
