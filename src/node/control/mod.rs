@@ -133,6 +133,8 @@ pub(super) struct Control {
 pub(super) struct Shutdown {
     pub(super) drain_budget: Duration,
     pub(super) draining: Option<Draining>,
+    /// The start and the deadline of a drain that moves no tasks yet.
+    unbegun_drain: Option<(Time, Time)>,
     /// Callers that wait until the node has said goodbye.
     goodbye: Vec<oneshot::Sender<Farewell>>,
     ending: Option<Ending>,
@@ -140,7 +142,13 @@ pub(super) struct Shutdown {
 
 impl Shutdown {
     pub(super) const fn new(drain_budget: Duration) -> Self {
-        Self { drain_budget, draining: None, goodbye: Vec::new(), ending: None }
+        Self {
+            drain_budget,
+            draining: None,
+            unbegun_drain: None,
+            goodbye: Vec::new(),
+            ending: None,
+        }
     }
 }
 
@@ -275,6 +283,7 @@ impl Control {
         self.tell_conflicts(now);
         self.keep_history(now);
         self.show_drain(now);
+        self.begin_drain(false);
         if self.shutdown.draining.as_mut().is_some_and(|draining| draining.is_overdue(now)) {
             tracing::warn!(target: "handover::drain", "the drain budget is spent: running steps are dropped, and the remaining tasks are released");
             self.feed(Event::DrainNow);

@@ -254,10 +254,23 @@ impl Control {
         self.shutdown.draining = Some(draining);
         self.record(None, Happened::Draining { tasks: holding });
         tracing::info!(target: "handover::drain", session = %self.me, tasks = holding, ?budget, "draining");
+        self.shutdown.unbegun_drain = Some((now, deadline));
+        self.begin_drain(false);
+        self.show_state(self.machine.state());
+    }
+
+    /// Begins to hand the tasks over, unless that has begun, or is to wait for an import.
+    pub(super) fn begin_drain(&mut self, at_once: bool) {
+        let Some((asked, deadline)) = self.shutdown.unbegun_drain else { return };
+        let waited = self.clock.boot().since(asked);
+        let has_time = waited < deadline.since(asked) / 2 && !self.runtime.is_lost;
+        if !at_once && has_time && self.import_precedes_drain(waited) {
+            return;
+        }
+        self.shutdown.unbegun_drain = None;
         self.runner.draining(Some(deadline));
         self.mark_waiting(usize::MAX);
         self.feed(Event::Drain { deadline });
-        self.show_state(self.machine.state());
     }
 
     /// No task can run here any more: they are handed over as they stand, and nothing new may land.
@@ -271,6 +284,7 @@ impl Control {
     }
 
     fn hurry(&mut self, signal: Option<Signal>) {
+        self.begin_drain(true);
         let now = self.clock.boot();
         if self.shutdown.draining.as_mut().is_some_and(|draining| draining.hurry(now, signal)) {
             tracing::warn!(target: "handover::drain", "the drain is hurried: running steps are dropped, and the last checkpoints are handed over");
@@ -280,6 +294,7 @@ impl Control {
 
     /// Reports the drain as it stands, if it has not been yet.
     pub(crate) fn finish_drain(&mut self, abort: Option<Signal>) {
+        self.begin_drain(true);
         let Some(draining) = self.shutdown.draining.as_mut().filter(|drain| !drain.is_over())
         else {
             return;

@@ -289,6 +289,16 @@ async fn an_old_directory_does_not_bring_back_a_pause_that_was_lifted_in_the_sto
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn nodes_without_disks_finish_their_import_before_they_all_stop() {
+    let (store, mut cluster) = (new_store(), Cluster::with_workload(&Setup::memory()).await);
+    let with_store = Setup::memory().with_store(&store);
+    cluster.replace(&["d", "e", "f"], &with_store).await;
+    cluster.restart(&with_store).await;
+    cluster.assert_all_continue().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_node_learns_of_its_store_from_its_disk_and_the_row_wins_its_name_back() {
     let (store, recorder) = (new_store(), Recorder::default());
     let without = Setup::disk().with_recorder(&recorder);

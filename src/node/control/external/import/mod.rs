@@ -143,6 +143,23 @@ impl Control {
         Some((work.runs, lacks_controls))
     }
 
+    /// Whether a drain should first let the import finish. Without a disk, the last nodes would
+    /// otherwise take the tasks with them.
+    pub(crate) fn import_precedes_drain(&self, waited: Duration) -> bool {
+        let config = self.machine.config();
+        // Such a peer may have got its own stop signal at the same time.
+        let is_blocked = || {
+            waited >= config.timing.gossip_interval
+                && config.import == ImportStage::Waiting
+                && self
+                    .machine
+                    .members()
+                    .iter()
+                    .any(|(_, it)| it.keeps() && it.load.import == ImportStage::NoStore)
+        };
+        config.import.is_importing() && !config.durable && !is_blocked()
+    }
+
     /// Passes the machine's stage on to the calls, the tasks and the disk.
     pub(crate) fn enter_import_stage(&mut self, stage: ImportStage) {
         if let Some(stored) = &mut self.external {
