@@ -322,7 +322,8 @@ impl Control {
         let stored = stored.filter(|name| !self.checkpoints.unrecorded.contains(name)).collect();
         let entries = self.board.registry.in_gossip("").into_iter();
         let has = |entry: &Entry| {
-            let is_free = matches!(entry.state, TaskState::Stored | TaskState::Released);
+            // A peer that has released a task after this node reports that task itself.
+            let is_free = entry.state == TaskState::Stored;
             entry.session != self.me && !is_free && !self.machine.is_gone(&entry.session)
         };
         let elsewhere = entries.filter(has).map(|e| (e.name, e.state == TaskState::Parked));
