@@ -54,7 +54,12 @@ impl dyn Backend {
             if Instant::now() >= unknown_at {
                 return Err(match task.node.registry().get(&task.name) {
                     Some(entry) if !task.means(entry.run.uuid) => HandleError::Superseded.into(),
-                    _ => HandleError::Unknown.into(),
+                    _ => task
+                        .node
+                        .restart_wait()
+                        .await
+                        .map_or(HandleError::Unknown, HandleError::Refused)
+                        .into(),
                 });
             }
             sleep(RETRY).await;
