@@ -310,6 +310,7 @@ impl Peers {
     }
 
     /// Where sessions heard lately are reached.
+    #[cfg(test)]
     pub(super) fn reachable(&self, now: Time) -> Vec<SocketAddr> {
         self.heard_within(now, self.silent_after)
     }

@@ -2,10 +2,41 @@
 //! It sends each call to the nodes' records or to the ledger, whichever answers for the tasks.
 
 use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
 
-use tokio::time::{sleep, timeout, timeout_at};
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use uuid::Uuid;
 
-use super::*;
+use super::ledger::LedgerBackend;
+use super::messages::Wake;
+use super::queue::QueueBackend;
+use super::retry::{Failure, Found};
+use super::starts::NewRun;
+use super::task::TaskRef;
+use super::{AsBackend, Backend, Committed, Sampled, output};
+use crate::inspect::bulk::Pass;
+use crate::inspect::{BulkCommand, BulkProgress, TaskInfo, Trouble};
+use crate::node::shared::error::{
+    ControlError, HandleError, NodeClosed, OutputError, RunError, SignalError,
+};
+use crate::node::shared::local::LocalNode;
+use crate::node::shared::unlinked::Unlinked;
+use crate::registry::Entry;
+use crate::rules::branch::Header;
+use crate::rules::claim::{Spec, Want};
+use crate::rules::controls::ControlChange;
+use crate::rules::ids::{Kind, Name};
+use crate::rules::import::ImportStage;
+use crate::rules::inbox::StoredSignal;
+use crate::rules::rates::{Permits, Rate};
+use crate::rules::timeline::{CommandLog, FlowRecord};
+use crate::store::{ActiveRuns, Count, Enqueue, Filter, Listing, Record, Summary};
+use crate::task::Cx;
+use crate::task::codec::Limits;
 
 use crate::store::StoreError;
 use crate::store::client::import::{Import, NodesCall};
