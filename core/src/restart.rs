@@ -11,7 +11,7 @@ use uuid::Uuid;
 use crate::ids::{Kind, NodeId};
 use crate::limits;
 
-/// What a data directory records about the order in which the nodes stopped.
+/// A data directory's record of the order in which the nodes stopped.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StopRecord {
@@ -41,7 +41,7 @@ impl StopRecord {
     }
 }
 
-/// What a node tells its peers about its last stop, and about its drain.
+/// A node's report to its peers about its last stop and its drain.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RestartStatus {

@@ -48,7 +48,7 @@ pub struct MachineConfig {
     pub seeds: bool,
     /// The sessions the data directory remembers.
     pub members: Vec<SessionId>,
-    /// What the data directory records about the last stop.
+    /// The data directory's record of the last stop.
     pub last_stop: StopRecord,
     /// What the data directory holds.
     pub boot: Vec<StoredRun>,

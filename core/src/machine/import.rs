@@ -26,7 +26,7 @@ const BUCKETS_AT_ONCE: u32 = 512;
 /// This node's part of an import, beside [`MachineConfig::import`](super::MachineConfig::import).
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Import {
-    /// What this node has left to do in its stage. `None` until that is reported.
+    /// The work that this node has left in its stage. `None` until that is reported.
     left: Option<u32>,
     stage_began: Time,
     /// A peer had switched to the ledger before this stage began, so the cluster does not wait for it.

@@ -18,7 +18,7 @@ use crate::restart::{StopRecord, bounded};
 const MIN_DRAIN: Duration = Duration::from_millis(100);
 
 impl Machine {
-    /// What the data directory should say if the process ended now.
+    /// The data directory's record if the process ended now.
     pub fn stop_record(&self) -> StopRecord {
         let env = &self.env;
         let mut record = env.restart.own.record.clone();
@@ -116,7 +116,7 @@ impl Task {
         })
     }
 
-    /// Those of them that lack the newest state.
+    /// The ones among them that lack the newest state.
     pub(crate) fn lacking_final_state(&self, env: &Env, local: &Local) -> Vec<SessionId> {
         let mut replicas = self.draining_replicas(env);
         let newest = self.newest_here(local);

@@ -1,4 +1,4 @@
-//! What the first screen says about an import, and about a store that a node lacks.
+//! The first screen's lines about an import, and about a store that a node lacks.
 
 use std::time::Duration;
 
