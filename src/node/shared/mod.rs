@@ -44,10 +44,9 @@ pub(crate) fn inbox_of(run: Uuid) -> Result<Name, InvalidName> {
     Name::new(format!("{INBOX}/{run}"))
 }
 
-/// All ids in the output of an inbox.
+/// The ids in the output of an inbox: the read ones, then [`UNREAD`] and the others, if there are any.
 pub(crate) fn signal_ids(output: &[u8]) -> Vec<i64> {
-    let ids: Vec<i64> = crate::msgpack::decode(output).unwrap_or_default();
-    ids.into_iter().filter(|id| *id != UNREAD).collect()
+    crate::msgpack::decode(output).unwrap_or_default()
 }
 
 /// Whether the library has registered a kind by itself, on a node in this stage of an import.

@@ -299,6 +299,21 @@ async fn nodes_without_disks_finish_their_import_before_they_all_stop() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_signal_that_an_ended_run_has_not_read_can_start_the_next_run_in_the_store() {
+    const NOTE: crate::tasks::Signal<u32> = crate::tasks::Signal::new("note");
+    let (store, mut cluster) = (new_store(), Cluster::new(&["a"], &Setup::memory()).await);
+    let first = cluster.nodes[0].run::<Order>("order", Stage::Finished).await.unwrap();
+    first.signal(NOTE, 1).key("unread").await.unwrap();
+    first.output().await.unwrap();
+    cluster.replace(&["b"], &Setup::memory().with_store(&store)).await;
+    cluster.until_stage(ImportStage::Done).await;
+    let task = cluster.nodes[0].get::<Order>("order");
+    task.signal(NOTE, 1).key("unread").or_follow_up(Stage::Waiting).await.unwrap();
+    let row = store.describe(&Name::new("order").unwrap()).await.unwrap().unwrap();
+    assert!(!row.status.is_ended(), "{row:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_node_learns_of_its_store_from_its_disk_and_the_row_wins_its_name_back() {
     let (store, recorder) = (new_store(), Recorder::default());
     let without = Setup::disk().with_recorder(&recorder);

@@ -10,7 +10,7 @@ use crate::error::one_line;
 use crate::node::control::external::feeder::Feeder;
 use crate::node::control::external::retention;
 use crate::node::control::pending::{Pending, Whom};
-use crate::node::shared::{inbox_of, signal_ids};
+use crate::node::shared::{UNREAD, inbox_of, signal_ids};
 use crate::node::wire;
 use crate::registry::TaskState;
 use crate::rules::archive::Failure;
@@ -178,7 +178,9 @@ impl Feeder {
         let inbox = self.board.registry.get(&inbox_of(id).ok()?);
         if let Some(inbox) = inbox.filter(|it| it.state == TaskState::Finished && !it.expired) {
             let ids = self.output(&inbox).await.map(|it| signal_ids(&it)).unwrap_or_default();
-            self.client.import_signal_keys(name, id, &ids).await;
+            // A forwarder may still take an unread signal to the next run, and the row must accept it.
+            let read = ids.split(|id| *id == UNREAD).next().unwrap_or_default();
+            self.client.import_signal_keys(name, id, read).await;
         }
         let (end, checkpoint) = match phase {
             Phase::Finished => {
