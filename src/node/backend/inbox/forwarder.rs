@@ -52,6 +52,7 @@ pub(in crate::node::backend) async fn forward(
     let letter = Letter::new(signal.clone(), next, cancelled);
     let (name, mut pause) = (forwarder_of(&task).map_err(RunError::from)?, RESEND[0]);
     let forwarder = TaskRef::named(node, name.clone()).of_kind(FORWARDER);
+    let mut may_have_arrived = false;
     loop {
         let state = forwarder.state();
         if state.is_none_or(TaskState::is_ended) {
@@ -66,10 +67,13 @@ pub(in crate::node::backend) async fn forward(
             let spec = backend.spec(NewRun::of::<Forwarder>(name.as_str(), &args))?;
             match node.place(spec, state.is_some()).await {
                 Ok(_) | Err(RunError::NotUp(_) | RunError::Superseded) => {}
+                Err(_) if may_have_arrived => return Err(SignalError::TimedOut),
                 Err(error) => return Err(SignalError::Inbox(error)),
             }
         }
-        if let Ok(Some(is_stored)) = node.board.ask_task(&name, letter.clone(), PATIENCE).await {
+        let answer = node.board.ask_task(&name, letter.clone(), PATIENCE).await;
+        may_have_arrived |= answer.is_err();
+        if let Ok(Some(is_stored)) = answer {
             return if is_stored { Ok(()) } else { Err(SignalError::Full) };
         }
         node.ping().await?;

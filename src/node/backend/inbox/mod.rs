@@ -75,6 +75,7 @@ async fn post(
     }
     let (name, mut pause) = (inbox_of(run).map_err(RunError::from)?, RESEND[0]);
     let inbox = TaskRef::named(node, name.clone()).of_kind(INBOX);
+    let mut may_have_arrived = false;
     loop {
         match inbox.state() {
             Some(TaskState::Finished) if has_ended || has_finished(node, task, run) => {
@@ -92,6 +93,7 @@ async fn post(
                 spec.run.uuid = run;
                 match node.place(spec, true).await {
                     Ok(_) | Err(RunError::NotUp(_) | RunError::Superseded) => {}
+                    Err(_) if may_have_arrived => return Err(SignalError::TimedOut),
                     Err(error) => return Err(SignalError::Inbox(error)),
                 }
             }
@@ -101,7 +103,8 @@ async fn post(
             match node.board.ask_inbox(run, request(signal.clone()), PATIENCE).await {
                 Ok(Some(InboxReply { is_full: true, .. })) => return Err(SignalError::Full),
                 Ok(Some(_)) => return Ok(()),
-                Ok(None) | Err(_) => {}
+                Ok(None) => {}
+                Err(_) => may_have_arrived = true,
             }
         }
         node.ping().await?;
