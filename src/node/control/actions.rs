@@ -190,7 +190,9 @@ impl Control {
             Action::Unarchived { names } => self.board.registry.unarchived(names),
             Action::Found { name, run, best } => {
                 let epoch = best.as_ref().map(|header| header.position.epoch);
-                let found = Entry::found(&self.me, &self.revision, name, run, epoch);
+                let in_store = self.may_have_row(&name, run);
+                let found =
+                    Entry { in_store, ..Entry::found(&self.me, &self.revision, name, run, epoch) };
                 self.board.registry.found(found);
                 if let Some(header) = best {
                     self.note_progress(&header);

@@ -31,7 +31,9 @@ impl LedgerBackend {
         task: &TaskRef,
         want: Want,
     ) -> Result<(), HandleError> {
-        if task.active().is_some_and(|entry| !entry.in_store)
+        // A run may have a row although its claim does not say so yet, and gossip would lose against that row.
+        let may_lack_row = || !task.node.kinds.are_all_external(task.node.mode);
+        if task.active().is_some_and(|entry| !entry.in_store && may_lack_row())
             || self.resumes_undo(task, want).await?
         {
             return command_in_gossip(task, want).await;

@@ -156,6 +156,16 @@ impl Control {
         })
     }
 
+    /// Whether commands for a run that was found on a disk belong in the ledger.
+    pub(super) fn may_have_row(&self, name: &Name, run: crate::rules::ids::RunId) -> bool {
+        let config = self.machine.config();
+        config.has_ledger
+            && self
+                .machine
+                .kind_of(name, run)
+                .is_some_and(|it| config.mode_of(it) == Mode::External)
+    }
+
     /// A task has given up its slot, so the feeder may take more work.
     pub(super) fn tell_feeder_of_slot(&self) {
         self.external.iter().for_each(|stored| stored.freed.notify_one());

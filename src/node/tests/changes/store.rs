@@ -314,6 +314,20 @@ async fn a_signal_that_an_ended_run_has_not_read_can_start_the_next_run_in_the_s
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_command_reaches_the_row_of_a_run_that_is_still_on_the_disk() {
+    let store = new_store();
+    let with_store = Setup::disk().with_store(&store);
+    let mut cluster = Cluster::new(&["a"], &with_store).await;
+    cluster.nodes[0].run::<Order>("order", Stage::Running).await.unwrap();
+    cluster.stop(&["a"]).await;
+    let _ = timeout(SECOND / 20, cluster.start(&["a"], &with_store)).await;
+    let name = Name::new("order").unwrap();
+    assert_eq!(cluster.nodes[0].local().registry().get(&name).unwrap().state, TaskState::Stored);
+    cluster.nodes[0].get::<Order>("order").pause().await.unwrap();
+    assert_eq!(store.describe(&name).await.unwrap().unwrap().status, Status::Paused);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_node_learns_of_its_store_from_its_disk_and_the_row_wins_its_name_back() {
     let (store, recorder) = (new_store(), Recorder::default());
     let without = Setup::disk().with_recorder(&recorder);
