@@ -57,6 +57,8 @@ const COMMANDS: usize = 1024;
 const EVENTS: usize = 4096;
 /// How often a free port is looked for: another process can take it between its two sockets.
 const PORT_ATTEMPTS: usize = 16;
+/// How long the calls of a node with a ledger wait for it to learn whether its peers have the store.
+const JOINS_WITHIN: Duration = Duration::from_secs(5);
 
 /// What a started control loop tells its node.
 struct Up {
@@ -93,7 +95,7 @@ async fn start_unboxed(mut config: Config) -> Result<Node, StartError> {
             settings.kinds.register_for_import(Keeper)?;
         }
     }
-    let joins_within = if settings.seeds.any() { config.timing.solo_after } else { Duration::ZERO };
+    let joins_within = if settings.seeds.any() { JOINS_WITHIN } else { Duration::ZERO };
     let kinds = Arc::new(std::mem::take(&mut settings.kinds));
     let board = Arc::new(Board::new(settings.event_backlog));
     let (commands, queue) = mpsc::channel(COMMANDS);

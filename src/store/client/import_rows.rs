@@ -62,7 +62,9 @@ impl Client {
         let stage = self.import.stage();
         if row.run > run {
             // Enqueued in SQL during the deploy. With the run's row, that call would have joined the run.
-            let is_queued = row.session.is_none() && row.status.state() == Some(State::Waiting);
+            // An earlier attempt may have cancelled it already.
+            let is_queued = row.session.is_none()
+                && matches!(row.status.state(), Some(State::Waiting | State::Cancelled));
             return is_queued && stage.is_before_switch() && !is_placeholder(row);
         }
         // This import has made the row, and gossip has ended its run since.

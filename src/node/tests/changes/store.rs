@@ -328,6 +328,33 @@ async fn a_command_reaches_the_row_of_a_run_that_is_still_on_the_disk() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_running_task_replaces_a_later_row_that_has_never_started() {
+    let (store, mut cluster) = (new_store(), Cluster::new(&["a"], &Setup::memory()).await);
+    let with_store = Setup::memory().with_store(&store);
+    // A program that reaches only the store enqueues the same names.
+    let mut other =
+        Cluster::new(&["other"], &Setup { has_kind: false, ..with_store.clone() }).await;
+    let mut runs = Vec::new();
+    for name in ["queued", "cancelled"].map(|name| Name::new(name).unwrap()) {
+        cluster.nodes[0].run::<Order>(name.as_str(), Stage::Running).await.unwrap();
+        sleep(SECOND).await;
+        other.nodes[0]
+            .enqueue::<Order>(name.as_str(), Stage::Finished, Enqueue::default())
+            .await
+            .unwrap();
+        runs.push(cluster.nodes[0].local().registry().get(&name).unwrap());
+    }
+    other.nodes[0].get::<Order>("cancelled").cancel().await.unwrap();
+    other.stop(&["other"]).await;
+    cluster.replace(&["b"], &with_store).await;
+    cluster.until_stage(ImportStage::Done).await;
+    for Entry { name, run, .. } in runs {
+        let row = store.describe(&name).await.unwrap().unwrap();
+        assert_eq!((row.run, row.status), (run.uuid, Status::Active), "{name}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_node_learns_of_its_store_from_its_disk_and_the_row_wins_its_name_back() {
     let (store, recorder) = (new_store(), Recorder::default());
     let without = Setup::disk().with_recorder(&recorder);
