@@ -318,7 +318,8 @@ pub(crate) trait Backend: AsBackend + Send + Sync + 'static {
 
     /// Fails if a command by filter cannot be given now.
     async fn check_bulk(&self, _command: BulkCommand) -> Result<(), RunError> {
-        Ok(())
+        // An absent node may have tasks that match the filter.
+        self.node().restart_wait().await.map_or(Ok(()), |why| Err(RunError::Refused(why)))
     }
 
     /// Whether [`Self::command_all`] reaches every task that [has a row](Self::has_row): also one that a

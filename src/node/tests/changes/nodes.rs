@@ -98,3 +98,15 @@ async fn three_nodes_become_one_and_return_with_their_old_disks() {
     cluster.stop(&["a"]).await;
     cluster.assert_all_continue().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_command_by_filter_is_refused_until_the_node_that_stopped_last_returns() {
+    let mut cluster = Cluster::new(&["a", "b"], &Setup::disk()).await;
+    cluster.stop(&["a"]).await;
+    cluster.nodes[0].run::<Asked>("job", ()).await.unwrap();
+    cluster.stop(&["b"]).await;
+    cluster.start(&["a"], &Setup::disk()).await;
+    let (all, cancel) = (crate::inspect::TaskQuery::default(), crate::inspect::BulkCommand::Cancel);
+    let refused = cluster.nodes[0].bulk(cancel, &all).await.unwrap_err();
+    assert!(refused.to_string().contains("waits for b"), "{refused}");
+}
