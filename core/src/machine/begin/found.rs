@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::branch::{Branches, Header, Position};
+use crate::branch::{Ancestor, Branches, Header, Position, higher};
 use crate::claim::{Claim, Phase, Spec};
 use crate::ids::{NodeId, RunId, SessionId};
 use crate::io::{Action, Cause};
@@ -27,6 +27,8 @@ pub(crate) struct Found {
     pub best: Option<Position>,
     /// When to ask the run's owner whether its state contains that checkpoint.
     pub compare_at: Time,
+    /// The newest checkpoint that a planned stop has left on any disk. Older ones may lack confirmed work (Rule 20).
+    pub floor: Option<Ancestor>,
     place: Place,
     /// The peers that have a run of the name on their disks, each with its best checkpoint.
     finders: BTreeMap<SessionId, (RunId, Option<Position>)>,
@@ -117,7 +119,22 @@ impl Task {
         if let Some(found) = &mut self.found {
             found.best = best.as_ref().map(|header| header.position);
         }
+        // A node that ran alone had no replicas either.
+        if env.config.last_stop.is_planned || env.boot.missing().next().is_none() {
+            self.raise_found_floor(env, best.as_slice());
+        }
         env.push(Action::Found { name: self.name.clone(), run, best });
+    }
+
+    /// Keeps a found run from resuming below the newest of these checkpoints.
+    pub(crate) fn raise_found_floor(&mut self, env: &Env, headers: &[Header]) {
+        let needs_disks = self.was_found_without_store(env);
+        let Some(found) = self.found.as_deref_mut().filter(|_| needs_disks) else { return };
+        // After a rollback, `resume` may go back to a version that this build reads (Rule 31).
+        let counts =
+            |it: &&Header| it.run == found.spec.run && env.reads(&it.kind, it.state_version);
+        let points = headers.iter().filter(counts).map(|it| Some(it.point()));
+        found.floor = points.fold(found.floor.take(), higher);
     }
 
     /// A peer has a run on its disk. This node claims the run if the peer does not.
@@ -154,6 +171,13 @@ impl Task {
         env.agenda.dirty.insert(self.name.clone());
         if let Some(found) = self.found.as_mut().filter(|_| env.members.get(from).is_some()) {
             found.finders.insert(from.clone(), (run, best));
+            // The peer's return ends the wait for it, and it may crash before it has claimed the run.
+            if !env.config.last_stop.successors.is_empty()
+                && run == found.spec.run
+                && best > found.best
+            {
+                env.send(from, Message::FindState { name: self.name.clone(), run });
+            }
         }
     }
 
@@ -164,7 +188,8 @@ impl Task {
         }
         let finders = self.found.take().map(|older| older.finders).unwrap_or_default();
         let (spec, compare_at) = (spec.clone(), Time::ZERO);
-        self.found = Some(Box::new(Found { spec, best: None, compare_at, place, finders }));
+        self.found =
+            Some(Box::new(Found { spec, best: None, compare_at, floor: None, place, finders }));
         env.agenda.found.insert(self.name.clone());
         true
     }

@@ -92,6 +92,7 @@ impl Task {
         run: RunId,
         headers: Vec<Header>,
     ) {
+        self.raise_found_floor(env, &headers);
         self.compare_found(env, from, run, &headers);
         let Some(local) = &mut self.local else { return };
         if local.draft.run != run {

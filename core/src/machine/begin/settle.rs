@@ -181,7 +181,8 @@ impl Task {
             let replicas = found.map(|found| found.holders(run)).unwrap_or_default();
             let checkpointed =
                 on_disk.is_some_and(|found| held || found.is_damaged()) || !replicas.is_empty();
-            return Prior { checkpointed, replicas, ..Prior::default() };
+            let floor = on_disk.and_then(|found| found.floor.clone());
+            return Prior { checkpointed, replicas, floor, ..Prior::default() };
         };
         // Claims of one run can differ in what they know of its state: take the safest of all.
         let same = || self.claims.iter().filter(|claim| claim.run == top.run);

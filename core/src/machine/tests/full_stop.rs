@@ -61,11 +61,13 @@ impl Cluster {
         self.world.run_for(S * 2);
     }
 
+    fn boot(&mut self, at: usize) {
+        let (old, setup) = (&self.nodes[at], Setup { seeds: false, ..self.setup.clone() });
+        self.nodes[at] = self.world.boot(old.node.as_str(), setup, self.world.disk_of(old));
+    }
+
     fn start(&mut self, which: &[usize]) {
-        for at in which {
-            let (old, setup) = (&self.nodes[*at], Setup { seeds: false, ..self.setup.clone() });
-            self.nodes[*at] = self.world.boot(old.node.as_str(), setup, self.world.disk_of(old));
-        }
+        which.iter().for_each(|at| self.boot(*at));
         let is_up =
             |w: &World, at: usize| w.nodes[&self.nodes[at]].machine.state() == NodeState::Up;
         self.world.run_until(S * 90, "up", |w| which.iter().all(|at| is_up(w, *at)));
@@ -266,5 +268,30 @@ fn tasks_are_spread_over_the_nodes_that_return() {
         let counts: Vec<_> = it.nodes.iter().map(count).collect();
         assert!(counts.iter().all(|count| (4..=8).contains(count)), "{counts:?}");
         tasks.iter().for_each(|task| it.assert_no_step_repeats(task));
+    }
+}
+
+#[test]
+fn crash_of_the_last_node_just_after_its_return_loses_nothing() {
+    let has_ended_wait = |it: &Cluster| it.awaited(0).is_empty() && it.awaited(1).is_empty();
+    let has_resumed = |it: &Cluster| !it.world.running("a").is_empty();
+    for crashes_when in [has_ended_wait, has_resumed] {
+        for absence in [MS * 100, S * 60] {
+            let mut it = Cluster::stopped_in_turn(durable());
+            it.start(&[0, 1]);
+            let reached = it.world.since("a", Time::ZERO).last().unwrap().to_seq;
+            it.boot(2);
+            while !crashes_when(&it) {
+                assert!(it.world.now < it.stopped + S * 120);
+                it.world.run_for(MS);
+            }
+            it.world.crash(&it.nodes[2]);
+            it.world.run_for(absence);
+            it.start(&[2]);
+            assert_eq!(it.world.running("a").len(), 1);
+            for stretch in it.world.since("a", it.stopped) {
+                assert!(stretch.from_seq >= reached, "{stretch:?} is before {reached}");
+            }
+        }
     }
 }
