@@ -334,15 +334,18 @@ async fn start(site: &Arc<Site>, life: &Life, address: Ipv4Addr) -> Result<Node,
         (_, Fields::Renamed) => node.task(Reshaped::<Renamed>::new(count)),
         (_, Fields::Aliased) => node.task(Reshaped::<Aliased>::new(count)),
     };
+    let is_before_store =
+        Duration::from_nanos(site.fabric.now()).as_secs() < site.database.wire().added_s;
+    let mode = if is_before_store { Mode::Available } else { site.mode };
     let node = match &site.workload {
-        Some(workload) => workload.equip(node, life),
+        Some(workload) => workload.equip(node, life, mode),
         None => node,
     };
     let node = match site.disks.as_ref().filter(|_| !site.layout.diskless.contains(&life.host)) {
         Some(disks) => node.data_dir(disks.join(&life.host)),
         None => node,
     };
-    let node = match site.mode {
+    let node = match mode {
         Mode::External => node
             .store(Connection { database: site.database.clone(), host: life.host.clone() })
             .store_grace(Duration::from_secs(site.database.wire().grace_s)),
@@ -354,7 +357,7 @@ async fn start(site: &Arc<Site>, life: &Life, address: Ipv4Addr) -> Result<Node,
         .keyring(Keyring::new(first, keys.collect()))
         .revision(setup.revision.as_deref().unwrap_or("simulated"))
         .timing(setup.timing.unwrap_or_default().changing(site.timing.clone()))
-        .mode(site.mode)
+        .mode(mode)
         .voters(site.voters.clone())
         .replicas(site.replicas)
         .zone(site.layout.zone_of(&life.host))

@@ -330,6 +330,10 @@ impl Scenario {
             self.mode == Mode::External || !self.faults.iter().any(of_store),
             "mode: only in `external` is there a store that can fail"
         );
+        ensure!(
+            self.mode == Mode::External || self.store.added_s == 0,
+            "store.added_s: set the mode to `external`"
+        );
         ensure!(self.voters <= self.nodes as usize, "voters: some of the nodes");
         ensure!(
             self.mode != Mode::Quorum || self.voters > 0,

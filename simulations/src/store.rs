@@ -40,11 +40,13 @@ pub(crate) struct Wire {
     pub(crate) grace_s: u64,
     /// The store keeps an ended run for this many seconds at most. The nodes ask for an hour or more.
     pub(crate) retention_s: Option<u64>,
+    /// A process that starts before this second has no store, and runs in the mode `available`.
+    pub(crate) added_s: u64,
 }
 
 impl Default for Wire {
     fn default() -> Self {
-        Self { delay_ms: 5, lost_percent: 0, grace_s: 60, retention_s: None }
+        Self { delay_ms: 5, lost_percent: 0, grace_s: 60, retention_s: None, added_s: 0 }
     }
 }
 

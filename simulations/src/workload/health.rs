@@ -16,7 +16,7 @@ const RECOVERY: Nanos = 20 * SECOND;
 pub(super) struct Health {
     /// Since when all nodes are ready and no fault is in effect. Rules about time apply only then.
     pub(super) calm_since: Option<Nanos>,
-    /// No fault is in effect, other than drains.
+    /// No fault is in effect, other than drains that leave some node running.
     pub(super) is_clean: bool,
     /// Nodes may take each other for dead, so tasks and the queue may have two copies.
     pub(super) is_partitioned: bool,
@@ -26,15 +26,24 @@ pub(super) struct Health {
     pub(super) store_forgets: bool,
     /// The store does not answer one node, or any.
     pub(super) is_store_away: bool,
+    /// All nodes have drained, and not all are back.
+    is_stopped: bool,
+    /// The last time at which that was so.
+    stopped_at: Option<Nanos>,
 }
 
 impl Health {
-    pub(super) fn update(&mut self, now: Nanos, timeline: &Timeline, all_ready: bool) {
+    pub(super) fn update(&mut self, now: Nanos, timeline: &Timeline, ready: usize, nodes: usize) {
+        let all_ready = ready == nodes;
         let in_effect = |fault: &&Happening| recovered(fault).is_none_or(|at| now < at);
         let faults: Vec<&Happening> = timeline.happenings.iter().filter(in_effect).collect();
         let is_calm = all_ready && faults.is_empty();
         self.calm_since = is_calm.then(|| self.calm_since.unwrap_or(now));
-        self.is_clean = faults.iter().all(|fault| fault.kind == FaultKind::Drain);
+        let drains = faults.iter().any(|fault| fault.kind == FaultKind::Drain);
+        self.is_stopped = !all_ready && (self.is_stopped || (drains && ready == 0));
+        self.stopped_at = self.is_stopped.then_some(now).or(self.stopped_at);
+        self.is_clean =
+            !self.is_stopped && faults.iter().all(|fault| fault.kind == FaultKind::Drain);
         self.is_partitioned = faults.iter().any(|fault| partitions(fault.kind));
         let stalls = |kind| matches!(kind, FaultKind::Pause | FaultKind::Suspend);
         self.is_split = faults.iter().any(|fault| partitions(fault.kind) && !stalls(fault.kind));
@@ -43,6 +52,11 @@ impl Health {
             // A request that was sent just before the store's return has yet to time out.
             fault.kind == FaultKind::StoreAway && fault.until.is_none_or(|at| now < at + 5 * SECOND)
         });
+    }
+
+    /// Whether the nodes may still be sharing out the tasks that they resumed after a full stop.
+    pub(super) fn may_spread(&self, now: Nanos) -> bool {
+        self.stopped_at.is_some_and(|at| now < at + 60 * SECOND)
     }
 
     /// Whether the cluster has been calm from `time` until now.

@@ -63,6 +63,8 @@ const MINUTE: Nanos = 60 * SECOND;
 const PATIENCE: Nanos = 10 * SECOND;
 /// In a calm cluster, every node knows of a change after this time.
 const GOSSIP: Nanos = 5 * SECOND;
+/// In a calm cluster, an import takes this long at most: a step, and a few rounds of gossip.
+const IMPORT: Nanos = 25 * SECOND;
 /// The most requests about one task, or polls of one node, that the store may get in one second.
 const REQUESTS_PER_SECOND: u32 = 25;
 
@@ -103,6 +105,8 @@ pub(crate) struct Workload {
     settings: Settings,
     fabric: Arc<Fabric>,
     planted: Option<Planted>,
+    /// Only the processes that start from this time on have the store.
+    store_added: Option<Nanos>,
     model: Mutex<Model>,
     client: Mutex<Client>,
 }
@@ -110,18 +114,27 @@ pub(crate) struct Workload {
 impl Workload {
     pub(crate) fn new(settings: Settings, scenario: &Scenario, fabric: Arc<Fabric>) -> Self {
         let timing = scenario.timing();
+        let store_added = Some(scenario.store.added_s * SECOND).filter(|at| *at > 0);
+        let has_store = scenario.mode == Mode::External && store_added.is_none();
         let model = Mutex::new(Model::new(Cluster {
             nodes: scenario.nodes as usize,
             max_running: settings.max_running as usize,
-            has_store: scenario.mode == Mode::External,
+            has_store,
             retention: nanos(timing.retention),
-            failure_retention: match scenario.mode {
-                Mode::External => scenario.store.retention_s.unwrap_or(3600) * SECOND,
-                _ => nanos(timing.retention),
+            failure_retention: match has_store {
+                true => scenario.store.retention_s.unwrap_or(3600) * SECOND,
+                false => nanos(timing.retention),
             },
             stop_grace: nanos(timing.stop_grace),
         }));
-        Self { settings, fabric, planted: scenario.planted, model, client: Mutex::default() }
+        Self {
+            settings,
+            fabric,
+            planted: scenario.planted,
+            store_added,
+            model,
+            client: Mutex::default(),
+        }
     }
 
     /// Draws the jobs, which arrive until `end`.
@@ -142,7 +155,12 @@ impl Workload {
     }
 
     /// Gives a node the kinds, the slots and the queue of the workload.
-    pub(crate) fn equip(self: &Arc<Self>, node: NodeBuilder, life: &Life) -> NodeBuilder {
+    pub(crate) fn equip(
+        self: &Arc<Self>,
+        node: NodeBuilder,
+        life: &Life,
+        mode: Mode,
+    ) -> NodeBuilder {
         let extra = if self.plants(Planted::ExtraSlots) { 100 } else { 0 };
         let node = node
             .task(Scripted::<false> { workload: self.clone(), life: life.clone() })
@@ -159,7 +177,7 @@ impl Workload {
             .task(schedules())
             .max_running(self.settings.max_running + extra);
         let node = self.settings.max_names.into_iter().fold(node, NodeBuilder::max_names);
-        if self.model().cluster.has_store { node } else { node.queue() }
+        if mode == Mode::External { node } else { node.queue() }
     }
 
     /// Starts the schedule, as every process of a service does.
@@ -172,7 +190,18 @@ impl Workload {
 
     /// Tells the model of the faults. `ready` are the processes that are ready and do not drain.
     pub(crate) fn observe(&self, timeline: &Timeline, ready: Vec<Life>) {
-        self.model().observe(timeline, ready);
+        let mut model = self.model();
+        if let Some(added) = self.store_added {
+            model.cluster.has_store =
+                timeline.processes.iter().all(|it| it.from >= added || it.until.is_some());
+            let now = model.now();
+            if !model.cluster.has_store {
+                model.import = now..now + IMPORT;
+            } else if model.import.contains(&now) && !model.is_calm_for(0) {
+                model.import.end = now + IMPORT;
+            }
+        }
+        model.observe(timeline, ready);
     }
 
     /// A process has drained, and closes its node.
@@ -233,7 +262,9 @@ impl Workload {
         let mut model = self.model();
         model.check_settled();
         for (subject, (second, requests)) in database.busiest_seconds() {
-            let most = REQUESTS_PER_SECOND + model.rooms.requests_for_messages(&subject);
+            // An import also writes each of the task's signals and keys.
+            let factor = if model.import.contains(&(second * SECOND)) { 2 } else { 1 };
+            let most = REQUESTS_PER_SECOND * factor + model.rooms.requests_for_messages(&subject);
             model.findings.check(Invariant::W6, &subject, requests <= most, || {
                 format!("has sent the store {requests} requests in second {second}")
             });

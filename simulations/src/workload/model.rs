@@ -2,6 +2,7 @@
 //! event can break. `waits.rs` has the rules about time, and `why.rs` those for `why`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
 
 use handover::inspect::TaskInfo;
@@ -88,6 +89,8 @@ impl Doubt {
 pub(super) struct Model {
     pub(super) cluster: Cluster,
     pub(super) health: Health,
+    /// The time in which the nodes may be importing their tasks into the store.
+    pub(super) import: Range<Nanos>,
     /// The processes that are ready, and do not drain.
     pub(super) ready: BTreeSet<Life>,
     informed: Informed,
@@ -117,6 +120,7 @@ impl Model {
         Self {
             cluster,
             health: Health::default(),
+            import: 0..0,
             ready: BTreeSet::new(),
             informed: Informed::default(),
             tasks: BTreeMap::new(),
@@ -144,7 +148,7 @@ impl Model {
 
     /// Takes in the faults. `ready` are the processes that are ready and do not drain.
     pub(super) fn observe(&mut self, timeline: &Timeline, ready: Vec<Life>) {
-        self.health.update(self.now(), timeline, ready.len() == self.cluster.nodes);
+        self.health.update(self.now(), timeline, ready.len(), self.cluster.nodes);
         self.note_faults_for_rooms();
         self.ready = ready.into_iter().collect();
         self.informed.update(self.now(), timeline, &self.ready, self.is_calm_for(0));

@@ -35,6 +35,9 @@ impl Model {
         if may_be_queued && !is_asleep && was_full {
             reasons.push("waits_for_slot");
         }
+        if self.health.may_spread(asked) && phase != Phase::Unstarted {
+            reasons.push("moving");
+        }
         let is_true = info.as_ref().is_ok_and(|info| reasons.contains(&info.why.reason.as_str()));
         self.findings.check(Invariant::W5, name, is_true, || {
             let said = info.as_ref().map(|info| (&info.why.reason, &info.why.text));

@@ -160,7 +160,9 @@ impl Model {
                 return self.findings.skip(Excuse::AcceptedInFault);
             }
             // Without a store, a filter pauses only tasks that have started.
-            (Verb::Pause, Answer::Changed(0)) => had_started || self.cluster.has_store,
+            (Verb::Pause, Answer::Changed(0)) => {
+                had_started || (self.cluster.has_store && sent >= self.import.end)
+            }
             (_, Answer::Accepted | Answer::Changed(_)) => true,
             // The queue refuses to pause a task. The probe must then run as if nothing had been sent.
             (Verb::Pause, Answer::Refused(_)) if !had_started => false,
