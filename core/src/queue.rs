@@ -285,6 +285,11 @@ impl Queue {
         size(self) != before
     }
 
+    /// The runs that count towards a limit.
+    pub fn counted_runs(&self) -> impl Iterator<Item = (&Name, Uuid)> {
+        self.started.iter().map(|(name, it)| (name, it.run))
+    }
+
     /// [Observes](Self::observe) every name that matters to the queue. Needed after missed changes,
     /// and because a start may be missing from a checkpoint.
     pub fn catch_up(&mut self, seen: impl Fn(&Name) -> Option<Seen>) -> bool {

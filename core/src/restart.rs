@@ -58,6 +58,8 @@ pub struct RestartStatus {
     pub has_unshared: bool,
     /// For how much longer a returning node gets its share of the tasks.
     pub spreads_for: Duration,
+    /// The node stopped last or crashed, and its disk has runs that no node has claimed yet.
+    pub has_unclaimed: bool,
 }
 
 impl RestartStatus {

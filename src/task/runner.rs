@@ -238,6 +238,9 @@ impl Runner {
             lease: lease.clone(),
             clock: Arc::clone(clock),
         };
+        // Only the nodes' queue puts a limit into a spec. An imported run still waits for it there.
+        let may_be_queued =
+            arrival.is_none() || spec.limit().is_some_and(|(_, max)| max < u32::MAX);
         let shared = Arc::new(Shared {
             spec: spec.clone(),
             gate: gate.clone(),
@@ -262,7 +265,7 @@ impl Runner {
                 &self.config.inboxes,
                 arrival.as_ref().map(|it| &it.client),
             ),
-            queue: self.config.queue.clone().filter(|_| arrival.is_none()),
+            queue: self.config.queue.clone().filter(|_| may_be_queued),
             reader: OnceLock::new(),
             accepts_loss: past.as_is,
             account: SharedAccount::new(account),

@@ -58,6 +58,8 @@ pub enum Action {
     PublishLoad(Load),
     /// This node's import has entered a stage (Rule 43).
     ImportStage(crate::import::ImportStage),
+    /// Whether lookups may lack runs that are still only on data directories (Rule 14).
+    Resuming(bool),
     /// Run a task.
     Start {
         /// What.

@@ -193,6 +193,7 @@ impl Machine {
         self.tick_join();
         self.env.tick_stability();
         self.tick_unresponsive();
+        self.report_unclaimed();
         self.env.tick_restart();
         self.tick_boot();
         self.tick_drain();

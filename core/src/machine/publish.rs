@@ -113,8 +113,11 @@ impl Task {
     /// Keeps what lookups answer from.
     pub(crate) fn show(&mut self, env: &mut Env) {
         let owner = self.claims.holder();
-        if owner.is_some_and(|owner| self.is_contested(env, owner) || self.is_undecided(env, owner))
-        {
+        if owner.is_some_and(|owner| {
+            self.is_contested(env, owner)
+                || self.is_undecided(env, owner)
+                || self.is_behind_found(owner)
+        }) {
             return;
         }
         let show = owner.map(Shown::of);

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::task::Task;
 use super::{Env, Machine, MachineConfig, Needs};
 use crate::branch::{Header, Position};
+use crate::claim::Phase;
 use crate::claim::{Claim, Spec};
 use crate::ids::{Kind, Name, RunId, SessionId};
 use crate::io::{Cause, Gone};
@@ -264,6 +265,16 @@ impl Machine {
     pub fn run_wanted(&self, name: &Name, want: crate::claim::Want) -> Option<RunId> {
         let order = self.tasks.get(name)?.desired.as_deref()?;
         order.want.fulfils(want).then_some(order.run)
+    }
+
+    /// Whether a task is parked only until a node can take it. A resume then consents to no loss.
+    pub fn waits_for_node(&self, name: &Name) -> bool {
+        let owner = self.tasks.get(name).and_then(|task| task.claims.holder());
+        owner.is_some_and(|it| {
+            it.phase == (Phase::Parked { until_resumed: false })
+                && it.unread.is_none()
+                && !it.is_blamed()
+        })
     }
 
     /// The header of a checkpoint that is held here, by its [key](Header::key).

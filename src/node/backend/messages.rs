@@ -227,7 +227,7 @@ async fn deliver(
                     return Err(standing.clone());
                 }
             }
-            Taker::Unknown if began.elapsed() < hearsay => {}
+            Taker::Unknown if began.elapsed() < hearsay || task.node.board.view().resuming => {}
             // The run that `or_start` has enqueued waits for a slot.
             Taker::Unknown
                 if ticket.is_some()

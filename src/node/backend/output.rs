@@ -11,7 +11,7 @@ use super::task::{ASK_DEADLINE, ATTEMPTS, RETRY, STATE_DEADLINE, TaskRef};
 use crate::node::shared::error::{NodeClosed, OutputError};
 use crate::node::wire::{Answer, Query};
 use crate::registry::TaskState;
-use crate::rules::ids::{InvalidName, RunId};
+use crate::rules::ids::{InvalidName, Name, RunId};
 use crate::store::{End, Record, Stage};
 
 /// The first and the longest pause between two looks at the record of a task that waits.
@@ -59,12 +59,18 @@ async fn output(backend: &dyn Backend, task: &TaskRef) -> Result<Bytes, OutputEr
             // An output that is too large for the links is in the store alone.
             Some(Answer::Output(bytes)) if bytes.is_empty() => break,
             Some(Answer::Output(bytes)) => return Ok(bytes),
+            // An import has moved the output from the nodes to its row.
+            _ if attempt.is_power_of_two() && has_ended_row(backend, &name, run).await => break,
             _ => sleep(RETRY).await,
         }
     }
     // The store keeps an output for longer than the nodes do.
     let record = backend.record(&name, Some(run.uuid)).await.ok().flatten();
     stored_output(task, record.filter(|it| it.run == run.uuid).ok_or(OutputError::Gone)?)
+}
+
+async fn has_ended_row(backend: &dyn Backend, name: &Name, run: RunId) -> bool {
+    backend.row(name).await.is_some_and(|row| row.run == run.uuid && row.status.is_ended())
 }
 
 fn stored_output(task: &TaskRef, record: Record) -> Result<Bytes, OutputError> {
@@ -107,7 +113,7 @@ pub(super) async fn ended(task: &TaskRef) -> Result<(TaskState, RunId, String), 
             biased;
             change = changes.next() => change.map_err(|_| NodeClosed)?,
             // Its record has served its time, or there never was one.
-            () = &mut unknown, if !seen => {
+            () = &mut unknown, if !seen && !task.node.board.view().resuming => {
                 let was = task.run.is_some();
                 return Err(if was { OutputError::Gone } else { OutputError::Unknown });
             }

@@ -7,7 +7,7 @@ use super::inbox::post_signal;
 use super::starts::NewRun;
 use super::task::{RETRY, TaskRef};
 use crate::node::shared::error::{HandleError, RunError, SignalError};
-use crate::registry::Entry;
+use crate::registry::{Entry, TaskState};
 use crate::rules::claim::Spec;
 use crate::rules::compat::Feature;
 use crate::rules::inbox::StoredSignal;
@@ -40,6 +40,7 @@ impl dyn Backend {
         if let Some(older) = self.node().older_node(Feature::Forwarding).await? {
             return Err(SignalError::OlderNode(older));
         }
+        self.node().until_resumed().await.map_err(RunError::Refused)?;
         self.forward(next, signal).await
     }
 
@@ -49,6 +50,10 @@ impl dyn Backend {
         task: &TaskRef,
         signal: &StoredSignal,
     ) -> Result<(), SignalError> {
+        // A file may be of a run that another node has ended since.
+        if task.entry().is_none_or(|it| it.state == TaskState::Stored) {
+            task.node.until_resumed().await.map_err(HandleError::Refused)?;
+        }
         let unknown_at = Instant::now() + task.node.hearsay_of(task.run);
         while !self.try_signal(task, signal).await? {
             if Instant::now() >= unknown_at {

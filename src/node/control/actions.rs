@@ -188,6 +188,11 @@ impl Control {
                 self.ask_store(Pending::Write(answer), Request::Write(Box::new(write)));
             }
             Action::Unarchived { names } => self.board.registry.unarchived(names),
+            Action::Resuming(resuming) => self.board.update(|view| {
+                tracing::debug!(target: "handover::node", resuming, "runs on data directories");
+                view.resuming = resuming;
+                true
+            }),
             Action::Found { name, run, best } => {
                 let epoch = best.as_ref().map(|header| header.position.epoch);
                 let in_store = self.may_have_row(&name, run);

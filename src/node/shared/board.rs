@@ -38,6 +38,8 @@ pub(crate) struct View {
     pub(crate) lacks_nodes: bool,
     /// It votes, or is no voter.
     pub(crate) votes: bool,
+    /// After a full restart, the registry may lack runs that are still only on data directories.
+    pub(crate) resuming: bool,
     /// A drain has begun; it never ends otherwise than with the node.
     pub(crate) draining: bool,
     /// A person has ordered the drain, in the place of a signal.
@@ -125,6 +127,7 @@ impl Board {
                 ready: false,
                 lacks_nodes: false,
                 votes: true,
+                resuming: false,
                 draining: false,
                 ordered_to_drain: false,
                 closed: false,

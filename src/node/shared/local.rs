@@ -167,6 +167,24 @@ impl LocalNode {
         self.read(move |control| control.machine().older_node(feature)).await
     }
 
+    /// Waits until the registry has the runs of all data directories after a full restart. Cancel-safe.
+    ///
+    /// # Errors
+    /// The reason for the wait, shortly before the caller's `call_timeout` would hide it.
+    pub(crate) async fn until_resumed(&self) -> Result<(), String> {
+        if !self.board.view().resuming {
+            return Ok(());
+        }
+        let mut views = self.board.views();
+        let resumed = async { drop(views.wait_for(|view| !view.resuming || view.closed).await) };
+        let mut resumed = Box::pin(timeout(self.call_timeout - self.call_timeout / 10, resumed));
+        if yielding(resumed.as_mut()).await.is_ok() {
+            return Ok(());
+        }
+        let why = "the nodes are still resuming the tasks on their data directories: try again";
+        Err(self.restart_wait().await.unwrap_or_else(|| why.to_owned()))
+    }
+
     /// Says which nodes the cluster waits for after a full restart, if it does.
     pub(crate) async fn restart_wait(&self) -> Option<String> {
         #[cfg(any(test, feature = "testing"))]

@@ -99,7 +99,10 @@ impl Task {
         if let Some(end) = self.kept_end(env, claim) {
             return (Verdict::Held(Box::new(end.clone())), None);
         }
-        let found = self.found_first().filter(|found| found.run != claim.run);
+        // A later run shows that the found one has ended, even if that end is forgotten.
+        let found = self.found_first().filter(|found| {
+            found.run != claim.run && !(claim.checkpointed && claim.run.number > found.run.number)
+        });
         if let Some(found) = found.filter(|_| !planted(Bug::FilesOfOthersIgnored)) {
             let best = self.best_held(found.run);
             return (Verdict::Found(Box::new(found.clone()), best), None);

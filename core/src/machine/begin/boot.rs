@@ -83,6 +83,7 @@ impl Machine {
             });
         }
         self.each(|task, env| task.show_found(env));
+        self.report_unclaimed();
     }
 
     /// Joining: when does this node know enough to be up?

@@ -230,10 +230,13 @@ impl Task {
             return;
         }
         let spec = found.spec.clone();
-        let purpose = match self.may_take(env, &spec, self.held_version(spec.run)) {
+        let version = self.held_version(spec.run);
+        let purpose = match self.may_take(env, &spec, version) {
             true => Purpose::Run,
             // Only this node knows of it, perhaps: it keeps the name for a node that can run it.
             false if drains || waited >= turn + timing.silence_floor => Purpose::Custody,
+            // This node is full. Its peers can take the run only once it is claimed.
+            false if rank == 0 && self.may_run_here(env, &spec, version) => Purpose::Custody,
             false => return,
         };
         self.report_stale_resume(env);
@@ -259,7 +262,10 @@ impl Task {
     /// Whether somebody has, or has ended, a run that was found on disk, or one after it. One that only asks for the
     /// name, or has stepped back, is none.
     fn has_gone_on(&self, found: &Spec) -> bool {
-        let goes_on = |c: &Claim| c.run == found.run || (c.run > found.run && c.has_won());
+        // An older disk may have a failure that was retried since.
+        let goes_on = |c: &Claim| {
+            (c.run == found.run && !self.is_outdone(c)) || (c.run > found.run && c.has_won())
+        };
         self.claims.iter().any(goes_on)
             || self.local.as_deref().is_some_and(|local| goes_on(&local.claim()))
             || self.end.as_deref().is_some_and(|end| end.claim.run >= found.run)
@@ -270,13 +276,18 @@ impl Task {
         Some(&self.found.as_ref()?.spec).filter(|spec| !self.has_gone_on(spec))
     }
 
+    /// Whether a claim only asks for the name of a found run, or has stepped back for that run.
+    pub(crate) fn is_behind_found(&self, claim: &Claim) -> bool {
+        !claim.has_won() && self.found_first().is_some_and(|it| claim.run.number <= it.run.number)
+    }
+
     pub(crate) fn found_run(&self) -> Option<RunId> {
         Some(self.found.as_ref()?.spec.run)
     }
 }
 
 impl Machine {
-    fn with_found_runs(&self) -> impl Iterator<Item = &Task> {
+    pub(super) fn with_found_runs(&self) -> impl Iterator<Item = &Task> {
         self.env.agenda.found.iter().filter_map(|name| self.tasks.get(name))
     }
 

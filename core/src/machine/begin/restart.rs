@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::compat::Feature;
 use crate::ids::{Kind, NodeId, SessionId};
-use crate::io::{CallError, Notice};
+use crate::io::{Action, CallError, Notice};
 use crate::machine::task::Task;
 use crate::machine::{Env, Machine, MachineConfig, OnLostState};
 use crate::message::Message;
-
+use crate::mode::Mode;
 use crate::restart::{self, Present, RestartStatus, StopRecord, bounded};
 use crate::time::Time;
 
@@ -29,6 +29,8 @@ pub(crate) struct Restart {
     /// The cluster may have resumed without this node's newer states.
     pub may_be_ahead: bool,
     has_warned: bool,
+    /// The last value of [`Action::Resuming`].
+    is_resuming: bool,
 }
 
 impl Restart {
@@ -58,6 +60,19 @@ impl Machine {
     pub fn restart_wait(&self) -> Option<CallError> {
         self.env.restart.missing().next().map(|_| self.env.awaits_nodes())
     }
+
+    /// Tells the peers whether their lookups may still lack runs from this node's disk.
+    pub(crate) fn report_unclaimed(&mut self) {
+        let config = &self.env.config;
+        let mut unclaimed = self.with_found_runs().filter_map(Task::found_first);
+        let has_unclaimed = config.last_stop.successors.is_empty()
+            && unclaimed.any(|it| !config.is_in_store(&it.kind));
+        drop(unclaimed);
+        let restart = &mut self.env.restart;
+        if std::mem::replace(&mut restart.own.has_unclaimed, has_unclaimed) != has_unclaimed {
+            restart.told.clear();
+        }
+    }
 }
 
 impl Env {
@@ -75,6 +90,11 @@ impl Env {
         let left_early = !self.config.last_stop.successors.is_empty();
         !self.restart.missing_successors.is_empty()
             || (left_early && !self.restart.missing_companions.is_empty())
+    }
+
+    /// Whether this node left before others, whose runs have yet to be claimed.
+    pub(crate) fn awaits_later_disks(&self) -> bool {
+        self.restart.is_resuming && !self.config.last_stop.successors.is_empty()
     }
 
     pub(crate) fn on_restart_status(&mut self, from: &SessionId, status: RestartStatus) {
@@ -114,6 +134,7 @@ impl Env {
         self.restart.peers.retain(|peer, _| members.get(peer).is_some());
         self.restart.told.retain(|peer| members.get(peer).is_some());
         self.find_missing();
+        self.show_resuming();
         let Some(up_since) = self.boot.up_since() else { return self.send_restart_status() };
         if self.has_stale_files() {
             // Gossip needs this time to bring the ends and commands that a returning node has.
@@ -131,6 +152,19 @@ impl Env {
             self.stop_waiting();
         } else if !std::mem::replace(&mut self.restart.has_warned, true) {
             self.tell(Notice::Warning(self.awaits_nodes().to_string()));
+        }
+    }
+
+    fn show_resuming(&mut self) {
+        // A node that joins a running cluster has yet to learn that its runs have owners.
+        let counts = |peer| self.members.get(peer).is_some_and(|it| it.is_live());
+        let uses_store =
+            self.config.mode == Mode::External && !self.config.import.is_before_switch();
+        let is_resuming = (self.has_stale_files() && !uses_store)
+            || self.restart.own.has_unclaimed
+            || self.restart.peers.iter().any(|(peer, status)| status.has_unclaimed && counts(peer));
+        if std::mem::replace(&mut self.restart.is_resuming, is_resuming) != is_resuming {
+            self.push(Action::Resuming(is_resuming));
         }
     }
 

@@ -458,7 +458,9 @@ impl Task {
     fn may_be_on_a_disk(&self, env: &Env, local: &Local, told: Past) -> bool {
         let past = env.boot.past(env.now.at, env.config.timing.boot_wait).max(told);
         let begun = |claim: &Claim| claim.run == local.draft.run && claim.phase.has_begun();
-        (past == Past::Awaited || env.delays_new_run(&local.spec.kind))
+        // A ledger knows its own names.
+        let has_row = env.config.has_ledger && env.config.is_in_store(&local.spec.kind);
+        ((past == Past::Awaited && !has_row) || env.delays_new_run(&local.spec.kind))
             && !planted(Bug::FilesOfOthersIgnored)
             && local.arrival.cause != Cause::Boot
             && !local.prior.checkpointed

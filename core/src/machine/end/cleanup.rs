@@ -63,6 +63,10 @@ impl Task {
         }
         let Some(end) = self.end.as_deref() else { return self.look_orphaned_end(env) };
         let end = end.claim.clone();
+        if end.phase == Phase::Failed && env.awaits_later_disks() {
+            // The node that stopped last may have retried the run.
+            return env.alarm_in(&self.name, env.config.timing.gossip_interval);
+        }
         let writer = env.members.get(&end.session);
         let spoken_for = end.session != env.config.me && writer.is_some_and(|p| p.gone.is_none());
         let newer = self.claims.iter().any(|claim| claim.run > end.run && claim.replaces(&end));
@@ -77,7 +81,7 @@ impl Task {
             claim.run != end.run && goes_on(claim) && self.kept_end(env, claim).is_none()
         };
         let newer = newer || self.claims.iter().any(later);
-        if spoken_for || newer || self.is_ended_alive(env, end.run) {
+        if spoken_for || newer || self.is_ended_alive(env, &end) {
             return;
         }
         // Where its own is forgotten another one will do: nobody runs it again.
@@ -94,7 +98,7 @@ impl Task {
         let ends = self.claims.iter().filter(|c| c.run == end.run && c.phase.is_terminal());
         let gone = ends.filter_map(|claim| env.members.get(&claim.session)?.gone);
         let gone = gone.map(|(_, at)| at).max();
-        let (Some(at), false) = (gone, self.is_ended_alive(env, end.run)) else { return };
+        let (Some(at), false) = (gone, self.is_ended_alive(env, &end)) else { return };
         // Its replicas come first.
         let due = at + env.config.timing.silence_floor;
         if env.now.at < due {
@@ -107,11 +111,17 @@ impl Task {
         }
     }
 
-    /// Whether somebody who lives publishes that the run has ended.
-    fn is_ended_alive(&self, env: &Env, run: RunId) -> bool {
-        self.claims
-            .iter()
-            .any(|claim| claim.run == run && claim.phase.is_terminal() && !env.is_void(claim))
+    /// Whether somebody who lives publishes that the run has ended. A failure from before a retry does not count.
+    fn is_ended_alive(&self, env: &Env, end: &Claim) -> bool {
+        let was_retried = |claim: &Claim| {
+            claim.phase == Phase::Failed && (claim.epoch < end.epoch || end.phase != Phase::Failed)
+        };
+        self.claims.iter().any(|claim| {
+            claim.run == end.run
+                && !was_retried(claim)
+                && claim.phase.is_terminal()
+                && !env.is_void(claim)
+        })
     }
 
     /// Publishes an end that this node holds as a record of its own.
@@ -180,7 +190,7 @@ impl Task {
     }
 
     /// Whether somebody has retried a failure, or a checkpoint is held here that was committed above it.
-    fn is_outdone(&self, end: &Claim) -> bool {
+    pub(crate) fn is_outdone(&self, end: &Claim) -> bool {
         let held = self.held.get(&end.run);
         let above = |header: &Header| header.position.epoch > end.epoch;
         let is_retried = || self.claims.retried(end.run) >= Some(end.epoch);

@@ -295,3 +295,48 @@ fn crash_of_the_last_node_just_after_its_return_loses_nothing() {
         }
     }
 }
+
+#[test]
+fn files_of_an_earlier_run_do_not_displace_the_run_on_the_last_node() {
+    for order in [&[&[0, 1][..], &[2]][..], &[&[0, 1, 2]], &[&[2], &[0, 1]]] {
+        let mut setup = durable();
+        setup.timing.dead_node_grace = S * 20;
+        setup.timing.retention = S * 10;
+        setup.timing.tombstone_retention = S * 20;
+        let mut it = Cluster::new(10, 3, setup);
+        for node in [0, 1] {
+            it.stop(&[node]);
+            it.world.want(&it.nodes[2], "a", Want::Cancel);
+            it.world.run_for(S * 2);
+            it.world.start_kind(&it.nodes[2], "a", "count", true);
+            it.world.run_for(S * 2);
+        }
+        // The earlier ends expire. A run that sleeps in a store leaves no end at all.
+        it.world.run_for(S * 60);
+        it.stop(&[2]);
+        let last = it.world.since("a", Time::ZERO).pop().unwrap().clone();
+        assert_eq!(last.run.number, 3);
+        order.iter().for_each(|nodes| it.start(nodes));
+        let resumed = it.world.since("a", it.stopped);
+        assert_eq!(resumed.first().map(|it| it.from_seq), Some(last.to_seq), "{order:?}");
+        assert!(resumed.iter().all(|it| it.run == last.run), "{resumed:?}");
+    }
+}
+
+#[test]
+fn start_that_steps_back_for_a_found_run_is_never_shown_as_its_end() {
+    let mut it = Cluster::new(11, 3, durable());
+    it.stop(&[0, 1, 2]);
+    // The third node stays away, so these wait before they claim their files.
+    [0, 1].into_iter().for_each(|node| it.boot(node));
+    let empty = it.world.boot("new", durable(), Disk::default());
+    it.world.run_until(S * 10, "up", |w| w.nodes[&empty].machine.state() == NodeState::Up);
+    it.world.start(&empty, "a");
+    for _ in 0..2000 {
+        it.world.run_for(MS * 10);
+        for node in &it.nodes[..2] {
+            assert!(it.world.owner(node, "a").is_none_or(|it| it.checkpointed), "{node}");
+        }
+    }
+    it.assert_no_step_repeats("a");
+}

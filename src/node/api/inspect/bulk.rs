@@ -169,11 +169,15 @@ impl Node {
         Ok(Selection { query, command: Some(command), after: cursor.after.clone(), all_rows })
     }
 
-    /// A node that is joining knows only some tasks, and would report success without the others.
+    /// A node that is joining or resuming knows only some tasks, and would report success without the others.
     async fn until_joined(&self) -> Result<(), RunError> {
         let mut views = self.local().board.views();
         let joined = views.wait_for(|view| view.state != NodeState::Joining || view.closed);
-        timeout(self.local().call_timeout, joined).await.map(drop).map_err(|_| RunError::NotReady)
+        timeout(self.local().call_timeout, joined)
+            .await
+            .map(drop)
+            .map_err(|_| RunError::NotReady)?;
+        self.local().until_resumed().await.map_err(RunError::Refused)
     }
 
     /// The node that has a run describes it better than the store does.

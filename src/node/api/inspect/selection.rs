@@ -295,17 +295,25 @@ impl Node {
             .read(move |control| {
                 let mut commanded = BTreeMap::new();
                 registry.scan(|it| {
+                    let will_continue = it.state == TaskState::Parked
+                        && matches!(next, BulkCommand::Pause | BulkCommand::Resume)
+                        && control.machine().waits_for_node(&it.name);
                     let (want, state) = match it.state {
                         TaskState::Paused if next == BulkCommand::Pause => {
                             (Want::Run, TaskState::Running)
                         }
-                        state if BulkCommand::Pause.applies_to(state, false) => {
+                        state if will_continue || BulkCommand::Pause.applies_to(state, false) => {
                             (Want::Pause, TaskState::Paused)
                         }
                         _ => return,
                     };
                     if control.machine().run_wanted(&it.name, want) == Some(it.run) {
                         commanded.insert(it.name.clone(), Entry { state, ..it.clone() });
+                    } else if will_continue && next == BulkCommand::Pause {
+                        commanded.insert(
+                            it.name.clone(),
+                            Entry { state: TaskState::Starting, ..it.clone() },
+                        );
                     }
                 });
                 commanded

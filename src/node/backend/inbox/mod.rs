@@ -200,6 +200,11 @@ impl Inboxes for Board {
     }
 
     async fn fetch(&self, of: &Spec, mut wanted: Wanted) -> Result<Vec<StoredSignal>, String> {
+        if self.view().resuming
+            && inbox_of(of.run.uuid).is_ok_and(|name| self.registry.get(&name).is_none())
+        {
+            return Err("its inbox may still be only on a data directory".to_owned());
+        }
         let mut all = Vec::new();
         loop {
             let request = InboxRequest::Fetch(wanted.clone());

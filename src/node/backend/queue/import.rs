@@ -46,12 +46,28 @@ impl Kept {
             }
             return Ok(Some(Step::More));
         }
-        if before == 0 {
+        if before == 0 && self.retries.is_empty() {
             return Ok(Some(Step::Done(())));
         }
-        // The remaining kinds have another mode than `external`.
+        // The remaining kinds have another mode than `external`, or retried runs wait for their turns.
         store.client.import.leave_on_nodes(&cx.shared().spec.name);
+        self.release_ended_sleepers(store).await?;
         Ok(None)
+    }
+
+    /// Gossip does not report the end of a run that sleeps in the store.
+    async fn release_ended_sleepers(&mut self, store: &StoreAccess) -> Result<(), StoreError> {
+        let sleeps =
+            |name| store.node.registry().get(name).is_some_and(|it| it.state == TaskState::Waiting);
+        let sleepers = self.queue.counted_runs().filter(|(name, _)| sleeps(name));
+        let sleepers = Vec::from_iter(sleepers.map(|(name, run)| (name.clone(), run)));
+        for (name, run) in sleepers {
+            let row = yielding(pin!(store.client.describe(&name))).await?;
+            if row.is_none_or(|it| it.run != run || it.status.is_ended()) {
+                self.queue.observe(&name, None);
+            }
+        }
+        Ok(())
     }
 
     /// Moves the next tasks to the store. Returns whether the store has all that it takes.

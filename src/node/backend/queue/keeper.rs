@@ -94,6 +94,13 @@ impl Task for Keeper {
 
     async fn step(&self, cx: &mut Cx, (): &(), kept: &mut Kept) -> Result<Step<()>> {
         kept.answer_saved(&Inner::of(cx)?.local).await;
+        // A run that the registry lacks would count as ended, and free its place under a limit.
+        let mut views = Inner::of(cx)?.local.board.views();
+        tokio::select! {
+            biased;
+            _ = views.wait_for(|view| !view.resuming) => {}
+            () = cx.leaving() => return Ok(Step::More),
+        }
         let mut next_stage = std::pin::pin!(Inner::of(cx)?.next_import_stage());
         if let Some(step) = kept.step_of_import(cx).await? {
             return Ok(step);

@@ -60,6 +60,7 @@ impl Backend for QueueBackend {
     }
 
     async fn enqueue(&self, spec: Spec, how: Enqueue) -> Result<(Uuid, Kind), RunError> {
+        self.node().until_resumed().await.map_err(RunError::Refused)?;
         let (name, run) = (spec.name.clone(), spec.run.uuid);
         let intent = if how.again { Intent::Again } else { Intent::Enqueue };
         // The queue's node may not have heard of that run yet, or of its end or cancellation.

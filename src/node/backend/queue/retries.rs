@@ -32,6 +32,8 @@ impl RetryQueue for Board {
         let Ok(queue) = Name::new(QUEUE) else { return };
         let ask = Ask { retry: of.limit(), ..Ask::read(of.name.clone(), Some(of.run.uuid)) };
         let (mut changes, mut pause) = (self.registry.changes_of(&queue), RESEND[0]);
+        // The queue may still be only on a peer's disk.
+        let _ = self.views().wait_for(|view| !view.resuming).await;
         while let Some(entry) = self.registry.get(&queue).filter(|it| !is_stopped(Some(it.state))) {
             if entry.state == TaskState::Running && self.tasks.reaches(&entry.session) {
                 let call = self.tasks.call(&entry.session, &queue, Body::new(ask.clone()), None);

@@ -101,7 +101,7 @@ impl Cluster {
         let is_named = |node: &mut Node| ids.contains(&node.session().node.as_str());
         let leaving: Vec<Node> = self.nodes.extract_if(.., is_named).collect();
         assert_eq!(leaving.len(), ids.len(), "not all of {ids:?} are live");
-        let stop = async |node: Node| {
+        let stop = |node: Node| async move {
             let report = node.drain().await;
             // A peer that leaves at the same time may miss the goodbye.
             let left = node.leave().await;

@@ -10,6 +10,7 @@ mod cluster;
 mod drains;
 mod kinds;
 mod nodes;
+mod restarts;
 mod settings;
 mod store;
 mod traffic;

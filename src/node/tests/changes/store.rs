@@ -1,6 +1,6 @@
 //! A cluster gets a store, or loses the setting for its store (Rule 43).
 
-use super::traffic::{Does, Recorder, Traffic};
+use super::traffic::{Does, NUMBER, Recorder, Traffic};
 use super::workload::{Order, Stage, after};
 use super::*;
 use crate::controls::Target;
@@ -17,7 +17,7 @@ impl Setup {
         self.clone().without_queue().with(move |node| node.store(store.clone()))
     }
 
-    fn with_recorder(self, recorder: &Recorder) -> Self {
+    pub(super) fn with_recorder(self, recorder: &Recorder) -> Self {
         let recorder = recorder.clone();
         // Most ends then leave gossip for the archive.
         self.with(move |node| node.task(recorder.clone()).max_names(200))
@@ -372,4 +372,29 @@ async fn a_node_learns_of_its_store_from_its_disk_and_the_row_wins_its_name_back
     cluster.restart(&without.with_store(&store)).await;
     until("the row's run continues", || recorder.of("job") == [1]).await;
     assert!(cluster.reported("displaced_by_store").await.unwrap().ends_with(": job"));
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn a_retried_run_waits_for_its_limit_through_an_import() {
+    let (recorder, one) = (Recorder::default(), || Enqueue::default().limit("one", 1).unwrap());
+    let before = Setup::memory().with_recorder(&recorder);
+    let after = before.with_store(&new_store());
+    let mut cluster = Cluster::new(&["a"], &before).await;
+    let task =
+        cluster.nodes[0].enqueue::<Recorder>("job", Does::FailThenRead, one()).await.unwrap();
+    task.output().await.unwrap_err();
+    cluster.nodes[0].enqueue::<Recorder>("blocker", Does::ReadAll, one()).await.unwrap();
+    sleep(SECOND).await;
+    task.retry().await.unwrap();
+    task.signal(NUMBER, 7).await.unwrap();
+    cluster.replace(&["b"], &after).await;
+    cluster.until_stage(ImportStage::Done).await;
+    sleep(SOON).await;
+    assert_eq!(recorder.of("job"), [0]);
+    let node = &cluster.nodes[0];
+    node.get::<Recorder>("blocker").cancel().await.unwrap();
+    assert_eq!(timeout(SOON, node.get::<Recorder>("job").output()).await, Ok(Ok(7)));
+    sleep(SECOND).await;
+    cluster.stop(&["b"]).await;
 }

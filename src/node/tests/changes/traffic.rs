@@ -10,7 +10,7 @@ use crate::error::Result;
 use crate::store::Enqueue;
 use crate::tasks::Signal;
 
-const NUMBER: Signal<u32> = Signal::new("number");
+pub(super) const NUMBER: Signal<u32> = Signal::new("number");
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(super) enum Does {
@@ -20,6 +20,8 @@ pub(super) enum Does {
     ReadBatch,
     /// Records signals for ever.
     ReadAll,
+    /// Records 0, and fails. After a retry, it records one signal and ends.
+    FailThenRead,
 }
 
 /// Keeps the numbers that its tasks have recorded, by the first part of the tasks' names.
@@ -41,9 +43,14 @@ impl Task for Recorder {
     async fn step(&self, cx: &mut Cx, does: &Does, (): &mut ()) -> Result<Step<u32>> {
         let (number, next) = match does {
             Does::Record(number) => (*number, Step::Done(*number)),
+            Does::FailThenRead if self.of(cx.name()).is_empty() => {
+                self.0.lock().unwrap().insert(cx.name().to_owned(), vec![0]);
+                return Err(crate::Error::fatal("as planned"));
+            }
             _ => match (cx.try_signal(NUMBER).await?, does) {
+                (Some(number), Does::FailThenRead) => (number, Step::Done(number)),
                 (Some(number), _) => (number, Step::More),
-                (None, Does::ReadAll) => return Ok(Step::Wait(3600 * SECOND)),
+                (None, Does::ReadAll | Does::FailThenRead) => return Ok(Step::Wait(3600 * SECOND)),
                 (None, _) => return Ok(Step::Done(0)),
             },
         };

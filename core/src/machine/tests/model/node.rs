@@ -226,7 +226,7 @@ impl Cluster {
             }
             Action::RetractDesired(_) => self.publish(at, |mine| mine.desired = None),
             Action::PublishLoad(load) => self.publish(at, |mine| mine.load = load),
-            Action::ImportStage(_) => {}
+            Action::ImportStage(_) | Action::Resuming(_) => {}
             Action::Header { state, version, watermark, released } => {
                 self.nodes[at].header = (state, version, watermark, released);
             }

@@ -94,7 +94,7 @@ impl World {
                 mine.desires.remove(&name);
             }),
             Action::PublishLoad(load) => self.publish(session, |mine| mine.load = load),
-            Action::ImportStage(_) => {}
+            Action::ImportStage(_) | Action::Resuming(_) => {}
             Action::Start { spec, lease, from, lineage, seq, closely, proof, .. } => {
                 self.changed(session, &spec.name);
                 self.start_loop(session, spec, lease, from, lineage, (seq, closely, proof));

@@ -1,0 +1,107 @@
+//! The node that stops last has work that its peers know nothing of, and it returns last (Rule 14).
+
+use super::traffic::{Does, NUMBER, Recorder};
+use super::workload::{Order, Stage};
+use super::*;
+use crate::inspect::{BulkCommand, TaskQuery};
+use crate::store::Enqueue;
+
+impl Cluster {
+    /// Stops "b", the last node, and starts "a" without it. Returns "a".
+    async fn swap_nodes(&mut self, setup: &Setup) -> Node {
+        sleep(SECOND).await;
+        self.stop(&["b"]).await;
+        self.start(&["a"], setup).await;
+        sleep(2 * SECOND).await;
+        self.nodes[0].clone()
+    }
+
+    /// "b" has started the task "late" on its own, under a limit of one. Only "a" is back.
+    async fn without_late_task(setup: &Setup) -> (Self, Node) {
+        let mut cluster = Self::new(&["a", "b"], setup).await;
+        cluster.stop(&["a"]).await;
+        cluster.nodes[0].enqueue::<Recorder>("late", Does::ReadAll, one_at_a_time()).await.unwrap();
+        let node = cluster.swap_nodes(setup).await;
+        (cluster, node)
+    }
+}
+
+fn one_at_a_time() -> Enqueue {
+    Enqueue::default().limit("one", 1).unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn enqueues_and_signals_wait_for_the_runs_of_the_last_node() {
+    let recorder = Recorder::default();
+    let setup = Setup::disk().with_recorder(&recorder);
+    let (mut cluster, a) = Cluster::without_late_task(&setup).await;
+    let refused = a.enqueue::<Recorder>("next", Does::Record(1), one_at_a_time()).await;
+    assert!(matches!(&refused, Err(error) if error.to_string().contains("waits for b,")));
+
+    let (joined, next, signalled, ()) = tokio::join!(
+        a.enqueue::<Recorder>("late", Does::Record(0), one_at_a_time()),
+        a.enqueue::<Recorder>("next", Does::Record(2), one_at_a_time()),
+        async { a.get::<Recorder>("late").signal(NUMBER, 7).await },
+        cluster.start(&["b"], &setup),
+    );
+    signalled.unwrap();
+    sleep(5 * SECOND).await;
+    assert_eq!((recorder.of("late"), recorder.of("next")), (vec![7], vec![]));
+    joined.unwrap().cancel().await.unwrap();
+    assert_eq!(next.unwrap().output().await, Ok(2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_first_accepted_pause_by_filter_reaches_the_runs_of_the_last_node() {
+    let setup = Setup::disk().with_recorder(&Recorder::default());
+    let (mut cluster, a) = Cluster::without_late_task(&setup).await;
+    cluster.launch("b", &setup).await;
+    let (began, query) = (Instant::now(), TaskQuery::default());
+    while a.bulk(BulkCommand::Pause, &query).await.is_err() {
+        assert!(began.elapsed() < SOON);
+        sleep(SECOND / 20).await;
+    }
+    until("the task is paused", || a.get::<Recorder>("late").state() == Some(TaskState::Paused))
+        .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pause_by_filter_reaches_a_task_that_waits_for_a_node() {
+    let mut cluster = Cluster::new(&["a"], &Setup::memory()).await;
+    cluster.nodes[0].run::<Order>("order", Stage::Running).await.unwrap();
+    cluster.replace(&["b"], &Setup { has_kind: false, ..Setup::memory() }).await;
+    let (node, query) = (cluster.nodes[0].clone(), TaskQuery::default());
+    let state = || node.get::<Order>("order").state();
+    until("the task is parked", || state() == Some(TaskState::Parked)).await;
+    for command in [BulkCommand::Pause, BulkCommand::Resume, BulkCommand::Pause] {
+        assert_eq!(node.bulk(command, &query).await.unwrap().changed, 1, "{command:?}");
+    }
+    cluster.start(&["c"], &Setup::memory()).await;
+    until("the task is paused", || state() == Some(TaskState::Paused)).await;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn a_failure_on_an_older_disk_does_not_undo_a_retry() {
+    // The failure leaves gossip, or stays in it.
+    for (max_names, has_finished) in [(1000, true), (1000, false), (19, true), (19, false)] {
+        let recorder = Recorder::default();
+        let setup = Setup::disk().with_recorder(&recorder).with(move |it| it.max_names(max_names));
+        let mut cluster = Cluster::new(&["a", "b"], &setup).await;
+        let task = cluster.nodes[1].run::<Recorder>("job", Does::FailThenRead).await.unwrap();
+        task.output().await.unwrap_err();
+        sleep(SOON).await;
+        cluster.stop(&["a"]).await;
+        task.retry().await.unwrap();
+        if has_finished {
+            task.signal(NUMBER, 7).await.unwrap();
+        }
+        let task = cluster.swap_nodes(&setup).await.get::<Recorder>("job");
+        cluster.start(&["b"], &setup).await;
+        sleep(5 * SECOND).await;
+        if !has_finished {
+            task.signal(NUMBER, 7).await.unwrap();
+        }
+        assert_eq!(timeout(SOON, task.output()).await, Ok(Ok(7)), "{max_names}, {has_finished}");
+    }
+}
