@@ -99,10 +99,11 @@ impl Task {
         if let Some(end) = self.kept_end(env, claim) {
             return (Verdict::Held(Box::new(end.clone())), None);
         }
-        // A later run shows that the found one has ended, even if that end is forgotten.
-        let found = self.found_first().filter(|found| {
-            found.run != claim.run && !(claim.checkpointed && claim.run.number > found.run.number)
-        });
+        // The found run has ended since, or a store has handed it out again under a higher number.
+        let is_outdated = |run: RunId| {
+            claim.run.number > run.number && (claim.checkpointed || claim.run.uuid == run.uuid)
+        };
+        let found = self.found_first().filter(|it| it.run != claim.run && !is_outdated(it.run));
         if let Some(found) = found.filter(|_| !planted(Bug::FilesOfOthersIgnored)) {
             let best = self.best_held(found.run);
             return (Verdict::Found(Box::new(found.clone()), best), None);

@@ -287,6 +287,11 @@ impl Task {
 }
 
 impl Machine {
+    /// Whether this node has a disk, and has claimed or yielded every run that it found there.
+    pub fn has_settled_disk(&self) -> bool {
+        self.env.config.durable && self.env.agenda.found.is_empty()
+    }
+
     pub(super) fn with_found_runs(&self) -> impl Iterator<Item = &Task> {
         self.env.agenda.found.iter().filter_map(|name| self.tasks.get(name))
     }

@@ -7,6 +7,7 @@ use crate::claim::{Phase, Want};
 use crate::ids::SessionId;
 use crate::io::{CallError, Event, Notice};
 use crate::machine::{Holdup, OnLostState};
+use crate::mode::Mode;
 use crate::record::NodeState;
 use crate::time::Time;
 
@@ -339,4 +340,30 @@ fn start_that_steps_back_for_a_found_run_is_never_shown_as_its_end() {
         }
     }
     it.assert_no_step_repeats("a");
+}
+
+#[test]
+fn pause_applies_to_a_run_that_the_store_hands_out_while_a_disk_has_it() {
+    let setup = Setup { has_ledger: true, mode: Mode::External, ..durable() };
+    let mut it = Cluster::new(12, 2, setup.clone());
+    let owner = it.world.runner("a");
+    let machine = &mut it.world.nodes.get_mut(&owner).unwrap().machine;
+    let spec = machine.on(&name("a"), |task, _| task.spec.clone().unwrap());
+    it.world.want(&owner, "a", Want::Pause);
+    it.world.run_for(S);
+    it.stop(&[0, 1]);
+    it.boot(0);
+    let empty = it.world.boot("new", setup, Disk::default());
+    it.world.run_for(S * 3);
+    let run = spec.run.uuid;
+    it.world.give(&empty, Event::Run { call: 1000, spec, again: true });
+    // Each poll repeats the row's command.
+    for _ in 0..4000 {
+        let pause = Event::Commanded { name: name("a"), run, want: Want::Pause, version: 1 };
+        it.world.give(&empty, pause);
+        it.world.run_for(MS / 10);
+    }
+    it.world.run_for(S * 30);
+    let owner = it.world.owner(&empty, "a").unwrap();
+    assert_eq!((owner.run.number, &owner.phase), (2, &Phase::Paused));
 }

@@ -3,6 +3,7 @@
 use std::pin::pin;
 
 use futures_util::future::{join_all, try_join_all};
+use tokio::time::timeout_at;
 
 use super::keeper::Kept;
 use crate::node::backend::Inner;
@@ -34,7 +35,7 @@ fn is_due(store: &StoreAccess) -> bool {
 impl Kept {
     /// Returns `None` if the queue continues as usual.
     pub(super) async fn step_of_import(&mut self, cx: &Cx) -> crate::Result<Option<Step<()>>> {
-        let node = Inner::of(cx)?;
+        let (node, complete_at) = (Inner::of(cx)?, self.retries.complete_at());
         let Some(store) = node.importing().map(|it| &it.ledger.0).filter(|it| is_due(it)) else {
             return Ok(None);
         };
@@ -47,6 +48,15 @@ impl Kept {
             return Ok(Some(Step::More));
         }
         if before == 0 && self.retries.is_empty() {
+            // A retried run may wait behind a counted one, and has yet to ask this node.
+            if self.queue.counted_runs().next().is_some()
+                && let Ok(request) = timeout_at(complete_at, cx.receive()).await
+            {
+                if let Some(request) = request {
+                    self.serve(&node.local, request).await?;
+                }
+                return Ok(Some(Step::More));
+            }
             return Ok(Some(Step::Done(())));
         }
         // The remaining kinds have another mode than `external`, or retried runs wait for their turns.

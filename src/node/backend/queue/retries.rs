@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::is_stopped;
 use super::keeper::Kept;
@@ -61,11 +61,18 @@ pub(super) struct Retries {
     requests: BTreeMap<Name, Request<Ask>>,
     /// The names for each key and limit, in order of arrival.
     lines: BTreeMap<(Name, u32), VecDeque<Name>>,
+    /// By this time the runs that waited on the queue's last node have asked again.
+    complete_at: Option<Instant>,
 }
 
 impl Retries {
     pub(super) fn is_empty(&self) -> bool {
         self.requests.is_empty()
+    }
+
+    /// When all waiting runs will have asked, counted from the first call on this node.
+    pub(super) fn complete_at(&mut self) -> Instant {
+        *self.complete_at.get_or_insert_with(|| Instant::now() + RESEND[1] * 4)
     }
 
     /// A renewed request keeps its place.
@@ -90,7 +97,7 @@ impl Kept {
     pub(super) fn readmit_retries(&mut self, node: &LocalNode) -> Duration {
         let (controls, now, mut next) =
             (node.board.controls.get(), node.clock.boot(), Duration::MAX);
-        let Retries { requests, lines } = &mut self.retries;
+        let Retries { requests, lines, .. } = &mut self.retries;
         lines.retain(|(key, max), line| {
             while !line.is_empty() && !self.queue.is_full(key, *max) {
                 let delay = self.gates.delay(key, &controls, now);

@@ -74,6 +74,8 @@ struct Beats {
     /// Since the last review of the paused tasks, a node without a link has polled, or the store has
     /// assigned a run that is paused only in gossip.
     doubts_pauses: bool,
+    /// The number of beats since the runs on this node's disk were claimed.
+    since_disk: u32,
     paused_review: Option<AbortOnDropHandle<Option<()>>>,
     claims_review: Option<AbortOnDropHandle<Option<()>>>,
     /// The last beat that was answered: when it was sent, and the store's generation.
@@ -317,10 +319,20 @@ impl Feeder {
                 it.shutdown.draining.is_some(),
                 if may_review { it.take_relinked() } else { BTreeSet::new() },
                 it.take_stopped_losers(),
+                it.machine.has_settled_disk(),
             )
         };
-        let (heard, silence_floor, older, known_dead, has_tasks, is_draining, relinked, has_lost) =
-            self.read(view).await?;
+        let (
+            heard,
+            silence_floor,
+            older,
+            known_dead,
+            has_tasks,
+            is_draining,
+            relinked,
+            has_lost,
+            has_settled_disk,
+        ) = self.read(view).await?;
         (state.may_seem_dead, state.has_tasks) = (known_dead && heard.len() > 1, has_tasks);
         let patience = u32::try_from(silence_floor.as_secs()).unwrap_or(u32::MAX).max(2);
         // An eviction skips locked rows, so the first one may have left some.
@@ -341,6 +353,9 @@ impl Feeder {
         let has_failed = std::mem::replace(&mut state.write_failed_at, failed_at) != failed_at;
         state.setbacks = (state.setbacks << 1) | u32::from(has_failed || has_lost);
         next.again |= (state.setbacks >> REVIEW_AFTER_FAILURE) & 1 == 1;
+        // The store may have lifted a pause that the disk still had.
+        state.since_disk = state.since_disk.saturating_add(u32::from(has_settled_disk));
+        state.doubts_pauses |= has_settled_disk && state.since_disk == REVIEW_AFTER_FAILURE;
         let is_alone = heard.iter().filter(|(_, it)| **it == Heard::Present).count() == 1;
         // Only the store can give the stopped tasks to those nodes, which need not wait for the others.
         next.again |= is_draining && is_alone && roll.is_cut;

@@ -390,11 +390,29 @@ async fn a_retried_run_waits_for_its_limit_through_an_import() {
     task.signal(NUMBER, 7).await.unwrap();
     cluster.replace(&["b"], &after).await;
     cluster.until_stage(ImportStage::Done).await;
+    cluster.replace(&["c"], &after).await;
     sleep(SOON).await;
     assert_eq!(recorder.of("job"), [0]);
     let node = &cluster.nodes[0];
     node.get::<Recorder>("blocker").cancel().await.unwrap();
     assert_eq!(timeout(SOON, node.get::<Recorder>("job").output()).await, Ok(Ok(7)));
     sleep(SECOND).await;
+    cluster.stop(&["c"]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_old_directory_does_not_pause_a_task_that_was_resumed_and_sleeps() {
+    let setup = Setup::disk().with_store(&new_store());
+    let mut cluster = Cluster::new(&["a"], &setup).await;
+    let task = cluster.nodes[0].run::<Order>("order", Stage::Sleeping).await.unwrap();
+    task.pause().await.unwrap();
+    until("the node has paused it", || task.state() == Some(TaskState::Paused)).await;
+    cluster.stop(&["a"]).await;
+    cluster.start(&["b"], &setup).await;
+    cluster.nodes[0].get::<Order>("order").resume().await.unwrap();
+    sleep(5 * SECOND).await;
     cluster.stop(&["b"]).await;
+    cluster.start(&["a"], &setup).await;
+    sleep(10 * SECOND).await;
+    assert_eq!(cluster.nodes[0].task("order").why().await.unwrap().reason, "sleeping");
 }
