@@ -380,6 +380,8 @@ impl Machine {
             ImportStage::Waiting | ImportStage::Finishing => has_lasted,
             _ if !stage.is_importing() => false,
             _ if env.import.is_late => is_complete,
+            // The tasks that this node has released would get no rows before the switch.
+            _ if env.drain.is_some() && !env.has_peer_past(stage) => false,
             // That peer has seen the stage complete. Its new work must not keep this node's calls waiting.
             _ => has_lasted || (env.import.was_done && env.has_peer_past(stage)),
         };

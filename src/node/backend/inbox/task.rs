@@ -127,13 +127,13 @@ impl Task for InboxTask {
                 return Ok(Step::More);
             }
             let first = tokio::select! {
-                            biased;
-                            Ok(()) = changes.next() => continue,
-                            () = sleep_until(audit) => continue,
-            () = next_stage => continue,
-            () = tokio::time::sleep(LOOK), if import == Import::AfterForwarder => continue,
-                            request = cx.receive() => request,
-                        };
+                biased;
+                Ok(()) = changes.next() => continue,
+                () = sleep_until(audit) => continue,
+                () = next_stage => continue,
+                () = tokio::time::sleep(LOOK), if import == Import::AfterForwarder => continue,
+                request = cx.receive() => request,
+            };
             let Some(first) = first else { return Ok(Step::More) };
             let more = std::iter::from_fn(|| cx.try_receive()).take(BATCH);
             let mut has_changed = false;

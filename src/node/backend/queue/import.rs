@@ -11,11 +11,12 @@ use crate::node::backend::store::StoreAccess;
 use crate::node::shared::records::ended;
 use crate::registry::{Entry, TaskState};
 use crate::rules::claim::Spec;
-use crate::rules::ids::RunId;
+use crate::rules::ids::{Name, RunId};
 use crate::rules::import::ImportStage;
 use crate::rules::queue::Waiter;
+use crate::store::client::Client;
 use crate::store::client::import_rows::RowFor;
-use crate::store::{Change, End, Enqueue, Limit, StoreError, Work, Write};
+use crate::store::{Answer, Change, End, Enqueue, Limit, StoreError, Work, Write};
 use crate::task::yielding::yielding;
 use crate::task::{Cx, Step};
 
@@ -108,19 +109,33 @@ impl Kept {
         let waiting = Vec::from_iter(waiting.into_iter().take(PORTION).cloned());
         let requests = Vec::from_iter(waiting.iter().map(|waiter| request(store, waiter)));
         let requests = yielding(pin!(try_join_all(requests))).await?;
-        let (mut names, mut writes) = (Vec::new(), Vec::new());
+        let mut writes = Vec::new();
         for (waiter, request) in waiting.iter().zip(requests) {
             match request {
-                Request::Later => continue,
-                Request::None => {}
+                Request::Later => {}
+                Request::None => self.queue.forget(&waiter.spec.name),
                 // All at once, so that the tasks keep their order.
-                Request::Write(write) => writes.push(client.ask(*write)),
+                Request::Write(write) => writes.push(enqueue(client, *write)),
             }
-            names.push(&waiter.spec.name);
         }
-        yielding(pin!(join_all(writes))).await;
-        names.into_iter().for_each(|name| self.queue.forget(name));
+        let names = yielding(pin!(join_all(writes))).await;
+        names.iter().flatten().for_each(|name| self.queue.forget(name));
         Ok(false)
+    }
+}
+
+/// Sends a task's request at once. The future has the task's name if the store has taken it.
+fn enqueue(client: &Client, write: Write) -> impl Future<Output = Option<Name>> {
+    let (name, run) = (write.name.clone(), write.run);
+    let is_own_run =
+        matches!(&write.change, Change::Enqueue(_, how) if how.again && !how.follow_up);
+    let answer = client.ask(write);
+    async move {
+        match answer.await {
+            // The name's ended run has got its placeholder meanwhile, and the request has joined that.
+            Answer::Run(joined, _) if is_own_run && joined != run => None,
+            _ => Some(name),
+        }
     }
 }
 

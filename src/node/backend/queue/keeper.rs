@@ -114,13 +114,13 @@ impl Task for Keeper {
         while !has_changed && !kept.unsaved.is_due() && Instant::now() < idle {
             let wake = kept.unsaved.due_or(kept.pace.next_pass);
             let (change, first) = tokio::select! {
-                            biased;
-                            () = cx.leaving() => break,
-            () = &mut next_stage => break,
-                            change = changes.recv() => (Some(change), None),
-                            request = cx.receive() => (None, request),
-                            () = sleep_until(wake) => (None, None),
-                        };
+                biased;
+                () = cx.leaving() => break,
+                () = &mut next_stage => break,
+                change = changes.recv() => (Some(change), None),
+                request = cx.receive() => (None, request),
+                () = sleep_until(wake) => (None, None),
+            };
             let inner = Inner::of(cx)?;
             let node = &*inner.local;
             let more = std::iter::from_fn(|| changes.try_recv().ok().map(Ok));

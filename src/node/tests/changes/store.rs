@@ -4,8 +4,9 @@ use super::traffic::{Does, NUMBER, Recorder, Traffic};
 use super::workload::{Order, Stage, after};
 use super::*;
 use crate::controls::Target;
+use crate::rules::claim::Spec;
 use crate::rules::import::ImportStage;
-use crate::store::{Enqueue, Filter, Ledger, MemoryStore, Status};
+use crate::store::{Change, Enqueue, Filter, Ledger, MemoryStore, Status, Store, Work, Write};
 
 fn new_store() -> MemoryStore {
     MemoryStore::with_clock(Arc::new(TokioClock))
@@ -415,4 +416,45 @@ async fn an_old_directory_does_not_pause_a_task_that_was_resumed_and_sleeps() {
     cluster.start(&["a"], &setup).await;
     sleep(10 * SECOND).await;
     assert_eq!(cluster.nodes[0].task("order").why().await.unwrap().reason, "sleeping");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_queued_run_gets_the_row_of_its_finished_predecessor() {
+    let (store, name) = (new_store(), Name::new("job").unwrap());
+    let mut cluster = Cluster::new(&["a"], &Setup::memory()).await;
+    let node = &cluster.nodes[0];
+    node.run::<Order>("job", Stage::Finished).await.unwrap().output().await.unwrap();
+    let run = node.local().registry().get(&name).unwrap().run;
+    node.enqueue::<Order>("job", Stage::Finished, after(SOON * 100).again()).await.unwrap();
+    let mut slow = ledger::connection::Connection::to(&store);
+    slow.write_delay = SECOND;
+    cluster
+        .replace(&["b"], &Setup::memory().without_queue().with(move |it| it.store(slow.clone())))
+        .await;
+    cluster.until_stage(ImportStage::Copying).await;
+
+    // The queue has found no row. A peer's placeholder for the finished run overtakes its request.
+    sleep(SECOND / 2).await;
+    let (kind, args) = (Kind::new("order").unwrap(), vec![0xc0].into());
+    let spec = Spec { name: name.clone(), run, kind, args, nodes: None, context: None };
+    let never = Enqueue { not_before_ms: Some(Enqueue::LATEST_MS), ..Enqueue::default() };
+    let change = Change::Enqueue(Work::of(&spec), never);
+    store.write("peer", &[Write { name: name.clone(), run: run.uuid, change }]).await.unwrap();
+
+    cluster.until_stage(ImportStage::Done).await;
+    let row = store.describe(&name).await.unwrap().unwrap();
+    assert!(matches!(row.status, Status::Scheduled(at) if at < Enqueue::LATEST_MS), "{row:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_last_node_does_not_switch_to_the_store_once_it_has_released_its_tasks() {
+    let mut cluster = Cluster::new(&["a"], &Setup::disk()).await;
+    cluster.nodes[0].enqueue::<Order>("order", Stage::Finished, after(SOON * 100)).await.unwrap();
+    cluster.restart(&Setup::disk().with_store(&new_store())).await;
+    cluster.until_stage(ImportStage::Closing).await;
+    let node = &cluster.nodes[0];
+    assert!(node.drain().await.is_clean());
+    sleep(40 * SECOND).await;
+    let cancelled = node.bulk(crate::inspect::BulkCommand::Cancel, &Default::default()).await;
+    assert!(cancelled.is_err(), "the queued task is only on the disk: {cancelled:?}");
 }

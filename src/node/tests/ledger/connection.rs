@@ -30,7 +30,7 @@ pub(crate) struct Connection {
     /// The time that a heartbeat or an announcement is on its way. It arrives even if its caller gives up.
     pub(super) session_delay: Duration,
     /// The time that a write is on its way.
-    pub(super) write_delay: Duration,
+    pub(crate) write_delay: Duration,
     /// The number of claims that were written.
     pub(super) claims: Arc<AtomicUsize>,
     /// Loses the answer to the next poll that claims a run.

@@ -167,17 +167,17 @@ impl Task for Forwarder {
                 Next::End => return Ok(Step::Done(state.last_keys())),
             };
             tokio::select! {
-                            biased;
-                            Ok(()) = changes.next() => {}
-            () = next_stage => {}
-                            request = cx.receive() => match request {
-                                None => return Ok(Step::More),
-                                request => first = request,
-                            },
-                            () = sleep(pause) => {
-                                state.keys.get_or_insert_with(|| args.keys.clone());
-                            }
-                        }
+                biased;
+                Ok(()) = changes.next() => {}
+                () = next_stage => {}
+                request = cx.receive() => match request {
+                    None => return Ok(Step::More),
+                    request => first = request,
+                },
+                () = sleep(pause) => {
+                    state.keys.get_or_insert_with(|| args.keys.clone());
+                }
+            }
         }
     }
 
