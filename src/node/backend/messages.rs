@@ -227,7 +227,8 @@ async fn deliver(
                     return Err(standing.clone());
                 }
             }
-            Taker::Unknown if began.elapsed() < hearsay || task.node.board.view().resuming => {}
+            Taker::Unknown | Taker::Nobody if task.may_be_on_a_disk() => {}
+            Taker::Unknown if began.elapsed() < hearsay => {}
             // The run that `or_start` has enqueued waits for a slot.
             Taker::Unknown
                 if ticket.is_some()

@@ -28,6 +28,9 @@ impl dyn Backend {
 }
 
 async fn output(backend: &dyn Backend, task: &TaskRef) -> Result<Bytes, OutputError> {
+    if task.may_be_on_a_disk() || task.state() == Some(TaskState::Stored) {
+        let _ = task.node.board.views().wait_for(|view| !view.resuming || view.closed).await;
+    }
     if let Some(record) = backend.ended_record(task).await? {
         return stored_output(task, record);
     }
@@ -113,7 +116,7 @@ pub(super) async fn ended(task: &TaskRef) -> Result<(TaskState, RunId, String), 
             biased;
             change = changes.next() => change.map_err(|_| NodeClosed)?,
             // Its record has served its time, or there never was one.
-            () = &mut unknown, if !seen && !task.node.board.view().resuming => {
+            () = &mut unknown, if !seen => {
                 let was = task.run.is_some();
                 return Err(if was { OutputError::Gone } else { OutputError::Unknown });
             }

@@ -51,7 +51,7 @@ impl dyn Backend {
         signal: &StoredSignal,
     ) -> Result<(), SignalError> {
         // A file may be of a run that another node has ended since.
-        if task.entry().is_none_or(|it| it.state == TaskState::Stored) {
+        if task.may_be_on_a_disk() || task.state() == Some(TaskState::Stored) {
             task.node.until_resumed().await.map_err(HandleError::Refused)?;
         }
         let unknown_at = Instant::now() + task.node.hearsay_of(task.run);

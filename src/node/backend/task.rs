@@ -101,6 +101,22 @@ impl TaskRef {
         self.node.registry().get(&self.name).filter(|it| self.means(it.run.uuid) && it.is_active())
     }
 
+    /// Whether the name has no live run here, and a data directory may still have one (Rule 14).
+    pub(crate) fn may_be_on_a_disk(&self) -> bool {
+        self.node.board.view().resuming && self.entry().is_none_or(|it| it.state.is_ended())
+    }
+
+    /// Waits until a command can find such a run. Fails at once while a node is missing, and names it.
+    pub(crate) async fn until_found(&self) -> Result<(), HandleError> {
+        if !self.may_be_on_a_disk() {
+            return Ok(());
+        }
+        match self.node.restart_wait().await {
+            Some(why) => Err(HandleError::Refused(why)),
+            None => self.node.until_resumed().await.map_err(HandleError::Refused),
+        }
+    }
+
     pub(crate) fn state(&self) -> Option<TaskState> {
         let Some(entry) = self.entry() else { return self.joined };
         Some(match self.run {

@@ -276,9 +276,12 @@ impl Task {
         Some(&self.found.as_ref()?.spec).filter(|spec| !self.has_gone_on(spec))
     }
 
-    /// Whether a claim only asks for the name of a found run, or has stepped back for that run.
+    /// Whether a claim only asks for the name of a found run, has stepped back for that run, or ended before it.
     pub(crate) fn is_behind_found(&self, claim: &Claim) -> bool {
-        !claim.has_won() && self.found_first().is_some_and(|it| claim.run.number <= it.run.number)
+        self.found_first().is_some_and(|it| match claim.has_won() {
+            true => claim.phase.is_terminal() && claim.run.number < it.run.number,
+            false => claim.run.number <= it.run.number,
+        })
     }
 
     pub(crate) fn found_run(&self) -> Option<RunId> {

@@ -119,6 +119,15 @@ impl AnyTask {
 
     pub(crate) async fn describe(&self) -> Result<TaskInfo, HandleError> {
         let name = self.name.clone()?;
+        // The end that this node knows may be that of an earlier run.
+        let task = self.task()?;
+        if task.may_be_on_a_disk()
+            && let Some(wait) = self.node.local().restart_wait().await
+        {
+            return Err(HandleError::Refused(format!(
+                "the state of {name} is unknown, because {wait}"
+            )));
+        }
         let retired = || archived(self.node.registry().get(&name)?);
         let inactive = self.node.backend().inactive(&name);
         let wait = match self.node.registry().get(&name) {

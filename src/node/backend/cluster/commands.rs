@@ -18,13 +18,7 @@ pub(crate) async fn command(
     task: &TaskRef,
     want: Want,
 ) -> Result<(), HandleError> {
-    if task.entry().is_none() && task.node.board.view().resuming {
-        // An operator learns at once which node is missing.
-        if let Some(why) = task.node.restart_wait().await {
-            return Err(HandleError::Refused(why));
-        }
-        task.node.until_resumed().await.map_err(HandleError::Refused)?;
-    }
+    task.until_found().await?;
     if (task.run.is_none() || task.stored.is_some())
         && let Some(summary) = backend.inactive(&task.name).await?
     {

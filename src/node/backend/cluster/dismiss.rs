@@ -18,6 +18,7 @@ use crate::rules::undo::is_pending;
 const DISK_POLL: Duration = Duration::from_millis(5);
 
 pub(crate) async fn dismiss(backend: &dyn Backend, task: &TaskRef) -> Result<(), HandleError> {
+    task.until_found().await?;
     let node = &task.node;
     if let Some(summary) = backend.inactive(&task.name).await? {
         if !task.means(summary.run) {

@@ -22,6 +22,7 @@ use crate::store::{End, Record, Stage};
 
 /// Finds a run's failure, with the last state that the nodes have.
 pub(crate) async fn failure(backend: &dyn Backend, task: &TaskRef) -> Result<Found, HandleError> {
+    task.until_found().await?;
     let name = task.name.clone();
     task.check_kind().await?;
     let mut changes = task.node.registry().changes_of(&task.name);

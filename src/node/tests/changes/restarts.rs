@@ -105,3 +105,25 @@ async fn a_failure_on_an_older_disk_does_not_undo_a_retry() {
         assert_eq!(timeout(SOON, task.output()).await, Ok(Ok(7)), "{max_names}, {has_finished}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_earlier_end_does_not_answer_for_the_run_on_the_last_node() {
+    let setup = Setup::disk().with_recorder(&Recorder::default());
+    let mut cluster = Cluster::new(&["a", "b"], &setup).await;
+    cluster.nodes[0].run::<Recorder>("job", Does::Record(1)).await.unwrap().output().await.unwrap();
+    cluster.stop(&["a"]).await;
+    // The name has a record already, so this run only waits for its signal.
+    cluster.nodes[0].rerun::<Recorder>("job", Does::FailThenRead).await.unwrap();
+    let a = cluster.swap_nodes(&setup).await;
+    let task = a.get::<Recorder>("job");
+    let why = a.task("job").why().await.map(drop);
+    for result in [why, task.retry().await, task.dismiss().await, task.cancel().await] {
+        assert!(format!("{result:?}").contains("waits for b,"), "{result:?}");
+    }
+    let on_b = async {
+        cluster.start(&["b"], &setup).await;
+        cluster.nodes[1].get::<Recorder>("job").output().await
+    };
+    let signal = async { task.signal(NUMBER, 7).await.unwrap() };
+    assert_eq!(tokio::join!(task.output(), on_b, signal), (Ok(7), Ok(7), ()));
+}
