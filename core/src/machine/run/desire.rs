@@ -123,7 +123,8 @@ impl Task {
         self.learn_desired(env, desired.clone());
         // Whoever gave it had not heard of those before it: this one came later. Only its owner, which
         // answers all orders, can tell: to others it may have been long on its way.
-        let local = self.local.as_deref();
+        // The target of a move is among those others until the transfer.
+        let local = self.local.as_deref().filter(|it| !matches!(it.doing, Doing::Incoming { .. }));
         let is_owner = local.is_some_and(|local| local.draft.run == run && local.phase().is_held());
         // The sender repeats a command whose answer is slow, and may get that answer meanwhile.
         let is_news = is_owner && !is_repeated;

@@ -733,3 +733,23 @@ fn a_node_without_peers_confirms_a_command_once_its_disk_has_it() {
         assert_eq!(actions.any(|it| matches!(it, Action::Reply { call: 99, .. })), is_answered);
     }
 }
+
+#[test]
+fn a_pause_that_reaches_the_target_of_a_move_late_does_not_undo_the_resume_after_it() {
+    let (mut world, owner, others) = World::owned(1, 3, &Setup::default());
+    let target = &others[0];
+    answer(&mut world, &owner, Want::Pause).unwrap();
+    let desired = world.nodes[&owner].machine.at("a").desired.as_deref().unwrap().clone();
+    answer(&mut world, target, Want::Run).unwrap();
+    world.run_for(S);
+    world.move_to(&owner, "a", &target.node);
+    let deadline = world.now + S;
+    while !world.claim_of(target, "a").is_some_and(|it| matches!(it.phase, Phase::Incoming { .. }))
+    {
+        assert!(world.now < deadline);
+        world.run_for(MS / 10);
+    }
+    world.give(target, Event::Message { from: owner, message: Message::Desire { desired } });
+    world.run_for(S * 5);
+    assert_eq!(world.running("a").len(), 1);
+}
