@@ -300,7 +300,15 @@ impl State {
 
     async fn advance(&mut self, backend: &dyn Backend, task: &Name) -> Result<Next> {
         let found = look(backend, task).await?;
-        let Some(target) = self.target else { return Ok(self.choose_target(backend, found)) };
+        let Some(target) = self.target else {
+            // The last run may have read letters after they were taken back from its inbox.
+            if let Some((run, Stage::Ended)) = found.filter(|_| self.may_start())
+                && let Some(listed) = list(backend, run, true).await.map_err(Error::retry)?
+            {
+                self.forget_read(run, &listed);
+            }
+            return Ok(self.choose_target(backend, found));
+        };
         let stage = found.filter(|(run, _)| *run == target.run).map(|(_, stage)| stage);
         if target.is_new && stage.is_some() {
             self.target = Some(Target { is_new: false, ..target });
