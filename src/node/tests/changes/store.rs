@@ -458,3 +458,22 @@ async fn the_last_node_does_not_switch_to_the_store_once_it_has_released_its_tas
     let cancelled = node.bulk(crate::inspect::BulkCommand::Cancel, &Default::default()).await;
     assert!(cancelled.is_err(), "the queued task is only on the disk: {cancelled:?}");
 }
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn a_late_directory_does_not_import_a_pause_that_was_lifted_before_the_switch() {
+    let with_store = Setup::disk().with_store(&new_store());
+    let mut cluster = Cluster::new(&["a", "b"], &Setup::disk()).await;
+    let task = cluster.nodes[0].run::<Order>("order", Stage::Waiting).await.unwrap();
+    sleep(SECOND).await;
+    task.pause().await.unwrap();
+    cluster.stop(&["a", "b"]).await;
+    cluster.start(&["a"], &with_store).await;
+    cluster.nodes[0].get::<Order>("order").resume().await.unwrap();
+    cluster.until_stage(ImportStage::Done).await;
+    sleep(SOON).await;
+    cluster.restart(&with_store).await;
+    cluster.start(&["b"], &with_store).await;
+    sleep(SOON).await;
+    assert_eq!(cluster.nodes[0].task("order").why().await.unwrap().reason, "waits_for_signal");
+}

@@ -7,6 +7,7 @@ use tokio::sync::oneshot;
 use crate::checkpoint::{Request, envelope};
 use crate::clock::ms;
 use crate::error::one_line;
+use crate::node::control::Control;
 use crate::node::control::external::feeder::Feeder;
 use crate::node::control::external::retention;
 use crate::node::control::pending::{Pending, Whom};
@@ -20,7 +21,8 @@ use crate::rules::io::Event;
 use crate::rules::machine::ImportedRun;
 use crate::store::client::import_rows::{RowFor, is_placeholder};
 use crate::store::{
-    Action, Answer, Change, Checkpoint, Claim, Command, End, Held, Offer, Summary, Work, Write,
+    Action, Answer, Change, Checkpoint, Claim, Command, End, Held, Offer, Status, Summary, Work,
+    Write,
 };
 use crate::task::last::Ending;
 
@@ -72,6 +74,23 @@ impl Feeder {
         };
         match row {
             Some(row) if has_ended => self.import_end(&run, bytes, row).await?,
+            // The run has continued since the pause on this node's disk. Its next claim gets the row's state.
+            Some(Some(Summary { status: Status::Sleeping(_), .. }))
+                if run.claim.phase == Phase::Paused =>
+            {
+                let (name, run) = (run.claim.name, run.claim.run.uuid);
+                let resume = move |control: &mut Control| {
+                    let known =
+                        control.machine.command_of(&name, run).map_or(0, |(_, version)| version);
+                    control.feed(Event::Commanded {
+                        name,
+                        run,
+                        want: Want::Run,
+                        version: known.saturating_add(1),
+                    });
+                };
+                return self.read(resume).await.and(None);
+            }
             Some(row) => self.import_stopped(&run, bytes, row).await?,
             None if has_ended => {}
             None => {
