@@ -9,6 +9,7 @@ use crate::machine::local::{Caller, Local, Resumed};
 use crate::machine::task::Task;
 use crate::message::Message;
 use crate::pauses::RunPauses;
+use crate::record::NodeState;
 
 /// The number of commands whose repetition an owner recognises.
 const MAX_ANSWERED: usize = 8;
@@ -50,7 +51,7 @@ impl Task {
     }
 
     /// `run` is the run that the caller means, if it means a particular one.
-    pub(super) fn addressee(&self, env: &Env, run: Option<RunId>) -> Addressee {
+    pub(super) fn addressee(&self, env: &Env, run: Option<RunId>, want: Want) -> Addressee {
         let retired = self.last_tombstone(env).map(|it| it.claim());
         let holder = retired.as_ref().filter(|it| it.phase.is_terminal()).or(self.claims.holder());
         match (holder, run) {
@@ -68,7 +69,10 @@ impl Task {
             },
             // The run is on this node's disk. The node that resumes it asks this one first.
             (None, _) => self.found_run().map_or(Addressee::Unknown, |run| {
-                Addressee::Live(run, Some(env.config.me.clone()))
+                // Only an owner can order the pauses and resumes of several nodes. A cancel always wins.
+                let is_alone =
+                    env.said.state != NodeState::Joining && env.members.live().next().is_none();
+                Addressee::Live(run, (is_alone || want.is_cancel()).then(|| env.config.me.clone()))
             }),
         }
     }

@@ -168,7 +168,7 @@ impl Task {
 
     /// As [`Task::addressee`]. A failure with undos takes a cancel like a run that has not ended.
     pub(super) fn addressee_of(&self, env: &Env, run: Option<RunId>, want: Want) -> Addressee {
-        match (self.addressee(env, run), self.claims.holder()) {
+        match (self.addressee(env, run, want), self.claims.holder()) {
             (Addressee::Ended(run, _), Some(end))
                 if want.is_cancel() && has_undos(end) && !self.is_in_ledger(env) =>
             {

@@ -75,6 +75,13 @@ impl Cluster {
         self.world.run_for(S * 15);
     }
 
+    fn command(&mut self, at: usize, want: Want) -> Result<(), CallError> {
+        let node = &self.nodes[at];
+        let call = self.world.want(node, "a", want);
+        self.world.run_until(S * 40, "answered", |w| w.nodes[node].replies.contains_key(&call));
+        self.world.nodes[node].replies[&call].clone().map(drop)
+    }
+
     fn awaited(&self, at: usize) -> Vec<String> {
         let machine = &self.world.nodes[&self.nodes[at]].machine;
         machine.awaited_nodes().iter().map(ToString::to_string).collect()
@@ -366,4 +373,35 @@ fn pause_applies_to_a_run_that_the_store_hands_out_while_a_disk_has_it() {
     it.world.run_for(S * 30);
     let owner = it.world.owner(&empty, "a").unwrap();
     assert_eq!((owner.run.number, &owner.phase), (2, &Phase::Paused));
+}
+
+#[test]
+fn resume_wins_over_the_pause_before_it_while_the_run_is_only_on_disks() {
+    for (first, second) in [(0, 1), (1, 0)] {
+        let mut it = Cluster::new(13, 4, durable());
+        it.stop(&[0, 1, 2, 3]);
+        // The fourth node stays away, so these wait before they claim their files.
+        (0..3).for_each(|node| it.boot(node));
+        it.world.run_for(S * 3);
+        it.world.isolate(&it.nodes[second]);
+        it.command(first, Want::Pause).unwrap();
+        it.world.heal();
+        it.command(second, Want::Run).unwrap();
+        it.world.run_for(S * 30);
+        assert_eq!(it.world.running("a").len(), 1, "n{second} resumed");
+    }
+}
+
+#[test]
+fn resume_on_a_node_that_is_still_joining_wins_over_commands_that_it_has_missed() {
+    let mut it = Cluster::new(14, 2, durable());
+    it.world.crash(&it.nodes[0]);
+    it.world.run_for(S * 20);
+    for want in [Want::Pause, Want::Run, Want::Pause] {
+        it.command(1, want).unwrap();
+    }
+    it.boot(0);
+    it.command(0, Want::Run).unwrap();
+    it.world.run_for(S * 30);
+    assert_eq!(it.world.running("a").len(), 1);
 }
