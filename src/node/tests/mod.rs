@@ -191,7 +191,7 @@ fn simulated(node: NodeBuilder) -> NodeBuilder {
 }
 
 /// A node for a test with a paused clock.
-fn builder(id: &str, seeds: Seeds, may_end: Arc<AtomicBool>) -> NodeBuilder {
+pub(super) fn builder(id: &str, seeds: Seeds, may_end: Arc<AtomicBool>) -> NodeBuilder {
     simulated(real_builder(id, seeds, may_end))
 }
 
@@ -228,7 +228,7 @@ fn seeds_of(seed: Option<&Node>) -> Seeds {
     seed.map_or(Seeds::None, |seed| seed.address().into())
 }
 
-async fn ready(builder: NodeBuilder) -> Node {
+pub(super) async fn ready(builder: NodeBuilder) -> Node {
     log();
     let node = builder.start().await.unwrap();
     timeout(SOON, node.wait_ready()).await.expect("it becomes ready").unwrap();

@@ -2,6 +2,8 @@
 
 #[cfg(test)]
 mod released;
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
 use std::time::Duration;
