@@ -188,6 +188,9 @@ impl Workload {
                 self.runs.push(Run { name, stage, accepted });
             }
         }
+        // In a new cluster with a quorum, the first steps begin only after about 3 s.
+        let has_begun = |run: &Run| self.effects.time_of(&run.name, "first").is_some();
+        until("all runs have begun", || self.runs.iter().all(has_begun)).await;
         sleep(3 * SECOND).await;
         for (run, node) in self.runs.iter().zip(nodes.iter().cycle()) {
             let task = node.get::<Order>(&run.name);
