@@ -1,15 +1,17 @@
 //! In a large cluster, only a name's witnesses know a task when its `run` returns (Rule 13). Calls on
 //! the other nodes must not take such a task for missing.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::local::LocalNode;
 use crate::node::wire::{Answer, Query};
 use crate::rules::ids::{Kind, Name, RunId};
 use crate::rules::limits;
+use crate::task::yielding::answered;
 
 /// A push waits up to 100 ms, and a round of gossip replaces a lost push.
 const PATIENCE: Duration = Duration::from_millis(500);
@@ -30,10 +32,11 @@ impl LocalNode {
         let _ = Box::pin(timeout(PATIENCE, known)).await;
     }
 
-    /// Waits until gossip has brought all tasks that have started before this call.
+    /// Waits until gossip has brought all tasks that have started before this call. A step needs
+    /// no slot meanwhile.
     pub(crate) async fn await_recent_starts(&self) {
         if self.may_have_witnesses() {
-            tokio::time::sleep(self.convergence).await;
+            answered(pin!(sleep(self.convergence))).await;
         }
     }
 

@@ -497,3 +497,30 @@ async fn the_timeline_shows_a_cancel_without_undo() {
         assert_eq!(timeline.entries.last().unwrap().name, "cancel without undo", "{keeps:?}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn flow_gives_up_its_slot_while_a_large_cluster_spreads_its_childrens_starts() {
+    let effects = Effects::default();
+    let worker = builder("a", Seeds::None, Arc::default()).task(Trip(effects.clone(), None));
+    let worker = ready(worker.max_running(1)).await;
+    let mut peers = Vec::new();
+    for number in 0..=crate::rules::limits::ALWAYS_ASKED {
+        peers.push(start(&format!("n{number}"), Some(&worker)).await);
+    }
+    let names = ["t0", "t1", "t2", "t3"];
+    for name in names {
+        worker.run::<Trip>(name, Then::Listen).await.unwrap();
+        sleep(3 * SECOND).await;
+    }
+    let began = Instant::now();
+    for name in names {
+        worker.task(name).cancel().await.unwrap();
+    }
+    for name in names {
+        effects.until(&format!("release {name}")).await;
+    }
+    // The undos run in turn, and the waits for gossip overlap.
+    let waited = began.elapsed() - 4 * SECOND;
+    assert!(waited < 2 * worker.local().convergence, "{waited:?}");
+}
