@@ -460,10 +460,11 @@ fn what_a_booting_node_finds_is_known_and_obeys_before_it_is_settled() {
     assert_eq!(found.keys().collect::<Vec<_>>(), [&name("a")], "what has ended is no offer");
     assert!(found[&name("a")].as_ref().unwrap().position.seq > 10);
     assert_eq!(world.owner(&node, "a"), None);
-    let call = world.want(&node, "a", Want::Pause);
-    assert!(world.nodes[&node].replies[&call].is_ok());
+    let (call, paused) = (world.want(&node, "a", Want::Pause), world.now);
+    assert!(!world.nodes[&node].replies.contains_key(&call), "a peer may have a later command");
     world.run_for(S * 6);
-    assert!(world.running("a").is_empty());
+    assert!(world.nodes[&node].replies[&call].is_ok());
+    assert!(world.since("a", paused).is_empty());
     assert_eq!(world.owner(&node, "a").unwrap().phase, Phase::Paused);
     world.want(&node, "a", Want::Run);
     world.run_for(S);
