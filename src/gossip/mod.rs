@@ -245,7 +245,7 @@ pub(crate) enum GossipEvent {
         /// The record.
         record: NodeRecord,
     },
-    /// A session's load changed.
+    /// A session's load changed, and may have changed back since.
     Load {
         /// Whose.
         of: SessionId,

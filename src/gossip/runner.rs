@@ -124,6 +124,7 @@ pub(super) fn start(
         view: View::new(config.session.clone(), &config.timing),
         record: None,
         load: None,
+        load_has_changed: false,
         generation: config.generation,
         advertise,
         config,
@@ -151,6 +152,8 @@ struct Runner {
     pages: Pages,
     record: Option<NodeRecord>,
     load: Option<Load>,
+    /// Since the last write, even if it has changed back.
+    load_has_changed: bool,
     /// The version of the engine's own state after the last write: a higher one is not mine.
     expected_version: u64,
     catch_up: CatchUp,
@@ -316,7 +319,7 @@ impl Runner {
             self.record = pending.record;
         }
         if pending.load.is_some() {
-            self.load = pending.load;
+            (self.load, self.load_has_changed) = (pending.load, true);
         }
         let mut changed = BTreeSet::new();
         for ((table, name), record) in pending.records {
@@ -338,8 +341,11 @@ impl Runner {
         if let Some(record) = &self.record {
             state.set(view::RECORD, view::to_text(record));
         }
-        if let Some(load) = &self.load {
-            state.set(view::LOAD, view::to_text(load));
+        if let Some(load) = self.load.filter(|_| std::mem::take(&mut self.load_has_changed)) {
+            // Emptied first, so that an equal load gets a new version. Peers count the tasks that they have
+            // placed here until the next report, although short ones are over by then.
+            state.set(view::LOAD, "");
+            state.set(view::LOAD, view::to_text(&load));
         }
         let keys: Vec<String> = changed.iter().map(ToString::to_string).collect();
         for (key, page) in keys.iter().zip(&changed) {

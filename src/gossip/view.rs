@@ -87,7 +87,7 @@ struct Session {
     collected: u64,
     pages: Reader,
     record: (u64, Option<NodeRecord>),
-    load: (u64, Option<Load>),
+    load_version: u64,
     /// All that the incarnation had published at some moment since it was first seen is here.
     complete: bool,
     caught_up: bool,
@@ -107,7 +107,7 @@ impl Session {
             collected: 0,
             pages: Reader::default(),
             record: (0, None),
-            load: (0, None),
+            load_version: 0,
             complete: false,
             caught_up: false,
             suspected: false,
@@ -126,7 +126,7 @@ impl Session {
         self.version = 0;
         self.collected = 0;
         self.record.0 = 0;
-        self.load.0 = 0;
+        self.load_version = 0;
         self.complete = false;
     }
 
@@ -168,11 +168,9 @@ impl Session {
                     let of = of.clone();
                     events.push(GossipEvent::Static { of, record });
                 }
-            } else if key == LOAD && value.version > self.load.0 {
-                self.load.0 = value.version;
-                let load: Option<Load> = from_text(&value.value);
-                if let Some(load) = load.filter(|new| self.load.1 != Some(*new)) {
-                    self.load.1 = Some(load);
+            } else if key == LOAD && value.version > self.load_version {
+                self.load_version = value.version;
+                if let Some(load) = from_text::<Load>(&value.value) {
                     let of = of.clone();
                     events.push(GossipEvent::Load { of, load });
                 }

@@ -94,6 +94,21 @@ async fn three_nodes_learn_of_each_other_through_one_seed() {
     assert_eq!(book, [a.session.clone(), b.session.clone()].into_iter().collect());
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_load_that_changes_back_before_the_next_push_is_reported_again() {
+    let a = Node::start(1, &[]).await;
+    let b = Node::start(2, &[&a]).await;
+    for reports in 1..=3 {
+        a.gossip.set_load(Load { running: 30, ..Load::default() });
+        a.gossip.set_load(Load::default());
+        b.until("the load is reported", |told| {
+            let is_load = |event: &&GossipEvent| matches!(event, GossipEvent::Load { .. });
+            told.events.iter().filter(is_load).count() == reports
+        })
+        .await;
+    }
+}
+
 async fn converges(count: usize, loss: u64) {
     let faults = |loss| Faulty { loss, ..Faulty::default() };
     let a = Node::start_with(1, &[], faults(loss)).await;
