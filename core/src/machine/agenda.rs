@@ -126,7 +126,7 @@ impl Task {
             Doing::Ending { .. } => self.look_ending(env),
             Doing::Parting { .. } => self.look_parting(env),
             Doing::Running | Doing::Kept(_) if env.drain.is_some() && local.hand.is_none() => {
-                if env.finishes_here(local) || local.draft.waits {
+                if env.finishes_here(local) || local.draft.waits || local.spec.kind.is_internal() {
                     self.look_replicas(env);
                     self.look_callers(env);
                 }
@@ -154,7 +154,7 @@ impl Machine {
     /// Looks at every name something was learned about, and sends what was gathered.
     pub(crate) fn finish(&mut self) {
         self.look_at_dirty();
-        while self.start_due_retry() || self.env.resume_deferred_offer() {
+        while self.start_due_retry() || self.env.resume_deferred_offer() || self.env.end_serving() {
             self.look_at_dirty();
         }
         for (to, asks) in std::mem::take(&mut self.env.out.asks) {

@@ -44,6 +44,8 @@ pub(crate) struct Drain {
     pub(crate) unsaved: BTreeMap<Name, Position>,
     /// Have not answered in time: they may be dead without being known to be.
     pub(crate) silent: BTreeSet<SessionId>,
+    /// The library's own tasks that keep running for the last steps of other tasks.
+    pub(super) serving: BTreeSet<Name>,
     pub(crate) relief: Relief,
     pub(crate) pacing: Pacing,
 }
@@ -110,7 +112,11 @@ impl Task {
             }
             Doing::Running | Doing::Kept(_) => {
                 let is_due = local.hand.is_none() && !self.defer_offer(env);
-                if is_due && !self.offer(env) && !self.expects_taker(env) {
+                if is_due
+                    && !self.offer(env)
+                    && !self.expects_taker(env)
+                    && !self.serves_last_steps(env)
+                {
                     self.stop_for(env, Why::Release, grace);
                 }
             }
@@ -221,6 +227,7 @@ impl Machine {
             answered: BTreeMap::new(),
             unsaved: BTreeMap::new(),
             silent: BTreeSet::new(),
+            serving: BTreeSet::new(),
             relief: Relief::default(),
             pacing: Pacing::default(),
         });

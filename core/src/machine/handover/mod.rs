@@ -9,6 +9,7 @@ pub(crate) mod drain;
 mod failures;
 pub(crate) mod incoming;
 pub(crate) mod joint;
+mod last_steps;
 pub(crate) mod pacing;
 pub(crate) mod parting;
 pub(crate) mod rehearsal;

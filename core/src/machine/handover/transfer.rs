@@ -198,7 +198,8 @@ impl Task {
 
     /// Nobody takes it. A node that drains releases it at its next boundary; another keeps it.
     pub(crate) fn unplaced(&mut self, env: &mut Env) {
-        let (draining, expects) = (env.drain.is_some(), self.expects_taker(env));
+        let draining = env.drain.is_some();
+        let stays = self.expects_taker(env) || self.serves_last_steps(env);
         let Some(local) = &mut self.local else { return };
         local.hand = None;
         env.out.actions.push_back(Action::FreeSlot(self.name.clone()));
@@ -207,7 +208,7 @@ impl Task {
                 // Decided, and its target is gone: whoever can may have it (Rule 18).
                 self.part(env);
             }
-            Doing::Running | Doing::Kept(_) | Doing::Stopping(Why::Transfer) if expects => {}
+            Doing::Running | Doing::Kept(_) | Doing::Stopping(Why::Transfer) if stays => {}
             _ if draining => {
                 let grace = env.last_grace();
                 self.stop_for(env, Why::Release, grace);

@@ -9,6 +9,7 @@ use super::*;
 mod cluster;
 mod drains;
 mod kinds;
+mod last_steps;
 mod nodes;
 mod restarts;
 mod settings;

@@ -142,11 +142,16 @@ impl Task for Forwarder {
             let more = std::iter::from_fn(|| cx.try_receive()).take(BATCH);
             let requests =
                 first.take().map(|first| Vec::from_iter([first].into_iter().chain(more)));
+            // No node may be left for the next run, and the attempt to start it would delay the drain.
+            let postpones_start = cx.draining()
+                && state.unanswered.is_empty()
+                && state.target.is_some_and(|it| it.is_new);
             let working = async {
                 match requests {
                     Some(requests) => {
                         state.accept(node.backend_without_waits(), args, requests).await
                     }
+                    None if postpones_start => Ok(Next::Wait(SOON)),
                     None => state.advance(node.backend_without_waits(), &args.task).await,
                 }
             };

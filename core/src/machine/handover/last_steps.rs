@@ -1,0 +1,52 @@
+//! If no node takes them, inboxes and the queue stop last, because the steps of other tasks call them (Rule 18).
+
+use std::time::Duration;
+
+use crate::machine::Env;
+use crate::machine::doing::Doing;
+use crate::machine::local::Local;
+use crate::machine::task::Task;
+use crate::record::NodeState;
+
+/// The end of the drain's budget, in which the library's own tasks stop and are saved.
+const RESERVE: Duration = Duration::from_secs(2);
+
+impl Task {
+    /// Whether this task keeps running until [`Env::end_serving`].
+    pub(super) fn serves_last_steps(&self, env: &mut Env) -> bool {
+        let can_serve =
+            |local: &Local| local.spec.kind.is_internal() && matches!(local.doing, Doing::Running);
+        let serves = self.local.as_deref().is_some_and(can_serve) && env.waits_for_last_steps();
+        if let Some(drain) = env.drain.as_mut().filter(|_| serves) {
+            drain.serving.insert(self.name.clone());
+        }
+        serves
+    }
+}
+
+impl Env {
+    /// Whether a draining node still runs users' tasks, and this node's drain has time left.
+    fn waits_for_last_steps(&self) -> bool {
+        let now = self.now.at;
+        self.drain
+            .as_ref()
+            .is_some_and(|drain| !drain.is_hurried() && drain.time_left(now) > RESERVE)
+            && (self.numbers.holding.running() > 0
+                || self.members.iter().any(|(session, peer)| {
+                    peer.state == NodeState::Draining
+                        && peer.load.running > 0
+                        && peer.is_live()
+                        && self.members.is_heard(now, session)
+                }))
+    }
+
+    /// Lets the drain continue with the serving tasks once the last steps are over. Returns whether there were any.
+    pub(crate) fn end_serving(&mut self) -> bool {
+        let is_due = self.drain.as_ref().is_some_and(|drain| !drain.serving.is_empty())
+            && !self.waits_for_last_steps();
+        if let Some(drain) = self.drain.as_mut().filter(|_| is_due) {
+            self.agenda.dirty.append(&mut drain.serving);
+        }
+        is_due
+    }
+}
