@@ -56,9 +56,26 @@ impl Drain {
 }
 
 impl Task {
+    /// The owner's claim, or a later release to this replica. A node can leave before gossip has spread its
+    /// last claims, and an outdated one then hides all later releases.
+    fn current_claim(&self, env: &Env) -> Option<&Claim> {
+        let (owner, me) = (self.claims.owner()?, &env.config.me);
+        let is_absent = |peer: &Peer| peer.has_ended() || !peer.was_met();
+        let replaces_owner = |top: &&Claim| {
+            top.phase == Phase::Released
+                && (top.session == *me || top.replicas.contains(&me.node))
+                && owner.phase.is_held()
+                && owner.session != *me
+                && env.members.get(&owner.session).is_none_or(is_absent)
+        };
+        self.claims.top_of(owner.run).filter(replaces_owner).or(Some(owner))
+    }
+
     /// Whether too few other nodes would keep a copy without this one.
     pub(crate) fn is_relied_on(&self, env: &Env) -> bool {
-        let Some(owner) = self.claims.owner().filter(|_| self.has_copies()) else { return false };
+        let Some(owner) = self.current_claim(env).filter(|_| self.has_copies()) else {
+            return false;
+        };
         let (replicas, keepers) = (env.config.replicas, env.keepers());
         if replicas == 0 || keepers == 0 {
             return false;
@@ -154,14 +171,14 @@ impl Task {
 
     /// The same of a name that has been released.
     pub(crate) fn take_up_released(&mut self, env: &mut Env) {
-        if self.claims.owner().is_some_and(|owner| owner.phase == Phase::Released) {
+        if self.current_claim(env).is_some_and(|owner| owner.phase == Phase::Released) {
             self.take_up(env);
         }
     }
 
     /// Sends the copy held here to as many peers as its owner lacks, if anybody is there to take it.
     fn give_copy(&mut self, env: &mut Env) {
-        let Some(owner) = self.claims.owner() else { return };
+        let Some(owner) = self.current_claim(env) else { return };
         let Some(best) = self.copy_here(owner) else { return };
         let given: BTreeSet<&SessionId> = self.given(env, owner, best).collect();
         let wanted =
@@ -260,7 +277,9 @@ impl Machine {
             return Vec::new();
         }
         let is_orphan = |task: &&Task| {
-            let Some(owner) = task.claims.owner().filter(|owner| !owner.phase.is_terminal()) else {
+            let Some(owner) =
+                task.current_claim(&self.env).filter(|owner| !owner.phase.is_terminal())
+            else {
                 return false;
             };
             let held = !owner.phase.is_free() && !self.env.is_void(owner);

@@ -7,8 +7,9 @@ use bytes::Bytes;
 use super::rules_claims::short;
 use super::world::{Disk, Fate, Fault, MS, Setup, World, name};
 use crate::claim::{Claim, Phase, Want};
-use crate::ids::SessionId;
+use crate::ids::{NodeId, SessionId};
 use crate::io::{Event, Notice};
+use crate::lease::Epoch;
 use crate::message::Message;
 use crate::record::NodeState;
 
@@ -148,6 +149,25 @@ fn what_is_released_is_sealed_to_a_replica_first() {
     assert_eq!(newest, Some(stopped.to_seq));
     let released = |n: &Notice| matches!(n, Notice::Released { replicas: 1, .. });
     assert_eq!(world.told(&owner, released), 1);
+}
+
+/// Rule 18: gossip can keep the running claim of a node that left before this one joined.
+#[test]
+fn the_last_replica_reports_a_released_task_despite_an_outdated_claim() {
+    let (mut world, owner, keeper) = World::with_a_keeper(6);
+    let running = world.claim_of(&owner, "a").unwrap().clone();
+    world.drain(&owner, S * 5);
+    world.run_until(S * 8, "drained", |w| w.nodes[&owner].drained.is_some());
+    world.give(&owner, Event::Leave);
+    world.run_for(MS * 300);
+    world.crash(&owner);
+
+    let of = SessionId::new(NodeId::new("earlier").unwrap(), uuid::Uuid::from_u128(1));
+    let outdated = Claim { session: of.clone(), epoch: Epoch(running.epoch.0 - 1), ..running };
+    world.give(&keeper, Event::Claims { of, changes: vec![(name("a"), Some(outdated))] });
+    world.drain(&keeper, S * 5);
+    world.run_until(S * 8, "drained", |w| w.nodes[&keeper].drained.is_some());
+    assert_eq!(world.told(&keeper, |n| matches!(n, Notice::Released { replicas: 0, .. })), 1);
 }
 
 /// A cluster in which a drain has decided who gets "a", and the word of that meets a fault; the source, the
