@@ -525,12 +525,15 @@ pub struct RunContext {
     /// The concurrency limit of the key, for a retry through the nodes' queue. 0.2.0 drops it.
     #[serde(rename = "m", default, skip_serializing_if = "Option::is_none")]
     pub max: Option<u32>,
+    /// The priority with which the run left the nodes' queue, for its row after an import. 0.3.0 drops it.
+    #[serde(rename = "p", default, skip_serializing_if = "Option::is_none")]
+    pub priority: Option<i32>,
 }
 
 impl RunContext {
     /// None for a run that has neither, so that such a run costs no more memory.
     pub fn boxed(key: Option<Name>, trace: Option<TraceContext>) -> Option<Box<Self>> {
-        (key.is_some() || trace.is_some()).then(|| Box::new(Self { key, trace, max: None }))
+        (key.is_some() || trace.is_some()).then(|| Box::new(Self { key, trace, ..Self::default() }))
     }
 }
 
@@ -558,6 +561,20 @@ impl Spec {
         let mut spec = self.with_key(key);
         spec.context.iter_mut().for_each(|context| context.max = max);
         spec
+    }
+
+    /// The spec of a run that leaves the nodes' queue with this priority.
+    #[must_use]
+    pub fn with_priority(mut self, priority: i32) -> Self {
+        if priority != 0 {
+            self.context.get_or_insert_default().priority = Some(priority);
+        }
+        self
+    }
+
+    /// See [`RunContext::priority`].
+    pub fn priority(&self) -> i32 {
+        self.context.as_ref().and_then(|context| context.priority).unwrap_or(0)
     }
 
     /// The key and its concurrency limit, as far as the spec has them.

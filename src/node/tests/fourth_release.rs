@@ -40,7 +40,8 @@ fn gossip_is_read_and_written_alike() {
         ),
     ];
     check_wire("91730a90/claims", claims);
-    let context = RunContext { key: Some(name("customer/7")), trace: None, max: Some(3) };
+    let context =
+        RunContext { key: Some(name("customer/7")), max: Some(3), ..RunContext::default() };
     let limited = Spec { context: Some(context.into()), ..spec("t", 1) };
     check_wire("91730a90/specs", [("with_limit", limited)]);
     let node: NodeRecord = parse(json!({

@@ -87,7 +87,7 @@ impl Client {
             let mut work = Work::of(spec);
             // A tombstone has no args. This is MessagePack's nil.
             work.args = if work.args.is_empty() { Bytes::from_static(&[0xc0]) } else { work.args };
-            let change = Change::Enqueue(work, how.again());
+            let change = Change::Enqueue(work, how.priority(spec.priority()).again());
             self.ask(Write { name: spec.name.clone(), run: spec.run.uuid, change }).await;
         }
         Ok(row)

@@ -226,7 +226,8 @@ impl Kept {
                 waiter.key().cloned(),
                 Duration::from_millis(now_ms.saturating_sub(waiter.due_ms())),
             );
-            let spec = waiter.spec.clone().with_limit(waiter.limit.clone());
+            let spec =
+                waiter.spec.clone().with_limit(waiter.limit.clone()).with_priority(waiter.priority);
             let again = !waiter.joins_retained_run() || self.queue.is_follow_up(&spec.name);
             let (name, kind) = (spec.name.clone(), spec.kind.clone());
             if controls().paused_kinds.contains_key(&kind) {

@@ -402,6 +402,31 @@ async fn a_retried_run_waits_for_its_limit_through_an_import() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_run_that_has_left_the_queue_keeps_its_priority_through_an_import() {
+    let (recorder, one) = (Recorder::default(), || Enqueue::default().limit("one", 1).unwrap());
+    let before = Setup::memory().with_recorder(&recorder);
+    let mut cluster = Cluster::new(&["a"], &before).await;
+    let node = &cluster.nodes[0];
+    let urgent = node.enqueue::<Recorder>("job/urgent", Does::FailThenRead, one().priority(5));
+    urgent.await.unwrap().output().await.unwrap_err();
+    cluster.replace(&["b"], &before.with_store(&new_store())).await;
+    cluster.until_stage(ImportStage::Done).await;
+
+    let node = &cluster.nodes[0];
+    let blocker = node.enqueue::<Recorder>("blocker", Does::ReadAll, one()).await.unwrap();
+    sleep(SECOND).await;
+    node.enqueue::<Recorder>("job/usual", Does::Record(1), one().priority(1)).await.unwrap();
+    let urgent = node.get::<Recorder>("job/urgent");
+    urgent.retry().await.unwrap();
+    urgent.signal(NUMBER, 5).await.unwrap();
+    sleep(SECOND).await;
+    assert_eq!(recorder.of("job"), [0; 0]);
+    blocker.cancel().await.unwrap();
+    until("both have run", || recorder.of("job").len() == 2).await;
+    assert_eq!(recorder.of("job"), [5, 1]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_old_directory_does_not_pause_a_task_that_was_resumed_and_sleeps() {
     let setup = Setup::disk().with_store(&new_store());
     let mut cluster = Cluster::new(&["a"], &setup).await;
