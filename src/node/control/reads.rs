@@ -126,6 +126,10 @@ impl ControlLoop for Control {
         Self::roll(self)
     }
 
+    fn misses_store(&self) -> bool {
+        Self::misses_store(self)
+    }
+
     fn describe(&self, name: &Name, unanswered: Option<Unanswered>) -> Option<TaskInfo> {
         Self::describe(self, name, unanswered)
     }

@@ -80,6 +80,9 @@ pub(crate) trait ControlLoop: Any {
 
     fn roll(&self) -> Roll;
 
+    /// Whether the cluster has used a store that this node lacks, and has not left it on purpose.
+    fn misses_store(&self) -> bool;
+
     /// A task as this node knows it. `unanswered` says why its owner has not described it.
     fn describe(&self, name: &Name, unanswered: Option<Unanswered>) -> Option<TaskInfo>;
 

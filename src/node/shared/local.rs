@@ -194,4 +194,13 @@ impl LocalNode {
         let error = self.read(|control| control.machine().restart_wait()).await.ok()??;
         Some(error.to_string())
     }
+
+    /// Whether the cluster has used a store that this node lacks.
+    pub(crate) async fn misses_store(&self) -> bool {
+        #[cfg(any(test, feature = "testing"))]
+        if self.detached.is_some() {
+            return false;
+        }
+        self.read(|control| control.misses_store()).await.unwrap_or(false)
+    }
 }

@@ -148,10 +148,9 @@ impl AnyTask {
                 .ok_or(HandleError::Unknown);
         }
         self.node.local().await_recent_start(&name).await;
-        let unknown = wait.map_or(HandleError::Unknown, |wait| {
-            HandleError::Refused(format!("this node has no file of {name}, and {wait}"))
-        });
-        let mut owner = self.node.registry().get(&name).ok_or(unknown)?.session;
+        let Some(mut owner) = self.node.registry().get(&name).map(|it| it.session) else {
+            return Err(self.unknown(&name, wait).await);
+        };
         let mut hops = 1;
         loop {
             let info = self.node.describe(vec![(name.clone(), owner)]).await?.pop();
@@ -168,6 +167,20 @@ impl AnyTask {
                 Some(next) => (owner, hops) = (next, hops + 1),
                 None => return Ok(info),
             }
+        }
+    }
+
+    /// The error for a name without a record here. `wait` names the nodes that a full restart waits for.
+    async fn unknown(&self, name: &Name, wait: Option<String>) -> HandleError {
+        match wait {
+            Some(wait) => {
+                HandleError::Refused(format!("this node has no file of {name}, and {wait}"))
+            }
+            None if self.node.local().misses_store().await => HandleError::Refused(format!(
+                "this node knows no task {name}, and cannot look in the store that its cluster \
+                 has used: restore the node's `store` setting"
+            )),
+            None => HandleError::Unknown,
         }
     }
 

@@ -365,10 +365,13 @@ async fn a_node_learns_of_its_store_from_its_disk_and_the_row_wins_its_name_back
     for _ in 0..2 {
         cluster.restart(&without).await;
         assert!(cluster.reported("store_missing").await.is_some());
+        let refusal = cluster.nodes[0].task("job").why().await.unwrap_err().to_string();
+        assert!(refusal.contains("restore the node's `store` setting"), "{refusal}");
     }
     cluster.nodes[0].run::<Recorder>("job", Does::ReadAll).await.unwrap();
     cluster.restart(&without.clone().with(NodeBuilder::without_store)).await;
     assert_eq!(cluster.reported("store_missing").await, None);
+    assert_eq!(cluster.nodes[0].task("other").why().await.unwrap_err(), HandleError::Unknown);
 
     cluster.restart(&without.with_store(&store)).await;
     until("the row's run continues", || recorder.of("job") == [1]).await;

@@ -59,10 +59,13 @@ impl Control {
         }
     }
 
+    pub(crate) fn misses_store(&self) -> bool {
+        self.external.is_none() && self.controls.knows_of_store() && !self.has_left_store
+    }
+
     pub(crate) fn import_troubles(&self) -> Vec<Option<Why>> {
         let Some(stored) = &self.external else {
-            let is_missing = self.controls.knows_of_store() && !self.has_left_store;
-            return vec![is_missing.then(missing_store)];
+            return vec![self.misses_store().then(missing_store)];
         };
         let (stage, now) = (self.machine.config().import, self.clock.boot());
         let (left, since) = stored.import.left;
@@ -116,7 +119,8 @@ fn missing_store() -> Why {
     Why::urgent(
         "store_missing",
         "has no store, but its cluster has used one: the sleeping, queued and ended tasks there are \
-         out of this node's reach, and their names can start again",
+         out of this node's reach, their names can start again, and the store's pauses and rates \
+         do not apply",
         "restore the node's `store` setting, and those tasks continue; to leave them behind, build \
          the node with `without_store`",
     )
