@@ -4,6 +4,7 @@ use std::sync::atomic::AtomicU64;
 
 use super::serving::plug::Plug;
 use super::*;
+use crate::clock::Clock;
 use crate::error::{Error, Result};
 use crate::store::Enqueue;
 
@@ -78,6 +79,29 @@ async fn a_start_again_right_after_the_last_answer_gets_a_new_run() {
         };
         assert_eq!(new.unwrap().output().await, Ok(round as u64 + 1));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn output_by_name_waits_for_a_run_that_is_queued_after_an_end() {
+    let (nodes, ..) = cluster(3, 1000).await;
+    nodes[0].run::<Runs>("job", false).await.unwrap().output().await.unwrap();
+    let again = || Enqueue::default().again();
+    let later = |ms| Enqueue { not_before_ms: Some(TokioClock.wall_ms() + ms), ..again() };
+    for round in 0..9 {
+        let how = [again(), Enqueue::default().follow_up(), later(3000)];
+        nodes[round % 3].enqueue::<Runs>("job", false, how[round / 3].clone()).await.unwrap();
+        for node in nodes.iter().cycle().skip(round * 2).take(3) {
+            assert_eq!(node.get::<Runs>("job").output().await, Ok(round as u64 + 2), "{round}");
+        }
+    }
+
+    let queued = nodes[1].enqueue::<Runs>("job", false, later(30_000)).await.unwrap();
+    let by_name = nodes[2].get::<Runs>("job");
+    let cancel = async {
+        sleep(SOON / 10).await;
+        queued.cancel().await.unwrap();
+    };
+    assert_eq!(tokio::join!(by_name.output(), cancel).0, Err(OutputError::Cancelled));
 }
 
 #[tokio::test(start_paused = true)]

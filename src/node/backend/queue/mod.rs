@@ -40,7 +40,7 @@ use crate::rules::ids::{Kind, Name, RunId};
 use crate::rules::machine::Intent;
 use crate::rules::nodes::Nodes;
 use crate::rules::queue::Waiter;
-use crate::store::{Count, Enqueue, Filter, Listing, Record, Summary};
+use crate::store::{Count, Enqueue, Filter, Listing, Record, Stage, Summary};
 use crate::task::Cx;
 use crate::task::yielding::yielding;
 
@@ -103,6 +103,10 @@ impl Backend for QueueBackend {
     }
 
     async fn ended_record(&self, task: &TaskRef) -> Result<Option<Record>, OutputError> {
+        if let Some(next) = self.run_after_end(task).await {
+            let record = self.until_started(&next).await?;
+            return Ok(record.filter(|it| matches!(it.stage, Stage::Ended(_))));
+        }
         match task.run.is_none() || task.stored.is_some() {
             true => Ok(self.until_started(task).await?),
             false => Ok(None),
@@ -181,6 +185,19 @@ impl QueueBackend {
         let found = self.ask_queue(Ask::read(task.name.clone(), Some(run))).await;
         let found = found.map_err(unanswered)?.filter(|it| it.run == run && !it.started);
         Ok(found.map(|it| it.into_summary(task.name.clone())))
+    }
+
+    /// For a handle by name: the run that was enqueued after the end that this node knows.
+    async fn run_after_end(&self, task: &TaskRef) -> Option<TaskRef> {
+        let (node, is_by_name) = (self.node(), task.run.is_none() && task.stored.is_none());
+        if !is_by_name || self.is_stopped() {
+            return None;
+        }
+        let ended = node.registry().get(&task.name).filter(|it| it.state.is_ended())?.run.uuid;
+        // A node that cannot reach the queue still answers from the end that it knows.
+        let asking = timeout(PATIENCE, self.ask_queue(Ask::read(task.name.clone(), None)));
+        let next = asking.await.ok()?.ok()?.filter(|it| it.run != ended && !it.cancelled)?;
+        Some(TaskRef::stored(node, task.name.clone(), next.run))
     }
 
     /// Sends a message to the queue's task once.
