@@ -7,9 +7,9 @@ use futures_util::{StreamExt, stream};
 use tokio::time::timeout;
 
 use crate::error::{Error, Result, one_line};
-use crate::node::Node;
 use crate::node::backend::bulk::AT_ONCE;
 use crate::node::backend::task::TaskRef;
+use crate::node::{Node, RunError};
 use crate::rules::claim::Want;
 use crate::rules::family;
 use crate::rules::ids::Name;
@@ -38,7 +38,12 @@ impl Cx {
                         cancel_topmost(&node, &open, &mut cancelled).await;
                     }
                     Err(error) => {
-                        tracing::warn!(target: "handover::task", error = one_line(error), "the undos wait, because the run's children cannot be listed");
+                        // The text of that variant is about starting a task.
+                        let error = match error {
+                            RunError::TimedOut => "the call timed out".to_owned(),
+                            error => one_line(error),
+                        };
+                        tracing::warn!(target: "handover::task", error, "the undos wait, because the run's children cannot be listed");
                     }
                 }
                 Ok::<_, Error>(false)
