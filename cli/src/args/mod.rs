@@ -170,7 +170,7 @@ Example:
     /// After a full restart, continue without the nodes that stopped last
     #[command(after_help = "Example:\n  handover stop-waiting shop-1")]
     StopWaiting {
-        /// Any node that waits; its peers follow it
+        /// Any node that waits, or the only missing node
         #[arg(value_parser = node)]
         node: NodeId,
     },

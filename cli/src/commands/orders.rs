@@ -122,7 +122,7 @@ pub(super) fn cordon(remote: &Remote, out: &mut Out, node: &NodeId, on: bool) ->
 pub(super) fn stop_waiting(remote: &Remote, out: &mut Out, node: &NodeId) -> Outcome {
     let answer = remote.order::<IgnoredAny>("node/stop-waiting", &[("node", node.to_string())])?;
     out.either(&answer, |page| {
-        page.text(plain(format!("{node} and its peers continue with the states that they have")));
+        page.text(plain("the live nodes continue with the states that they have"));
     });
     Ok(Code::Done)
 }

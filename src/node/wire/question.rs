@@ -142,6 +142,7 @@ pub enum NodeOrder {
     Drain,
     /// After a restart of all nodes, the node and its peers continue without the nodes that stopped
     /// last. Tasks then resume from older states. The command does nothing unless the node waits.
+    /// If only one node is missing, the command also takes that node's id.
     StopWaiting,
     /// A command from a newer release. This release does not execute it.
     #[doc(hidden)]

@@ -74,7 +74,15 @@ impl Node {
     /// # Errors
     /// See [`NodeError`].
     pub async fn order(&self, node: impl AsRef<str>, order: NodeOrder) -> Result<(), NodeError> {
-        let (session, _) = self.session_of(node.as_ref()).await?;
+        let is_only_missing_node = order == NodeOrder::StopWaiting
+            && matches!(
+                &self.local().read(|it| it.machine().awaited_nodes()).await?[..],
+                [only] if only.as_str() == node.as_ref()
+            );
+        let session = match is_only_missing_node {
+            true => self.session().clone(),
+            false => self.session_of(node.as_ref()).await?.0,
+        };
         let node = session.node.clone();
         let word = match order {
             NodeOrder::StopWaiting => "stop-waiting".to_owned(),
