@@ -39,6 +39,11 @@ impl StopRecord {
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
+
+    /// Whether the node drained, and no node with a data directory continued after it.
+    pub(crate) fn was_last(&self) -> bool {
+        self.is_planned && self.successors.is_empty()
+    }
 }
 
 /// A node's report to its peers about its last stop and its drain.
@@ -81,14 +86,15 @@ impl RestartStatus {
 /// The nodes that are up, with this node.
 pub(crate) type Present<'a> = BTreeMap<&'a NodeId, &'a RestartStatus>;
 
-/// The absent nodes that may have newer states than all present nodes.
+/// The nodes that may have newer states than all present nodes, and are absent or lack their directories.
 pub(crate) fn missing_successors(present: &Present<'_>) -> BTreeSet<NodeId> {
     let of_node = |(node, status): (&NodeId, &RestartStatus)| {
         let record = &status.record;
         // A successor that is back knows better which nodes ran after it.
-        let later = record.successors.iter().filter_map(|it| present.get(it));
-        let later = later.filter(|it| it.shares_past_with(record) && !it.may_precede(node));
-        let absent = record.successors.iter().filter(|it| !present.contains_key(it));
+        let returned = |id| present.get(id).filter(|it| it.shares_past_with(record));
+        let later =
+            record.successors.iter().filter_map(returned).filter(|it| !it.may_precede(node));
+        let absent = record.successors.iter().filter(|it| returned(*it).is_none());
         let missing = absent.filter(|it| later.clone().all(|later| later.may_precede(it)));
         missing.cloned().collect::<Vec<_>>()
     };

@@ -264,10 +264,11 @@ pub enum CallError {
     /// An absent node may know more about the name (Rule 14). The call had no effect.
     #[error(
         "the cluster waits for {nodes}, which may have saved newer states before all nodes \
-         stopped: start {nodes}, or accept older states with `handover stop-waiting {here}`"
+         stopped: start {nodes} with the old data directory, or accept older states with \
+         `handover stop-waiting {here}`"
     )]
     AwaitsNodes {
-        /// The ids of the absent nodes.
+        /// The ids of the nodes that are absent, or lack their directories.
         nodes: String,
         /// This node.
         here: NodeId,

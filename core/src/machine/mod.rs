@@ -39,6 +39,7 @@ mod tests;
 use std::time::Duration;
 
 pub use begin::last_run::{Intent, LastRun};
+pub use begin::late::UnmergedStates;
 pub use config::{MachineConfig, OnLostState};
 use env::Env;
 pub use handover::drain::GOODBYE;

@@ -5,27 +5,58 @@
 
 use crate::branch::Header;
 use crate::claim::{Claim, Phase};
-use crate::ids::{RunId, SessionId};
+use crate::ids::{Name, RunId, SessionId};
 use crate::io::Notice;
-use crate::machine::Env;
+use crate::machine::begin::found::Found;
 use crate::machine::conflict::Owed;
 use crate::machine::task::Task;
+use crate::machine::{Env, Machine};
 use crate::message::Message;
 use crate::mode::Mode;
+use crate::time::Time;
+
+/// The most names in [`UnmergedStates`].
+const NAMED: usize = 3;
+
+/// The checkpoints that this node has brought too late to be reconciled.
+#[derive(Clone, Debug)]
+pub struct UnmergedStates {
+    /// The first few of their tasks.
+    pub names: Vec<Name>,
+    /// The number of all such tasks.
+    pub count: usize,
+    /// When the last one was found.
+    pub at: Time,
+}
+
+impl Machine {
+    /// See [`UnmergedStates`].
+    pub const fn unmerged_states(&self) -> Option<&UnmergedStates> {
+        self.env.restart.unmerged.as_ref()
+    }
+}
 
 impl Task {
     /// Another node has the name of a run that was found here.
     pub(crate) fn yield_found(&mut self, env: &mut Env) {
-        let Some(run) = self.checkpoint_ahead(env).map(|header| header.run) else {
+        let run = self.found_run();
+        let can_reconcile = |owner: &&Claim| {
+            Some(owner.run) == run
+                && !owner.phase.is_terminal()
+                && owner.terms.mode != Mode::External
+        };
+        let Some(owner) = self.claims.owner().filter(can_reconcile) else {
+            if !self.report_fresh_start(env) {
+                self.report_late_state(env);
+            }
             return self.drop_found(env);
         };
-        let Some(owner) = self.claims.owner() else { return self.drop_found(env) };
-        // An owner reconciles the branches that it has itself, and a store has the newest state.
-        let is_settled = self.mine().is_some() || owner.terms.mode == Mode::External;
-        if owner.run != run || owner.phase.is_terminal() || is_settled {
+        // An owner reconciles the branches that it has itself.
+        if self.checkpoint_ahead(env).is_none() || self.mine().is_some() {
             self.report_fresh_start(env);
             return self.drop_found(env);
         }
+        let run = owner.run;
         let has_state = owner.phase == Phase::Running || owner.phase.is_kept();
         if let Some(found) = self.found.as_deref_mut().filter(|it| env.now.at >= it.compare_at)
             && has_state
@@ -36,21 +67,47 @@ impl Task {
         }
     }
 
-    /// Reports the state on this disk as lost, if the name has got another run in its place.
-    pub(crate) fn report_fresh_start(&self, env: &mut Env) {
-        let Some(run) = self.checkpoint_ahead(env).map(|header| header.run) else { return };
-        if self
-            .claims
-            .iter()
-            .any(|it| it.has_won() && it.run.number <= run.number && it.run.uuid > run.uuid)
-        {
+    /// Reports the state on this disk as lost, if the name has got another run in its place. Returns whether it has.
+    pub(crate) fn report_fresh_start(&self, env: &mut Env) -> bool {
+        let Some(run) = self.checkpoint_ahead(env).map(|header| header.run) else { return false };
+        let is_fresh =
+            |it: &Claim| it.has_won() && it.run.number <= run.number && it.run.uuid > run.uuid;
+        let has_started_afresh = self.claims.iter().any(is_fresh);
+        if has_started_afresh {
             let what = format!(
                 "started afresh while {} was away with the state of an earlier run, which is \
                  not merged",
                 env.config.me.node
             );
-            env.tell(Notice::StateLost { name: self.name.clone(), what });
+            self.report_unmerged(env, what);
         }
+        has_started_afresh
+    }
+
+    /// Reports the state on this disk as lost, if the cluster has continued without it. The run has
+    /// since ended or moved into a store, so no owner reconciles it.
+    pub(crate) fn report_late_state(&self, env: &mut Env) {
+        let in_store = &env.config.last_stop.kinds_in_store;
+        let had_state = |it: &Found| it.best.is_some() && !in_store.contains(&it.spec.kind);
+        if env.restart.was_skipped && self.found.as_deref().is_some_and(had_state) {
+            let what = format!(
+                "ended or moved into the store while {} was away with a state that may be newer, \
+                 which is not merged",
+                env.config.me.node
+            );
+            self.report_unmerged(env, what);
+        }
+    }
+
+    fn report_unmerged(&self, env: &mut Env, what: String) {
+        let at = env.now.at;
+        let none = || UnmergedStates { names: Vec::new(), count: 0, at };
+        let all = env.restart.unmerged.get_or_insert_with(none);
+        (all.count, all.at) = (all.count + 1, at);
+        if all.names.len() < NAMED {
+            all.names.push(self.name.clone());
+        }
+        env.tell(Notice::StateLost { name: self.name.clone(), what });
     }
 
     /// A peer has listed its checkpoints of a run.

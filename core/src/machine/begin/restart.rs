@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::compat::Feature;
 use crate::ids::{Kind, NodeId, SessionId};
 use crate::io::{Action, CallError, Notice};
+use crate::machine::begin::late::UnmergedStates;
 use crate::machine::task::Task;
 use crate::machine::{Env, Machine, MachineConfig, OnLostState};
 use crate::message::Message;
@@ -28,6 +29,9 @@ pub(crate) struct Restart {
     given_up: BTreeSet<NodeId>,
     /// The cluster may have resumed without this node's newer states.
     pub may_be_ahead: bool,
+    /// This node stopped last, and the cluster has resumed without it.
+    pub was_skipped: bool,
+    pub unmerged: Option<UnmergedStates>,
     has_warned: bool,
     /// The last value of [`Action::Resuming`].
     is_resuming: bool,
@@ -39,7 +43,7 @@ impl Restart {
         let peers = config.members.iter().filter(|_| !record.is_planned);
         let peers_at_crash = bounded(peers.map(|it| it.node.clone()));
         Self {
-            may_be_ahead: record.is_planned && record.successors.is_empty(),
+            may_be_ahead: record.was_last(),
             own: RestartStatus { record, peers_at_crash, ..RestartStatus::default() },
             ..Self::default()
         }
@@ -106,7 +110,15 @@ impl Env {
             self.spread_to_newcomer();
         }
         self.join_spreading(status.spreads_for);
-        self.restart.may_be_ahead |= status.record.skipped.contains(&self.config.me.node);
+        // The peer may leave before this node is current, and must then recognize this node's directory.
+        if status.is_current {
+            let own = &mut self.restart.own.record;
+            own.origin = own.origin.or(status.record.origin);
+        }
+        if status.record.skipped.contains(&self.config.me.node) {
+            self.restart.may_be_ahead = true;
+            self.restart.was_skipped = self.config.last_stop.was_last();
+        }
         self.restart.peers.insert(from.clone(), status);
         self.tick_restart();
     }
@@ -223,7 +235,8 @@ impl Env {
         // A skipped node stays on the list until it has returned, and has read the list.
         let sources = present.values().filter(|_| !self.restart.own.is_current).copied();
         let skipped = sources.chain([&self.restart.own]).flat_map(|it| &it.record.skipped);
-        let skipped = skipped.filter(|node| present.get(node).is_none_or(|it| !it.is_current));
+        let has_rejoined = |it: &&RestartStatus| it.is_current && it.record.origin == origin;
+        let skipped = skipped.filter(|node| !present.get(node).is_some_and(has_rejoined));
         let record = StopRecord {
             origin: origin.or(Some(self.config.me.nonce)),
             companions: self.restart.missing_companions.clone(),

@@ -261,6 +261,9 @@ impl Task {
         let mut runs: Vec<RunId> = runs.chain(self.found_run()).collect();
         runs.retain(|run| self.is_retired(tombstone, *run));
         runs.dedup();
+        if self.found_run().is_some_and(|run| runs.contains(&run)) {
+            self.report_late_state(env);
+        }
         for run in runs {
             self.held.remove(&run);
             self.outdated.remove(&run);

@@ -405,3 +405,36 @@ fn resume_on_a_node_that_is_still_joining_wins_over_commands_that_it_has_missed(
     it.world.run_for(S * 30);
     assert_eq!(it.world.running("a").len(), 1);
 }
+
+#[test]
+fn last_node_without_its_directory_ends_no_wait() {
+    for starts_first in [false, true] {
+        let mut it = Cluster::stopped_in_turn(durable());
+        if !starts_first {
+            it.start(&[0, 1]);
+        }
+        it.nodes[2] = it.world.boot("n2", Setup { seeds: false, ..durable() }, Disk::default());
+        it.world.run_for(S * 80);
+        if starts_first {
+            it.start(&[0, 1]);
+        }
+        (0..3).for_each(|node| it.assert_waits_for(node, &["n2"]));
+        it.world.give(&it.nodes[usize::from(starts_first)], Event::StopWaiting);
+        it.world.run_for(S * 15);
+        assert_eq!(it.world.running("a").len(), 1);
+        assert_eq!(it.told(|it| matches!(it, Notice::StateLost { .. })), 1);
+        assert!((0..3).all(|node| it.awaited(node).is_empty()));
+    }
+}
+
+#[test]
+fn late_state_of_a_run_that_has_ended_meanwhile_is_reported() {
+    let mut it = Cluster::stopped_in_turn(durable());
+    it.start(&[0, 1]);
+    it.world.give(&it.nodes[0], Event::StopWaiting);
+    it.world.run_for(S * 5);
+    it.command(0, Want::Cancel).unwrap();
+    it.start(&[2]);
+    let unmerged = it.world.nodes[&it.nodes[2]].machine.unmerged_states().unwrap();
+    assert_eq!((unmerged.count, &unmerged.names[..]), (1, &[name("a")][..]));
+}

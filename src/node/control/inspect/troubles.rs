@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::inspect::Why;
-use crate::inspect::restart::waits_for_nodes;
+use crate::inspect::restart::{directory_missing, unmerged_states, waits_for_nodes};
 use crate::inspect::why::code_of;
 use crate::inspect::words::{count, list, ms, span};
 use crate::node::control::Control;
@@ -270,8 +270,14 @@ impl Control {
                 )
             });
         let awaited = self.machine.awaited_nodes();
-        let waits = (!awaited.is_empty() && self.machine.state() != NodeState::Joining)
-            .then(|| waits_for_nodes(&awaited, &self.me.node));
-        vec![waits, unstored, damage]
+        let waits =
+            (!awaited.is_empty() && self.machine.state() != NodeState::Joining).then(|| {
+                match awaited.contains(&self.me.node) {
+                    true => directory_missing(&self.me.node),
+                    false => waits_for_nodes(&awaited, &self.me.node),
+                }
+            });
+        let unmerged = self.machine.unmerged_states().filter(|it| now.since(it.at) < ONCE);
+        vec![waits, unmerged.map(unmerged_states), unstored, damage]
     }
 }

@@ -118,6 +118,11 @@ impl Cluster {
         }
     }
 
+    /// Renames a stopped node's data directory.
+    pub(super) fn move_disk(&self, from: &str, to: &str) {
+        std::fs::rename(self.disks.path().join(from), self.disks.path().join(to)).unwrap();
+    }
+
     /// Starts each new node, and then stops the oldest node, as a Deployment does.
     pub(super) async fn replace(&mut self, new: &[&str], setup: &Setup) {
         for (old, new) in self.ids().iter().zip(new) {
@@ -140,6 +145,13 @@ impl Cluster {
         let ids: Vec<&str> = ids.iter().map(String::as_str).collect();
         self.stop(&ids).await;
         self.start(&ids, setup).await;
+    }
+
+    /// The first screen's texts with this reason.
+    pub(super) async fn reported(&self, reason: &str) -> Option<String> {
+        let troubles = self.nodes[0].overview().await.unwrap().troubles;
+        let texts = troubles.into_iter().filter(|it| it.why.reason == reason).map(|it| it.why.text);
+        texts.reduce(|all, text| all + "; " + &text)
     }
 
     pub(super) async fn assert_may_not_stop(&self, id: &str, text: &str, advice: &str) {

@@ -1,10 +1,11 @@
 //! The node that stops last has work that its peers know nothing of, and it returns last (Rule 14).
 
 use super::traffic::{Does, NUMBER, Recorder};
-use super::workload::{Order, Stage};
+use super::workload::{Order, Stage, after};
 use super::*;
+use crate::NodeOrder;
 use crate::inspect::{BulkCommand, TaskQuery};
-use crate::store::Enqueue;
+use crate::store::{Enqueue, MemoryStore};
 
 impl Cluster {
     /// Stops "b", the last node, and starts "a" without it. Returns "a".
@@ -126,4 +127,49 @@ async fn an_earlier_end_does_not_answer_for_the_run_on_the_last_node() {
     };
     let signal = async { task.signal(NUMBER, 7).await.unwrap() };
     assert_eq!(tokio::join!(task.output(), on_b, signal), (Ok(7), Ok(7), ()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_last_node_ends_no_wait_without_its_directory() {
+    let recorder = Recorder::default();
+    let setup = Setup::disk().with_recorder(&recorder);
+    let (mut cluster, a) = Cluster::without_late_task(&setup).await;
+    cluster.move_disk("b", "aside");
+    cluster.start(&["b"], &setup).await;
+    cluster.assert_first_screen_says("without the data directory", "that directory").await;
+    let refused = a.run::<Recorder>("late", Does::Record(1)).await;
+    assert!(matches!(&refused, Err(error) if error.to_string().contains("waits for b,")));
+
+    cluster.stop(&["b"]).await;
+    cluster.move_disk("b", "empty");
+    cluster.move_disk("aside", "b");
+    cluster.start(&["b"], &setup).await;
+    a.get::<Recorder>("late").signal(NUMBER, 7).await.unwrap();
+    until("the saved run continues", || recorder.of("late") == [7]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn stop_waiting_takes_the_id_of_the_only_missing_node() {
+    let (_cluster, a) =
+        Cluster::without_late_task(&Setup::disk().with_recorder(&Recorder::default())).await;
+    a.order("unknown", NodeOrder::StopWaiting).await.unwrap_err();
+    a.order("b", NodeOrder::StopWaiting).await.unwrap();
+    let task = a.run::<Recorder>("next", Does::Record(1)).await.unwrap();
+    assert_eq!(task.output().await, Ok(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_queue_is_reported_if_the_cluster_has_imported_an_older_one() {
+    let with_store = Setup::disk().with_store(&MemoryStore::with_clock(Arc::new(TokioClock)));
+    let mut cluster = Cluster::new(&["a", "b"], &Setup::disk()).await;
+    let later = || after(100 * SOON);
+    cluster.nodes[0].enqueue::<Order>("early", Stage::Finished, later()).await.unwrap();
+    cluster.stop(&["a"]).await;
+    cluster.nodes[0].enqueue::<Order>("late", Stage::Finished, later()).await.unwrap();
+    let a = cluster.swap_nodes(&with_store).await;
+    a.order("a", NodeOrder::StopWaiting).await.unwrap();
+    sleep(10 * SECOND).await;
+    assert_eq!(cluster.reported("state_not_merged").await, None);
+    cluster.start(&["b"], &with_store).await;
+    cluster.assert_first_screen_says("handover.queue", "repeat").await;
 }

@@ -13,7 +13,7 @@ fn new_store() -> MemoryStore {
 }
 
 impl Setup {
-    fn with_store(&self, store: &MemoryStore) -> Self {
+    pub(super) fn with_store(&self, store: &MemoryStore) -> Self {
         let store = store.clone();
         self.clone().without_queue().with(move |node| node.store(store.clone()))
     }
@@ -46,12 +46,6 @@ impl Cluster {
         self.until_stage(ImportStage::Done).await;
         self.restart(&Setup::memory().with_store(store)).await;
         self.assert_all_continue().await;
-    }
-
-    async fn reported(&self, reason: &str) -> Option<String> {
-        let troubles = self.nodes[0].overview().await.unwrap().troubles;
-        let texts = troubles.into_iter().filter(|it| it.why.reason == reason).map(|it| it.why.text);
-        texts.reduce(|all, text| all + "; " + &text)
     }
 }
 
