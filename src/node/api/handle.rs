@@ -136,6 +136,9 @@ impl<T> Handle<T> {
     /// If the name is unknown, the call first waits long enough for gossip to deliver the name, or
     /// for a newly started node to read it from disk.
     ///
+    /// If the name's run has ended and the next run is queued, a handle by name waits for that run.
+    /// It gives the nodes' queue one second to say so. The handle from `enqueue` needs no such answer.
+    ///
     /// # Errors
     /// The run failed, was cancelled or was replaced; the task is unknown or of another kind; or
     /// the output has expired. See [`OutputError`].

@@ -105,6 +105,15 @@ async fn output_by_name_waits_for_a_run_that_is_queued_after_an_end() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn output_by_name_of_an_ended_run_does_not_depend_on_the_queue() {
+    let (nodes, plug, _) = cluster(3, 1000).await;
+    nodes[1].run_on::<Runs>("job", false, only(&nodes[1])).await.unwrap().output().await.unwrap();
+    plug.has_no_streams.send_replace(true);
+    let output = timeout(Duration::from_millis(1500), nodes[1].get::<Runs>("job").output()).await;
+    assert_eq!(output, Ok(Ok(1)));
+}
+
+#[tokio::test(start_paused = true)]
 async fn rerun_follows_a_cancelled_run_and_joins_a_live_one() {
     let (nodes, ..) = cluster(3, 1000).await;
     let slow = CountTo { end: 1, pause_ms: 500 };

@@ -26,7 +26,7 @@ pub(in crate::node) use self::keeper::Keeper;
 use self::messages::{Ask, Follow, Found};
 use super::messages::Errand;
 use super::starts::NewRun;
-use super::task::TaskRef;
+use super::task::{ASK_DEADLINE, TaskRef};
 use super::{AsBackend, Backend, cluster};
 use crate::node::shared::QUEUE;
 use crate::node::shared::command::Command;
@@ -190,12 +190,12 @@ impl QueueBackend {
     /// For a handle by name: the run that was enqueued after the end that this node knows.
     async fn run_after_end(&self, task: &TaskRef) -> Option<TaskRef> {
         let (node, is_by_name) = (self.node(), task.run.is_none() && task.stored.is_none());
-        if !is_by_name || self.is_stopped() {
+        if !is_by_name || self.is_stopped() || task.asked().is_ok_and(|it| it.is_internal()) {
             return None;
         }
         let ended = node.registry().get(&task.name).filter(|it| it.state.is_ended())?.run.uuid;
-        // A node that cannot reach the queue still answers from the end that it knows.
-        let asking = timeout(PATIENCE, self.ask_queue(Ask::read(task.name.clone(), None)));
+        // A slow or unreachable queue must not keep results from their callers.
+        let asking = timeout(ASK_DEADLINE, self.ask_queue(Ask::read(task.name.clone(), None)));
         let next = asking.await.ok()?.ok()?.filter(|it| it.run != ended && !it.cancelled)?;
         Some(TaskRef::stored(node, task.name.clone(), next.run))
     }
