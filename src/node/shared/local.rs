@@ -129,7 +129,8 @@ impl LocalNode {
             pause = (pause * 2).min(self.convergence / 2);
         };
         match answer {
-            None => Err(RunError::TimedOut),
+            // A node that has not answered may still start the run.
+            None | Some(Err(CallError::NoNode(Refusal::NoAnswer))) => Err(RunError::TimedOut),
             Some(Ok(run)) if run.uuid == own => Ok(run),
             Some(Ok(run)) => match Box::pin(self.kind_of_joined(&name, run)).await {
                 Some(running) if running != kind => {

@@ -114,6 +114,15 @@ async fn output_by_name_of_an_ended_run_does_not_depend_on_the_queue() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_start_that_its_node_does_not_answer_is_not_reported_as_refused() {
+    let (nodes, plug, _) = cluster(2, 1000).await;
+    let start = nodes[1].run_on::<Runs>("job", false, only(&nodes[0]));
+    plug.stall_streams();
+    let result = start.await.map(drop);
+    assert!(matches!(result, Err(RunError::TimedOut)), "{result:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn rerun_follows_a_cancelled_run_and_joins_a_live_one() {
     let (nodes, ..) = cluster(3, 1000).await;
     let slow = CountTo { end: 1, pause_ms: 500 };

@@ -25,7 +25,7 @@ impl Plug {
     }
 
     /// The open streams carry nothing more, and neither end notices.
-    pub(super) fn stall_streams(&self) {
+    pub(crate) fn stall_streams(&self) {
         self.stall.notify_waiters();
     }
 
