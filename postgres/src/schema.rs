@@ -9,8 +9,12 @@ use crate::Error;
 ///
 /// [`Postgres::connect`](crate::Postgres::connect) applies the missing migrations. For your own
 /// migration tool, prefer [`Schema::migrations`].
-pub const MIGRATIONS: &[&str] =
-    &[include_str!("../sql/1.sql"), include_str!("../sql/2.sql"), include_str!("../sql/3.sql")];
+pub const MIGRATIONS: &[&str] = &[
+    include_str!("../sql/1.sql"),
+    include_str!("../sql/2.sql"),
+    include_str!("../sql/3.sql"),
+    include_str!("../sql/4.sql"),
+];
 
 const DEFAULT: &str = "handover";
 /// This statement needs the right to create schemas even if the schema exists.
