@@ -36,3 +36,4 @@ mod tls;
 mod tokens;
 mod transactions;
 mod undo;
+mod undo_turns;

@@ -81,6 +81,7 @@ mod third_release;
 mod timelines;
 mod tunnel;
 mod undo;
+mod undo_turns;
 mod unlinked;
 mod unstoppable;
 mod using;
