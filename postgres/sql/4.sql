@@ -52,11 +52,864 @@ end $$;
 
 alter table handover.meta alter version set default 4;
 
+-- See functions/undo_queue.sql. Indexes on handover.tasks would have to read that table.
+create table handover.undo_queue (
+    name text collate "C" not null, run uuid not null, kind text collate "C" not null, limit_key text collate "C", limit_max integer,
+    priority integer not null, number bigint not null, is_sleeper boolean not null, is_blocked boolean not null
+);
+create index undo_queue_ready on handover.undo_queue (kind, priority desc, number) where not is_blocked;
+create index undo_queue_lined_up on handover.undo_queue (limit_key, kind, limit_max, priority desc, number) where limit_key is not null;
+alter table handover.undo_queue replica identity full;
+
 ---------------------------------------------------------------------------------------------------
 -- Functions
 
 -- BEGIN GENERATED FUNCTIONS
+create or replace function handover.allowed_starts(a_key text, out starts bigint, out turn_us bigint, out interval_us bigint)
+language plpgsql as $$
+declare
+    is_paused boolean;
+begin
+    select bool_or(topic = 'paused_key'), max(c.interval_us) into is_paused, interval_us
+    from handover.controls c where topic in ('paused_key', 'rate') and name = a_key;
+    if interval_us is not null then
+        select * into starts, turn_us, interval_us from handover.rated_starts(a_key);
+    end if;
+    if is_paused then
+        turn_us := case when starts = 0 then turn_us end;
+        starts := 0;
+    end if;
+end $$;
+
+create or replace function handover.allowed_undos(a_key text, a_kind text, a_max integer) returns integer language plpgsql as $$
+begin
+    if handover.held_back_until(a_kind, a_key) > handover.now_us() then
+        return 0;
+    end if;
+    return greatest(0, least(256, (handover.rated_starts(a_key)).starts,
+        case when a_max < handover.no_limit() then a_max - handover.started_with(a_key) end));
+end $$;
+
+create or replace function handover.checkpoint(me text, generation bigint, requests handover.request[], states bytea[], data bytea[])
+returns setof handover.reply language plpgsql as $$
+declare
+    t record;
+    r handover.request;
+    reply handover.reply;
+    same_generation boolean;
+    is_owner boolean;
+    is_end boolean;
+    -- The accepted requests, each with its new epoch, and without the number of an outdated checkpoint.
+    kept handover.request[];
+    ended handover.request[];
+    cancelled handover.request[];
+    obeyed text[];
+    sleeps_briefly boolean := false;
+    has_begun_undo boolean := false;
+    cancelled_sleepers text[];
+begin
+    -- Only an end conflicts with fenced transactions, and keeps them out.
+    for t in
+        select q as request, row_.* from unnest(requests) q left join lateral (
+            select run, stage, owner, lease, epoch, held, seq, output, error, delete_after, cancelling, command, undo
+            from handover.tasks where name = q.name for no key update skip locked
+        ) row_ on true where q.op in ('keep', 'release', 'sleep')
+        union all
+        select q, row_.* from unnest(requests) q left join lateral (
+            select run, stage, owner, lease, epoch, held, seq, output, error, delete_after, cancelling, command, undo
+            from handover.tasks where name = q.name for update skip locked
+        ) row_ on true where q.op not in ('keep', 'release', 'sleep')
+    loop
+        r := t.request;
+        reply := (r.at, null, null, null, null, null, null, null);
+        same_generation := coalesce(t.epoch >> 40 = generation, false);
+        is_owner := coalesce(same_generation and t.owner = me and t.lease = r.lease, false);
+        is_end := r.op in ('finished', 'failed', 'cancelled');
+        if t.run is distinct from r.run then
+            reply.answer := handover.refusal(r);
+            -- The answer to this end was lost, and a follow-up has replaced the row since.
+            if is_end and exists (select from handover.tasks
+                where name = r.name and (previous_run, previous_stage, previous_owner) = (r.run, r.op, me)) then
+                reply := (r.at, r.op, null, r.more->>'error', null, null, null, data[r.at]);
+            end if;
+        elsif t.delete_after is not null then
+            reply := (r.at, t.stage, null, t.error, null, null, null, t.output);
+        elsif r.op = 'sleep' and same_generation and t.owner = me and t.lease is null then
+            reply := (r.at, 'holds', t.epoch, null, null, null, null, null);
+        elsif (case
+            when r.lease is null then same_generation and t.held and r.op <> 'cancelled'
+            -- A claim after a sleep, or a delayed one, may have the same lease as the claim before.
+            when is_owner then r.epoch >> 40 = generation and r.epoch < t.epoch
+            else (t.owner, t.lease) is distinct from (me, r.lease) and (same_generation or t.epoch > r.epoch)
+        end) then
+            reply.answer := 'held';
+            reply.text_ := t.owner;
+        else
+            if r.lease is not null then
+                r.epoch := case when is_owner then t.epoch else handover.next_epoch(generation, t.epoch) end;
+                if r.epoch is null then
+                    reply.answer := 'busy';
+                    return next reply;
+                    continue;
+                end if;
+                r.seq := case when r.seq >= t.seq and r.op <> 'finished' then r.seq end;
+                if r.seq is not null and r.more ? 'delta' then
+                    states[r.at] := handover.store_delta(r.name, r.more->'delta', states[r.at]);
+                    if states[r.at] is null then
+                        reply.answer := 'no_base';
+                        return next reply;
+                        continue;
+                    end if;
+                end if;
+                -- An older node does not name the stage of the state that it writes back.
+                if r.seq is not null and r.more ? 'undo' then
+                    t.undo := r.more->>'undo';
+                    has_begun_undo := has_begun_undo or (t.undo <> 'pending' and t.cancelling is null);
+                end if;
+                if r.op = 'sleep' and r.more->'signals' <> '[]' and handover.has_signal(r.name, r.run, handover.texts(r.more->'signals')) then
+                    r.more := r.more || '{"delay_s": 0}';
+                end if;
+                -- A mere question writes nothing, nor does an end that handover.finish writes.
+                if not (is_owner and t.held and r.seq is null and (is_end or (r.op = 'keep' and r.more is null))) then
+                    kept := kept || r;
+                end if;
+            end if;
+            if r.op = 'cancelled' then
+                cancelled := cancelled || r;
+                reply.answer := 'cancelled';
+            -- A failure must not undo a cancel: a retry would continue the run.
+            elsif r.op = 'finished' or (is_end and (t.cancelling is null or t.undo = 'done')) then
+                ended := ended || r;
+                reply := (r.at, r.op, null, r.more->>'error', null, null, null, data[r.at]);
+            elsif r.op <> 'keep' and t.cancelling is not null and t.undo is null then
+                obeyed := obeyed || r.name::text;
+                reply.answer := 'cancelled';
+            else
+                -- A command in the answer makes the node poll at once.
+                reply := (r.at, 'holds', r.epoch, case when r.op = 'keep' then nullif(t.command, 'resume') end, null, null, null, null);
+                sleeps_briefly := sleeps_briefly or (r.op = 'sleep' and (t.cancelling is not null or (r.more->>'delay_s')::float8 < 2));
+                if r.op = 'sleep' and t.cancelling is not null then
+                    cancelled_sleepers := cancelled_sleepers || r.name::text;
+                end if;
+            end if;
+        end if;
+        return next reply;
+    end loop;
+    if kept is not null then
+        update handover.tasks row_
+        set stage = 'started', owner = me, epoch = k.epoch, held = k.op not in ('release', 'sleep'), retried = false,
+            keeper = case when k.op <> 'sleep' then me end,
+            -- A poll's claim that goes back without a state must not count as a crash.
+            lease = case when k.op = 'sleep' then null
+                when k.op = 'release' and k.lease = 0 and row_.was_claimed_by_poll and k.seq is null and row_.state is null then null
+                else k.lease end,
+            wake_at = case when k.op <> 'sleep' then null when row_.cancelling is not null then 'epoch'
+                else clock_timestamp() + (k.more->>'delay_s')::float8 * interval '1 second' end,
+            undo = coalesce(case when k.seq is not null then k.more->>'undo' end, row_.undo),
+            listens = k.op = 'sleep' and (k.more->>'listens')::boolean,
+            awaits = case when k.op = 'sleep' and k.more->'signals' <> '[]' then handover.texts(k.more->'signals') end,
+            error = case when k.op = 'sleep' then k.more->>'error' end,
+            deaths = case when k.op in ('release', 'sleep') or k.seq > row_.seq then 0 else row_.deaths end,
+            crashed_revisions = case when k.seq > row_.seq and row_.quarantine is null then null else row_.crashed_revisions end,
+            is_waiting = coalesce((k.more->>'waiting')::boolean, row_.is_waiting),
+            seq = coalesce(k.seq, row_.seq), state = case when k.seq is null then row_.state else states[k.at] end
+        from unnest(kept) k
+        where row_.name = any (array(select name from unnest(kept))) and row_.name = k.name;
+        if cancelled_sleepers is not null then
+            perform handover.queue_undos(array(select ctid from handover.tasks where name = any (cancelled_sleepers)));
+        end if;
+        -- A run that has begun to undo by itself keeps its follow-up, and its end names the retention.
+        if has_begun_undo then
+            update handover.tasks set cancelling = interval '7 days', paused = false, command = null
+            where name = any (array(select name from unnest(kept))) and undo <> 'pending' and cancelling is null;
+        end if;
+    end if;
+    if ended is not null then
+        perform handover.finish(array_agg(name), array_agg(op), array_agg(data[at]), array_agg(more->>'error'),
+            array_agg(handover.retention(more)))
+        from unnest(ended);
+        perform handover.close_inboxes(array(select name::text from unnest(ended)));
+        -- A finished run keeps its last progress, and a flow its record, in the place of its state.
+        if exists (select from unnest(ended) e where e.op = 'finished' and states[e.at] is not null) then
+            update handover.tasks row_ set state = states[e.at] from unnest(ended) e
+            where row_.name = any (array(select name from unnest(ended))) and row_.name = e.name
+                and e.op = 'finished' and states[e.at] is not null;
+        end if;
+    end if;
+    if obeyed is not null then
+        perform handover.obey_cancellations(me, obeyed);
+    end if;
+    foreach r in array coalesce(cancelled, '{}') loop
+        if (select delete_after is null from handover.tasks where name = r.name) then
+            -- Only the holder ends a run with undos. If another node has ended it in gossip, it starts again.
+            update handover.tasks
+            set undo = case when r.lease is null then undo end, retried = true, keeper = case when held then keeper end
+            where name = r.name and undo is not null;
+            perform handover.cancel_run(r.name, r.run, handover.retention(r.more), case when r.lease is not null then me end);
+        end if;
+    end loop;
+    -- The nodes learn of a later wake time from their next heartbeat.
+    if sleeps_briefly then
+        perform handover.notify();
+    end if;
+end $$;
+
+create or replace function handover.count_stage(a_stage text, most bigint) returns jsonb language plpgsql stable as $$
+declare
+    is_queued boolean := a_stage in ('later', 'blocked', 'ready');
+begin
+    return (
+        select case when sum(runs) > most then null else coalesce(jsonb_agg(c), '[]') end from (
+            select kind, handover.is_attached(name) as is_attached, count(*) as runs, count(*) filter (where sleeps) as sleeping,
+                count(*) filter (where is_queued and not sleeps and limit_key is not null and (
+                    ((a_stage = 'blocked' or due_ms is null) and limit_max < handover.no_limit())
+                    or limit_key in (select name from handover.controls where topic in ('paused_key', 'rate')))) as blocked,
+                min(due_ms) filter (where not sleeps) as due_since_ms,
+                count(*) filter (where a_stage = 'failed' and dismissed) as dismissed
+            from (
+                select name, kind, limit_key, limit_max, dismissed,
+                    a_stage in ('later', 'started') and handover.is_sleeping(stage, paused, not_before, wake_at) as sleeps,
+                    -- A run that waits for its undos has no such time.
+                    case when wake_at = 'epoch' then null when is_queued then handover.due_ms(queued_ms, run, not_before)
+                        when a_stage = 'started' then handover.unix_ms(wake_at) end as due_ms
+                from handover.tasks where handover.listed_stage(stage, paused, quarantine, keeper) = a_stage limit most + 1
+            ) t group by 1, 2
+        ) c);
+end $$;
+
+create or replace function handover.drop_outdated_undo(entry tid) returns boolean language plpgsql as $$
+declare
+    key text;
+begin
+    delete from handover.undo_queue q
+    where ctid = entry and (select t.run = q.run and t.wake_at = 'epoch' from handover.tasks t where t.name = q.name) is not true
+    returning limit_key into key;
+    if not found then
+        return false;
+    end if;
+    perform handover.unblock_undos(key) where key is not null;
+    return true;
+end $$;
+
+create or replace function handover.next_undos(room integer, kinds text[], rooms integer[], paused_kinds text[])
+returns table (at bigint, entry tid, key text) language plpgsql as $$
+begin
+    return query
+    select k.at, c.ctid, c.limit_key collate "default" from unnest(kinds, rooms) with ordinality k (kind, free, at), lateral (
+        (select ctid, limit_key, priority, number from handover.undo_queue q
+            where not is_blocked and q.kind = k.kind order by priority desc, number limit least(k.free, room))
+        union all
+        (select null, limit_key, priority, number from handover.tasks t
+            where stage = 'ready' and t.kind = k.kind and k.kind <> all (paused_kinds) order by priority desc, number limit least(k.free, room))
+        order by priority desc, number limit least(k.free, room)
+    ) c order by c.priority desc, c.number limit room;
+end $$;
+
+create or replace function handover.poll_3(
+    me text, beats boolean, evict text[], again boolean, room integer, kinds text[], rooms integer[],
+    priorities integer[], floors bigint[], version integer, seen bigint, claims integer[], a_revision text
+) returns table (
+    what text, text_ text, number_ bigint, run_ uuid, kind_ text, args_ bytea, json_ text, nodes_ bytea, priority_ integer, retried_ boolean,
+    key_ text, waited_ms_ bigint, epoch_ bigint
+) language plpgsql set lock_timeout = '2s' set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
+declare
+    generation bigint;
+    generation_ms bigint;
+    durability text := current_setting('synchronous_commit');
+    has_claimed boolean;
+    has_blocked_keys boolean;
+    names text[] := '{}';
+    had_room boolean := room > 0;
+    resumed record;
+    resumed_count integer;
+    paused_kinds text[];
+    undos record;
+    taken record;
+    promoted integer;
+    has_chores boolean;
+    has_notices boolean;
+    is_command boolean;
+    commanded text[];
+    has_signals boolean;
+    has_ends boolean;
+    first_later timestamptz;
+    has_more boolean := false;
+    next_ms bigint := handover.until_skipped_work();
+    entries bigint;
+begin
+    -- Only a claim has to outlast a crash.
+    perform set_config('synchronous_commit', 'off', true);
+    generation := handover.checked_generation(seen);
+    what := 'generation';
+    number_ := generation;
+    return next;
+    -- One statement finds the usual case, in which there is none of this to do.
+    select (select min(id) from handover.chores) is not null, exists (select from handover.notices where keeper = me),
+        (select min(id) from handover.signalled) is not null, m.controls_version, m.generation_ms,
+        array(select name from handover.controls where topic = 'paused_kind'),
+        exists (select from handover.notices where keeper = handover.waiter(me))
+    into has_chores, has_notices, has_signals, number_, generation_ms, paused_kinds, has_ends from handover.meta m;
+    what := 'controls';
+    return next;
+    if has_chores then
+        has_more := handover.do_chores();
+    end if;
+    if beats then
+        what := 'beat';
+        for text_, number_ in select * from handover.beat(me, version) loop
+            return next;
+        end loop;
+        perform handover.note_kinds(me, kinds, rooms), handover.delete_expired();
+    end if;
+    if evict <> '{}' then
+        delete from handover.sessions
+        where session in (select session from handover.sessions where session = any (evict) for update skip locked);
+        update handover.tasks set keeper = null, held = false where name = any (array(
+            select name from handover.tasks where stage = 'started' and wake_at is null and keeper = any (evict)
+            for no key update skip locked));
+        -- Nodes without a link to the session have no other way to learn that its runs are free.
+        perform handover.notify() where found;
+    end if;
+    if again or beats then
+        perform handover.release_unheld(me, generation, again);
+    end if;
+    if again then
+        what := 'claim';
+        for text_, run_, epoch_ in
+            select name, run, epoch from handover.tasks
+            where claims is not null and stage = 'started' and wake_at is null and keeper = me and held and lease = 0 and state is null
+        loop
+            return next;
+        end loop;
+    end if;
+    -- A chore may have left a notice.
+    if has_notices or has_chores then
+        what := 'cancelled';
+        for text_, run_, is_command in
+            delete from handover.notices n where keeper = me and ctid = any (array(
+                select ctid from handover.notices where keeper = me for update skip locked))
+            returning name, run, n.is_command
+        loop
+            if is_command then
+                commanded := commanded || text_;
+            else
+                return next;
+            end if;
+        end loop;
+        -- An older node reads no commands, but stops a run that has ended.
+        if version < 3 and commanded is not null then
+            perform handover.obey_cancellations(null, array(
+                select name from handover.tasks where name = any (commanded) and command = 'cancel' and undo is null for update skip locked));
+            -- The next poll tries the locked rows again.
+            insert into handover.notices (keeper, name, run, is_command)
+            select me, name, run, true from handover.tasks where name = any (commanded) and command = 'cancel' and keeper = me
+                and undo is null;
+        end if;
+    end if;
+    if has_ends or has_chores then
+        what := 'ended';
+        for text_ in select handover.fetch_ends(me) loop
+            return next;
+        end loop;
+    end if;
+    if has_signals then
+        for what, text_, number_, kind_ in select * from handover.deliver_signals_3(me, kinds) loop
+            if what = 'next' then
+                next_ms := least(next_ms, number_);
+            else
+                return next;
+            end if;
+        end loop;
+    end if;
+
+    what := 'woken';
+    if version > 1 and 0 = any (rooms) then
+        -- Sleepers wait for a slot on a full node, because its tasks may never end. 64 is MAX_WOKEN.
+        for text_ in
+            select c.name from unnest(kinds, rooms) k (kind, free), lateral (
+                select name from handover.tasks t
+                where wake_at > 'epoch' and wake_at <= now() and k.kind <> all (paused_kinds) and t.kind = k.kind
+                    and (version > 2 or undo is null)
+                order by wake_at limit 64 for no key update skip locked
+            ) c where k.free = 0
+        loop
+            names := names || text_;
+            return next;
+        end loop;
+    end if;
+    if room > 0 then
+        -- Runs whose nodes are gone come first, and then the sleepers that are due.
+        for resumed in
+            select c.name, c.wake_at, k.at from unnest(kinds, rooms) with ordinality k (kind, free, at), lateral (
+                select * from (
+                    select name, wake_at from handover.tasks t
+                    where stage = 'started' and wake_at is null and keeper is null and t.kind = k.kind and (version > 1 or not is_large)
+                        and (version > 2 or undo is null)
+                    limit least(k.free, room) for no key update skip locked
+                ) orphans
+                union all
+                select * from (
+                    select name, wake_at from handover.tasks t
+                    where wake_at > 'epoch' and wake_at <= now() and k.kind <> all (paused_kinds) and t.kind = k.kind
+                        and (version > 1 or not is_large) and (version > 2 or undo is null)
+                    order by wake_at limit least(k.free, room) for no key update skip locked
+                ) sleepers
+                limit least(k.free, room)
+            ) c order by c.wake_at nulls first limit room
+        loop
+            names := names || resumed.name::text;
+            rooms[resumed.at] := rooms[resumed.at] - 1;
+            room := room - 1;
+            if resumed.wake_at is not null then
+                text_ := resumed.name;
+                return next;
+            end if;
+        end loop;
+    end if;
+    resumed_count := cardinality(names);
+    if names <> '{}' then
+        update handover.tasks set keeper = me, wake_at = null where name = any (names);
+    end if;
+    if had_room or version > 1 then
+        select least(next_ms, ceil(date_part('epoch', min(first.wake_at) - clock_timestamp()) * 1000)),
+            (select min(not_before) from handover.tasks where stage = 'later')
+        into next_ms, first_later
+        from unnest(kinds) k, lateral (
+            select wake_at from handover.tasks where kind = k and wake_at > now() order by wake_at limit 1) first
+        where k <> all (paused_kinds);
+    end if;
+    if had_room then
+        if first_later <= now() then
+            with due as (
+                update handover.tasks set stage = handover.waiting_stage(null, limit_key) where name = any (array(
+                    select name from handover.tasks where stage = 'later' and not_before <= now() order by not_before limit 2000
+                    for no key update skip locked))
+                returning limit_key
+            ), freed as (
+                insert into handover.freed (limit_key) select distinct limit_key from due where limit_key is not null
+            )
+            select count(*) into promoted from due;
+            first_later := (select min(not_before) from handover.tasks where stage = 'later');
+        end if;
+        -- A run that is overdue and was not promoted is locked by a transaction, which may stay open for long.
+        next_ms := least(next_ms, case when promoted < 2000 and first_later <= now() then 1000
+            else ceil(date_part('epoch', first_later - clock_timestamp()) * 1000) end);
+    end if;
+    if room > 0 or beats then
+        has_blocked_keys := handover.unblock();
+        has_more := has_more or has_blocked_keys is true;
+    end if;
+    if version > 2 and (select min(kind) from handover.undo_queue where not is_blocked) is not null then
+        undos := handover.take_undos(me, beats, kinds, paused_kinds, room, rooms);
+        -- A poll that has the lock of the limits claims nothing.
+        select undos.room, undos.rooms, names || undos.names, least(next_ms, undos.next_ms), case when undos.names is null then claims end
+        into room, rooms, names, next_ms, claims;
+        resumed_count := cardinality(names);
+        what := 'woken';
+        for text_ in select unnest(undos.names) loop
+            return next;
+        end loop;
+    end if;
+    if room > 0 then
+        for at in 1 .. cardinality(kinds) loop
+            if kinds[at] = any (paused_kinds) then
+                rooms[at] := 0;
+            end if;
+        end loop;
+        entries := pg_stat_get_xact_tuples_returned('handover.tasks_ready'::regclass)
+            - pg_stat_get_xact_tuples_fetched('handover.tasks_ready'::regclass);
+        taken := handover.take_3(me, room, kinds, rooms, version > 1, priorities, floors,
+            case when has_blocked_keys is null then claims end, a_revision, generation, generation_ms);
+        has_claimed := taken.has_claimed;
+        names := names || taken.names;
+        has_more := has_more or taken.has_more;
+        next_ms := least(next_ms, ((select min(unblock_us) from handover.start_turns) - handover.now_us()) / 1000 + 1);
+        what := 'skipped';
+        number_ := pg_stat_get_xact_tuples_returned('handover.tasks_ready'::regclass)
+            - pg_stat_get_xact_tuples_fetched('handover.tasks_ready'::regclass) - entries;
+        return next;
+    end if;
+    if has_more or next_ms is not null then
+        what := 'next';
+        number_ := case when has_more then 0 else greatest(0, next_ms) end;
+        return next;
+    end if;
+    if version > 2 then
+        if commanded is not null or resumed_count > 0 or again then
+            for what, text_, number_, run_ in select * from handover.commands_for(me, commanded, names[:resumed_count], again) loop
+                return next;
+            end loop;
+        end if;
+        what := 'clock';
+        number_ := handover.now_us();
+        return next;
+    end if;
+    if has_claimed then
+        -- An epoch that a crash of the server took back would be given twice.
+        perform set_config('synchronous_commit', case when durability = 'off' then 'local' else durability end, true);
+    end if;
+    return query
+    select 'run', t.name collate "default", case when t.owner is null or (n.at > resumed_count and t.held) then t.number end, t.run, t.kind collate "default",
+        case when not t.is_large then t.args end, case when not t.is_large then t.args_json::text end, t.nodes, t.priority, t.retried,
+        t.limit_key collate "default",
+        case when n.at > resumed_count then greatest(0, handover.unix_ms(clock_timestamp()) - handover.due_ms(t.queued_ms, t.run, t.not_before)) end,
+        case when n.at > resumed_count and t.held and has_claimed then t.epoch end
+    from unnest(names) with ordinality n (name, at),
+        lateral (select * from handover.tasks t where t.name = n.name collate "C" limit 1) t
+    order by n.at;
+end $$;
+
+create or replace function handover.queue_undos(rows_ tid[]) returns void language plpgsql as $$
+begin
+    with waiting as (
+        select name, run, kind, limit_key, case when stage = 'started' then handover.no_limit() else limit_max end as limit_max,
+            priority, number, not retried as is_sleeper, limit_key is not null as is_blocked
+        from handover.tasks where ctid = any (rows_) and (wake_at = 'epoch') is true
+    ), queued as (
+        insert into handover.undo_queue select * from waiting
+    )
+    insert into handover.freed (limit_key) select distinct limit_key from waiting where is_blocked;
+end $$;
+
+create or replace function handover.rated_starts(a_key text, out starts bigint, out turn_us bigint, out interval_us bigint)
+language plpgsql as $$
+declare
+    late_us bigint;
+begin
+    select c.interval_us into interval_us from handover.controls c where topic = 'rate' and name = a_key;
+    if interval_us is not null then
+        turn_us := coalesce((select last_us from handover.start_turns where key = a_key), 0) + interval_us;
+        late_us := handover.now_us() - turn_us;
+        if late_us >= 100000 then
+            turn_us := turn_us + late_us;
+            late_us := 0;
+        end if;
+        starts := case when late_us < 0 then 0 else 1 + late_us / interval_us end;
+    end if;
+end $$;
+
+create or replace function handover.request_undo(rows_ tid[], retention interval) returns void language plpgsql as $$
+begin
+    with commanded as (
+        update handover.tasks
+        set cancelling = retention, command = 'cancel', command_version = handover.next_version(command_version, 'cancel'),
+            commands = handover.with_command(commands, 'cancel'),
+            wake_at = case when stage <> 'started' or wake_at is not null then timestamptz 'epoch' end,
+            retried = retried or stage = 'failed', lease = case when stage <> 'failed' then lease end,
+            stage = case when limit_key is not null and (stage <> 'started' or wake_at = handover.never()) then 'later' else 'started' end,
+            not_before = null, paused = false, quarantine = null, deaths = 0, error = null, delete_after = null, ended_ms = null
+        where ctid = any (rows_) and command is distinct from 'cancel' returning ctid as at, keeper, name, run
+    ), noticed as (
+        insert into handover.notices (keeper, name, run, is_command) select keeper, name, run, true from commanded where keeper is not null
+    )
+    select array_agg(at) into rows_ from commanded;
+    perform handover.queue_undos(rows_);
+    perform pg_notify('handover', '');
+end $$;
+
+create or replace function handover.retry_undo(a_name text) returns void language plpgsql as $$
+begin
+    with commanded as (
+        update handover.tasks
+        set command = 'cancel', command_version = handover.next_version(command_version, 'cancel') + 1,
+            commands = handover.with_command(commands, 'resume'), paused = false, quarantine = null, deaths = 0
+        where name = a_name returning keeper, name, run
+    )
+    insert into handover.notices (keeper, name, run, is_command) select keeper, name, run, true from commanded where keeper is not null;
+    perform handover.notify();
+end $$;
+
+create or replace function handover.set_undos_blocked(a_key text, a_kind text, a_max integer, entries integer, blocks boolean)
+returns integer language plpgsql as $$
+begin
+    update handover.undo_queue set is_blocked = blocks where is_blocked is distinct from blocks and ctid = any (array(
+        select ctid from handover.undo_queue where limit_key = a_key and kind = a_kind and limit_max = a_max
+        order by priority desc, number limit entries));
+    get diagnostics entries = row_count;
+    return entries;
+end $$;
+
+create or replace function handover.spare_undos(me text, a_kind text, open_kinds text[]) returns setof tid language plpgsql as $$
+declare
+    highest integer;
+    kept bigint;
+begin
+    if not exists (select from handover.undo_queue where not is_blocked and kind = a_kind) then
+        return;
+    end if;
+    select max(first.priority) into highest from unnest(open_kinds) k, lateral (
+        select priority from handover.tasks where stage = 'ready' and kind = k order by priority desc limit 1) first;
+    select count(*) into kept from (
+        select from handover.tasks
+        where stage = 'started' and wake_at is null and keeper = me and kind = a_kind and cancelling is not null and undo is not null
+            and (held or undo = 'pending') and not handover.has_children(name, run)
+        limit 4) undoing;
+    return query
+    select ctid from handover.undo_queue
+    where not is_blocked and kind = a_kind and is_sleeper and priority >= coalesce(highest, -2147483648)
+    order by priority desc, number limit 4 - kept;
+end $$;
+
+create or replace function handover.take_turn(a_key text) returns boolean language plpgsql as $$
+declare
+    allowed record := handover.allowed_starts(a_key);
+begin
+    if allowed.starts > 0 then
+        perform handover.use_turn(a_key, allowed.turn_us, allowed.interval_us);
+    end if;
+    return allowed.starts > 0;
+end $$;
+
+create or replace function handover.take_undos(
+    me text, beats boolean, kinds text[], paused_kinds text[], inout room integer, inout rooms integer[],
+    out names text[], out next_ms bigint
+) language plpgsql as $$
+declare
+    full_kinds text[] := array(select kinds[at] from unnest(array_positions(rooms, 0)) at);
+    open_kinds text[] := array(select unnest(kinds) except select unnest(paused_kinds));
+    next record;
+    q handover.undo_queue;
+    keys_ahead text[];
+    allowed integer;
+    refills text[];
+    repeats boolean;
+begin
+    if not beats and not exists (select from handover.undo_queue where not is_blocked and kind = any (kinds)) then
+        return;
+    end if;
+    perform handover.lock_limits();
+    names := '{}';
+    -- No node may have an entry's kind any more.
+    perform handover.drop_outdated_undo(entry) from unnest(array(
+        select ctid from handover.undo_queue where beats and not is_blocked limit 100)) entry;
+    for pass in 1 .. 20 loop
+        repeats := false;
+        keys_ahead := '{}';
+        for next in
+            select * from handover.next_undos(room, kinds, rooms, paused_kinds)
+            union all
+            select null, entry, null from unnest(full_kinds) k, handover.spare_undos(me, k, open_kinds) entry
+        loop
+            if next.entry is null then
+                keys_ahead := keys_ahead || next.key;
+                continue;
+            elsif handover.drop_outdated_undo(next.entry) then
+                repeats := true;
+                continue;
+            end if;
+            select * into q from handover.undo_queue where ctid = next.entry;
+            -- Its line has been blocked meanwhile.
+            continue when not found;
+            if q.limit_key is not null then
+                allowed := handover.allowed_undos(q.limit_key, q.kind, q.limit_max);
+                if allowed = 0 then
+                    update handover.undo_queue set is_blocked = true where ctid = next.entry;
+                    perform handover.set_undos_blocked(q.limit_key, q.kind, q.limit_max, 256, true);
+                    repeats := true;
+                end if;
+                continue when allowed <= cardinality(array_positions(keys_ahead, q.limit_key::text collate "default"));
+            end if;
+            update handover.tasks set stage = 'started', keeper = me, wake_at = null where ctid = (
+                select ctid from handover.tasks where name = q.name and (run = q.run and wake_at = 'epoch') is true for no key update skip locked);
+            continue when not found;
+            delete from handover.undo_queue where ctid = next.entry;
+            names := names || q.name::text;
+            if q.limit_key is not null then
+                perform handover.use_turn(q.limit_key, turn_us, interval_us) from handover.rated_starts(q.limit_key) where starts > 0;
+                refills := refills || q.limit_key::text;
+            end if;
+            if next.at is not null then
+                rooms[next.at] := rooms[next.at] - 1;
+                room := room - 1;
+            end if;
+        end loop;
+        exit when not repeats;
+    end loop;
+    perform handover.unblock_undos(key) from (select distinct unnest(refills)) keys (key);
+    -- A run that was ahead may not use its slot, and a full node does not poll when an undo ends.
+    next_ms := case when repeats then 0 when keys_ahead <> '{}' or names <> '{}' then 100 end;
+end $$;
+
+create or replace function handover.unblock() returns boolean language plpgsql as $$
+<<this>>
+declare
+    key text collate "C";
+    keys text[];
+    first_id bigint;
+    now_us bigint := handover.now_us();
+    has_turns boolean;
+    has_undos boolean;
+    allowed record;
+    marks integer;
+    left_over text[];
+    started bigint;
+    the_kind text collate "C";
+    the_max integer;
+    held_us bigint;
+    most integer;
+    wanted text[];
+    budget integer := 3000;
+    unblocked integer;
+begin
+    select (select min(id) from handover.freed), (select min(unblock_us) from handover.start_turns) <= now_us into first_id, has_turns;
+    if first_id is null and has_turns is not true then
+        return null;
+    end if;
+    perform handover.lock_limits();
+    with taken as (
+        delete from handover.freed
+        where id between first_id and (select max(id) from (select id from handover.freed where id >= first_id order by id limit 200000) batch)
+        returning id, limit_key
+    )
+    select array_agg(limit_key order by first), sum(count) into keys, marks
+    from (select limit_key, min(id) as first, count(*) from taken group by 1) by_key;
+    delete from handover.start_turns s
+    where s.key = any (keys) and not exists (select from handover.controls where topic = 'rate' and name = s.key);
+    if has_turns then
+        with due as (update handover.start_turns s set unblock_us = null where unblock_us <= now_us returning s.key)
+        select array_agg(split_part(due.key, chr(10), 1)) || keys into keys from due;
+    end if;
+    has_undos := (select min(limit_key) from handover.undo_queue) is not null;
+    foreach key in array coalesce(keys, '{}') loop
+        if budget <= 0 then
+            left_over := left_over || key::text;
+            continue;
+        end if;
+        budget := budget - 1;
+        allowed := handover.allowed_starts(key);
+        if has_undos then
+            budget := budget - handover.unblock_undos(key);
+        end if;
+        if allowed.starts = 0 then
+            -- The rate may have changed since the last start.
+            update handover.start_turns s set unblock_us = allowed.turn_us
+            where s.key = this.key and unblock_us is distinct from allowed.turn_us;
+            continue;
+        end if;
+        started := null;
+        the_kind := '';
+        the_max := 0;
+        -- Each kind and limit has its own line: no node may have room for one kind, and a lower
+        -- limit may still be full.
+        loop
+            select kind, limit_max into the_kind, the_max from handover.tasks
+            where stage in ('blocked', 'ready') and limit_key = key and (kind, limit_max) > (the_kind, the_max)
+            order by kind, limit_max limit 1;
+            exit when not found;
+            held_us := handover.held_back_until(the_kind, key);
+            continue when held_us > now_us;
+            -- The line may soon be held back again. handover.take refills only lines with a high limit.
+            most := case when held_us > now_us - 10000000 and the_max > 500 then 100 else 500 end;
+            if the_max < handover.no_limit() then
+                started := coalesce(started, handover.started_with(key));
+                continue when started >= the_max;
+            end if;
+            wanted := array(
+                select name from (
+                    select name, stage from handover.tasks
+                    where stage in ('blocked', 'ready') and limit_key = key and kind = the_kind and limit_max = the_max
+                    order by priority desc, number limit least(the_max - started, allowed.starts, most)
+                ) head where stage = 'blocked');
+            continue when wanted = '{}';
+            update handover.tasks set stage = 'ready' where name = any (array(
+                select name from (
+                    select name, stage from handover.tasks where name = any (wanted) limit 500 for no key update skip locked
+                ) locked where stage = 'blocked'));
+            get diagnostics unblocked = row_count;
+            budget := budget - unblocked;
+            -- A transaction that has locked a row may still roll back.
+            if unblocked < cardinality(wanted) then
+                left_over := left_over || key::text;
+            end if;
+        end loop;
+    end loop;
+    insert into handover.freed (limit_key) select unnest(left_over);
+    return budget <= 0 or coalesce(marks, 0) = 200000;
+end $$;
+
+create or replace function handover.unblock_undos(a_key text) returns integer language plpgsql as $$
+declare
+    the_kind text collate "C" := '';
+    the_max integer := 0;
+    unblocked integer := 0;
+begin
+    loop
+        select kind, limit_max into the_kind, the_max from handover.undo_queue
+        where limit_key = a_key and (kind, limit_max) > (the_kind, the_max) order by kind, limit_max limit 1;
+        exit when not found;
+        unblocked := unblocked + handover.set_undos_blocked(a_key, the_kind, the_max, handover.allowed_undos(a_key, the_kind, the_max), false);
+    end loop;
+    return unblocked;
+end $$;
+
+create or replace function handover.use_turn(a_key text, turn_us bigint, interval_us bigint) returns void language plpgsql as $$
+begin
+    -- A high rate starts several runs every 20 ms, instead of causing a poll for each.
+    insert into handover.start_turns values (a_key, turn_us, turn_us + greatest(interval_us, 20000))
+    on conflict (key) do update set last_us = excluded.last_us, unblock_us = excluded.unblock_us;
+end $$;
+
+-- Rights to the added functions, for databases in which PUBLIC may not execute them. A role that can
+-- run a node gets all. Whoever may execute one function or write to handover.tasks gets those that other
+-- functions call. They confer nothing beyond the role's rights to the tables.
+do $$
+declare
+    tasks constant regclass := 'handover.tasks';
+    right_ record;
+begin
+    for right_ in
+        with added (name, is_called) as (values
+            ('handover.allowed_undos', true),
+            ('handover.drop_outdated_undo', true),
+            ('handover.next_undos', true),
+            ('handover.queue_undos', true),
+            ('handover.rated_starts', true),
+            ('handover.set_undos_blocked', true),
+            ('handover.spare_undos', true),
+            ('handover.take_undos', true),
+            ('handover.unblock_undos', true),
+            ('handover.use_turn', true)
+        ), held (grantee, runs_nodes) as (
+            select grantee, proname ~ '^poll_[0-9]+$' from pg_proc, aclexplode(coalesce(proacl, acldefault('f', proowner)))
+            where pronamespace = (select relnamespace from pg_class where oid = tasks)
+            union all
+            select grantee, false from pg_class, aclexplode(relacl) where oid = tasks and privilege_type in ('INSERT', 'UPDATE')
+        )
+        select distinct name, case when grantee = 0 then 'public' else grantee::regrole::text end as role
+        from added, held where (is_called or runs_nodes) and not has_function_privilege('public', name::regproc::oid, 'execute')
+    loop
+        execute format('grant execute on function %s to %s', right_.name, right_.role);
+    end loop;
+end $$;
 -- END GENERATED FUNCTIONS
+
+---------------------------------------------------------------------------------------------------
+-- The queue of undos
+
+do $$
+declare
+    tasks constant regclass := 'handover.tasks';
+    right_ record;
+begin
+    perform handover.queue_undos(array(select ctid from handover.tasks t where t.kind = k.kind collate "C" and wake_at = 'epoch'))
+    from (select distinct kind from handover.task_groups('{started, paused, quarantined}')) k;
+    for right_ in
+        select case when grantee = 0 then 'public' else grantee::regrole::text end as role, needs from (
+            select grantee, privilege_type from pg_class, aclexplode(coalesce(relacl, acldefault('r', relowner))) where oid = tasks
+            union
+            select grantee, 'columns ' || privilege_type from pg_attribute, aclexplode(attacl) where attrelid = tasks and attname = 'stage'
+        ) held join (values
+            -- Backups, cancellations and polls.
+            ('SELECT', 'select on handover.undo_queue'),
+            ('UPDATE', 'insert on handover.undo_queue'),
+            ('columns UPDATE', 'insert on handover.undo_queue'),
+            ('columns UPDATE', 'update (not_before) on handover.tasks'),
+            ('DELETE', 'select, update, delete on handover.undo_queue')
+        ) needed (privilege_type, needs) using (privilege_type)
+    loop
+        execute format('grant %s to %s', right_.needs, right_.role);
+    end loop;
+end $$;
 
 ---------------------------------------------------------------------------------------------------
 -- The version

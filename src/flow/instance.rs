@@ -223,6 +223,7 @@ impl<F: Flow> Instance for FlowInstance<F> {
         Box::pin(async move {
             if cx.shared().is_undoing() && !self.has_stopped_children {
                 cx.stop_children().await?;
+                Box::pin(cx.await_undo_slot()).await?;
                 self.has_stopped_children = true;
             }
             let called = self.called.get_or_insert_with(|| {

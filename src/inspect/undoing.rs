@@ -19,6 +19,15 @@ pub(crate) fn undoing(name: &Name, why: Why) -> Why {
                 .with_command("show", name.as_str())
                 .urgent_if(why.needs_you)
         }
+        "step_hangs" => Why::urgent(
+            "step_hangs",
+            format!("is cancelling: it undoes its work, and {}", why.text),
+            format!(
+                "check what the undo waits for, and set `Flow::timeout`; to abort and repeat the \
+                 undo, resume the task; {GIVE_UP}"
+            ),
+        )
+        .with_command("resume", name.as_str()),
         _ => Why {
             reason: if why.needs_you { why.reason } else { "cancelling".to_owned() },
             text: format!("is cancelling: it undoes its work, and {}", why.text),

@@ -215,9 +215,12 @@ pub trait Ledger: Send + Sync {
     ///
     /// - A cancel, also that of an ancestor, only makes the run [cancelling](Summary::is_undoing). It
     ///   ends the run's pause, sleep or failure, and the run is assigned even if its kind is paused.
+    ///   A run that no node has should wait for its priority and its key's rate, and a failed one for
+    ///   its key's limit.
     ///   A checkpoint in a later stage than `Pending` makes the run cancelling too.
     /// - A cancelling run can be claimed and released. A pause changes nothing, and a resume repeats
-    ///   its cancel with a higher version. The run ends by [`Action::CancelWithoutUndo`] or by its
+    ///   its cancel with a higher version. If that is odd, the node also restarts a running undo.
+    ///   The run ends by [`Action::CancelWithoutUndo`] or by its
     ///   holder's write. The answer to a failure before the stage `Done` is [`Answer::Holds`].
     /// - A failed run neither expires nor is dismissed. A later run cancels it, and follows it.
     fn keeps_undos(&self) -> bool {

@@ -80,7 +80,7 @@ struct Throttled {
     keys: Vec<Name>,
     /// How many of those calls need no slot.
     idle: usize,
-    /// How many calls wait for the end of a pause.
+    /// How many calls wait for the end of a pause, or for the turn of an undo.
     paused: usize,
     /// Since when any call has waited.
     since: Time,
@@ -132,7 +132,7 @@ pub(crate) enum Held {
     Slot(Limit),
     /// The task's kind or key is paused.
     Paused(Target),
-    /// The run was retried, and waits for the limit or the rate of its key.
+    /// The run was retried or cancelled, and waits for the limit or the rate of its key.
     Limit,
 }
 
@@ -162,6 +162,8 @@ pub(crate) enum Wait {
     IdleRate,
     /// The end of the pause of the task's kind or key.
     Resume(Target),
+    /// The turn of an undo for a slot.
+    Slot(Limit),
 }
 
 impl Account {
@@ -330,6 +332,10 @@ impl<'a> Waiting<'a> {
                 account.held = Some(Held::Paused(target.clone()));
                 account.throttle(shared.clock.boot(), |it| it.paused += 1);
             }
+            Wait::Slot(limit) => {
+                account.held = Some(Held::Slot(*limit));
+                account.throttle(shared.clock.boot(), |it| it.paused += 1);
+            }
             Wait::IdleRate => account.throttled.get_or_insert_default().idle += 1,
             Wait::Call => account.calls += 1,
             Wait::LongCall => account.long_calls += 1,
@@ -352,8 +358,8 @@ impl Drop for Waiting<'_> {
                 return account
                     .throttle(self.shared.clock.boot(), |it| remove_one(&mut it.keys, key));
             }
-            Wait::Resume(_) => {
-                account.held.take_if(|held| matches!(held, Held::Paused(_)));
+            Wait::Resume(_) | Wait::Slot(_) => {
+                account.held.take_if(|held| matches!(held, Held::Paused(_) | Held::Slot(_)));
                 return account.throttle(self.shared.clock.boot(), |it| it.paused -= 1);
             }
             Wait::IdleRate => return account.throttled.get_or_insert_default().idle -= 1,

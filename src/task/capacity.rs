@@ -11,6 +11,7 @@ use std::task::{Poll, Waker};
 
 use tokio::sync::Notify;
 
+use super::undo_line::UndoLine;
 use crate::rules::ids::Kind;
 
 /// A limit whose slots are all taken.
@@ -61,6 +62,7 @@ struct OfKind {
     held: usize,
     idle: usize,
     queue: BTreeMap<Ticket, Waker>,
+    undos: Arc<UndoLine>,
 }
 
 /// One task's use of the slots.
@@ -97,7 +99,14 @@ impl Capacity {
         let mut state = self.lock();
         let index = state.kinds.iter().position(|of| of.kind == *kind).unwrap_or_else(|| {
             let (kind, limit) = (kind.clone(), limit.unwrap_or(usize::MAX));
-            state.kinds.push(OfKind { kind, limit, held: 0, idle: 0, queue: BTreeMap::new() });
+            state.kinds.push(OfKind {
+                kind,
+                limit,
+                held: 0,
+                idle: 0,
+                queue: BTreeMap::new(),
+                undos: Arc::default(),
+            });
             state.kinds.len() - 1
         });
         state.kinds[index].idle += usize::from(waits);
@@ -248,8 +257,24 @@ impl Seat {
 
     /// The number of slots that the tasks of this kind can hold together.
     pub(crate) fn limit(&self) -> usize {
+        let (Limit::Node(slots) | Limit::Kind(slots)) = self.tightest_limit();
+        slots
+    }
+
+    pub(super) fn tightest_limit(&self) -> Limit {
         let state = self.capacity.lock();
-        state.kinds.get(self.kind).map_or(state.limit, |of| of.limit.min(state.limit))
+        let of_kind = state.kinds.get(self.kind).filter(|of| of.limit < state.limit);
+        of_kind.map_or(Limit::Node(state.limit), |of| Limit::Kind(of.limit))
+    }
+
+    /// Whether no slot is free for another task of this kind.
+    pub(super) fn is_full(&self) -> bool {
+        let state = self.capacity.lock();
+        self.kind < state.kinds.len() && state.limit_reached(self.kind).is_some()
+    }
+
+    pub(super) fn undo_line(&self) -> Option<Arc<UndoLine>> {
+        self.capacity.lock().kinds.get(self.kind).map(|of| Arc::clone(&of.undos))
     }
 
     /// Whether other tasks are queued for a slot.

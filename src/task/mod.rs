@@ -45,6 +45,7 @@ mod tests;
 pub(crate) mod timeouts;
 mod typed;
 pub(crate) mod undo;
+mod undo_line;
 pub(crate) mod yielding;
 
 pub(crate) use self::activity::{Account, ChildWait, Held, Wait};

@@ -13,6 +13,7 @@ mod run_start;
 mod serving;
 mod signals;
 mod sleep;
+mod undo_turn;
 mod undoing;
 mod users;
 mod waits;
@@ -117,7 +118,7 @@ pub(crate) struct TaskLoop {
     unkept: Duration,
     /// None unless the task has a crash against it.
     waits: Option<Box<Waits>>,
-    /// Completes when the queue lets a retried run continue.
+    /// Completes when its key lets a retried run continue, or a cancelled run begin its undos.
     turn: Option<BoxFuture<'static, ()>>,
     warned: bool,
     /// The loop has returned to the runtime during its last step, or has only just been spawned.

@@ -105,6 +105,8 @@ pub(crate) struct Steps {
     pub untried: bool,
     /// The loop undoes the run's work, so a cancel does not stop it (Rule 39).
     pub undoes: bool,
+    /// The version of the run's command when the loop began. A later resume restarts an undo (Rule 39).
+    pub command_version: u64,
     /// It did not stop in its grace (Rule 15).
     pub unstoppable: bool,
     /// In `quorum`, it was told to stop: the process ends if the loop still runs then (Rule 15).

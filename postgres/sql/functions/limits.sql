@@ -47,19 +47,15 @@ begin
     select r.delay_us, r.turns into delay_us, turns from handover.reserve_many(array[a_key], array[interval_us], array[wanted]) r;
 end $$;
 
--- The number of runs that a key's pause and rate allow to start now, or null for any number.
+-- The number of runs that a key's rate allows to start now, or null for any number.
 -- With a rate, `turn_us` is the turn of the next start.
-create or replace function handover.allowed_starts(a_key text, out starts bigint, out turn_us bigint, out interval_us bigint)
+create or replace function handover.rated_starts(a_key text, out starts bigint, out turn_us bigint, out interval_us bigint)
 language plpgsql as $$
 declare
-    is_paused boolean;
     late_us bigint;
 begin
-    select bool_or(topic = 'paused_key'), max(c.interval_us) into is_paused, interval_us
-    from handover.controls c where topic in ('paused_key', 'rate') and name = a_key;
-    if is_paused then
-        starts := 0;
-    elsif interval_us is not null then
+    select c.interval_us into interval_us from handover.controls c where topic = 'rate' and name = a_key;
+    if interval_us is not null then
         turn_us := coalesce((select last_us from handover.start_turns where key = a_key), 0) + interval_us;
         late_us := handover.now_us() - turn_us;
         if late_us >= 100000 then
@@ -70,15 +66,37 @@ begin
     end if;
 end $$;
 
+-- The same under the key's pause. A paused key has a `turn_us` only if that is still to come, for its undos.
+create or replace function handover.allowed_starts(a_key text, out starts bigint, out turn_us bigint, out interval_us bigint)
+language plpgsql as $$
+declare
+    is_paused boolean;
+begin
+    select bool_or(topic = 'paused_key'), max(c.interval_us) into is_paused, interval_us
+    from handover.controls c where topic in ('paused_key', 'rate') and name = a_key;
+    if interval_us is not null then
+        select * into starts, turn_us, interval_us from handover.rated_starts(a_key);
+    end if;
+    if is_paused then
+        turn_us := case when starts = 0 then turn_us end;
+        starts := 0;
+    end if;
+end $$;
+
+create or replace function handover.use_turn(a_key text, turn_us bigint, interval_us bigint) returns void language plpgsql as $$
+begin
+    -- A high rate starts several runs every 20 ms, instead of causing a poll for each.
+    insert into handover.start_turns values (a_key, turn_us, turn_us + greatest(interval_us, 20000))
+    on conflict (key) do update set last_us = excluded.last_us, unblock_us = excluded.unblock_us;
+end $$;
+
 -- Uses a key's turn. Returns false if no run may start, and null if the key has no pause or rate.
 create or replace function handover.take_turn(a_key text) returns boolean language plpgsql as $$
 declare
     allowed record := handover.allowed_starts(a_key);
 begin
     if allowed.starts > 0 then
-        -- A high rate starts several runs every 20 ms, instead of causing a poll for each.
-        insert into handover.start_turns values (a_key, allowed.turn_us, allowed.turn_us + greatest(allowed.interval_us, 20000))
-        on conflict (key) do update set last_us = excluded.last_us, unblock_us = excluded.unblock_us;
+        perform handover.use_turn(a_key, allowed.turn_us, allowed.interval_us);
     end if;
     return allowed.starts > 0;
 end $$;
@@ -130,6 +148,7 @@ declare
     first_id bigint;
     now_us bigint := handover.now_us();
     has_turns boolean;
+    has_undos boolean;
     allowed record;
     marks integer;
     left_over text[];
@@ -160,6 +179,7 @@ begin
         with due as (update handover.start_turns s set unblock_us = null where unblock_us <= now_us returning s.key)
         select array_agg(split_part(due.key, chr(10), 1)) || keys into keys from due;
     end if;
+    has_undos := (select min(limit_key) from handover.undo_queue) is not null;
     foreach key in array coalesce(keys, '{}') loop
         if budget <= 0 then
             left_over := left_over || key::text;
@@ -167,6 +187,9 @@ begin
         end if;
         budget := budget - 1;
         allowed := handover.allowed_starts(key);
+        if has_undos then
+            budget := budget - handover.unblock_undos(key);
+        end if;
         if allowed.starts = 0 then
             -- The rate may have changed since the last start.
             update handover.start_turns s set unblock_us = allowed.turn_us

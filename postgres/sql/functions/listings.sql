@@ -49,15 +49,16 @@ begin
         select case when sum(runs) > most then null else coalesce(jsonb_agg(c), '[]') end from (
             select kind, handover.is_attached(name) as is_attached, count(*) as runs, count(*) filter (where sleeps) as sleeping,
                 count(*) filter (where is_queued and not sleeps and limit_key is not null and (
-                    (a_stage = 'blocked' and limit_max < handover.no_limit())
+                    ((a_stage = 'blocked' or due_ms is null) and limit_max < handover.no_limit())
                     or limit_key in (select name from handover.controls where topic in ('paused_key', 'rate')))) as blocked,
                 min(due_ms) filter (where not sleeps) as due_since_ms,
                 count(*) filter (where a_stage = 'failed' and dismissed) as dismissed
             from (
                 select name, kind, limit_key, limit_max, dismissed,
                     a_stage in ('later', 'started') and handover.is_sleeping(stage, paused, not_before, wake_at) as sleeps,
-                    case when is_queued then handover.due_ms(queued_ms, run, not_before)
-                        when a_stage = 'started' then handover.unix_ms(nullif(wake_at, 'epoch')) end as due_ms
+                    -- A run that waits for its undos has no such time.
+                    case when wake_at = 'epoch' then null when is_queued then handover.due_ms(queued_ms, run, not_before)
+                        when a_stage = 'started' then handover.unix_ms(wake_at) end as due_ms
                 from handover.tasks where handover.listed_stage(stage, paused, quarantine, keeper) = a_stage limit most + 1
             ) t group by 1, 2
         ) c);

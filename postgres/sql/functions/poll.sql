@@ -284,6 +284,7 @@ declare
     resumed record;
     resumed_count integer;
     paused_kinds text[];
+    undos record;
     taken record;
     promoted integer;
     has_chores boolean;
@@ -388,7 +389,7 @@ begin
         for text_ in
             select c.name from unnest(kinds, rooms) k (kind, free), lateral (
                 select name from handover.tasks t
-                where wake_at <= case when k.kind = any (paused_kinds) then 'epoch' else now() end and t.kind = k.kind
+                where wake_at > 'epoch' and wake_at <= now() and k.kind <> all (paused_kinds) and t.kind = k.kind
                     and (version > 2 or undo is null)
                 order by wake_at limit 64 for no key update skip locked
             ) c where k.free = 0
@@ -410,7 +411,7 @@ begin
                 union all
                 select * from (
                     select name, wake_at from handover.tasks t
-                    where wake_at <= case when k.kind = any (paused_kinds) then 'epoch' else now() end and t.kind = k.kind
+                    where wake_at > 'epoch' and wake_at <= now() and k.kind <> all (paused_kinds) and t.kind = k.kind
                         and (version > 1 or not is_large) and (version > 2 or undo is null)
                     order by wake_at limit least(k.free, room) for no key update skip locked
                 ) sleepers
@@ -458,6 +459,17 @@ begin
     if room > 0 or beats then
         has_blocked_keys := handover.unblock();
         has_more := has_more or has_blocked_keys is true;
+    end if;
+    if version > 2 and (select min(kind) from handover.undo_queue where not is_blocked) is not null then
+        undos := handover.take_undos(me, beats, kinds, paused_kinds, room, rooms);
+        -- A poll that has the lock of the limits claims nothing.
+        select undos.room, undos.rooms, names || undos.names, least(next_ms, undos.next_ms), case when undos.names is null then claims end
+        into room, rooms, names, next_ms, claims;
+        resumed_count := cardinality(names);
+        what := 'woken';
+        for text_ in select unnest(undos.names) loop
+            return next;
+        end loop;
     end if;
     if room > 0 then
         for at in 1 .. cardinality(kinds) loop

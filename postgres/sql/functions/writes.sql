@@ -200,6 +200,7 @@ declare
     obeyed text[];
     sleeps_briefly boolean := false;
     has_begun_undo boolean := false;
+    cancelled_sleepers text[];
 begin
     -- Only an end conflicts with fenced transactions, and keeps them out.
     for t in
@@ -281,6 +282,9 @@ begin
                 -- A command in the answer makes the node poll at once.
                 reply := (r.at, 'holds', r.epoch, case when r.op = 'keep' then nullif(t.command, 'resume') end, null, null, null, null);
                 sleeps_briefly := sleeps_briefly or (r.op = 'sleep' and (t.cancelling is not null or (r.more->>'delay_s')::float8 < 2));
+                if r.op = 'sleep' and t.cancelling is not null then
+                    cancelled_sleepers := cancelled_sleepers || r.name::text;
+                end if;
             end if;
         end if;
         return next reply;
@@ -305,6 +309,9 @@ begin
             seq = coalesce(k.seq, row_.seq), state = case when k.seq is null then row_.state else states[k.at] end
         from unnest(kept) k
         where row_.name = any (array(select name from unnest(kept))) and row_.name = k.name;
+        if cancelled_sleepers is not null then
+            perform handover.queue_undos(array(select ctid from handover.tasks where name = any (cancelled_sleepers)));
+        end if;
         -- A run that has begun to undo by itself keeps its follow-up, and its end names the retention.
         if has_begun_undo then
             update handover.tasks set cancelling = interval '7 days', paused = false, command = null

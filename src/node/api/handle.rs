@@ -173,7 +173,8 @@ impl<T> Handle<T> {
         self.node.backend().command(self.task()?, Want::Pause).await
     }
 
-    /// Resumes a task that is paused, quarantined or parked.
+    /// Resumes a task that is paused, quarantined or parked. An [undo](crate::flow::Call::undo)
+    /// that is running gets `stop_grace` to finish, and is then dropped and repeated.
     ///
     /// If no build could read the task, it is tried again, and continues without the fields that
     /// the build does not know. If its state was lost, the nodes search for the state again. If

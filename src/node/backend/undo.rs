@@ -16,7 +16,7 @@ use crate::rules::claim::{Spec, Want};
 use crate::rules::family::{self, Bond, Parent};
 use crate::rules::ids::{Name, RunId};
 use crate::rules::undo::is_pending;
-use crate::store::{Filter, State, Status};
+use crate::store::{Filter, State, Status, Summary};
 use crate::task::yielding::yielding;
 
 /// How long the cancel of a failed run waits for that run to start, so that lookups do not still
@@ -37,6 +37,10 @@ impl dyn Backend {
             task.entry()
                 .is_some_and(|it| it.has_pending_undos() && (want == Want::Cancel || !it.in_store))
         };
+        let is_blocked = |row: Summary| matches!(row.status, Status::Blocked(_));
+        if will_restart() && self.row(&task.name).await.is_some_and(is_blocked) {
+            return Ok(());
+        }
         let restarted = async { while will_restart() && changes.next().await.is_ok() {} };
         let _ = timeout(RESTART, restarted).await;
         Ok(())

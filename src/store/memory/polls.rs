@@ -150,27 +150,29 @@ impl Tables {
     fn take(&mut self, session: &str, poll: &Poll, uses_ledger: bool, assigned: &mut Assigned) {
         let (mut started, now) = (self.started_by_key(), self.now());
         let is_large = |row: &Row| row.work.args.len() > MAX_INLINE_ARGS;
+        let full = poll.kinds.iter().filter(|(_, room)| *room == 0 && uses_ledger);
+        let mut spare_undos: BTreeMap<_, _> =
+            full.clone().map(|(kind, _)| (kind, self.spare_undos(session, kind))).collect();
+        // The highest priority of a new run that waits only for a slot.
+        let mut highest = i32::MIN;
         let mut open: Vec<_> = self.rows.iter_mut().collect();
         open.retain(|(_, row)| row.end.is_none() && row.keeper.is_none());
         open.retain(|(_, row)| uses_ledger || !is_large(row));
         open.retain(|(_, row)| match row.started {
-            true => {
-                row.sleep.is_none()
-                    || row.is_undoing()
-                    || self.controls.pause_of(&row.work.kind, None).is_none()
-            }
+            _ if row.is_undoing() => true,
+            true => row.sleep.is_none() || self.controls.pause_of(&row.work.kind, None).is_none(),
             false => self.controls.pause_of(&row.work.kind, row.key()).is_none(),
         });
         open.sort_by_cached_key(|(name, row)| {
             let rank = Reverse((row.how.priority, ancestors(name)));
-            (!row.started, row.sleep.map(|alarm| alarm.at_ms), rank, row.number)
+            let wakes_ms = row.sleep.filter(|_| !row.is_queued()).map(|alarm| alarm.at_ms);
+            (row.is_queued(), wakes_ms, rank, row.number)
         });
         let (mut rooms, polled) = (BTreeMap::from_iter(poll.kinds.clone()), &mut assigned.polled);
-        let full = poll.kinds.iter().filter(|(_, room)| *room == 0 && uses_ledger);
         let mut spare: BTreeMap<_, _> = full.map(|(kind, _)| (kind, MAX_WOKEN)).collect();
         let mut left = poll.room;
         for (name, row) in open {
-            let key = row.key().filter(|_| !row.started);
+            let key = row.key().filter(|_| row.is_queued());
             let rate = key.and_then(|key| self.controls.rates.get_key_value(key));
             let delay = rate.map(|(key, rate)| self.start_turns.delay(key, *rate, now));
             let delay_ms = delay.unwrap_or_default().as_micros().div_ceil(1000) as u64;
@@ -180,11 +182,20 @@ impl Tables {
                 held_ms.map_or(0, |until| until.saturating_sub(self.now_ms)).max(delay_ms);
             let waits = match row.sleep {
                 Some(alarm) if self.now_ms < alarm.at_ms => Waits::Time(alarm.at_ms),
-                _ if row.started => Waits::Room,
                 _ if delay_ms > 0 => Waits::Time(self.now_ms.saturating_add(delay_ms)),
+                _ if row.started => Waits::Room,
                 _ => row.waits(self.now_ms, |key| started.get(key).copied().unwrap_or(0)),
             };
-            let spare = spare.get_mut(&row.work.kind).filter(|_| row.sleep.is_some());
+            let is_new = !row.started && !row.awaits_undo();
+            if is_new && waits == Waits::Room && rooms.contains_key(&row.work.kind) {
+                highest = highest.max(row.how.priority);
+            }
+            let spare = match row.awaits_undo() {
+                true => spare_undos
+                    .get_mut(&row.work.kind)
+                    .filter(|_| !row.retried && row.how.priority >= highest),
+                false => spare.get_mut(&row.work.kind).filter(|_| row.sleep.is_some()),
+            };
             if let Waits::Time(at) = waits
                 && (poll.room > 0 || spare.is_some())
             {

@@ -187,7 +187,8 @@ impl Row {
     /// Returns the time from which a queued or sleeping run is due.
     pub(super) fn due_ms(&self) -> Option<u64> {
         match self.started {
-            true => self.sleep.filter(|it| *it != Alarm::UNDO).map(|alarm| alarm.at_ms),
+            _ if self.awaits_undo() => None,
+            true => self.sleep.map(|alarm| alarm.at_ms),
             false => Some(self.queued_ms.max(self.how.not_before_ms.unwrap_or(0))),
         }
     }

@@ -5,12 +5,15 @@ use std::time::Duration;
 use super::Tables;
 use super::row::{Alarm, Row};
 use crate::rules::claim::Want;
-use crate::rules::ids::Name;
+use crate::rules::ids::{Kind, Name};
 use crate::rules::undo::UndoStage;
 use crate::store::Action;
 
 /// The retention that a cancel notes if no caller has named one. The run's end names its own.
 pub(super) const RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// The number of undos of a kind that a node has at a time, if it takes them without a free slot.
+const SPARE_UNDOS: usize = 4;
 
 impl Alarm {
     /// Marks a cancelled run that waits for a node to undo its work.
@@ -20,6 +23,15 @@ impl Alarm {
 impl Row {
     pub(super) const fn is_undoing(&self) -> bool {
         self.undo.is_some() && self.cancelling.is_some()
+    }
+
+    pub(super) fn awaits_undo(&self) -> bool {
+        self.sleep == Some(Alarm::UNDO)
+    }
+
+    /// Whether the run waits for its turn among the new runs.
+    pub(super) fn is_queued(&self) -> bool {
+        !self.started || self.awaits_undo()
     }
 
     /// Whether a cancel has work to do: the run has not ended, or has failed with undos.
@@ -46,22 +58,36 @@ impl Row {
 }
 
 impl Tables {
+    /// How many more sleepers a full node takes for their undos. Runs that may wait for other runs or
+    /// for an operator do not count.
+    pub(super) fn spare_undos(&self, session: &str, kind: &Kind) -> usize {
+        let kept = self.rows.iter().filter(|(name, row)| {
+            (row.is_undoing() && row.keeper.as_deref() == Some(session) && row.work.kind == *kind)
+                && (row.held || row.undo == Some(UndoStage::Pending))
+                && !self.has_children(name, row.run)
+        });
+        SPARE_UNDOS.saturating_sub(kept.count())
+    }
+
     /// Has a run with undos cancelled by a node.
     pub(super) fn request_undo(&mut self, name: &Name, retention: Duration) {
         let Some(row) = self.rows.get_mut(name).filter(|row| !row.has_cancel_command()) else {
             return;
         };
         let has_failed = row.end.take().is_some();
+        let needs_place = row.key().is_some() && (has_failed || row.counted_key().is_none());
         if has_failed || !row.started || row.sleep.is_some() {
             row.sleep = Some(Alarm::UNDO);
         }
         (row.retried, row.lease_is_void) =
             (row.retried || has_failed, row.lease_is_void || has_failed);
-        (row.started, row.cancelling, row.last_error) = (true, Some(retention), None);
+        (row.started, row.cancelling, row.last_error) = (!needs_place, Some(retention), None);
+        row.how.not_before_ms = None;
         self.send_cancel(name, "cancel");
     }
 
     /// Gives the keeper of a cancelling run its cancel, with a new version. `logged` is what the caller asked for.
+    /// An odd version tells a resume from a repeated cancel.
     pub(super) fn send_cancel(&mut self, name: &Name, logged: &str) {
         let Some(version) = self.rows.get(name).map(|row| self.next_version(row, Want::Cancel))
         else {
@@ -69,7 +95,7 @@ impl Tables {
         };
         if let Some(row) = self.rows.get_mut(name) {
             let cancel = Action::Cancel { retention: row.cancelling.unwrap_or(RETENTION) };
-            (row.command, row.version) = (Some(cancel), version);
+            (row.command, row.version) = (Some(cancel), version + u64::from(logged == "resume"));
             row.commands.push(logged, self.now_ms);
             (row.paused, row.quarantine, row.deaths) = (false, None, 0);
         }

@@ -4,6 +4,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use async_trait::async_trait;
+use uuid::Uuid;
 
 use super::TaskLoop;
 use super::holding::{Unclaimed, must_go};
@@ -15,11 +16,14 @@ use crate::task::hold::Hold;
 use crate::task::line::Line;
 use crate::task::orders::changed;
 
-/// The nodes' queue, as a retried run needs it.
+/// The nodes' queue, as a retried or cancelled run needs it.
 #[async_trait]
 pub(crate) trait RetryQueue: Send + Sync {
     /// Completes when the limit and the rate of the run's key let it continue. Cancel-safe.
-    async fn turn(&self, of: &Spec);
+    async fn turn(&self, of: &Spec, undoes: bool);
+
+    /// The queued run that starts next, if it has a higher priority. `None` without a prompt answer.
+    async fn run_ahead_of(&self, of: &Spec) -> Option<Uuid>;
 }
 
 impl TaskLoop {
@@ -36,7 +40,7 @@ impl TaskLoop {
             && let Some(queue) = self.cx.shared().queue.clone()
         {
             let spec = self.spec.clone();
-            self.turn = Some(Box::pin(async move { queue.turn(&spec).await }));
+            self.turn = Some(Box::pin(async move { queue.turn(&spec, false).await }));
         }
         if self.manners.timeouts.limits_run() || self.turn.is_some() {
             // Gossip forgets a retry when all nodes stop, and the next step may take days.

@@ -53,6 +53,7 @@ impl TaskLoop {
 
     /// Before the first step of this loop: a cancelled run makes no further step but its undos.
     pub(super) async fn resume_undo(&mut self) -> Result<(), Exit> {
+        self.ask_for_undo_turn();
         let failure = self.manners.past.failure.take().map(String::from);
         match (self.undo_stage(), self.manners.past.is_cancelled) {
             (None, true) => Err(Exit::End(failure.map_or(Outcome::Cancelled, Outcome::Failed))),
@@ -67,13 +68,11 @@ impl TaskLoop {
         }
     }
 
-    /// Once the kept state undoes its work, nothing holds the run back that would keep a step from
-    /// doing more.
+    /// Once the kept state undoes its work, neither a pause nor the run's time limit applies.
     pub(super) fn follow_undo(&mut self) {
         if self.undo_stage().is_some_and(|stage| stage != UndoStage::Pending) {
             self.cx.shared().undoes.store(true, Ordering::Relaxed);
             self.manners.timeouts.lift_run_limit();
-            self.turn = None;
         }
     }
 

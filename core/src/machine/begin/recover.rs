@@ -454,8 +454,9 @@ impl Task {
             return self.ask_for_votes(env, from);
         }
         let (as_is, is_cancelled) = (self.accepts_loss(), self.wanted().is_cancel());
+        let command_version = self.command_version();
         let Some(local) = &mut self.local else { return };
-        local.steps.undoes = is_cancelled;
+        (local.steps.undoes, local.steps.command_version) = (is_cancelled, command_version);
         (local.draft.resting, local.draft.lost) = (false, false);
         local.draft.note.clear();
         local.doing = Doing::Running;

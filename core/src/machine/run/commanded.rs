@@ -20,9 +20,13 @@ impl Task {
             self.claims.holder().filter(|it| it.run.uuid == uuid && !it.phase.is_terminal());
         let own = self.mine().map(|local| local.draft.run).filter(|run| run.uuid == uuid);
         let Some(run) = own.or(holder.map(|it| it.run)) else { return };
-        // A row repeats its cancel with a higher version if an operator resumes the undo.
+        // A row repeats its cancel with a higher, odd version if an operator resumes the undo.
         let is_undoing = self.desired_of(run).is_some_and(|it| it.want.is_undo());
-        let want = if want == Want::Cancel && is_undoing { Want::Undo } else { want };
+        let want = match want {
+            Want::Cancel if is_undoing && version % 2 == 1 => Want::RetryUndo,
+            Want::Cancel if is_undoing => Want::Undo,
+            want => want,
+        };
         let rank = |want: Want, version| (want.rank(), version);
         if self.desired_of(run).is_some_and(|it| rank(it.want, it.version) >= rank(want, version)) {
             return;

@@ -121,14 +121,23 @@ impl Task {
         }
     }
 
-    /// Stops a cancelled run, unless it is undoing its work. Returns true if the run is kept here,
-    /// and has to run again for its undos.
+    /// The version of the last command for the run that is here, or 0.
+    pub(crate) fn command_version(&self) -> u64 {
+        let command = self.local.as_deref().and_then(|local| self.desired_of(local.draft.run));
+        command.map_or(0, |it| it.version)
+    }
+
+    /// Stops a cancelled run, unless it is undoing its work and was not resumed since. Returns true
+    /// if the run is kept here, and has to run again for its undos.
     pub(super) fn obey_cancel(&mut self, env: &mut Env) -> bool {
         let Some(local) = self.local.as_deref() else { return false };
+        let is_restarted = self.wanted() == Want::RetryUndo
+            && self.command_version() > local.steps.command_version;
         let stops = match local.doing {
             Doing::Stopping(Why::Cancel) => false,
             // Another copy has the state to undo.
             Doing::Stopping(Why::Lost | Why::Yield { .. }) => self.ends_at_once(env, has_state),
+            Doing::Running if is_restarted => true,
             Doing::Running | Doing::Stopping(_) => {
                 !local.steps.undoes || self.wanted() == Want::CancelWithoutUndo
             }

@@ -32,14 +32,15 @@ fn seen(world: &World, at: &SessionId) -> (Phase, Option<Want>) {
 }
 
 #[test]
-fn a_cancel_starts_one_new_loop_which_only_a_cancel_without_undo_stops() {
+fn a_cancel_starts_one_new_loop_which_a_resume_restarts_and_a_cancel_without_undo_stops() {
     let mut world = with_undos(38, 3);
     let (_, replica, other) = world.roles("t");
     let since = world.now;
-    for want in [Want::Cancel, Want::Cancel, Want::Pause, Want::Run] {
+    let wants = [Want::Cancel, Want::Cancel, Want::Pause, Want::Run, Want::Cancel];
+    for (want, loops) in wants.into_iter().zip([1, 1, 1, 2, 2]) {
         world.want(&other, "t", want);
         world.run_for(S * 2);
-        assert_eq!(world.since("t", since).len(), 1, "after {want:?}");
+        assert_eq!(world.since("t", since).len(), loops, "after {want:?}");
         assert_eq!(world.running("t").len(), 1, "after {want:?}");
     }
     world.want(&other, "t", Want::CancelWithoutUndo);

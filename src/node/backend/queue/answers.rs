@@ -79,10 +79,14 @@ impl Kept {
             request.answer(None::<Found>);
             return Ok(());
         }
+        if let Some(priority) = ask.undo.filter(|_| ask.retry.is_none()) {
+            request.answer(self.next_above(node, priority));
+            return Ok(());
+        }
         self.observe(node, &ask.name);
-        if ask.retry.is_some() && ask.run.is_some_and(|run| !self.queue.is_counted(&ask.name, run))
-        {
-            self.retries.add(request);
+        let is_counted = ask.run.is_none_or(|run| self.queue.is_counted(&ask.name, run));
+        if ask.retry.is_some() && (!is_counted || ask.undo.is_some()) {
+            self.retries.add(request, is_counted);
             self.pace.hurry(Duration::ZERO);
             return Ok(());
         }

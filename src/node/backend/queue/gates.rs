@@ -22,11 +22,15 @@ pub(super) struct Gates {
 impl Gates {
     /// The time until a task with this key may start.
     pub(super) fn delay(&self, key: &Name, controls: &Controls, now: Time) -> Duration {
-        match controls.rates.get(key) {
-            _ if controls.paused_keys.contains_key(key) => Duration::MAX,
-            Some(rate) => self.pacer.delay(key, *rate, now),
-            None => Duration::ZERO,
+        match controls.paused_keys.contains_key(key) {
+            true => Duration::MAX,
+            false => self.until_turn(key, controls, now),
         }
+    }
+
+    /// The same, whether or not the key is paused.
+    pub(super) fn until_turn(&self, key: &Name, controls: &Controls, now: Time) -> Duration {
+        controls.rates.get(key).map_or(Duration::ZERO, |rate| self.pacer.delay(key, *rate, now))
     }
 
     /// Opens the keys whose time has come. Returns the time until the next key may open.

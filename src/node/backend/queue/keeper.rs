@@ -212,7 +212,8 @@ impl Kept {
         let next_ms = self.queue.advance(now_ms);
         let (controls, now) = (|| node.board.controls.get(), || node.clock.boot());
         self.gates.reopen(&mut self.queue, &controls(), now());
-        let until_retry = self.readmit_retries(node);
+        // The runs from this priority on have had their chance of a turn.
+        let (mut until_retry, mut readmitted) = (Duration::MAX, None);
         let (mut refused, mut repeated) = (BTreeSet::new(), BTreeSet::new());
         let (mut reopened, mut has_new_follow_up) = (BTreeSet::new(), false);
         let end = Instant::now() + PASS;
@@ -220,6 +221,11 @@ impl Kept {
             // Not before the first start, or a kind that is slow to be refused would block the rest.
             if (Instant::now() >= end && self.queue.waiting() < before) || cx.is_leaving() {
                 break;
+            }
+            let lowest = self.queue.next(&refused).map_or(i32::MIN, |next| next.priority);
+            if !self.retries.is_empty() && readmitted.is_none_or(|from| lowest < from) {
+                (until_retry, readmitted) = (self.readmit_retries(node, lowest), Some(lowest));
+                continue;
             }
             let Some(waiter) = self.queue.next(&refused) else { break };
             let (key, waited) = (

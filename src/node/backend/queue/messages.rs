@@ -41,6 +41,10 @@ pub(super) struct Ask {
     /// task replies at once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) retry: Option<(Name, u32)>,
+    /// The priority of a run that is about to undo its work. With `retry`, no pause delays the reply.
+    /// Otherwise it asks for the task that starts next, if that has a higher priority.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) undo: Option<i32>,
     /// With `add`: the name's last run, as the caller's node has found it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) last: Option<LastRun>,
@@ -59,6 +63,7 @@ impl Ask {
             hold_back: None,
             cancelled_after: None,
             retry: None,
+            undo: None,
             last: None,
         }
     }

@@ -1,17 +1,20 @@
-//! A retried run waits for the limit and the rate of its key, ahead of the queued tasks.
+//! A retried run waits for the limit and the rate of its key, ahead of the queued tasks. So does a
+//! run that is about to undo its work, but behind tasks of a higher priority, and whatever is paused.
 //!
 //! The run has a claim again, which makes the retry durable. Its task loop asks the queue for a turn,
 //! and begins no step before the reply. So the queue need not save the requests: the loops repeat them.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use tokio::time::{Instant, sleep, timeout};
+use uuid::Uuid;
 
 use super::is_stopped;
 use super::keeper::Kept;
-use super::messages::Ask;
+use super::messages::{Ask, Found};
 use crate::node::shared::QUEUE;
 use crate::node::shared::board::Board;
 use crate::node::shared::local::LocalNode;
@@ -25,12 +28,15 @@ use crate::task::RetryQueue;
 const RENEW: Duration = Duration::from_secs(30);
 /// The first and the longest delay before a request that has failed is sent again.
 const RESEND: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(500)];
+/// How long an undo waits to learn of a task that is ahead of it.
+const AHEAD_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[async_trait]
 impl RetryQueue for Board {
-    async fn turn(&self, of: &Spec) {
+    async fn turn(&self, of: &Spec, undoes: bool) {
         let Ok(queue) = Name::new(QUEUE) else { return };
-        let ask = Ask { retry: of.limit(), ..Ask::read(of.name.clone(), Some(of.run.uuid)) };
+        let undo = undoes.then(|| of.priority());
+        let ask = Ask { retry: of.limit(), undo, ..Ask::read(of.name.clone(), Some(of.run.uuid)) };
         let (mut changes, mut pause) = (self.registry.changes_of(&queue), RESEND[0]);
         // The queue may still be only on a peer's disk.
         let _ = self.views().wait_for(|view| !view.resuming).await;
@@ -53,14 +59,37 @@ impl RetryQueue for Board {
             pause = (pause * 2).min(RESEND[1]);
         }
     }
+
+    async fn run_ahead_of(&self, of: &Spec) -> Option<Uuid> {
+        let queue = self.registry.get(&Name::new(QUEUE).ok()?);
+        let queue =
+            queue.filter(|it| it.state == TaskState::Running && self.tasks.reaches(&it.session))?;
+        let ask =
+            Ask { undo: Some(of.priority()), ..Ask::read(of.name.clone(), Some(of.run.uuid)) };
+        let call = self.tasks.call(&queue.session, &queue.name, Body::new(ask), None);
+        let found: Option<Found> = timeout(AHEAD_TIMEOUT, call).await.ok()?.ok()?.open().ok()?;
+        // An older queue describes the run that asks.
+        found.map(|it| it.run).filter(|run| *run != of.run.uuid)
+    }
 }
 
-/// The requests of the retried runs that wait.
+/// What the runs of one line wait for.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Line {
+    key: Name,
+    max: u32,
+    undoes: bool,
+}
+
+/// By priority, and then by arrival. A retry has the highest priority.
+type Place = (Reverse<i32>, u64);
+
+/// The requests of the runs that wait.
 #[derive(Default)]
 pub(super) struct Retries {
-    requests: BTreeMap<Name, Request<Ask>>,
-    /// The names for each key and limit, in order of arrival.
-    lines: BTreeMap<(Name, u32), VecDeque<Name>>,
+    requests: BTreeMap<Name, (Line, Place, Request<Ask>)>,
+    lines: BTreeMap<Line, BTreeMap<Place, Name>>,
+    arrivals: u64,
     /// By this time the runs that waited on the queue's last node have asked again.
     complete_at: Option<Instant>,
 }
@@ -75,48 +104,78 @@ impl Retries {
         *self.complete_at.get_or_insert_with(|| Instant::now() + RESEND[1] * 4)
     }
 
-    /// A renewed request keeps its place.
-    pub(super) fn add(&mut self, request: Request<Ask>) {
-        let Ask { name, retry: Some(limit), .. } = request.message.clone() else { return };
-        if self.requests.insert(name.clone(), request).is_none() {
-            self.lines.entry(limit).or_default().push_back(name);
-        }
+    /// A renewed request keeps its place. A run that counts against its limit waits only for the rate.
+    pub(super) fn add(&mut self, request: Request<Ask>, is_counted: bool) {
+        let Ask { name, retry: Some((key, max)), undo, .. } = request.message.clone() else {
+            return;
+        };
+        let line =
+            Line { key, max: if is_counted { u32::MAX } else { max }, undoes: undo.is_some() };
+        self.arrivals += 1;
+        let arrival = self.remove(&name).map_or(self.arrivals, |((_, arrival), _)| arrival);
+        let place = (Reverse(undo.unwrap_or(i32::MAX)), arrival);
+        self.lines.entry(line.clone()).or_default().insert(place, name.clone());
+        self.requests.insert(name, (line, place, request));
     }
 
     pub(super) fn forget_ended(&mut self, node: &LocalNode) {
-        self.requests.retain(|_, request| is_live(node, &request.message));
-        self.lines.retain(|_, line| {
-            line.retain(|name| self.requests.contains_key(name));
-            !line.is_empty()
+        self.requests.retain(|_, (.., request)| is_live(node, &request.message));
+        self.lines.retain(|_, names| {
+            names.retain(|_, name| self.requests.contains_key(name));
+            !names.is_empty()
         });
+    }
+
+    fn remove(&mut self, name: &Name) -> Option<(Place, Request<Ask>)> {
+        let (line, place, request) = self.requests.remove(name)?;
+        self.lines.get_mut(&line)?.remove(&place);
+        Some((place, request))
+    }
+
+    fn first_of(&self, line: &Line) -> Option<(Place, (Line, Name))> {
+        let (place, name) = self.lines.get(line)?.first_key_value()?;
+        Some((*place, (line.clone(), name.clone())))
     }
 }
 
 impl Kept {
-    /// Gives retried runs their turns. Returns the time until a rate allows the next one.
-    pub(super) fn readmit_retries(&mut self, node: &LocalNode) -> Duration {
+    /// Gives the runs from the priority `lowest` on their turns. Returns the time until a rate allows
+    /// the next one.
+    pub(super) fn readmit_retries(&mut self, node: &LocalNode, lowest: i32) -> Duration {
         let (controls, now, mut next) =
             (node.board.controls.get(), node.clock.boot(), Duration::MAX);
-        let Retries { requests, lines, .. } = &mut self.retries;
-        lines.retain(|(key, max), line| {
-            while !line.is_empty() && !self.queue.is_full(key, *max) {
-                let delay = self.gates.delay(key, &controls, now);
-                if !delay.is_zero() {
-                    next = next.min(delay);
-                    break;
-                }
-                let request = line.pop_front().and_then(|name| requests.remove(&name));
-                if let Some(request) = request.filter(|it| is_live(node, &it.message))
-                    && let Some(run) = request.message.run
-                {
-                    self.queue.readmit(request.message.name.clone(), run, key.clone());
-                    self.gates.started(key, &controls, now);
-                    self.unsaved.push(request, Duration::ZERO);
-                }
+        let mut firsts: BTreeMap<_, _> =
+            self.retries.lines.keys().filter_map(|line| self.retries.first_of(line)).collect();
+        while let Some(((Reverse(priority), _), (line, name))) = firsts.pop_first()
+            && priority >= lowest
+        {
+            let delay = match line.undoes {
+                _ if self.queue.is_full(&line.key, line.max) => continue,
+                true => self.gates.until_turn(&line.key, &controls, now),
+                false => self.gates.delay(&line.key, &controls, now),
+            };
+            if !delay.is_zero() {
+                next = next.min(delay);
+                continue;
             }
-            !line.is_empty()
-        });
+            let Some((_, request)) = self.retries.remove(&name) else { continue };
+            if let Some(run) = request.message.run.filter(|_| is_live(node, &request.message)) {
+                if !self.queue.is_counted(&name, run) {
+                    self.queue.readmit(name, run, line.key.clone());
+                }
+                self.gates.started(&line.key, &controls, now);
+                self.unsaved.push(request, Duration::ZERO);
+            }
+            firsts.extend(self.retries.first_of(&line));
+        }
         next
+    }
+
+    /// The task that starts next, if its priority is above this one.
+    pub(super) fn next_above(&self, node: &LocalNode, priority: i32) -> Option<Found> {
+        let paused = node.board.controls.get().paused_kinds.keys().cloned().collect();
+        let next = self.queue.next(&paused).filter(|next| next.priority > priority)?;
+        Some(Found::ready(next.spec.run.uuid, next.spec.kind.clone()))
     }
 }
 

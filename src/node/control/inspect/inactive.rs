@@ -65,8 +65,10 @@ impl Control {
         let archived = self.body_of(&name, run).and_then(|body| body.context).unwrap_or_default();
         let (key, trace) = (key.or(archived.key), trace_in(&nodes).or(archived.trace));
         let controls = self.board.controls.get();
-        let pause =
-            controls.pause_of(&kind, key.as_ref()).map(|(target, _)| why::all_paused(&target));
+        let pause = controls
+            .pause_of(&kind, key.as_ref())
+            .filter(|_| !is_undoing)
+            .map(|(target, _)| why::all_paused(&target));
         let rate =
             key.as_ref().and_then(|key| controls.rates.get_key_value(key)).map(|(key, rate)| {
                 Why::calm(
@@ -81,9 +83,7 @@ impl Control {
         });
         let why = match &status {
             _ if status.state() == Some(State::Waiting) && admission.needs_you => admission.clone(),
-            Status::Ready => {
-                pause.or(rate).filter(|_| !is_undoing).unwrap_or_else(|| admission.clone())
-            }
+            Status::Ready => pause.or(rate).unwrap_or_else(|| admission.clone()),
             Status::Scheduled(at) => Why::calm(
                 "waits_for_time",
                 format!("waits for its start time, which is in {}", span(left(*at))),
