@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, Span};
 
@@ -118,7 +117,13 @@ impl StepCx {
                 pending::<()>().await;
             }
             if is_new || self.cx.is_leaving() {
-                self.engine.yield_with(Yield::Checkpoint).await;
+                // The task loop may hold the step here, for a pause or for a slot.
+                let held = self.cx.rate_waits.as_deref().map(RateWaits::begin);
+                match self.cx.must_finish && !has_siblings && !self.cx.is_leaving() {
+                    true => self.engine.save_and_continue().await,
+                    false => self.engine.yield_with(Yield::Checkpoint).await,
+                }
+                drop(held);
                 self.cx.begin(self.engine.cx().turn().clone());
             }
         }
@@ -190,7 +195,7 @@ impl Engine {
                 result.unwrap_or_else(|panic| Err(Error::panicked("the step", &*panic)))
             }
             () = moves.cancelled() => Err(Error::moved()),
-            () = expiry(&rate_waits, limit.unwrap_or_default()), if limit.is_some() => {
+            () = rate_waits.expiry(&cx, limit.unwrap_or_default()), if limit.is_some() => {
                 Err(TimedOut(limit.unwrap_or_default()).into())
             }
         };
@@ -248,17 +253,6 @@ impl Engine {
 
     pub(super) fn policy<'a>(&'a self, options: &'a Options) -> &'a Retry {
         options.retry.as_ref().unwrap_or(&self.retry)
-    }
-}
-
-/// Completes after `limit`, not counting the time for which the attempt waits for rates or is held
-/// by a pause.
-async fn expiry(rate_waits: &RateWaits, limit: Duration) {
-    let mut left = limit;
-    while !left.is_zero() {
-        let before = rate_waits.total();
-        sleep(left).await;
-        left = rate_waits.total().saturating_sub(before).min(left);
     }
 }
 

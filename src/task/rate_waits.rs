@@ -1,10 +1,15 @@
-//! The time for which one attempt of a flow's step has waited for rates, or for the end of a pause.
+//! The time for which one attempt of a flow's step has waited for rates, at its partial results,
+//! or for the end of a pause.
 //! That time does not count towards the attempt's timeout, whereas the waits of concurrent steps do.
 
+use std::future::poll_fn;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::task::Poll;
 use std::time::Duration;
 
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
+
+use super::Cx;
 
 #[derive(Debug, Default)]
 pub(crate) struct RateWaits(Mutex<Waits>);
@@ -28,7 +33,35 @@ impl RateWaits {
         RateWait(self)
     }
 
-    pub(crate) fn total(&self) -> Duration {
+    /// Completes when the attempt that begins now has used `limit`. Poll it after the step, so that
+    /// it sees each wait that the step begins or ends.
+    pub(crate) fn expiry(&self, cx: &Cx, limit: Duration) -> impl Future<Output = ()> {
+        let (began, shared) = (Instant::now(), cx.shared());
+        async move {
+            loop {
+                let pause = shared.paused_by();
+                // A pause wakes no call that waits, so that call cannot note it.
+                let is_held = || pause.is_some() && shared.account.lock().waits();
+                let held = is_held().then(|| self.begin());
+                let left = limit.saturating_sub(began.elapsed().saturating_sub(self.total()));
+                if left.is_zero() {
+                    return;
+                }
+                let changes = poll_fn(|_| match is_held() == held.is_some() {
+                    true => Poll::Pending,
+                    false => Poll::Ready(()),
+                });
+                tokio::select! {
+                    biased;
+                    () = changes => {}
+                    () = shared.pause_changed(pause.as_ref()) => {}
+                    () = sleep(left), if held.is_none() => {}
+                }
+            }
+        }
+    }
+
+    fn total(&self) -> Duration {
         let waits = self.lock();
         waits.earlier + waits.since.map_or(Duration::ZERO, |since| since.elapsed())
     }

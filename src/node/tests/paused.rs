@@ -160,6 +160,43 @@ impl Flow for Transfer {
     }
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+enum Copies {
+    /// Saves this many partial results, one each second.
+    Parts(u32),
+    PartsOnce,
+    Message,
+}
+
+/// One step, with one attempt of ten seconds.
+struct Export(Worker);
+
+impl Flow for Export {
+    const KIND: &'static str = "export";
+    type Args = Copies;
+    type Output = ();
+
+    async fn run(&self, f: &mut FlowCx, copies: &Copies) -> Result<()> {
+        let step = f.step("copy", |mut s| async move {
+            let parts = match copies {
+                Copies::Parts(parts) => *parts,
+                Copies::PartsOnce => 6,
+                Copies::Message => {
+                    return s.receive::<()>().await.map(drop).ok_or_else(Error::moved);
+                }
+            };
+            for part in s.resumed().await.unwrap_or(0)..parts {
+                sleep(SECOND).await;
+                self.0.effect();
+                s.checkpoint(&(part + 1)).await;
+            }
+            Ok(())
+        });
+        let step = step.timeout(SECOND * 10).retry(Retry::default().attempts(1));
+        if *copies == Copies::PartsOnce { step.at_most_once() } else { step }.await
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum By {
     Task,
@@ -199,7 +236,7 @@ impl Case {
         timing.gossip_interval *= 5;
         let node = builder(id, seeds_of(seed), Arc::default()).timing(timing);
         let node = node.task(worker.clone()).task(Mail(worker.clone())).task(Campaign);
-        let node = node.task(Transfer(worker.clone()));
+        let node = node.task(Transfer(worker.clone())).task(Export(worker.clone()));
         let node = match store {
             Some(store) => node.store(store.clone()),
             None => node.queue(),
@@ -369,6 +406,47 @@ async fn a_parent_outlasts_the_pause_of_its_children() {
         it.set_paused(Mail::KIND, false).await;
         timeout(LIMIT, parent.output()).await.unwrap().unwrap();
         assert_eq!(it.worker.effects(), 20);
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn timeout_of_a_step_with_partial_results_leaves_out_exactly_the_pause() {
+    for parts in [8, 12] {
+        each_case(&[By::Kind, By::Key], async |it| {
+            let export = it.start::<Export>(Copies::Parts(parts)).await;
+            until("the step works", || it.worker.effects() == 4).await;
+            it.stands_still("export", async {}).await;
+            let output = export.output().await;
+            assert_eq!(output.is_ok(), parts == 8, "{output:?}");
+        })
+        .await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn step_that_waits_in_a_call_keeps_its_time_through_a_pause() {
+    each_case(&[By::Kind], async |it| {
+        let export = it.start::<Export>(Copies::Message).await;
+        sleep(SECOND * 4).await;
+        it.set_paused("export", true).await;
+        sleep(SECOND * 12).await;
+        it.set_paused("export", false).await;
+        let resumed = Instant::now();
+        export.output().await.unwrap_err();
+        assert!(resumed.elapsed().abs_diff(SECOND * 6) < SECOND * 2, "{:?}", resumed.elapsed());
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn pause_does_not_hold_a_step_that_runs_at_most_once_at_its_partial_results() {
+    each_case(&[By::Kind], async |it| {
+        it.start::<Export>(Copies::PartsOnce).await;
+        until("the step works", || it.worker.effects() == 1).await;
+        it.set_paused("export", true).await;
+        until("the step ends", || it.worker.effects() == 6).await;
     })
     .await;
 }
