@@ -93,11 +93,12 @@ async function order(verb, name) {
   return `The ${verb.replaceAll('-', ' ')} command was sent.`;
 }
 
-function buttons(task) {
+function buttons(task, [attached]) {
   const { name } = task;
   const ended = ENDED.includes(task.state) && 'The run has ended.';
   const halted = HALTED.includes(task.state) || task.why.reason === 'pausing';
   const undoable = task.why.reason === 'undo_failed' || /^is cancelling|steps are not undone\)$/.test(task.why.text);
+  const failedParent = task.state === 'failed' && attached.tasks.length > 0;
   const settled = task.state === 'failed'
     ? task.why.reason === 'dismissed' && 'The failure is already dismissed.'
     : 'Only a run that has failed can be dismissed.';
@@ -108,7 +109,7 @@ function buttons(task) {
     ...(task.state === 'failed' && task.timeline ? [{ label: 'Retry from step…', run: () => retryFrom(task) }] : []),
     { label: 'Dismiss', run: () => order('dismiss', name), unless: settled },
     { label: 'Move…', run: (tell) => move(task, tell), unless: ended },
-    { label: 'Cancel…', run: () => cancel(task), unless: !undoable && ended, danger: true },
+    { label: 'Cancel…', run: () => cancel(task), unless: !undoable && !failedParent && ended, danger: true },
     ...(undoable ? [{ label: 'Cancel without undo…', run: () => cancelWithoutUndo(task), danger: true }] : []),
   ];
 }
@@ -146,7 +147,7 @@ function present(page, task) {
     h('div.card', { key: 'why', id: 'why', class: task.why.needs_you && 'trouble' },
       h('p.why', task.why.needs_you && h('strong.failed', 'Needs you: '), sentence(task.why.text)),
       advice(task.why), unanswered(task)),
-    orders(page, buttons(task)),
+    orders(page, buttons(task, page.data.children)),
   ];
 }
 

@@ -253,6 +253,14 @@ pub struct Header {
     /// Set once the run has started a child. A node of 0.2.0 or older drops it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub children: Option<Arc<Handled>>,
+    /// Four bytes of the hash of each key for which `children` has no room. Without this field, a
+    /// full list counts as having every key. A node of 0.3.0 or older drops it.
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "limits::optional_bytes::<_, { Handled::MAX_MORE }>"
+    )]
+    pub more_handled: Option<Bytes>,
     /// The error after which the run undoes its work. A node of 0.2.0 or older drops it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<FinalFailure>,
@@ -287,6 +295,7 @@ impl PartialEq for Header {
             signals: _,
             trail: _,
             children: _,
+            more_handled: _,
             failure: _,
             attachment: _,
         } = self;

@@ -528,6 +528,9 @@ pub struct RunContext {
     /// The priority with which the run left the nodes' queue, for its row after an import. 0.3.0 drops it.
     #[serde(rename = "p", default, skip_serializing_if = "Option::is_none")]
     pub priority: Option<i32>,
+    /// The bound of the fan-out that the run belongs to, for its retry. 0.3.0 drops it.
+    #[serde(rename = "b", default, skip_serializing_if = "Option::is_none")]
+    pub bound: Option<u32>,
 }
 
 impl RunContext {
@@ -551,7 +554,22 @@ impl Spec {
     /// The spec of a run that leaves a queue with this key.
     #[must_use]
     pub fn with_key(self, key: Option<Name>) -> Self {
-        Self { context: RunContext::boxed(key, self.trace().cloned()), ..self }
+        let bound = self.bound();
+        Self { context: RunContext::boxed(key, self.trace().cloned()), ..self }.with_bound(bound)
+    }
+
+    /// See [`RunContext::bound`].
+    pub fn bound(&self) -> Option<u32> {
+        self.context.as_ref()?.bound
+    }
+
+    /// The spec of a child of a fan-out with this bound.
+    #[must_use]
+    pub fn with_bound(mut self, bound: Option<u32>) -> Self {
+        if bound.is_some() {
+            self.context.get_or_insert_default().bound = bound;
+        }
+        self
     }
 
     /// The spec of a run that leaves the nodes' queue with this key and concurrency limit.

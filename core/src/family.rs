@@ -27,29 +27,15 @@ pub struct Parent {
 /// The children whose failures a task has handled, and which a retry of that task leaves alone.
 /// Each item is a child's key, or the key of a fan-out with a closing slash.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Handled(#[serde(deserialize_with = "limits::list::<_, _, { Handled::MAX }>")] Vec<Name>);
+pub struct Handled(
+    #[serde(deserialize_with = "limits::list::<_, _, { Handled::MAX }>")] pub Vec<Name>,
+);
 
 impl Handled {
-    /// The most keys. A full list counts as having every key.
+    /// The most keys. [`Header::more_handled`](crate::branch::Header::more_handled) has the others.
     pub const MAX: usize = 16;
-
-    /// Whether the failure of the child with this key may have been handled.
-    pub fn covers(&self, key: &str) -> bool {
-        let covers = |it: &str| it == key || (it.ends_with('/') && key.starts_with(it));
-        self.0.len() >= Self::MAX || self.0.iter().any(|it| covers(it.as_str()))
-    }
-
-    /// Adds a key.
-    pub fn add(&mut self, key: &str) {
-        if !self.covers(key) {
-            self.0.extend(Name::new(key).ok());
-        }
-    }
-
-    /// Adds all keys of another list.
-    pub fn add_all(&mut self, other: &Self) {
-        other.0.iter().for_each(|key| self.add(key.as_str()));
-    }
+    /// The most bytes of those others.
+    pub const MAX_MORE: usize = 16 << 10;
 }
 
 /// Hexadecimal digits of a [`tag`].
@@ -92,10 +78,21 @@ pub fn key_of<'a>(child: &'a Name, parent: &Name, run: RunId) -> Option<&'a str>
     child.as_str().get(parent.as_str().len() + DIGITS + 2..)
 }
 
+/// Splits the name or the key of a fan-out's child into the fan-out's part and the child's position.
+pub fn split_position(child: &str) -> Option<(&str, usize)> {
+    let (fan_out, position) = child.rsplit_once('/')?;
+    Some((fan_out, position.parse().ok()?))
+}
+
 /// The parent of a name, then that parent's parent, and so on. Each bond is that of the
 /// ancestor's own child.
 pub fn ancestors(name: &Name) -> impl Iterator<Item = (Parent, Bond)> + use<> {
     std::iter::successors(parent_of(name), |(parent, _)| parent_of(&parent.name))
+}
+
+/// The [`ancestors`] whose cancel reaches a task.
+pub fn attached_ancestors(name: &Name) -> impl Iterator<Item = Parent> + use<> {
+    ancestors(name).map_while(|(parent, bond)| (bond == Bond::Attached).then_some(parent))
 }
 
 #[cfg(test)]

@@ -90,6 +90,119 @@ begin
         case when a_max < handover.no_limit() then a_max - handover.started_with(a_key) end));
 end $$;
 
+create or replace function handover.apply_all(
+    op text, retention interval, names text[], runs uuid[], states text[], seen bigint, out changed integer, out locked integer
+) language plpgsql set lock_timeout = '2s' set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off
+set enable_sort = on set enable_bitmapscan = on as $$
+begin
+    perform handover.begin_command(seen);
+    select array_agg(s.name) filter (
+            where t.run = s.run and keeper is null and handover.state_of(stage, paused, quarantine, keeper) = s.state and case op
+                when 'cancel' then case when undo is null then delete_after is null else cancelling is null end
+                    or (stage = 'failed' and handover.has_open_descendants(s.name, s.run))
+                when 'retry' then stage = 'failed' and not handover.has_cancelled_parent(s.name)
+                when 'pause' then stage = 'started' and not paused and cancelling is null
+                when 'resume' then stage = 'started' and paused
+            end),
+        count(*) filter (where t.run is null and s.run = (select run from handover.tasks where name = s.name))
+    into names, locked
+    from unnest(names, runs, states) s (name, run, state) left join lateral (
+        select run, stage, paused, quarantine, keeper, delete_after, cancelling, undo
+        from handover.tasks where name = s.name for update skip locked
+    ) t on true;
+    changed := coalesce(cardinality(names), 0);
+    if changed = 0 then
+        return;
+    elsif op = 'cancel' then
+        perform handover.cancel_runs(names, retention);
+    elsif op = 'retry' then
+        perform handover.retry_runs(names);
+    elsif op = 'resume' then
+        perform handover.resume_runs(names);
+    else
+        update handover.tasks set paused = true where name = any (names);
+    end if;
+end $$;
+
+create or replace function handover.cancel_by_name(name text, undoes boolean) returns boolean
+language plpgsql set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
+declare
+    retention constant interval := '7 days';
+    task handover.found_task;
+    is_fenced boolean;
+begin
+    -- Repeats only if another transaction changes the row meanwhile.
+    loop
+        task := handover.find_task(name);
+        task.has_ended := task.has_ended and not task.has_undo
+            and not (task.stage = 'failed' and handover.has_open_descendants(name, task.run));
+        exit when task.has_ended is not false;
+        select t.ctid into task.at from handover.tasks t
+        where t.ctid = task.at and t.run = task.run and (t.delete_after is null or t.stage = 'failed') for no key update;
+        exit when found;
+    end loop;
+    if task.is_cancelling and not undoes then
+        -- The follow-up waits for this very end.
+        insert into handover.chores (what, name) values ('follow_up', cancel_by_name.name);
+    elsif not handover.is_serializable() then
+        perform handover.drop_follow_ups(array[name]);
+    elsif task.run is not null then
+        perform handover.remove_follow_up(name);
+    end if;
+    if task.has_ended is not false then
+        return false;
+    elsif task.has_undo and undoes then
+        perform handover.request_undo(array[task.at], retention);
+        -- A child that is being created now is cancelled before the first undo.
+        perform handover.cascade(name, task.run, retention, null);
+        return true;
+    end if;
+    -- The stronger lock conflicts with transactions that are fenced or create a child, and keeps them out.
+    perform from handover.tasks t where t.ctid = task.at for update skip locked;
+    is_fenced := not found;
+    if handover.is_serializable() then
+        perform handover.finish_cancelled_at(task.at, retention, is_fenced);
+    else
+        if task.has_undo then
+            update handover.tasks t set undo = null, commands = handover.with_command(t.commands, 'cancel without undo') where t.ctid = task.at;
+        end if;
+        perform handover.finish_cancelled(array[name], retention, null);
+        update handover.tasks t set has_open_fence = true where t.name = cancel_by_name.name and is_fenced;
+    end if;
+    perform handover.cascade(name, task.run, retention, null);
+    if is_fenced then
+        perform handover.revoke_token(name, task.run);
+        insert into handover.chores (what, name, run, retention) values ('cancel', cancel_by_name.name, task.run, retention);
+    end if;
+    -- Never skipped, because the caller's transaction may commit much later.
+    perform pg_notify('handover', '');
+    return true;
+end $$;
+
+create or replace function handover.cancel_runs(names text[], retention interval) returns void language plpgsql as $$
+declare
+    parent record;
+    budget integer := 2000;
+begin
+    for parent in
+        select name, run from handover.tasks t where name = any (names) and (
+            select min(name) from handover.tasks
+            where name >= t.name || '~' || handover.tag(t.run) || '/' and name < t.name || '~' || handover.tag(t.run) || '0'
+        ) is not null
+    loop
+        perform handover.cascade(parent.name, parent.run, retention, least(budget, 50));
+        budget := greatest(0, budget - 50);
+    end loop;
+    -- Some of the runs may have ended as descendants.
+    if found then
+        names := array(select name from handover.tasks where name = any (names) and (delete_after is null or stage = 'failed'));
+    end if;
+    perform handover.drop_follow_ups(array(
+        select name from handover.follow_ups f
+        where name = any (names) and (select cancelling is null from handover.tasks where name = f.name)));
+    perform handover.finish_cancelled(names, retention, null);
+end $$;
+
 create or replace function handover.checkpoint(me text, generation bigint, requests handover.request[], states bytea[], data bytea[])
 returns setof handover.reply language plpgsql as $$
 declare
@@ -254,6 +367,124 @@ begin
     end if;
 end $$;
 
+create or replace function handover.command(generation bigint, r handover.request) returns handover.reply language plpgsql as $$
+declare
+    t record;
+    is_held boolean;
+    takes_cancel boolean;
+begin
+    select run, kind, stage, held, epoch, paused, listens, wake_at, output, error, delete_after, cancelling, undo into t
+    from handover.tasks where name = r.name for no key update skip locked;
+    if t.run is distinct from r.run then
+        if r.op = 'cancel' and exists (select from handover.follow_ups where name = r.name and run = r.run) then
+            perform handover.drop_follow_ups(array[r.name]);
+            return (r.at, case when exists (select from handover.follow_ups where name = r.name) then 'busy' else 'cancelled' end,
+                null, null, null, null, null, null)::handover.reply;
+        end if;
+        return (r.at, handover.refusal(r), null, null, null, null, null, null)::handover.reply;
+    end if;
+    is_held := t.held and t.epoch >> 40 = generation;
+    takes_cancel := r.op = 'cancel' and (t.delete_after is null or t.undo is not null
+        or (t.stage = 'failed' and handover.has_open_descendants(r.name, r.run)));
+    if takes_cancel and r.more ? 'without_undo' then
+        perform from handover.tasks where name = r.name for update skip locked;
+        if not found then
+            return (r.at, 'busy', null, null, null, null, null, null)::handover.reply;
+        end if;
+        update handover.tasks set undo = null, commands = handover.with_command(commands, 'cancel without undo')
+        where name = r.name and undo is not null;
+        perform handover.cancel_run(r.name, r.run, handover.retention(r.more), null);
+        return (r.at, 'cancelled', null, null, null, null, null, null)::handover.reply;
+    elsif r.op = 'pause' then
+        update handover.tasks set paused = true, stays_paused = true, command = nullif(command, 'pause')
+        where name = r.name and t.stage not in ('later', 'blocked', 'ready') and not is_held and t.cancelling is null;
+        return (r.at, 'paused', null, null, null, null, null, null)::handover.reply;
+    elsif r.op = 'retry' and t.stage = 'failed' then
+        if handover.has_cancelled_parent(r.name) then
+            return (r.at, 'cancelled', null, null, null, null, null, null)::handover.reply;
+        end if;
+        perform handover.retry_runs(array[r.name]);
+    elsif t.delete_after is not null and not takes_cancel then
+        return (r.at, t.stage, null, t.error, null, null, null, t.output)::handover.reply;
+    elsif r.more ? 'version' then
+        return (r.at, handover.versioned_command(generation, r), null, t.kind, t.run, null, null, null)::handover.reply;
+    elsif r.op = 'wake' and t.wake_at > clock_timestamp() and (t.listens or r.more ? 'always') and not t.paused then
+        update handover.tasks set wake_at = now() where name = r.name;
+        perform handover.notify();
+    elsif r.op = 'mark_paused' and t.stage = 'started' and r.more ? 'quarantine' then
+        update handover.tasks
+        set paused = true, stays_paused = paused and (quarantine is null or stays_paused), quarantine = r.more->>'quarantine',
+            crashed_revisions = handover.with_revision(crashed_revisions, revision), command = nullif(command, 'resume')
+        where name = r.name;
+    elsif r.op = 'mark_paused' and t.stage = 'started' and (t.cancelling is null or t.undo is null) then
+        update handover.tasks set paused = true, stays_paused = true, command = nullif(command, 'resume') where name = r.name;
+    elsif r.op = 'resume' then
+        perform handover.resume_runs(array[r.name]);
+        perform handover.notify() where t.paused and t.wake_at is not null;
+    elsif r.op = 'cancel' then
+        -- The stronger lock conflicts with transactions that are fenced or create a child.
+        perform from handover.tasks where name = r.name for update skip locked;
+        if not found then
+            return (r.at, 'busy', null, null, null, null, null, null)::handover.reply;
+        elsif not is_held then
+            perform handover.cancel_run(r.name, r.run, handover.retention(r.more), null);
+            return case when t.undo is null then (r.at, 'cancelled', null, null, null, null, null, null)::handover.reply
+                else (r.at, 'run', null, t.kind, t.run, null, null, null)::handover.reply end;
+        elsif t.cancelling is null then
+            perform handover.drop_follow_ups(array[r.name]);
+        end if;
+        update handover.tasks set cancelling = handover.retention(r.more) where name = r.name;
+        perform handover.cascade(r.name, r.run, handover.retention(r.more), 50);
+    end if;
+    return (r.at, 'run', null, t.kind, t.run, null, null, null)::handover.reply;
+end $$;
+
+create or replace function handover.command_all(
+    op text, retention interval, names text[], runs uuid[], states text[], seen bigint,
+    out changed integer, out locked integer, out still_paused text[]
+) language plpgsql set lock_timeout = '2s' set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off
+set enable_sort = on set enable_bitmapscan = on as $$
+declare
+    unversioned text[];
+    refused integer := 0;
+begin
+    perform handover.begin_command(seen);
+    select array_agg(name) filter (where changes and not is_unversioned), array_agg(name) filter (where changes and is_unversioned),
+        count(*) filter (where is_locked), array_agg(name order by name collate "C") filter (where is_unversioned and is_kept)
+    into names, unversioned, locked, still_paused
+    from (
+        select s.name, t.run is null and s.run = (select run from handover.tasks where name = s.name) as is_locked,
+            -- Without a command, the run may be parked, and a node would take a resume for leave to lose its state.
+            op = 'resume' and command is distinct from 'pause' and quarantine is null as is_unversioned,
+            t.run = s.run and left(kind, 9) <> 'handover' || '.' and paused and keeper is not null
+                and delete_after is null and cancelling is null as is_kept,
+            t.run = s.run and left(kind, 9) <> 'handover' || '.' and case op
+                when 'retry' then stage = 'failed' and not handover.has_cancelled_parent(s.name)
+                when 'cancel' then (delete_after is null or undo is not null or (stage = 'failed' and handover.has_open_descendants(s.name, s.run)))
+                    and (cancelling is null or exists (select from handover.follow_ups where name = s.name))
+                else delete_after is null and cancelling is null and case op
+                    when 'pause' then not paused
+                    when 'resume' then paused and handover.state_of(stage, paused, quarantine, keeper) = s.state
+                        and (command = 'pause' or quarantine is not null or keeper is null)
+                end
+            end as changes
+        from unnest(names, runs, states) s (name, run, state) left join lateral (
+            select run, kind, stage, paused, quarantine, keeper, delete_after, cancelling, command, undo
+            from handover.tasks where name = s.name for no key update skip locked
+        ) t on true
+    ) judged;
+    if unversioned is not null then
+        perform handover.resume_runs(unversioned);
+    end if;
+    if names is not null and op = 'retry' then
+        perform handover.retry_runs(names);
+    elsif names is not null then
+        refused := handover.record_commands(op, names, null, retention, handover.checked_generation(seen));
+    end if;
+    changed := coalesce(cardinality(names), 0) + coalesce(cardinality(unversioned), 0) - refused;
+    locked := locked + refused;
+end $$;
+
 create or replace function handover.count_stage(a_stage text, most bigint) returns jsonb language plpgsql stable as $$
 declare
     is_queued boolean := a_stage in ('later', 'blocked', 'ready');
@@ -289,6 +520,18 @@ begin
     end if;
     perform handover.unblock_undos(key) where key is not null;
     return true;
+end $$;
+
+create or replace function handover.has_open_descendants(a_name text, a_run uuid) returns boolean
+language plpgsql stable set enable_seqscan = off as $$
+declare
+    low text collate "C" := a_name || '~' || handover.tag(a_run) || '/';
+    high text collate "C" := a_name || '~' || handover.tag(a_run) || '0';
+begin
+    perform from handover.tasks
+    where name >= low and name < high and substr(name, length(low)) !~ '[+][0-9a-f]{8}/' and (delete_after is null or undo is not null)
+    order by name limit 1;
+    return found;
 end $$;
 
 create or replace function handover.next_undos(room integer, kinds text[], rooms integer[], paused_kinds text[])
@@ -861,6 +1104,7 @@ begin
         with added (name, is_called) as (values
             ('handover.allowed_undos', true),
             ('handover.drop_outdated_undo', true),
+            ('handover.has_open_descendants', true),
             ('handover.next_undos', true),
             ('handover.queue_undos', true),
             ('handover.rated_starts', true),

@@ -326,7 +326,7 @@ impl<'a> Search<'a> {
             without_dismissed.then(|| "not (dismissed and stage = 'failed')".to_owned()),
             self.filter
                 .failed_only_with_undos
-                .then(|| "(stage <> 'failed' or undo is not null)".to_owned()),
+                .then(|| "(stage <> 'failed' or undo is not null or handover.has_open_descendants(name, run))".to_owned()),
             sleeping.map(|it| {
                 format!("handover.is_sleeping(stage, paused, not_before, wake_at) = {it}")
             }),

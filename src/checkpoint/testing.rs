@@ -52,6 +52,7 @@ pub(crate) fn header(task: &str, epoch: u64, seq: u64, writer: &str, state: &[u8
         signals: None,
         trail: None,
         children: None,
+        more_handled: None,
         failure: None,
         attachment: None,
     }

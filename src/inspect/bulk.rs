@@ -18,6 +18,7 @@ pub enum BulkCommand {
     /// Retries failed tasks.
     Retry,
     /// Cancels tasks that have not ended, or have failed with undos pending, with their children.
+    /// Also cancels the failed tasks that have such a descendant.
     Cancel,
     /// Pauses tasks that have started, and with Postgres also queued tasks. To hold future tasks back
     /// too, use [`Node::pause_all`](crate::Node::pause_all).

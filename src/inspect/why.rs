@@ -579,7 +579,10 @@ pub(crate) fn waits_for(account: &Account) -> Option<String> {
         (Some(Held::Overload), _) => "its node to catch up with more urgent work".to_owned(),
         (Some(Held::Permit), _) => "peers to acknowledge its node's heartbeats again".to_owned(),
         (Some(Held::Paused(target)), _) => format!("{target} to be resumed"),
-        (Some(Held::Limit), _) => "its turn under the limit and the rate of its key".to_owned(),
+        (Some(Held::Limit), _) => {
+            "its turn under the limit and the rate of its key, or the bound of its fan-out"
+                .to_owned()
+        }
         (Some(Held::Store), _) => "its store to answer".to_owned(),
         (Some(Held::Owner(owner)), _) => {
             format!("{owner}, its owner in the store, to release it")

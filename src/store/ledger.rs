@@ -778,7 +778,8 @@ pub struct Filter {
     pub with_parents: bool,
     /// Whether to omit the waiting runs that have not started.
     pub without_queued: bool,
-    /// Whether to omit the failed runs that have no [undos](Ledger::keeps_undos).
+    /// Whether to omit the failed runs that have no [undos](Ledger::keeps_undos). A ledger that
+    /// cancels a failed run together with its descendants keeps such runs in the listing.
     pub failed_only_with_undos: bool,
     /// Whether to omit the [dismissed](Summary::dismissed) runs.
     pub without_dismissed: bool,

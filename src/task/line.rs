@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::failed_children::ChildKeys;
 use super::overdue::Depositor;
 use crate::post::Desk;
 use crate::post::attachment::Attachment;
 use crate::rules::branch::{Ancestor, Header, Position, Progress, RunStart, Trail, Wait};
 use crate::rules::claim::Spec;
-use crate::rules::family::Handled;
 use crate::rules::inbox::Marks;
 use crate::rules::io::Origin;
 use crate::rules::lease::{Epoch, Lease};
@@ -186,6 +186,7 @@ impl Line {
             signals: None,
             trail: None,
             children: None,
+            more_handled: None,
             failure: None,
             attachment: None,
         };
@@ -217,9 +218,9 @@ impl Line {
     }
 
     /// The same, for what the task has done about its children.
-    pub(crate) fn annotate_children(&mut self, children: Option<Arc<Handled>>) {
+    pub(crate) fn annotate_children(&mut self, handled: ChildKeys) {
         if let Some((header, _)) = &mut self.kept {
-            header.children = children;
+            handled.write_to(header);
         }
     }
 

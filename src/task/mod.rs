@@ -15,7 +15,7 @@ pub(crate) mod codec;
 mod cx;
 pub(crate) mod dropped;
 pub(crate) mod erased;
-mod failed_children;
+pub(crate) mod failed_children;
 mod hold;
 mod kinds;
 pub(crate) mod last;

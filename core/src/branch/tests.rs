@@ -32,6 +32,7 @@ fn first(epoch: u64, by: u8, seq: u64) -> Header {
         signals: None,
         trail: None,
         children: None,
+        more_handled: None,
         failure: None,
         attachment: None,
     }

@@ -180,6 +180,17 @@ pub enum Event {
         /// Its last state; none if it had none yet.
         last: Option<(Header, Bytes)>,
     },
+    /// The user wants a run that has failed to end as cancelled, with its descendants.
+    CancelFailure {
+        /// Matches the reply.
+        call: u64,
+        /// The task.
+        name: Name,
+        /// The run that failed.
+        run: RunId,
+        /// Its last state; none if it had none yet.
+        last: Option<(Header, Bytes)>,
+    },
     /// The user wants a task to run on a node.
     Move {
         /// Matches the reply, which says whether it is tried.

@@ -3,6 +3,7 @@
 use super::handover::incoming::OfferTerms;
 use super::local::Caller;
 use super::{Env, Machine};
+use crate::claim::Want;
 use crate::ids::SessionId;
 use crate::io::{Action, Event, Gone, Notice};
 use crate::message::Message;
@@ -80,7 +81,10 @@ impl Machine {
                 self.on(&name, |task, env| task.on_commanded(env, run, want, version));
             }
             Event::Retry { call, name, run, last } => {
-                self.on(&name, |task, env| task.on_retry(env, call, run, last));
+                self.on(&name, |task, env| task.on_retry(env, call, run, last, Want::Run));
+            }
+            Event::CancelFailure { call, name, run, last } => {
+                self.on(&name, |task, env| task.on_retry(env, call, run, last, Want::Cancel));
             }
             Event::Move { call, name, run, node } => {
                 self.on(&name, |task, env| task.on_move(env, call, run, &node));

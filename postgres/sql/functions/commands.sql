@@ -57,6 +57,7 @@ create or replace function handover.command(generation bigint, r handover.reques
 declare
     t record;
     is_held boolean;
+    takes_cancel boolean;
 begin
     select run, kind, stage, held, epoch, paused, listens, wake_at, output, error, delete_after, cancelling, undo into t
     from handover.tasks where name = r.name for no key update skip locked;
@@ -69,7 +70,9 @@ begin
         return (r.at, handover.refusal(r), null, null, null, null, null, null)::handover.reply;
     end if;
     is_held := t.held and t.epoch >> 40 = generation;
-    if r.op = 'cancel' and r.more ? 'without_undo' and (t.delete_after is null or t.undo is not null) then
+    takes_cancel := r.op = 'cancel' and (t.delete_after is null or t.undo is not null
+        or (t.stage = 'failed' and handover.has_open_descendants(r.name, r.run)));
+    if takes_cancel and r.more ? 'without_undo' then
         perform from handover.tasks where name = r.name for update skip locked;
         if not found then
             return (r.at, 'busy', null, null, null, null, null, null)::handover.reply;
@@ -87,7 +90,7 @@ begin
             return (r.at, 'cancelled', null, null, null, null, null, null)::handover.reply;
         end if;
         perform handover.retry_runs(array[r.name]);
-    elsif t.delete_after is not null and not (r.op = 'cancel' and t.undo is not null) then
+    elsif t.delete_after is not null and not takes_cancel then
         return (r.at, t.stage, null, t.error, null, null, null, t.output)::handover.reply;
     elsif r.more ? 'version' then
         return (r.at, handover.versioned_command(generation, r), null, t.kind, t.run, null, null, null)::handover.reply;
@@ -148,7 +151,7 @@ begin
     end loop;
     -- Some of the runs may have ended as descendants.
     if found then
-        names := array(select name from handover.tasks where name = any (names) and (delete_after is null or undo is not null));
+        names := array(select name from handover.tasks where name = any (names) and (delete_after is null or stage = 'failed'));
     end if;
     perform handover.drop_follow_ups(array(
         select name from handover.follow_ups f
@@ -167,6 +170,7 @@ begin
     select array_agg(s.name) filter (
             where t.run = s.run and keeper is null and handover.state_of(stage, paused, quarantine, keeper) = s.state and case op
                 when 'cancel' then case when undo is null then delete_after is null else cancelling is null end
+                    or (stage = 'failed' and handover.has_open_descendants(s.name, s.run))
                 when 'retry' then stage = 'failed' and not handover.has_cancelled_parent(s.name)
                 when 'pause' then stage = 'started' and not paused and cancelling is null
                 when 'resume' then stage = 'started' and paused

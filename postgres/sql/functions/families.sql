@@ -32,3 +32,16 @@ begin
         then stage = 'cancelled' or cancelling is not null
         else handover.tag(previous_run) = family[3] and previous_stage = 'cancelled' end);
 end $$;
+
+-- Whether a run's cancel would reach a descendant. If so, the run takes a cancel even after it has failed.
+create or replace function handover.has_open_descendants(a_name text, a_run uuid) returns boolean
+language plpgsql stable set enable_seqscan = off as $$
+declare
+    low text collate "C" := a_name || '~' || handover.tag(a_run) || '/';
+    high text collate "C" := a_name || '~' || handover.tag(a_run) || '0';
+begin
+    perform from handover.tasks
+    where name >= low and name < high and substr(name, length(low)) !~ '[+][0-9a-f]{8}/' and (delete_after is null or undo is not null)
+    order by name limit 1;
+    return found;
+end $$;

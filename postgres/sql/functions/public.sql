@@ -32,6 +32,7 @@ end $$;
 -- transaction that has cancelled the task, or has joined it with handover.follow_up. At
 -- `repeatable read` and `serializable`, fails with 40001 if the row has changed since the snapshot.
 -- A run with undos stays cancelling until a node has undone its work, also if it has failed.
+-- Any other failed run is cancelled only if that reaches a descendant.
 create or replace function handover.cancel(name text) returns boolean language plpgsql as $$
 begin
     return handover.cancel_by_name(name, true);
@@ -54,10 +55,11 @@ begin
     -- Repeats only if another transaction changes the row meanwhile.
     loop
         task := handover.find_task(name);
-        task.has_ended := task.has_ended and not task.has_undo;
+        task.has_ended := task.has_ended and not task.has_undo
+            and not (task.stage = 'failed' and handover.has_open_descendants(name, task.run));
         exit when task.has_ended is not false;
         select t.ctid into task.at from handover.tasks t
-        where t.ctid = task.at and t.run = task.run and (t.delete_after is null or t.undo is not null) for no key update;
+        where t.ctid = task.at and t.run = task.run and (t.delete_after is null or t.stage = 'failed') for no key update;
         exit when found;
     end loop;
     if task.is_cancelling and not undoes then

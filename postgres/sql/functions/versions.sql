@@ -125,7 +125,7 @@ begin
                 and delete_after is null and cancelling is null as is_kept,
             t.run = s.run and left(kind, 9) <> 'handover' || '.' and case op
                 when 'retry' then stage = 'failed' and not handover.has_cancelled_parent(s.name)
-                when 'cancel' then (delete_after is null or undo is not null)
+                when 'cancel' then (delete_after is null or undo is not null or (stage = 'failed' and handover.has_open_descendants(s.name, s.run)))
                     and (cancelling is null or exists (select from handover.follow_ups where name = s.name))
                 else delete_after is null and cancelling is null and case op
                     when 'pause' then not paused

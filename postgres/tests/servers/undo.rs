@@ -73,3 +73,56 @@ async fn a_cancel_in_sql_has_a_sleeping_or_failed_flow_undone_unless_it_skips_th
     assert_eq!(*trip.0.lock().unwrap(), ["release again", "book again"]);
     node.close().await;
 }
+
+/// Starts a trip if it is told to, and fails.
+struct Agent;
+
+impl Task for Agent {
+    const KIND: &'static str = "agent";
+    type Args = bool;
+    type State = ();
+    type Output = ();
+
+    async fn step(&self, cx: &mut Cx, has_child: &bool, (): &mut ()) -> Result<Step<()>> {
+        if *has_child {
+            cx.child::<Trip>("trip", false).await?;
+        }
+        Err(Error::fatal("a bug"))
+    }
+}
+
+#[needs::postgres]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_cancel_of_a_failed_parent_reaches_its_children() {
+    use handover::inspect::{BulkCommand, TaskQuery};
+
+    let (server, trip) = (Server::new().await, Trip::default());
+    let node =
+        Node::builder(observer::cluster_name()).seeds(Seeds::None).store(server.store().await);
+    let node = node.task(trip.clone()).task(Agent).start().await.unwrap();
+    let levels = ["read committed", "repeatable read", "serializable"];
+    for name in levels.into_iter().chain(["handle", "without undo", "filter", "childless"]) {
+        let has_child = name != "childless";
+        server.execute(&format!("select handover.start('{name}', 'agent', '{has_child}')")).await;
+    }
+    let count = async |condition| {
+        server.number(&format!("select count(*) from handover.tasks where {condition}")).await
+    };
+    until("all rest", async || count("stage = 'failed' or wake_at > now()").await == 13).await;
+
+    for level in levels {
+        let cancel = format!("select 1 / handover.cancel('{level}')::int");
+        server.execute(&format!("begin isolation level {level}; {cancel}; commit")).await;
+    }
+    node.task("handle").cancel().await.unwrap();
+    node.task("without undo").cancel_without_undo().await.unwrap();
+    let mut agents = TaskQuery::default();
+    agents.kind = Some(handover::Kind::new("agent").unwrap());
+    assert_eq!(node.bulk_preview(BulkCommand::Cancel, &agents).await.unwrap().total, 1);
+    assert_eq!(node.bulk(BulkCommand::Cancel, &agents).await.unwrap().changed, 1);
+    assert_eq!(server.number("select handover.cancel('childless')::int::bigint").await, 0);
+
+    until("all end", async || count("stage = 'cancelled'").await == 12).await;
+    assert_eq!(trip.0.lock().unwrap().iter().filter(|it| it.starts_with("release")).count(), 6);
+    node.close().await;
+}

@@ -60,6 +60,15 @@ impl Model {
         open == 0 || (open < at_once && self.fan(parent, family).count() < children)
     }
 
+    /// Whether a retried child may be waiting for a place within the bound of its fan-out.
+    pub(super) fn may_wait_for_bound(&self, name: &str, child: &Facts) -> bool {
+        let is_open = |it: &&Facts| !matches!(it.phase(self.now()), Phase::Ended(_));
+        origin(name).filter(|_| child.retries > 0).is_some_and(|(parent, family)| {
+            let open = self.fan(parent, family).filter(is_open).count();
+            self.fan_out(parent, family).is_some_and(|(_, at_once)| open > at_once)
+        })
+    }
+
     /// Each result is that of its own input. An error needs a child that failed or was cancelled.
     pub(super) fn fanned_out(
         &mut self,

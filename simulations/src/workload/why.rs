@@ -35,6 +35,9 @@ impl Model {
         if may_be_queued && !is_asleep && was_full {
             reasons.push("waits_for_slot");
         }
+        if self.may_wait_for_bound(name, task) {
+            reasons.push("waits_for_limit");
+        }
         if self.health.may_spread(asked) && phase != Phase::Unstarted {
             reasons.push("moving");
         }

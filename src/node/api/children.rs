@@ -109,7 +109,7 @@ impl Cx {
     /// }
     /// ```
     pub async fn child<T: Job>(&self, key: impl AsRef<str>, args: T::Args) -> Result<Handle<T>> {
-        self.typed_child(Bond::Attached, key.as_ref(), &args).await
+        self.typed_child(Bond::Attached, key.as_ref(), &args, None).await
     }
 
     /// Like [`Cx::child`], but the child keeps running when this task is cancelled. The child's
@@ -122,7 +122,7 @@ impl Cx {
         key: impl AsRef<str>,
         args: T::Args,
     ) -> Result<Handle<T>> {
-        self.typed_child(Bond::Detached, key.as_ref(), &args).await
+        self.typed_child(Bond::Detached, key.as_ref(), &args, None).await
     }
 
     /// Waits for the output of a child, or of any other task. Cancel-safe.
@@ -172,7 +172,11 @@ impl Cx {
             output = child.wait_for_output() => match output {
                 Err(OutputError::Unknown) => Ok(None),
                 Err(OutputError::Closed(closed)) => Err(closed.into()),
-                output => Ok(Some(output.map_err(|why| ChildError { name, why }))),
+                output @ (Ok(_) | Err(OutputError::Failed(_) | OutputError::Cancelled)) => {
+                    Ok(Some(output.map_err(|why| ChildError { name, why })))
+                }
+                // The child may have finished, and an undo must not take it for one that has not.
+                Err(why) => Err(ChildError { name, why }.into()),
             }
         }
     }
@@ -209,16 +213,18 @@ impl Cx {
             .is_ok()
     }
 
-    async fn typed_child<T: Job>(
+    pub(super) async fn typed_child<T: Job>(
         &self,
         bond: Bond,
         key: &str,
         args: &T::Args,
+        bound: Option<u32>,
     ) -> Result<Handle<T>> {
         // The run is cancelled, and so would be an attached child that an undo starts.
         let bond = if self.shared().is_undoing() { Bond::Detached } else { bond };
         let name = self.child_name(bond, key)?;
-        let (node, task) = self.start_child(&name, NewRun::of::<T>(name.as_str(), args)).await?;
+        let new = NewRun::of::<T>(name.as_str(), args).with_bound(bound);
+        let (node, task) = self.start_child(&name, new).await?;
         Ok(Handle::new(&node, Ok(task)))
     }
 

@@ -10,11 +10,14 @@ use futures_util::stream::FuturesUnordered;
 use tokio::time::sleep;
 
 use super::children::ChildError;
-use crate::AnyTask;
+use super::retried_children::Failures;
 use crate::error::{Error, Result};
 use crate::node::shared::error::OutputError;
 use crate::registry::TaskState;
+use crate::rules::family::Bond;
+use crate::rules::ids::Name;
 use crate::task::{ChildWait, Cx, Job, Wait};
+use crate::{AnyTask, Handle};
 
 /// The time between two checks of a failed child whose result has not arrived.
 const CHECK_FAILED_EVERY: Duration = Duration::from_secs(1);
@@ -66,13 +69,17 @@ impl Cx {
         at_once: usize,
         inputs: impl IntoIterator<Item = T::Args>,
     ) -> Result<Vec<T::Output>> {
-        self.in_window::<T, _>(key.as_ref(), at_once, inputs.into_iter(), |result| result).await
+        self.in_window::<T, _>(key.as_ref(), at_once, None, inputs.into_iter(), |result| result)
+            .await
     }
 
     /// Like [`Cx::fan_out`], but continues after a child has failed or was cancelled. Returns each
     /// child's output or error, in the order of the inputs. Once the call has returned, a
     /// [retry](crate::Handle::retry) of this task leaves the failed children alone, unless the task
     /// has failed with the [`ChildError`] of one.
+    ///
+    /// A retried child waits for a place within the bound. If the call has not returned yet, it waits
+    /// for that child, and returns the new result.
     ///
     /// # Errors
     /// The same as for [`Cx::child`] and [`Cx::wait`], except for a child that failed or was
@@ -91,8 +98,11 @@ impl Cx {
             }
             Err(error) => Err(error),
         };
-        let key = key.as_ref();
-        let results = self.in_window::<T, _>(key, at_once, inputs.into_iter(), keep).await?;
+        let (key, inputs) = (key.as_ref(), inputs.into_iter());
+        // Other children take the place of a failed one, so its retry has to know the bound.
+        let has_more = inputs.size_hint().1.is_none_or(|count| count > at_once);
+        let bound = u32::try_from(at_once).ok().filter(|_| has_more);
+        let results = self.in_window::<T, _>(key, at_once, bound, inputs, keep).await?;
         if results.iter().any(Result::is_err) {
             self.note_failed_fan_out(key);
         }
@@ -107,6 +117,7 @@ impl Cx {
         &self,
         key: &str,
         at_once: usize,
+        bound: Option<u32>,
         inputs: impl Iterator<Item = T::Args>,
         keep: impl Fn(Result<T::Output, ChildError>) -> Result<R, ChildError>,
     ) -> Result<Vec<R>> {
@@ -116,6 +127,11 @@ impl Cx {
         // A joined child that has failed. Its result may stop the fan-out, so it is read first.
         let mut failed = None;
         let mut retried = pin!(Fuse::terminated());
+        let (mut failures, mut has_progressed) = (Failures::<Handle<T>>::new(), false);
+        let output_of = |index: usize, name: Name, child: Handle<T>| async move {
+            let output = self.unless_cancelled(child.wait_for_output()).await;
+            (index, child, output.map_err(|why| ChildError { name, why }))
+        };
         loop {
             if starting.is_terminated()
                 && failed.is_none()
@@ -123,7 +139,19 @@ impl Cx {
                 && let Some(args) = inputs.next()
             {
                 let key = format!("{key}/{}", results.len());
-                starting.set(Box::pin(self.child::<T>(key, args)).fuse());
+                let start =
+                    async move { self.typed_child::<T>(Bond::Attached, &key, &args, bound).await };
+                starting.set(Box::pin(start).fuse());
+            }
+            // Gossip does not show a retry that waits in a store, so the failures are read again.
+            if starting.is_terminated()
+                && under_way.is_empty()
+                && std::mem::take(&mut has_progressed)
+            {
+                for (index, child) in failures.take_all() {
+                    under_way.insert(index, child.name()?);
+                    outputs.push(output_of(index, child.name()?, child));
+                }
             }
             // The task keeps its slot while it starts a child, or a new parent would take the slot.
             let _waiting = match (starting.is_terminated(), under_way.values().next().cloned()) {
@@ -139,7 +167,17 @@ impl Cx {
             tokio::select! {
                 biased;
                 () = self.shared().yields(), if starting.is_terminated() => return Err(Error::moved()),
-                Some((index, result)) = outputs.next() => {
+                Some((index, child)) = failures.next_retried() => {
+                    under_way.insert(index, child.name()?);
+                    outputs.push(output_of(index, child.name()?, child));
+                }
+                Some((index, child, result)) = outputs.next() => {
+                    match &result {
+                        Err(ChildError { name, why: OutputError::Failed(_) }) => {
+                            failures.add(&self.node()?, name.clone(), index, child);
+                        }
+                        _ => has_progressed = true,
+                    }
                     under_way.remove(&index);
                     if failed.take_if(|failed| *failed == index).is_some() {
                         retried.set(Fuse::terminated());
@@ -161,10 +199,8 @@ impl Cx {
                     }
                     under_way.insert(index, name.clone());
                     results.push(None);
-                    outputs.push(async move {
-                        let output = self.unless_cancelled(child.wait_for_output()).await;
-                        (index, output.map_err(|why| ChildError { name, why }))
-                    });
+                    outputs.push(output_of(index, name, child));
+                    has_progressed = true;
                 }
             }
         }

@@ -194,6 +194,9 @@ impl<T> Handle<T> {
     /// has failed. The call does not wait for them; [`Handle::output`] does. If an undo gives up, the
     /// run is parked until [`Handle::resume`] or [`Handle::cancel_without_undo`].
     ///
+    /// The cancel reaches the run's [children](crate::Cx::child) at any depth. So a failed run can be
+    /// cancelled too, while one of them has not ended or has steps to undo.
+    ///
     /// # Errors
     /// The same as for [`Handle::pause`], except that cancelling a cancelled run succeeds. With
     /// Postgres, that also drops a run that was enqueued `again` since the first cancel.

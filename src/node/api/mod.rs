@@ -10,6 +10,7 @@ pub(super) mod inspect;
 pub(super) mod names;
 pub(super) mod node;
 mod pauses;
+mod retried_children;
 mod starts;
 mod throttle;
 mod undo;

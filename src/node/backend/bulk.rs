@@ -67,7 +67,7 @@ impl dyn Backend {
         let run = task.node.registry().get(&name).map(|it| it.run);
         let cancelled =
             task.node.read(move |it| it.machine().run_wanted(&name, Want::Cancel)).await?;
-        self.command(task, Want::Cancel).await?;
+        self.cancel_family(task, Want::Cancel).await?;
         if run.is_some() && run == cancelled { Err(HandleError::Cancelled) } else { Ok(()) }
     }
 }

@@ -16,6 +16,7 @@ mod basic;
 pub(super) mod bulk;
 pub(super) mod casts;
 mod cluster;
+mod family;
 pub(super) mod feed;
 mod importing;
 pub(super) mod inbox;

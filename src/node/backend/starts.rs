@@ -26,11 +26,17 @@ pub(crate) struct NewRun<'a> {
     name: &'a str,
     kind: &'static str,
     args: &'a dyn Args,
+    bound: Option<u32>,
 }
 
 impl<'a> NewRun<'a> {
     pub(crate) fn of<T: Job>(name: &'a str, args: &'a T::Args) -> Self {
-        Self { name, kind: T::kind(), args }
+        Self { name, kind: T::kind(), args, bound: None }
+    }
+
+    /// See [`RunContext::bound`].
+    pub(crate) const fn with_bound(self, bound: Option<u32>) -> Self {
+        Self { bound, ..self }
     }
 }
 
@@ -99,7 +105,8 @@ impl dyn Backend {
         let run = RunId { number: 0, uuid: self.node().fresh_uuid() };
         // A schedule lives for years, and all its runs would share one trace.
         let trace = crate::trace::current().filter(|_| !kind.is_internal() && !is_internal_step());
-        Ok(Spec { name, run, kind, args, nodes: None, context: RunContext::boxed(None, trace) })
+        let context = RunContext::boxed(None, trace);
+        Ok(Spec { name, run, kind, args, nodes: None, context }.with_bound(new.bound))
     }
 
     /// Enqueues a run. Returns the id of the run that the name has then.

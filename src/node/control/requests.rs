@@ -13,7 +13,7 @@ use super::{Control, Ending};
 use crate::checkpoint::Request;
 use crate::inspect::Happened;
 use crate::inspect::words::ms;
-use crate::node::shared::command::Command;
+use crate::node::shared::command::{Command, Continuation};
 use crate::node::shared::drain::DrainReport;
 use crate::node::shared::event::NodeEvent;
 use crate::node::shared::status::{KindStatus, RunningTask, Status};
@@ -47,17 +47,22 @@ impl Control {
                 let call = self.calls.add(reply);
                 self.feed(Event::Want { call, name, run, want });
             }
-            Command::Retry { name, run, failure, is_rewind, last, reply } => {
+            Command::Retry { name, run, failure, how, last, reply } => {
                 let now = self.board.registry.get(&name).map(|it| (it.state, it.epoch));
                 // The registry does not show a claim that the previous command has made.
                 let is_claimed =
                     self.machine.own(&name).is_some_and(|it| it.claim().epoch > failure);
-                if now != Some((TaskState::Failed, failure)) || (is_rewind && is_claimed) {
+                if now != Some((TaskState::Failed, failure))
+                    || (how != Continuation::Retry && is_claimed)
+                {
                     let _ = reply.send(Err(CallError::Superseded));
                     return;
                 }
                 let (call, last) = (self.calls.add(reply), last.map(|last| *last));
-                self.feed(Event::Retry { call, name, run, last });
+                self.feed(match how {
+                    Continuation::Cancel => Event::CancelFailure { call, name, run, last },
+                    _ => Event::Retry { call, name, run, last },
+                });
             }
             Command::Move { name, run, node, reply } => {
                 let call = self.calls.add(reply);

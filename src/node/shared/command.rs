@@ -41,8 +41,7 @@ pub(crate) enum Command {
         run: RunId,
         /// The epoch of the failure. The reply is `Superseded` if the run has changed since.
         failure: Epoch,
-        /// `last` has forgotten steps, so another caller's retry cannot stand in for this one.
-        is_rewind: bool,
+        how: Continuation,
         last: Option<Box<(Header, Bytes)>>,
         reply: oneshot::Sender<Result<RunId, CallError>>,
     },
@@ -97,4 +96,13 @@ pub(crate) struct Goodbye {
     pub(crate) heard: usize,
     /// Peers that were told.
     pub(crate) told: usize,
+}
+
+/// The purpose for which a failed run is claimed again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Continuation {
+    Retry,
+    /// The last state has forgotten steps, so another caller's retry cannot stand in for this one.
+    Rewind,
+    Cancel,
 }

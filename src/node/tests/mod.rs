@@ -43,6 +43,7 @@ mod cut_steps;
 mod damage;
 mod deltas;
 mod failing;
+mod families;
 mod fan_out;
 mod fencing;
 mod forwarding;

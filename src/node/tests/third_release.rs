@@ -52,6 +52,7 @@ fn checkpoint_headers_are_read_and_written_alike() {
         signals: Some(Arc::new(Marks { read: vec![-1], again: vec![2], awaited: vec![name("s")] })),
         trail: Some(Arc::new(Trail(vec![step]))),
         children: None,
+        more_handled: None,
         failure: None,
         attachment: None,
         ..header("t", 3, 10, "w", b"s")

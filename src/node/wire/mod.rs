@@ -404,6 +404,7 @@ mod tests {
             signals: None,
             trail: None,
             children: None,
+            more_handled: None,
             failure: None,
             attachment: None,
         };

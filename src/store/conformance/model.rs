@@ -8,7 +8,7 @@ use crate::rules::ids::Name;
 use crate::rules::lease::Epoch;
 use crate::store::versions::{FIRST_TIMED, want_of};
 use crate::store::{
-    Action, Answer, Change, Command, ControlChange, Filter, Held, Ledger, MemoryStore, Poll,
+    Action, Answer, Change, Command, ControlChange, Filter, Held, Ledger, MemoryStore, Poll, State,
     Status, Store, Summary, Write,
 };
 
@@ -65,6 +65,20 @@ pub(super) async fn compare(
             && !dice.has_versions
             && model.sleeps_under_another(&session, &name)
         {
+            continue;
+        }
+        // A ledger may leave it to the nodes to cancel the descendants of a failed run.
+        let cancels = |parent: &Name| match &request {
+            Request::Command(Command { action: Action::Cancel { .. }, .. }) => *parent == name,
+            Request::ApplyAll(filter, Action::Cancel { .. })
+            | Request::CommandAll(filter, Action::Cancel { .. }) => {
+                parent.as_str().starts_with(&filter.prefix)
+            }
+            _ => false,
+        };
+        let (states, limit) = (vec![State::Failed], usize::MAX);
+        let parents = Filter { states, limit, failed_only_with_undos: true, ..Filter::default() };
+        if model.list(&parents).await?.runs.iter().any(|it| cancels(&it.name)) {
             continue;
         }
         let (mut answer, found) = sides[0].ask(&session, &request, &name, &dice).await?;

@@ -139,6 +139,7 @@ impl Case<'_> {
             signals: None,
             trail: None,
             children: None,
+            more_handled: None,
             failure: None,
             attachment: None,
         };

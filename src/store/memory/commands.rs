@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
+use uuid::Uuid;
+
 use super::row::{Alarm, Row};
 use super::writes::tag;
 use super::{Notice, Tables};
 use crate::clock::ms;
 use crate::rules::claim::Want;
-use crate::rules::family::{self, Bond, Parent};
+use crate::rules::family;
 use crate::rules::ids::Name;
 use crate::store::versions::{next_version, want_of};
 use crate::store::{
@@ -21,6 +23,14 @@ impl Tables {
             return self.forward((name, *run), signal, next);
         }
         let is_orphan = *action == Action::Retry && self.has_cancelled_parent(name);
+        if let Action::Cancel { retention } | Action::CancelWithoutUndo { retention } = action
+            && self
+                .rows
+                .get(name)
+                .is_some_and(|row| row.run == *run && self.is_failed_parent(name, row))
+        {
+            return self.cancel(name, *retention, None);
+        }
         let Some(row) = self.rows.get_mut(name) else { return Answer::OtherRun };
         if row.run != *run {
             let is_cancel = matches!(action, Action::Cancel { .. });
@@ -128,7 +138,8 @@ impl Tables {
     }
 
     pub(super) fn apply_all(&mut self, filter: &Filter, action: &Action) -> Applied {
-        let changes = |row: &Row| match action {
+        let changes = |name: &Name, row: &Row| match action {
+            Action::Cancel { .. } if self.is_failed_parent(name, row) => true,
             Action::Cancel { .. } => row.is_open() && !row.is_undoing(),
             Action::Retry => matches!(row.end, Some((End::Failed(_), _))),
             Action::Pause => {
@@ -141,14 +152,31 @@ impl Tables {
         let commands: Vec<_> = names
             .iter()
             .filter_map(|name| self.rows.get_key_value(name))
-            .filter(|(_, row)| changes(row))
+            .filter(|(name, row)| changes(name, row))
             .filter(|(name, _)| !(*action == Action::Retry && self.has_cancelled_parent(name)))
             .map(|(name, row)| Command::new(name.clone(), row.run, action.clone()))
             .collect();
         for command in &commands {
-            self.apply("", command);
+            self.apply_to_match(command);
         }
         Applied { changed: commands.len(), last, ..Applied::default() }
+    }
+
+    /// A failed parent that has matched is cancelled, even if its descendants have ended since.
+    pub(super) fn apply_to_match(&mut self, command: &Command) {
+        match (&command.action, self.rows.get(&command.name).and_then(|row| row.end.as_ref())) {
+            (Action::Cancel { retention }, Some((End::Failed(_), _))) => {
+                self.cancel(&command.name, *retention, None)
+            }
+            _ => self.apply("", command),
+        };
+    }
+
+    /// Whether a run has failed without undos of its own, and a cancel would reach a descendant.
+    pub(super) fn is_failed_parent(&self, name: &Name, row: &Row) -> bool {
+        matches!(row.end, Some((End::Failed(_), _)))
+            && !row.is_open()
+            && self.rows.iter().any(|(child, it)| it.is_open() && descends(child, name, row.run))
     }
 
     /// Returns the first names that match a filter, and the last of them if more names match.
@@ -213,17 +241,11 @@ impl Tables {
     }
 
     fn cancel_descendants(&mut self, name: &Name, retention: Duration) {
-        let Some(row) = self.rows.get(name) else { return };
-        let root = Parent { name: name.clone(), run: tag(row.run) };
-        let descends = |child: &Name| {
-            std::iter::successors(family::parent_of(child), |(it, _)| family::parent_of(&it.name))
-                .take_while(|(_, bond)| *bond == Bond::Attached)
-                .any(|(ancestor, _)| ancestor == root)
-        };
+        let Some(run) = self.rows.get(name).map(|row| row.run) else { return };
         let mut descendants = Vec::new();
         for (child, row) in &mut self.rows {
             let is_due = row.is_open() && !(row.undo.is_some() && row.has_cancel_command());
-            if is_due && child.as_str().starts_with(name.as_str()) && descends(child) {
+            if is_due && descends(child, name, run) {
                 row.follow_up = None;
                 descendants.push(child.clone());
             }
@@ -248,4 +270,10 @@ impl Tables {
         self.notices.extend(sessions.into_iter().map(notice));
         row.finish(End::Cancelled, at_ms, retention);
     }
+}
+
+/// Whether the cancel of a run reaches a task.
+fn descends(task: &Name, name: &Name, run: Uuid) -> bool {
+    task.as_str().starts_with(name.as_str())
+        && family::attached_ancestors(task).any(|it| it.name == *name && it.run == tag(run))
 }

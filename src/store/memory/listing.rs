@@ -40,7 +40,10 @@ impl Tables {
         };
         let is_omitted = (filter.with_note && note(row).is_empty())
             || (filter.without_queued && state == Some(State::Waiting) && !row.started)
-            || (filter.failed_only_with_undos && state == Some(State::Failed) && !row.is_open())
+            || (filter.failed_only_with_undos
+                && state == Some(State::Failed)
+                && !row.is_open()
+                && !self.is_failed_parent(name, row))
             || (filter.without_dismissed && row.is_dismissed());
         !is_omitted
             && is_in_scope(filter, name, row)

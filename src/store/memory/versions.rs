@@ -40,10 +40,12 @@ impl Tables {
     pub(super) fn command_all(&mut self, filter: &Filter, action: &Action) -> Applied {
         let is_versioned =
             |row: &Row| matches!(row.command, Some(Action::Pause)) || row.quarantine.is_some();
-        let changes = |row: &Row| match action {
+        let changes = |name: &Name, row: &Row| match action {
             _ if row.work.kind.is_internal() => false,
             Action::Retry => matches!(row.end, Some((End::Failed(_), _))),
-            Action::Cancel { .. } if row.end.is_some() => row.is_open(),
+            Action::Cancel { .. } if row.end.is_some() => {
+                row.is_open() || self.is_failed_parent(name, row)
+            }
             _ if row.end.is_some() => false,
             Action::Cancel { .. } => row.cancelling.is_none() || row.follow_up.is_some(),
             _ if row.cancelling.is_some() => false,
@@ -52,7 +54,7 @@ impl Tables {
             _ => false,
         };
         let (mut names, last) = self.first_matches(filter, |_| true);
-        names.retain(|name| self.rows.get(name).is_some_and(changes));
+        names.retain(|name| self.rows.get(name).is_some_and(|row| changes(name, row)));
         names.retain(|name| !(*action == Action::Retry && self.has_cancelled_parent(name)));
         let is_kept =
             |row: &Row| *action == Action::Resume && !is_versioned(row) && row.keeper.is_some();
@@ -65,7 +67,7 @@ impl Tables {
                 .map(|want| self.next_version(row, want));
             let command =
                 Command { version, ..Command::new(name.clone(), row.run, action.clone()) };
-            self.apply("", &command);
+            self.apply_to_match(&command);
         }
         Applied { changed: names.len(), locked: 0, still_paused, last }
     }

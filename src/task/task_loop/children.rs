@@ -1,16 +1,15 @@
 //! Keeps `Header::children` in step with the task's checkpoints.
 
-use std::sync::Arc;
-
 use super::TaskLoop;
+use crate::task::failed_children::ChildKeys;
 
 impl TaskLoop {
     /// Goes back to what the kept state's header says.
     pub(super) fn restore_children(&self) {
-        let kept = self.line.kept().and_then(|(header, _)| header.children.as_deref());
+        let kept = self.line.kept().and_then(|(header, _)| ChildKeys::of(header));
         let mut account = self.cx.shared().account.lock();
         if let Some(kept) = kept {
-            account.failed_children.get_or_insert_default().handled.add_all(kept);
+            account.failed_children.get_or_insert_default().handled.add_all(&kept);
         }
         if let Some(failed) = &mut account.failed_children {
             failed.awaited = Default::default();
@@ -21,10 +20,12 @@ impl TaskLoop {
     pub(super) fn annotate_children(&mut self) {
         let account = self.cx.shared().account.lock();
         if account.has_children || account.failed_children.is_some() {
-            let mut failed = account.failed_children.as_deref().cloned().unwrap_or_default();
+            // A flow's journal says which failures it has handled.
+            let failed = account.failed_children.as_deref().filter(|_| !self.kind.is_flow());
+            let mut failed = failed.cloned().unwrap_or_default();
             failed.handled.add_all(&failed.awaited);
             drop(account);
-            self.line.annotate_children(Some(Arc::new(failed.handled)));
+            self.line.annotate_children(failed.handled);
         }
     }
 

@@ -41,6 +41,8 @@ impl TaskLoop {
         {
             let spec = self.spec.clone();
             self.turn = Some(Box::pin(async move { queue.turn(&spec, false).await }));
+        } else if let Some(bound) = self.spec.bound().filter(|_| start.retried) {
+            self.turn = Some(self.cx.share().turn_in_fan_out(bound));
         }
         if self.manners.timeouts.limits_run() || self.turn.is_some() {
             // Gossip forgets a retry when all nodes stop, and the next step may take days.

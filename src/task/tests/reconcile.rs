@@ -68,6 +68,7 @@ fn branch(by: &str, epoch: u64, seq: u64, done: Option<u64>, state: Vec<u8>) -> 
         signals: None,
         trail: None,
         children: None,
+        more_handled: None,
         failure: None,
         attachment: None,
         revision: String::new(),

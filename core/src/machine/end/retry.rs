@@ -14,13 +14,14 @@ use crate::record::NodeState;
 
 impl Task {
     /// Claims the run above its failure, which is no end from then on (Rule 9), and keeps its last state here. The run
-    /// goes on here, or where it is offered if this node cannot take it.
+    /// goes on here, or where it is offered if this node cannot take it. With a cancel as `want`, it only ends anew.
     pub(crate) fn on_retry(
         &mut self,
         env: &mut Env,
         call: u64,
         run: RunId,
         last: Option<(Header, Bytes)>,
+        want: Want,
     ) {
         let caller = Caller::Here(call);
         if !matches!(env.said.state, NodeState::Up | NodeState::Cordoned) {
@@ -34,6 +35,15 @@ impl Task {
             None => CallError::Unknown,
             Some(owner) if run.is_replaced_by(owner.run) => CallError::Superseded,
             Some(owner) => match owner.phase {
+                Phase::Failed if want.is_cancel() => {
+                    let run = owner.run;
+                    self.write_command(env, run, want);
+                    // Before the claim: a node that takes the run over must not take it for retried.
+                    for peer in Vec::from_iter(env.members.live().cloned()) {
+                        self.tell_next_owner(env, &peer, run);
+                    }
+                    return self.go_on(env, caller, run, last);
+                }
                 // It was cancelled in the step that failed.
                 Phase::Failed if self.is_cancelled(owner.run) => CallError::Cancelled,
                 Phase::Failed => return self.go_on(env, caller, owner.run, last),
@@ -78,7 +88,7 @@ impl Task {
         let is_logged = last.as_ref().is_some_and(|(header, _)| header.trail.is_some())
             && !self.is_in_ledger(env)
             && !self.is_cancelled(run);
-        if was_retired || is_logged {
+        if (was_retired && !self.is_cancelled(run)) || is_logged {
             let lowest = if was_retired { env.now.unix() } else { 1 };
             self.write_command_from(env, run, (Want::Run, "retry"), lowest);
         } else if self.desired_of(run).is_some_and(|desired| desired.want == Want::Pause) {

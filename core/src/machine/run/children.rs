@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::claim::{Phase, Want};
-use crate::family::{self, Bond, Parent};
+use crate::family::{self, Parent};
 use crate::ids::Name;
 use crate::machine::Env;
 use crate::machine::task::Task;
@@ -16,7 +16,10 @@ pub(crate) struct Families(BTreeMap<Parent, Family>);
 #[derive(Clone, Debug)]
 struct Family {
     fate: Fate,
-    children: BTreeSet<Name>,
+    /// The run has had a cancel. It may still live, to undo its work.
+    is_cancelled: bool,
+    /// Its children, and the further descendants that its cancel reaches.
+    descendants: BTreeSet<Name>,
 }
 
 /// The state of a parent's run.
@@ -24,9 +27,9 @@ struct Family {
 enum Fate {
     /// Not known here, since then: gossip or a disk may yet bring it.
     Unknown(Time),
-    /// It goes on, or has failed and can be retried.
     Lives,
-    Cancelled,
+    /// It has failed, and can be retried or undone.
+    Failed,
     Over,
 }
 
@@ -37,34 +40,45 @@ impl Families {
     }
 }
 
+/// A task's parent, and its further ancestors whose cancel reaches it.
+fn families_of(name: &Name) -> impl Iterator<Item = Parent> {
+    let parent = family::parent_of(name).map(|(parent, _)| parent);
+    let further = parent.is_some().then(|| family::attached_ancestors(name).skip(1));
+    parent.into_iter().chain(further.into_iter().flatten())
+}
+
 impl Env {
     /// Notes a task that has become known, if it is a child.
     pub(crate) fn add_child(&mut self, name: &Name) {
-        let Some((parent, _)) = family::parent_of(name) else { return };
-        let family = self.families.0.entry(parent.clone()).or_insert_with(|| {
-            self.agenda.dirty.insert(parent.name);
-            Family { fate: Fate::Unknown(self.now.at), children: BTreeSet::new() }
-        });
-        family.children.insert(name.clone());
+        for parent in families_of(name) {
+            let family = self.families.0.entry(parent.clone()).or_insert_with(|| {
+                self.agenda.dirty.insert(parent.name);
+                let fate = Fate::Unknown(self.now.at);
+                Family { fate, is_cancelled: false, descendants: BTreeSet::new() }
+            });
+            family.descendants.insert(name.clone());
+        }
     }
 
     /// Forgets a task as a child.
     pub(crate) fn remove_child(&mut self, name: &Name) {
-        let Some((parent, _)) = family::parent_of(name) else { return };
-        let Some(family) = self.families.0.get_mut(&parent) else { return };
-        family.children.remove(name);
-        if family.children.is_empty() {
-            self.families.0.remove(&parent);
+        for parent in families_of(name) {
+            let Some(family) = self.families.0.get_mut(&parent) else { continue };
+            family.descendants.remove(name);
+            if family.descendants.is_empty() {
+                self.families.0.remove(&parent);
+            }
         }
     }
 
     /// The children of a run that are known here.
     pub(crate) fn children_of(&self, spec: &crate::claim::Spec) -> impl Iterator<Item = &Name> {
         let parent = Parent { name: spec.name.clone(), run: family::tag(spec.run) };
-        self.families.0.get(&parent).into_iter().flat_map(|family| &family.children)
+        let all = self.families.0.get(&parent).into_iter().flat_map(|family| &family.descendants);
+        all.filter(|name| family::key_of(name, &spec.name, spec.run).is_some())
     }
 
-    /// Whether any run of a name has children that are known here.
+    /// Whether any run of a name has descendants that are known here.
     pub(crate) fn has_children(&self, name: &Name) -> bool {
         let of = |run| Parent { name: name.clone(), run };
         self.families.0.range(of(0)..=of(u32::MAX)).next().is_some()
@@ -73,8 +87,7 @@ impl Env {
     /// Whether a task is the child of a run that may still ask for its result.
     pub(crate) fn has_living_parent(&self, name: &Name) -> bool {
         family::parent_of(name).is_some_and(|(parent, _)| {
-            let fate = self.families.0.get(&parent).map(|family| family.fate);
-            !matches!(fate, Some(Fate::Cancelled | Fate::Over))
+            self.families.0.get(&parent).is_none_or(|family| family.fate != Fate::Over)
         })
     }
 }
@@ -89,15 +102,19 @@ impl Task {
         let families = env.families.0.range(of(0)..=of(u32::MAX));
         let known: Vec<(u32, Fate)> = families.map(|(of, family)| (of.run, family.fate)).collect();
         for (run, before) in known {
-            let fate = self.fate(env, run, before);
-            if let Some(family) = env.families.0.get_mut(&of(run)).filter(|_| fate != before) {
+            let (fate, is_cancelled) = self.fate(env, run, before);
+            if let Some(family) = env.families.0.get_mut(&of(run))
+                && (fate != before || (is_cancelled && !family.is_cancelled))
+            {
                 family.fate = fate;
-                env.agenda.later.extend(family.children.iter().cloned());
+                family.is_cancelled |= is_cancelled;
+                env.agenda.later.extend(family.descendants.iter().cloned());
             }
         }
     }
 
-    fn fate(&self, env: &mut Env, run: u32, before: Fate) -> Fate {
+    /// Also returns whether the run is cancelled.
+    fn fate(&self, env: &mut Env, run: u32, before: Fate) -> (Fate, bool) {
         let retired = self.last_tombstone(env);
         if let Some(it) =
             retired.as_ref().filter(|it| it.phase == Phase::Failed && !it.is_expired())
@@ -113,34 +130,38 @@ impl Task {
             .desired
             .as_deref()
             .is_some_and(|order| family::tag(order.run) == run && order.want.is_cancel());
-        match (claim.map(|claim| &claim.phase), before) {
-            (Some(Phase::Cancelled), _) | (_, Fate::Cancelled) => Fate::Cancelled,
-            (Some(Phase::Finished), _) => Fate::Over,
-            (Some(Phase::Failed), _) if is_expired => Fate::Over,
-            _ if is_cancelled => Fate::Cancelled,
+        let fate = match (claim.map(|claim| &claim.phase), before) {
+            (Some(Phase::Cancelled), _) => return (Fate::Over, true),
+            (Some(Phase::Finished), _) => return (Fate::Over, false),
+            (Some(Phase::Failed), _) if is_expired => return (Fate::Over, false),
+            (Some(Phase::Failed), _) => Fate::Failed,
             (Some(_), _) => Fate::Lives,
             (None, _) if self.found_run().is_some_and(|found| family::tag(found) == run) => {
                 Fate::Lives
             }
             (None, Fate::Over) => Fate::Over,
-            (None, Fate::Lives | Fate::Unknown(_)) => {
+            (None, Fate::Lives | Fate::Failed | Fate::Unknown(_)) => {
                 let since = if let Fate::Unknown(since) = before { since } else { env.now.at };
                 let until = since + env.config.timing.dead_node_grace;
                 if env.now.at >= until {
-                    return Fate::Over;
+                    return (Fate::Over, is_cancelled);
                 }
                 env.alarm(&self.name, until);
                 Fate::Unknown(since)
             }
-        }
+        };
+        (fate, is_cancelled)
     }
 
-    /// The owner of a child cancels it once its parent is cancelled.
+    /// The owner of a child cancels it once its parent is cancelled. A parent that has ended passes no
+    /// cancel on, so the next ancestor then counts.
     pub(crate) fn look_parent(&mut self, env: &mut Env) {
         let own = self.mine().map(|local| local.draft.run);
         let Some(run) = own.or_else(|| self.own_failure_with_undos(env)) else { return };
-        let Some((parent, Bond::Attached)) = family::parent_of(&self.name) else { return };
-        let follows = env.families.0.get(&parent).is_some_and(|of| of.fate == Fate::Cancelled);
+        let follows = family::attached_ancestors(&self.name)
+            .filter_map(|ancestor| env.families.0.get(&ancestor))
+            .find(|it| it.is_cancelled || !matches!(it.fate, Fate::Failed | Fate::Over))
+            .is_some_and(|it| it.is_cancelled);
         if follows && !self.wanted().is_cancel() {
             self.write_command(env, run, Want::Cancel);
         }

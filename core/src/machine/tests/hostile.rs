@@ -73,6 +73,7 @@ fn header() -> impl Strategy<Value = Header> {
             signals: None,
             trail: None,
             children: None,
+            more_handled: None,
             failure: None,
             attachment: None,
         },

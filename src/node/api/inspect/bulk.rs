@@ -166,7 +166,14 @@ impl Node {
         if !all_rows {
             self.until_joined().await?;
         }
-        Ok(Selection { query, command: Some(command), after: cursor.after.clone(), all_rows })
+        let (command, after) = (Some(command), cursor.after.clone());
+        let mut selection = Selection { query, command, after, all_rows, ..Selection::default() };
+        // The search lists the queue, which is too much for each batch of that queue.
+        if selection.has_pending_undos() && (cursor.after.is_none() || cursor.pass == Pass::Nodes) {
+            selection.failed_parents =
+                self.backend().failed_parents(&selection.query.prefix).await?;
+        }
+        Ok(selection)
     }
 
     /// A node that is joining or resuming knows only some tasks, and would report success without the others.
@@ -220,7 +227,7 @@ impl Node {
         if ancestors.is_empty() {
             return Ok(());
         }
-        let selection = Selection { after: None, query: selection.query.clone(), ..*selection };
+        let selection = Selection { after: None, ..selection.clone() };
         let skips = |it: &Entry| !ancestors.contains(&it.name) || self.backend().lists(it);
         let parents = self.select(&selection, skips, 0).await?.rows;
         let parents = parents.into_iter().map(|row| (row.name, None)).collect();

@@ -24,8 +24,7 @@ impl Node {
     /// # Errors
     /// Fails if the node was closed.
     pub async fn tasks(&self, query: &TaskQuery) -> Result<TaskPage, NodeClosed> {
-        let selection =
-            Selection { query: query.clone(), command: None, after: None, all_rows: false };
+        let selection = Selection { query: query.clone(), ..Selection::default() };
         let limit = query.limit.min(TaskQuery::MAX_LIMIT);
         let end = query.offset.saturating_add(limit);
         let unlinked = self.unlinked_rows(&selection, end).await.unwrap_or_default();

@@ -59,12 +59,15 @@ impl Row {
 }
 
 /// A query, narrowed to the tasks that a bulk command has yet to change.
+#[derive(Clone, Default)]
 pub(in crate::node) struct Selection {
     pub(crate) query: TaskQuery,
     pub(crate) command: Option<BulkCommand>,
     pub(crate) after: Option<Name>,
     /// The command reaches every row of the store: `Backend::commands_all_rows`.
     pub(crate) all_rows: bool,
+    /// The failed runs without a row whose descendants a cancel would reach.
+    pub(crate) failed_parents: BTreeSet<Name>,
 }
 
 /// The selected tasks in this node's memory.
@@ -87,7 +90,7 @@ impl Selection {
     }
 
     /// Whether the selection has the failed runs that a cancel would undo.
-    fn has_pending_undos(&self) -> bool {
+    pub(super) fn has_pending_undos(&self) -> bool {
         self.command == Some(BulkCommand::Cancel)
             && self.query.state.is_none_or(|named| named == TaskState::Failed)
     }
@@ -202,6 +205,7 @@ impl Node {
             parents.extend(scope.folded_under(name));
             if scope.has_name(name)
                 && (selection.has_state(*state)
+                    || selection.failed_parents.contains(name)
                     || (selection.has_pending_undos() && entry.has_pending_undos()))
                 && query.node.as_ref().is_none_or(|node| *node == entry.node)
                 && (!query.failing || troubled.contains(name))
@@ -262,14 +266,18 @@ impl Node {
                 && selection.has_state(state)
                 && (!selection.query.failing || state == TaskState::Failed)
         };
-        if !self.registry().archived_counts().iter().any(|(kind, state, _)| has(kind, *state)) {
+        if selection.failed_parents.is_empty()
+            && !self.registry().archived_counts().iter().any(|(kind, state, _)| has(kind, *state))
+        {
             return;
         }
         let Selected { rows, total, parents, .. } = into;
         self.registry().scan_archived(|it, state, time_ms| {
             parents.extend(scope.folded_under(&it.name));
             let key = it.body.as_ref().and_then(|body| body.context.as_ref()?.key.as_ref());
-            if has(&it.kind, state)
+            let is_parent =
+                selection.failed_parents.contains(&it.name) && selection.has_kind(Some(&it.kind));
+            if (has(&it.kind, state) || is_parent)
                 && scope.has_name(&it.name)
                 && scope.has_key(key)
                 && scope.has_time(time_ms)

@@ -9,7 +9,7 @@ use uuid::Uuid;
 use crate::node::backend::Backend;
 use crate::node::backend::retry::{Failure, FailureRecord, Found};
 use crate::node::backend::task::{ATTEMPTS, RETRY, TaskRef, command_result};
-use crate::node::shared::command::Command;
+use crate::node::shared::command::{Command, Continuation};
 use crate::node::shared::error::HandleError;
 use crate::node::shared::local::LocalNode;
 use crate::node::wire::Query;
@@ -78,11 +78,11 @@ pub(crate) async fn continue_run(
     task: &TaskRef,
     entry: &Entry,
     last: Option<(Header, Bytes)>,
-    is_rewind: bool,
+    how: Continuation,
 ) -> Result<(), HandleError> {
     let (name, run, failure, last) =
         (task.name.clone(), entry.run, entry.epoch, last.map(Box::new));
-    let retry = |reply| Command::Retry { name, run, failure, is_rewind, last, reply };
+    let retry = |reply| Command::Retry { name, run, failure, how, last, reply };
     command_result(task.node.call(retry).await?)
 }
 

@@ -43,6 +43,7 @@ use crate::rules::branch::Header;
 use crate::rules::claim::{Spec, Want};
 use crate::rules::compat::Feature;
 use crate::rules::controls::ControlChange;
+use crate::rules::family::split_position;
 use crate::rules::ids::{Kind, Name};
 use crate::rules::inbox::StoredSignal;
 use crate::rules::nodes::Nodes;
@@ -95,7 +96,12 @@ impl Backend for LedgerBackend {
         if let Some(summary) = self.0.client.describe(&name).await? {
             return self.join(spec, summary).await;
         }
-        let run = self.as_dyn().submit(spec, Enqueue::default()).await?;
+        // A retry goes through the store's queue, which then keeps the bound.
+        let how = match spec.bound().zip(split_position(name.as_str())) {
+            Some((bound, (fan_out, _))) => Enqueue::default().limit(fan_out, bound)?,
+            None => Enqueue::default(),
+        };
+        let run = self.as_dyn().submit(spec, how).await?;
         Ok(TaskRef::joined(&self.0.node, name, run, None))
     }
 

@@ -249,7 +249,7 @@ fn is_stopped(state: Option<TaskState>) -> bool {
 }
 
 /// The error of a command that the queue has not answered.
-fn unanswered(error: RunError) -> HandleError {
+pub(super) fn unanswered(error: RunError) -> HandleError {
     match error {
         RunError::Closed(closed) => closed.into(),
         _ => HandleError::TimedOut,

@@ -18,6 +18,7 @@ use self::plan::{RetryPlan, RetryRequest};
 use super::task::TaskRef;
 use super::{Backend, cluster};
 use crate::inspect::scope::children_prefix;
+use crate::node::shared::command::Continuation;
 use crate::node::shared::error::HandleError;
 use crate::node::shared::local::LocalNode;
 use crate::registry::Entry;
@@ -280,9 +281,9 @@ pub(super) async fn continue_in_gossip(
     match failure.record {
         // After a crash, a store would bring its own checkpoint back.
         FailureRecord::Gossip(entry) if rewound.is_none() || !entry.in_store => {
-            let is_rewind = rewound.is_some();
+            let how = if rewound.is_some() { Continuation::Rewind } else { Continuation::Retry };
             let last = rewound.or(failure.header.zip(failure.state));
-            cluster::retry::continue_run(task, &entry, last, is_rewind).await
+            cluster::retry::continue_run(task, &entry, last, how).await
         }
         _ => Err(no_rewinds()),
     }

@@ -6,8 +6,9 @@ use crate::inspect::why::child_in;
 use crate::node::shared::error::HandleError;
 use crate::post::attachment::{Attachment, own_state};
 use crate::rules::branch::Header;
-use crate::rules::family::{self, Handled};
+use crate::rules::family;
 use crate::rules::ids::{Name, RunId};
+use crate::task::failed_children::ChildKeys;
 use crate::task::rewind::{LastState, NoRewind, Obstacle, ObstacleKind, Rewind};
 
 /// A failed run, and the request to retry it.
@@ -41,7 +42,7 @@ enum Awaited {
     None,
     /// Those of a flow's calls with these paths.
     OfCalls(Vec<String>),
-    AllBut(Handled),
+    AllBut(ChildKeys),
 }
 
 impl RetryRequest<'_> {
@@ -50,14 +51,14 @@ impl RetryRequest<'_> {
     pub(crate) fn plan(self) -> Result<RetryPlan, HandleError> {
         let Self { name, run, error, from, .. } = self;
         let culprit = child_in(error).filter(|child| family::key_of(child, name, run).is_some());
-        let handled = self.header.and_then(|it| it.children.as_deref()).cloned();
+        let handled = self.header.and_then(ChildKeys::of);
         let mut plan = RetryPlan {
             rewound: None,
             doubt: None,
             needs_culprit: false,
             parent: (name.clone(), run),
             // A checkpoint of 0.2.0 does not say whether the run has children.
-            awaited: (handled.or_else(|| culprit.as_ref().map(|_| Handled::default())))
+            awaited: (handled.or_else(|| culprit.as_ref().map(|_| ChildKeys::default())))
                 .map_or(Awaited::None, Awaited::AllBut),
             culprit,
         };
@@ -163,10 +164,7 @@ impl RetryPlan {
 
     /// Whether a child is the culprit, or belongs to the culprit's fan-out.
     pub(crate) fn is_beside_culprit(&self, child: &Name) -> bool {
-        let fan_out = |child| {
-            let (key, index) = self.key(child)?.rsplit_once('/')?;
-            index.parse::<usize>().ok().map(|_| key)
-        };
+        let fan_out = |child| Some(family::split_position(self.key(child)?)?.0);
         self.culprit.as_ref().is_some_and(|culprit| {
             culprit == child || fan_out(culprit).is_some_and(|key| fan_out(child) == Some(key))
         })

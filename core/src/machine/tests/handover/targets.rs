@@ -123,6 +123,7 @@ fn a_receiver_that_cannot_run_it_after_all_refuses_before_the_task_stops() {
         signals: None,
         trail: None,
         children: None,
+        more_handled: None,
         failure: None,
         attachment: None,
     };

@@ -300,6 +300,7 @@ impl Cluster {
             signals: None,
             trail: None,
             children: None,
+            more_handled: None,
             failure: None,
             attachment: None,
         };

@@ -201,6 +201,7 @@ impl World {
             trail: None,
             attachment: None,
             children: None,
+            more_handled: None,
             failure: (state_version == UndoStage::Begun.version())
                 .then(|| "declined".to_owned().into()),
         };
