@@ -50,6 +50,9 @@ end $$;
 ---------------------------------------------------------------------------------------------------
 -- Tables
 
+-- `awaits_turn`, `awake_at` and `lived_ms` are about suspects: see `Suspect`. Read `report` with handover.report_of.
+alter table handover.tasks add awaits_turn boolean, add awake_at timestamptz, add lived_ms bigint, add report jsonb;
+
 alter table handover.meta alter version set default 4;
 
 -- See functions/undo_queue.sql. Indexes on handover.tasks would have to read that table.
@@ -325,6 +328,8 @@ begin
             deaths = case when k.op in ('release', 'sleep') or k.seq > row_.seq then 0 else row_.deaths end,
             crashed_revisions = case when k.seq > row_.seq and row_.quarantine is null then null else row_.crashed_revisions end,
             is_waiting = coalesce((k.more->>'waiting')::boolean, row_.is_waiting),
+            awaits_turn = case when k.more ? 'waiting' then k.more ? 'turn' else row_.awaits_turn end,
+            awake_at = case when k.more ? 'waiting' then now() else row_.awake_at end,
             seq = coalesce(k.seq, row_.seq), state = case when k.seq is null then row_.state else states[k.at] end
         from unnest(kept) k
         where row_.name = any (array(select name from unnest(kept))) and row_.name = k.name;
@@ -364,6 +369,150 @@ begin
     -- The nodes learn of a later wake time from their next heartbeat.
     if sleeps_briefly then
         perform handover.notify();
+    end if;
+end $$;
+
+create or replace function handover.claim(me text, generation bigint, requests handover.request[])
+returns setof handover.reply language plpgsql as $$
+declare
+    t record;
+    reply handover.reply;
+    -- The store cannot have forgotten a later claim than the last one that it knows.
+    same_generation boolean;
+    is_repeated boolean;
+    offer_is_current boolean;
+    -- The cluster did not know the run, so only the store can count its crashes.
+    is_fresh boolean;
+    is_paused boolean;
+    the_deaths integer;
+    the_quarantine text;
+    the_revisions text[];
+    names text[];
+    leases bigint[];
+    epochs bigint[];
+    all_deaths integer[];
+    revisions text[];
+    accepted_offers boolean[];
+    began timestamptz := clock_timestamp();
+    cancelled text[];
+begin
+    for t in
+        select r as request, r.at, r.name, r.run = row_.run as is_locked, r.lease as new_lease, r.more, row_.*,
+            (r.more->>'offer_seq')::bigint as offer_seq, r.more->>'offer_writer' as offer_writer,
+            (r.more->>'offer_lease')::bigint as offer_lease
+        from unnest(requests) r left join lateral (
+            select run, stage, owner, lease, epoch, held, paused, deaths, seq, state, output, error, delete_after, cancelling,
+                offer_epoch, command, quarantine, revision, crashed_revisions, stays_paused, is_waiting, awaits_turn, lived_ms, undo
+            from handover.tasks where name = r.name for update skip locked
+        ) row_ on true
+    loop
+        reply := (t.at, null, null, null, null, null, null, null);
+        same_generation := coalesce(t.epoch >> 40 = generation, false);
+        is_repeated := coalesce(same_generation and t.owner = me and t.lease = t.new_lease, false);
+        is_fresh := (t.more->>'fresh')::boolean and not is_repeated;
+        if t.is_locked is not true then
+            reply.answer := handover.refusal(t.request);
+        -- To assemble the deltas of a whole batch could take longer than the node waits.
+        elsif octet_length(t.state) = 0 and clock_timestamp() > began + interval '1 second' then
+            reply.answer := 'busy';
+        elsif t.delete_after is not null and (t.stage = 'failed' and (t.more->>'revives')::boolean) is not true then
+            reply := (t.at, t.stage, null, t.error, null, t.seq, handover.whole_state(t.name, t.state), t.output);
+        elsif (case when t.owner = me then same_generation and t.lease > t.new_lease
+            else t.held and t.owner is distinct from t.more->>'over' end) then
+            reply.answer := 'held';
+            reply.text_ := t.owner;
+        elsif t.cancelling is not null and t.undo is null then
+            cancelled := cancelled || t.name::text;
+            reply.answer := 'cancelled';
+        else
+            is_paused := t.paused;
+            the_quarantine := t.quarantine;
+            the_revisions := coalesce(t.crashed_revisions, case when t.quarantine is not null then array[''] end);
+            -- An older release has named no revision, so its quarantine holds for the first one that meets it.
+            if is_fresh and t.quarantine is not null and the_revisions[cardinality(the_revisions)] = '' then
+                the_revisions := handover.with_revision(the_revisions, t.more->>'revision');
+            end if;
+            the_deaths := case when not is_fresh or t.paused or t.lease is null or t.awaits_turn then t.deaths
+                when t.is_waiting then 0 else t.deaths + 1 end;
+            if is_fresh and the_deaths >= (t.more->>'max_deaths')::integer then
+                t.stays_paused := t.paused and (t.quarantine is null or t.stays_paused);
+                is_paused := true;
+                the_quarantine := format('its nodes died %s times in a row before its next checkpoint', t.more->>'max_deaths');
+                the_revisions := handover.with_revision(the_revisions, t.revision);
+            end if;
+            -- Another revision may have the fix. A cluster that knows the run has its own rules for a quarantine.
+            if the_quarantine is not null and not (is_fresh and coalesce(t.more->>'revision', '') = any (the_revisions)) then
+                is_paused := is_paused and t.stays_paused;
+                the_quarantine := null;
+                the_deaths := case when is_fresh then 0 else the_deaths end;
+            end if;
+            if t.command = 'pause' and not is_repeated then
+                -- The claimant keeps the paused task, so the resume must reach it.
+                update handover.tasks
+                set keeper = case when wake_at is null and not held then me else keeper end, quarantine = the_quarantine, deaths = the_deaths,
+                    crashed_revisions = the_revisions
+                where name = t.name;
+                reply.answer := 'paused';
+            elsif is_fresh and is_paused then
+                update handover.tasks
+                set paused = true, deaths = 0, quarantine = the_quarantine, crashed_revisions = the_revisions, stays_paused = t.stays_paused
+                where name = t.name;
+                reply.answer := 'paused';
+            end if;
+            if reply.answer = 'paused' then
+                return next reply;
+                continue;
+            end if;
+            reply.epoch := case when is_repeated then t.epoch else handover.next_epoch(generation, t.epoch) end;
+            if reply.epoch is null then
+                reply.answer := 'busy';
+                return next reply;
+                continue;
+            end if;
+            names := names || t.name::text;
+            leases := leases || t.new_lease;
+            epochs := epochs || reply.epoch;
+            all_deaths := all_deaths || the_deaths;
+            revisions := revisions || (t.more->>'revision');
+            if the_revisions is distinct from t.crashed_revisions then
+                update handover.tasks set crashed_revisions = the_revisions where name = t.name;
+            end if;
+            offer_is_current := t.offer_seq >= t.seq and case
+                -- The answer was lost, and the row has since named the claimant as its owner.
+                when t.offer_epoch = reply.epoch then true
+                -- There is no earlier owner to compare with.
+                when t.owner is null or t.offer_writer is null then true
+                -- The checkpoint of a sleep is the newest, unless a failover has lost a later one.
+                when t.lease is null then not same_generation and t.offer_seq > t.seq
+                when t.offer_writer = t.owner then t.offer_lease >= t.lease
+                -- A failover has lost the later claim.
+                else not same_generation and t.offer_lease > t.lease
+            end;
+            accepted_offers := accepted_offers || offer_is_current;
+            reply := case when offer_is_current then (t.at, 'holds', reply.epoch, null, null, null, null, null)::handover.reply
+                else (t.at, 'holds_from', reply.epoch, null, null, t.seq, handover.whole_state(t.name, t.state), null)::handover.reply end;
+            -- Not after one crash, because the count also rises when all nodes restart cleanly.
+            reply.text_ := case when the_deaths <= 1 then null
+                when t.more ? 'takes_turns' then concat_ws(' ', 'suspect', the_deaths, t.lived_ms) else 'suspect' end;
+        end if;
+        return next reply;
+    end loop;
+    if names is not null then
+        update handover.tasks row_
+        set stage = 'started', keeper = me, owner = me, lease = c.lease, epoch = c.epoch, deaths = c.deaths,
+            revision = c.revision, is_waiting = false, awaits_turn = null,
+            awake_at = case when c.deaths > 0 then now() end, lived_ms = case when c.deaths > 1 then row_.lived_ms end,
+            -- A claim of a run that sleeps, or waits for its retry, may be a delayed one. The run then
+            -- counts as held only from its next write, so that a poll with `again` recovers it.
+            held = row_.wake_at is null and (row_.stage = 'started' or not row_.retried),
+            offer_epoch = case when c.has_offer then c.epoch else row_.offer_epoch end,
+            paused = row_.command is not distinct from 'pause', command = nullif(row_.command, 'resume'),
+            quarantine = null, retried = false, wake_at = null, error = null, delete_after = null, ended_ms = null
+        from unnest(names, leases, epochs, all_deaths, revisions, accepted_offers) c (name, lease, epoch, deaths, revision, has_offer)
+        where row_.name = any (names) and row_.name = c.name collate "C";
+    end if;
+    if cancelled is not null then
+        perform handover.obey_cancellations(me, cancelled);
     end if;
 end $$;
 
@@ -548,6 +697,17 @@ begin
     ) c order by c.priority desc, c.number limit room;
 end $$;
 
+create or replace function handover.note_lifetimes(evicted text[]) returns void language plpgsql as $$
+begin
+    update handover.tasks t
+    set lived_ms = greatest(lived_ms, (
+        select greatest(0, handover.unix_ms(beat_at) - handover.unix_ms(t.awake_at)) from handover.sessions where session = t.keeper))
+    where name = any (array(
+        select name from handover.tasks
+        where stage = 'started' and wake_at is null and keeper = any (evicted) and held and deaths > 0 and awake_at is not null and not is_waiting
+        for no key update skip locked));
+end $$;
+
 create or replace function handover.poll_3(
     me text, beats boolean, evict text[], again boolean, room integer, kinds text[], rooms integer[],
     priorities integer[], floors bigint[], version integer, seen bigint, claims integer[], a_revision text
@@ -605,6 +765,7 @@ begin
         perform handover.note_kinds(me, kinds, rooms), handover.delete_expired();
     end if;
     if evict <> '{}' then
+        perform handover.note_lifetimes(evict);
         delete from handover.sessions
         where session in (select session from handover.sessions where session = any (evict) for update skip locked);
         update handover.tasks set keeper = null, held = false where name = any (array(
@@ -829,6 +990,35 @@ begin
         end if;
         starts := case when late_us < 0 then 0 else 1 + late_us / interval_us end;
     end if;
+end $$;
+
+create or replace function handover.report_of(
+    report jsonb, epoch bigint, stage text, wake_at timestamptz, paused boolean, quarantine text, keeper text, command text
+) returns jsonb language sql immutable as $$
+    select case when (report->>'epoch')::bigint = epoch and stage = 'started' and wake_at is null and quarantine is null
+        and case when report->>'parked' is null then keeper is not null and not paused else command is distinct from 'pause' end
+    then report end
+$$;
+
+create or replace function handover.report_runs(me text, names text[], runs uuid[], reports text[]) returns setof text
+language plpgsql set lock_timeout = '2s' set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
+declare
+    r record;
+begin
+    perform set_config('synchronous_commit', 'off', true);
+    for r in
+        select n.name, n.report::jsonb, t.held from unnest(names, runs, reports) n (name, run, report)
+            cross join lateral (select from handover.tasks where name = n.name and run = n.run and me in (owner, keeper) limit 1) own
+            left join lateral (
+                select held from handover.tasks where name = n.name and run = n.run and me in (owner, keeper) for no key update skip locked
+            ) t on true
+    loop
+        if r.held is null or (r.held and r.report->>'parked' is not null) then
+            return next r.name;
+        else
+            update handover.tasks set report = r.report || jsonb_build_object('epoch', epoch) where name = r.name;
+        end if;
+    end loop;
 end $$;
 
 create or replace function handover.request_undo(rows_ tid[], retention interval) returns void language plpgsql as $$
@@ -1106,8 +1296,11 @@ begin
             ('handover.drop_outdated_undo', true),
             ('handover.has_open_descendants', true),
             ('handover.next_undos', true),
+            ('handover.note_lifetimes', true),
             ('handover.queue_undos', true),
             ('handover.rated_starts', true),
+            ('handover.report_of', false),
+            ('handover.report_runs', false),
             ('handover.set_undos_blocked', true),
             ('handover.spare_undos', true),
             ('handover.take_undos', true),

@@ -23,6 +23,7 @@ pub(crate) const SUMMARY: &str = "
     cancelling is not null as is_cancelling, cancelling is not null and undo is not null as is_undoing,
     limit_key, limit_max, nodes, ended_ms, command_version,
     coalesce(keeper, owner) as session, paused_ms,
+    handover.report_of(report, epoch, stage, wake_at, paused, quarantine, keeper, command)::text as report,
     handover.has_children(name, run) as has_children, dismissed and stage = 'failed' as is_dismissed,
     coalesce(case when wake_at is not null then awaits end, '{}') as awaits,
     coalesce(case when stage <> 'failed' then quarantine end, error, '') as note,
@@ -73,6 +74,9 @@ pub(crate) fn summary(row: &Row) -> Result<Summary, Unreadable> {
     summary.dismissed = row.try_get("is_dismissed")?;
     summary.paused_for = Duration::from_millis(unsigned(row, "paused_ms")?.unwrap_or(0));
     summary.is_undoing = row.try_get("is_undoing")?;
+    // The report of a later release must not hide its run.
+    summary.report =
+        row.try_get::<_, Option<&str>>("report")?.and_then(|it| serde_json::from_str(it).ok());
     Ok(summary)
 }
 

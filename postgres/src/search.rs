@@ -17,6 +17,9 @@ const STAGE: &str = "handover.listed_stage(stage, paused, quarantine, keeper)";
 const IS_ATTACHED: &str = "handover.is_attached(name)";
 const TIME: &str = "handover.time_ms(ended_ms, run)";
 
+const REPORT: &str =
+    "handover.report_of(report, epoch, stage, wake_at, paused, quarantine, keeper, command)";
+
 /// Selects a key through `tasks_by_key`. With `=`, the planner would ignore the order.
 const BY_KEY: &str = "and limit_key ~>=~ $3 and limit_key ~<=~ $3 order by limit_key using ~<~";
 
@@ -99,22 +102,43 @@ impl<'a> Search<'a> {
 
     /// Counts the active runs of the sessions in the fifth parameter.
     pub(crate) fn active_counts_sql(&self) -> String {
-        format!("select keeper, kind, count(*) as runs from ({}) t group by 1, 2", self.active())
+        let active = self.active(self.filter.reported);
+        format!("select session, kind, count(*) as runs from ({active}) t group by 1, 2")
     }
 
     /// Selects the summaries of a page of those runs.
     pub(crate) fn active_page_sql(&self) -> String {
-        self.summaries_sql(&self.active())
+        self.summaries_sql(&self.active(self.filter.reported))
+    }
+
+    /// Selects the groups of `ActiveRuns::reported`.
+    pub(crate) fn reported_sql(&self) -> String {
+        format!(
+            "select {SUMMARY}, runs from (
+                select min(name) as found, count(*) as runs from ({}) r
+                group by session, kind, {STATE}, report->>'reason', report->>'parked' is null, report->>'needs_you'
+            ) g, lateral (select * from handover.tasks where name = found limit 1) t order by name",
+            self.active(true)
+        )
     }
 
     /// The indexes for listings have no active runs, so this search reads `tasks_kept`.
-    fn active(&self) -> String {
+    fn active(&self, reported: bool) -> String {
+        let runs = match reported {
+            true => format!("coalesce(keeper, owner) = any ($5) and {REPORT} is not null"),
+            false => format!("keeper = any ($5) and {STATE} is null"),
+        };
+        let parked =
+            self.filter.parked.map(|it| format!("and ({REPORT}->>'parked' is not null) = {it}"));
         let kept = format!(
-            "stage = 'started' and wake_at is null and keeper = any ($5) and {STATE} is null"
+            "stage = 'started' and wake_at is null and {runs} {}",
+            parked.unwrap_or_default()
         );
         let group = self.group_condition("kind", IS_ATTACHED);
         let conditions = [vec![kept, group], self.row_conditions()].concat().join(" and ");
-        format!("select {SORTED} from handover.tasks where {conditions}")
+        format!(
+            "select {SORTED}, coalesce(keeper, owner) as session, report from handover.tasks where {conditions}"
+        )
     }
 
     /// Sorts the matches, and selects the summaries of the page.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use handover::Kind;
-use handover::store::Session;
+use handover::store::{Session, Summary};
 use tokio_postgres::Row;
 
 use crate::store::Unreadable;
@@ -23,5 +23,10 @@ pub(crate) fn session(row: &Row) -> Result<Session, Unreadable> {
 /// The number of a session's active runs of one kind.
 pub(crate) fn count(row: &Row) -> Result<(String, Kind, usize), Unreadable> {
     let kind = Kind::new(row.try_get::<_, &str>("kind")?)?;
-    Ok((row.try_get("keeper")?, kind, row.try_get::<_, i64>("runs")?.try_into()?))
+    Ok((row.try_get("session")?, kind, row.try_get::<_, i64>("runs")?.try_into()?))
+}
+
+/// The first run of a group with alike reports, and the group's size.
+pub(crate) fn group(row: &Row) -> Result<(Summary, usize), Unreadable> {
+    Ok((crate::listing::summary(row)?, row.try_get::<_, i64>("runs")?.try_into()?))
 }

@@ -13,7 +13,7 @@ use futures_util::{FutureExt, TryFutureExt};
 use handover::controls::{Controls, Rate};
 use handover::store::{
     Action, ActiveRuns, Answer, Applied, Assigned, Checkpoint, Command, CommandLog, ControlChange,
-    Count, Filter, Ledger, Listing, Permits, Poll, Polled, Record, Sample, Session, Store,
+    Count, Filter, Ledger, Listing, Permits, Poll, Polled, Record, Report, Sample, Session, Store,
     StoreError, StoredSignal, Summary, Watched, Write, Written,
 };
 use handover::{Kind, Name};
@@ -273,8 +273,9 @@ impl Store for Postgres {
     ) -> Result<Written, StoreError> {
         let rows = self.send(session, &Batch::of(writes, Some(revision))).await?;
         let mut written = Written::new(answers(&rows)?);
-        let suspects = writes.iter().zip(&rows).filter(|(_, row)| writes::is_suspect(row));
-        written.suspects.extend(suspects.map(|(write, _)| write.name.clone()));
+        (written.suspects, written.evidence) = (writes.iter().zip(&rows))
+            .filter_map(|(write, row)| writes::suspect(row).map(|it| (write.name.clone(), it)))
+            .unzip();
         Ok(written)
     }
 
@@ -441,7 +442,29 @@ impl Ledger for Postgres {
                 active.runs.push(listing::summary(&row).map_err(unreadable)?);
             }
         }
+        for row in self.query(&self.listings, &search.reported_sql(), &params).await? {
+            active.reported.push(sessions::group(&row).map_err(unreadable)?);
+        }
         Ok(active)
+    }
+
+    async fn report(
+        &self,
+        session: &str,
+        reports: &[(Name, Uuid, Option<Report>)],
+    ) -> Result<Vec<Name>, StoreError> {
+        let json = |report: &Option<Report>| serde_json::to_string(report.as_ref()?).ok();
+        let (names, runs, reports): (Vec<_>, Vec<Uuid>, Vec<_>) =
+            reports.iter().map(|(name, run, report)| (name.as_str(), *run, json(report))).collect();
+        let params: [Param<'_>; 4] = [
+            (&session, Type::TEXT),
+            (&names, Type::TEXT_ARRAY),
+            (&runs, Type::UUID_ARRAY),
+            (&reports, Type::TEXT_ARRAY),
+        ];
+        let sql = "select * from handover.report_runs($1, $2, $3, $4)";
+        let rows = self.query(&self.listings, sql, &params).await?;
+        Ok(rows.iter().filter_map(|row| Name::new(row.try_get::<_, &str>(0).ok()?).ok()).collect())
     }
 
     async fn list(&self, filter: &Filter) -> Result<Listing, StoreError> {

@@ -6,7 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use handover::store::{
     Action, Answer, Change, Checkpoint, Command, End, INBOX_FULL, MAX_DEATHS, StoredSignal,
-    UndoStage, Work, Write,
+    Suspect, UndoStage, Work, Write,
 };
 use handover::trace::TraceContext;
 use handover::{Epoch, Kind, Name};
@@ -181,6 +181,7 @@ impl<'a> Fields<'a> {
                     "fresh": claim.fresh,
                     "revives": claim.revives,
                     "max_deaths": MAX_DEATHS,
+                    "takes_turns": true,
                     "revision": revision.map(text),
                 });
                 let (lease, work) = (Some(claim.lease), Some(&claim.work));
@@ -228,6 +229,11 @@ impl<'a> Fields<'a> {
                 lease: Some(held.lease),
                 epoch: Some(held.epoch),
                 ..with("keep", Some(json!({ "waiting": is_waiting })))
+            },
+            Action::AwaitTurn(held) => Self {
+                lease: Some(held.lease),
+                epoch: Some(held.epoch),
+                ..with("keep", Some(json!({ "waiting": true, "turn": true })))
             },
             Action::Wake => with("wake", None),
             Action::Pause => with("mark_paused", None),
@@ -304,10 +310,14 @@ pub(crate) fn announces_command(row: &Row) -> bool {
     )
 }
 
-/// Whether a row grants a claim, and crashes count against the run.
-pub(crate) fn is_suspect(row: &Row) -> bool {
+/// The crashes that count against a run, if the row grants its claim.
+pub(crate) fn suspect(row: &Row) -> Option<Suspect> {
     let text = |column| row.try_get::<_, &str>(column).ok();
-    matches!((text("answer"), text("text_")), (Some("holds" | "holds_from"), Some("suspect")))
+    text("answer").filter(|it| matches!(*it, "holds" | "holds_from"))?;
+    let mut numbers = text("text_")?.strip_prefix("suspect ")?.split(' ');
+    let crashes = numbers.next()?.parse().ok()?;
+    let lived_ms = numbers.next().and_then(|it| it.parse().ok());
+    Some(Suspect::new(crashes, lived_ms.map(Duration::from_millis)))
 }
 
 /// The checkpoint of a row with the columns `seq` and `state`.

@@ -30,7 +30,8 @@ pub(crate) fn view(
         }
     };
     let unlinked: Vec<&NodeId> = unlinked.iter().map(|info| &info.node).collect();
-    let cannot_ask = format!("it has no link to {}, whose problems it cannot see", list(&unlinked));
+    let cannot_ask =
+        format!("it has no link to {}, and sees only what is in the store", list(&unlinked));
     match (unlinked.len(), nodes.len()) {
         (0, _) => format!("as {me} sees it; {hears}"),
         (_, 1) => format!("as {me} sees it; {cannot_ask}"),

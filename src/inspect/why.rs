@@ -354,6 +354,9 @@ impl Facts<'_> {
             (Some(Held::Owner(_)), _) => Why::calm("stands_by", text)
                 .advise("check the network between the two nodes; meanwhile the task runs on the other node"),
             (Some(Held::Limit), _) => Why::calm("waits_for_limit", text),
+            (Some(Held::Suspects(since)), _) => Why::calm("on_trial", text)
+                .advise("wait; or if you know that the task crashes no process, pause and resume it")
+                .urgent_if(self.now.since(*since) > PARKED),
             (Some(Held::Slot(_)), _) => Why::calm("waits_for_slot", text)
                 .advise("the task continues when a running step ends or waits"),
             (None, Some(child)) if child.for_room => Why::calm("waits_for_room", text)
@@ -583,6 +586,7 @@ pub(crate) fn waits_for(account: &Account) -> Option<String> {
             "its turn under the limit and the rate of its key, or the bound of its fan-out"
                 .to_owned()
         }
+        (Some(Held::Suspects(_)), _) => "its turn among the suspected poison tasks".to_owned(),
         (Some(Held::Store), _) => "its store to answer".to_owned(),
         (Some(Held::Owner(owner)), _) => {
             format!("{owner}, its owner in the store, to release it")

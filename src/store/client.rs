@@ -8,11 +8,11 @@ pub(crate) mod poll_claims;
 mod reads;
 mod session;
 mod sleepers;
+pub(crate) mod suspects;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::{Notify, Semaphore, oneshot, watch};
@@ -26,7 +26,7 @@ use super::pace::Pace;
 use super::versions::{FIRST_TIMED, StoreClock, next_version};
 use super::{
     Action, Answer, Applied, Change, Checkpoint, Command, End, Filter, Ledger, Sample, Store,
-    StoreError, Summary, Write, Written,
+    StoreError, Summary, Suspect, Write, Written,
 };
 use crate::clock::SharedClock;
 use crate::rules::claim::Want;
@@ -71,6 +71,7 @@ pub(crate) struct Client {
     pub(crate) heartbeats: Heartbeats,
     pub(crate) import: import::Import,
     pub(crate) sleeper_news: sleepers::SleeperNews,
+    pub(crate) suspects: suspects::Suspects,
     clock: SharedClock,
     store_clock: StoreClock,
     /// Tasks run on for so long without the store.
@@ -137,7 +138,7 @@ struct Pending {
     /// The time from which the delay of a sleep counts.
     since: Instant,
     /// Of a claim: set before the answer, if the store names the run as a suspect.
-    is_suspect: Option<Arc<AtomicBool>>,
+    suspect: Option<Arc<OnceLock<Suspect>>>,
 }
 
 enum Waiter {
@@ -161,6 +162,7 @@ impl Client {
             heartbeats,
             sleeper_news: sleepers::SleeperNews::default(),
             import: import::Import::default(),
+            suspects: suspects::Suspects::default(),
             clock,
             store_clock,
             grace,
@@ -184,23 +186,24 @@ impl Client {
         self.answer(request.into(), true, None).await
     }
 
-    /// As [`Client::ask`], for a claim. Also returns whether the store counts crashes against the run.
-    pub(crate) async fn claim(&self, claim: Write) -> (Answer, bool) {
-        let is_suspect = Arc::<AtomicBool>::default();
-        let answer = self.answer(claim.into(), false, Some(Arc::clone(&is_suspect))).await;
-        (answer, is_suspect.load(Ordering::Acquire))
+    /// As [`Client::ask`], for a claim. Also returns the crashes that count against the run,
+    /// whose number is 0 if the store does not give it.
+    pub(crate) async fn claim(&self, claim: Write) -> (Answer, Option<Suspect>) {
+        let suspect = Arc::new(OnceLock::new());
+        let answer = self.answer(claim.into(), false, Some(Arc::clone(&suspect))).await;
+        (answer, suspect.get().copied())
     }
 
     async fn answer(
         &self,
         request: Request,
         is_from_user: bool,
-        is_suspect: Option<Arc<AtomicBool>>,
+        suspect: Option<Arc<OnceLock<Suspect>>>,
     ) -> Answer {
         let (caller, answer) = oneshot::channel();
         self.push(Pending {
             is_from_user,
-            is_suspect,
+            suspect,
             ..Pending::new(request, Waiter::Caller(caller))
         });
         match answer.await {
@@ -264,9 +267,13 @@ impl Client {
                 continue;
             }
             let requests = batch.iter().map(Pending::to_send).collect();
-            let (Written { answers, suspects }, trouble) = self.send_batch(requests).await;
-            for pending in batch.iter().filter(|it| suspects.contains(it.request.name())) {
-                pending.is_suspect.iter().for_each(|flag| flag.store(true, Ordering::Release));
+            let (Written { answers, suspects, evidence }, trouble) =
+                self.send_batch(requests).await;
+            for (at, name) in suspects.iter().enumerate() {
+                let pending = batch.iter().find(|it| it.request.name() == name);
+                if let Some(suspect) = pending.and_then(|it| it.suspect.as_ref()) {
+                    let _ = suspect.set(evidence.get(at).copied().unwrap_or_default());
+                }
             }
             self.note(1, trouble.as_ref());
             let has_failed = trouble.is_some();
@@ -290,11 +297,12 @@ impl Client {
             }
         }
         let bytes: usize = batch.iter().map(Request::weight).sum();
-        let (mut written, mut applied, mut suspects) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut written, mut applied, mut all) =
+            (Vec::new(), Vec::new(), Written::new(Vec::new()));
         let sending = async {
             if !writes.is_empty() {
-                let all = self.store.write_as(&self.session, &self.revision, &writes).await?;
-                (written, suspects) = (one_each(all.answers, &writes)?, all.suspects);
+                all = self.store.write_as(&self.session, &self.revision, &writes).await?;
+                written = one_each(std::mem::take(&mut all.answers), &writes)?;
             }
             if !commands.is_empty() || batch.is_empty() {
                 let answers = self.ledger()?.apply(&self.session, &commands).await?;
@@ -309,7 +317,7 @@ impl Client {
             Request::Write(_) => written.next().unwrap_or(Answer::Busy),
             Request::Command(_) => applied.next().unwrap_or(Answer::Busy),
         });
-        (Written { answers: answers.collect(), suspects }, trouble)
+        (Written { answers: answers.collect(), ..all }, trouble)
     }
 
     /// Passes the answers on. After a failed call, the whole queue pauses.
@@ -540,7 +548,7 @@ impl Queue {
 
 impl Pending {
     fn new(request: Request, waiter: Waiter) -> Self {
-        Self { request, waiter, is_from_user: false, since: Instant::now(), is_suspect: None }
+        Self { request, waiter, is_from_user: false, since: Instant::now(), suspect: None }
     }
 
     /// The request as of now. The store counts a sleep from its arrival, which an outage delays.

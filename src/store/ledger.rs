@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use uuid::Uuid;
 
-use super::sessions::{ActiveRuns, Session};
+use super::sessions::{ActiveRuns, Report, Session};
 use super::{
     Answer, Checkpoint, Held, Limit, Poll, Polled, Sample, StoreError, StoredSignal, Work, singly,
 };
@@ -161,8 +161,11 @@ pub trait Ledger: Send + Sync {
     }
 
     /// Lists and counts the [active](Status::Active) and [cancelling](Status::Cancelling) runs that
-    /// the given sessions keep. The filter's offset, states, `with_note`, `sleeping` and
+    /// the given sessions keep. The filter's offset, states, `sleeping` and
     /// `without_queued` have their default values. Implement this together with [`Ledger::sessions`].
+    ///
+    /// A ledger that keeps [reports](Ledger::report) also obeys [`Filter::parked`] and
+    /// [`Filter::reported`]. Other ledgers may ignore those.
     ///
     /// # Errors
     /// The store did not answer.
@@ -172,6 +175,23 @@ pub trait Ledger: Send + Sync {
         _filter: &Filter,
     ) -> Result<ActiveRuns, StoreError> {
         Ok(ActiveRuns::default())
+    }
+
+    /// Sets or withdraws the [reports](Summary::report) of runs that the session keeps or has claimed
+    /// last, and ignores other runs. Returns the names to report again: those whose records are
+    /// locked, or are held although the report says "parked". Reports need not be durable.
+    ///
+    /// The default keeps no reports, and nodes then see no problems of tasks on nodes without a link.
+    ///
+    /// # Errors
+    /// After an error, any of the reports may have been set.
+    async fn report(
+        &self,
+        session: &str,
+        reports: &[(Name, Uuid, Option<Report>)],
+    ) -> Result<Vec<Name>, StoreError> {
+        let _ = (session, reports);
+        Ok(Vec::new())
     }
 
     /// Lists runs whose status is not [`Status::Active`]. If over 10,000 runs match, the answer may
@@ -440,6 +460,10 @@ pub enum Action {
         /// Whether the wait begins or ends.
         is_waiting: bool,
     },
+    /// Notes that a [suspect](super::Written::evidence) waits while others are tried, until the next
+    /// [`Action::Waiting`] or claim. If its node dies meanwhile, its count of crashes stays as it is.
+    /// Answers as `Waiting` does.
+    AwaitTurn(Held),
     /// Makes a sleeping run due now, if it [listens](Sleep::listens) and is not paused.
     Wake,
     /// Marks a started run as paused, even if a session holds it. A sleeping run keeps its time.
@@ -638,9 +662,17 @@ pub struct Summary {
     pub paused_for: Duration,
     /// Whether the run is cancelling, and has [undos](Ledger::keeps_undos). It may wait for a node.
     pub is_undoing: bool,
+    /// The last [report](Ledger::report) since the run's last claim, while the run is active. That of
+    /// a parked run also outlasts its keeper, and a pause without a version.
+    pub report: Option<Box<Report>>,
 }
 
 impl Summary {
+    /// The cause, if the run's node has reported it as parked.
+    pub(crate) fn parked(&self) -> Option<&str> {
+        self.report.as_ref()?.parked.as_deref()
+    }
+
     /// Creates a summary.
     pub const fn new(name: Name, run: Uuid, kind: Kind, status: Status, note: String) -> Self {
         Self {
@@ -659,6 +691,7 @@ impl Summary {
             dismissed: false,
             paused_for: Duration::ZERO,
             is_undoing: false,
+            report: None,
         }
     }
 }
@@ -761,6 +794,10 @@ pub struct Filter {
     pub states: Vec<State>,
     /// Whether to list only runs that have a [note](Summary::note).
     pub with_note: bool,
+    /// For [`Ledger::list_active`]: whether to list the runs of [`ActiveRuns::reported`] instead.
+    pub reported: bool,
+    /// For [`Ledger::list_active`]: only the runs that are [parked](Report::parked), or only the others.
+    pub parked: Option<bool>,
     /// Only runs whose limit has this key.
     pub key: Option<Name>,
     /// Only runs whose time is this Unix millisecond or later. A run's time is its

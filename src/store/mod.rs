@@ -35,10 +35,10 @@ pub use self::ledger::{
 };
 pub use self::memory::MemoryStore;
 pub use self::requests::{
-    Answer, Change, Checkpoint, Claim, End, Held, Offer, Poll, Polled, Record, Stage, Waits, Work,
-    Write, Written,
+    Answer, Change, Checkpoint, Claim, End, Held, Offer, Poll, Polled, Record, Stage, Suspect,
+    Waits, Work, Write, Written,
 };
-pub use self::sessions::{ActiveRuns, Session};
+pub use self::sessions::{ActiveRuns, Report, Session};
 pub use self::stats::{Sample, Stats};
 // For handover-postgres, and no part of the API.
 #[doc(hidden)]

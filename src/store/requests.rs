@@ -195,12 +195,33 @@ pub struct Written {
     /// The names of the granted claims whose runs have two or more [crashes](super::MAX_DEATHS)
     /// against them. Only these tasks report [when they wait](super::Action::Waiting).
     pub suspects: Vec<Name>,
+    /// More about each suspect, in the same order. Without it, a node runs all suspects at once,
+    /// and never sends [`Action::AwaitTurn`](super::Action::AwaitTurn).
+    pub evidence: Vec<Suspect>,
+}
+
+/// The crashes that count against a run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Suspect {
+    /// Their number.
+    pub crashes: u32,
+    /// The longest time from the run's claim, or the end of its wait, to the last heartbeat of an
+    /// evicted holder. The first crash is not measured.
+    pub lived: Option<Duration>,
+}
+
+impl Suspect {
+    /// Creates a suspect.
+    pub const fn new(crashes: u32, lived: Option<Duration>) -> Self {
+        Self { crashes, lived }
+    }
 }
 
 impl Written {
     /// Creates an answer without suspects.
     pub const fn new(answers: Vec<Answer>) -> Self {
-        Self { answers, suspects: Vec::new() }
+        Self { answers, suspects: Vec::new(), evidence: Vec::new() }
     }
 }
 

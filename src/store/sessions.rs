@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use super::Summary;
 use crate::rules::ids::Kind;
 
@@ -32,4 +34,24 @@ pub struct ActiveRuns {
     pub runs: Vec<Summary>,
     /// The number of all matching runs for each session and kind that has any, in any order.
     pub counts: Vec<(String, Kind, usize)>,
+    /// The matching runs with a [report](Summary::report), in groups that agree in their session,
+    /// kind, state and reason, in being parked, and in needing an operator. Each group has its first
+    /// run by name, and its size. It includes parked runs that are not active.
+    pub reported: Vec<(Summary, usize)>,
+}
+
+/// A node's account of a run that is failing, or needs an operator. See
+/// [`Ledger::report`](super::Ledger::report). A ledger may keep it in any self-describing format.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Report {
+    /// The cause, if the run is parked.
+    pub parked: Option<String>,
+    /// The code that `handover why` gives.
+    pub reason: String,
+    /// Whether an operator should act.
+    pub needs_you: bool,
+    pub(crate) text: String,
+    pub(crate) advice: Option<String>,
+    pub(crate) command: Option<String>,
 }

@@ -128,6 +128,8 @@ pub(crate) enum Held {
     Store,
     /// The external store says that this session holds the task.
     Owner(Box<str>),
+    /// Other suspected poison tasks have had their turns since this time.
+    Suspects(Time),
     /// All slots of this limit are taken.
     Slot(Limit),
     /// The task's kind or key is paused.

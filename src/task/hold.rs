@@ -21,7 +21,8 @@ use crate::rules::time::Time;
 use crate::store::client::poll_claims::held_by_poll;
 use crate::store::client::{Client, session_text};
 use crate::store::{
-    Action, Answer, Change, Checkpoint, Claim, Command, End, Held, Offer, Sleep, Work, Write,
+    Action, Answer, Change, Checkpoint, Claim, Command, End, Held, Offer, Sleep, Suspect, Work,
+    Write,
 };
 
 /// How a task of a kind in [`Mode::External`](crate::Mode::External) has come to this node.
@@ -98,16 +99,16 @@ impl Hold {
         &self.arrival.client
     }
 
-    /// Asks for the right to run, with the checkpoint that gossip has brought. Also returns whether
-    /// the store counts crashes against the run.
+    /// Asks for the right to run, with the checkpoint that gossip has brought. Also returns the
+    /// crashes that the store counts against the run.
     pub(super) async fn claim(
         &self,
         has: Option<&Header>,
         over: Option<String>,
         revives: bool,
-    ) -> (Answer, bool) {
+    ) -> (Answer, Option<Suspect>) {
         if let Some(epoch) = self.arrival.poll_claim {
-            return (Answer::Holds(epoch), false);
+            return (Answer::Holds(epoch), None);
         }
         if self.is_importing() {
             Box::pin(self.reserve_rows()).await;
@@ -120,13 +121,13 @@ impl Hold {
         let (work, lease, fresh) = (Work::of(&self.spec), self.lease.0, self.arrival.fresh);
         let claim = Claim { work, lease, over, offer, fresh, revives };
         self.is_claiming.store(true, Ordering::Release);
-        let (answer, is_suspect) = self.client().claim(self.write(Change::Claim(claim))).await;
+        let (answer, suspect) = self.client().claim(self.write(Change::Claim(claim))).await;
         self.is_claiming.store(false, Ordering::Release);
         self.is_importing.store(false, Ordering::Release);
         if let Answer::Holds(epoch) | Answer::HoldsFrom(epoch, _) = answer {
             self.orders.send_modify(|orders| orders.token = Some(epoch));
         }
-        (answer, is_suspect)
+        (answer, suspect)
     }
 
     pub(super) fn is_importing(&self) -> bool {
@@ -152,10 +153,18 @@ impl Hold {
         self: &Arc<Self>,
         is_waiting: bool,
     ) -> impl Future<Output = ()> + use<> {
+        self.report(Action::Waiting { held: self.held(), is_waiting })
+    }
+
+    /// Tells the store that the task waits for its turn among the suspects. Does not wait.
+    pub(super) fn report_wait_for_turn(self: &Arc<Self>) {
+        drop(self.report(Action::AwaitTurn(self.held())));
+    }
+
+    fn report(self: &Arc<Self>, action: Action) -> impl Future<Output = ()> + use<> {
         let (reply, answer) = oneshot::channel();
         if self.orders.borrow().token.is_some() {
-            let (hold, action) =
-                (Arc::clone(self), Action::Waiting { held: self.held(), is_waiting });
+            let hold = Arc::clone(self);
             let command = Command::new(self.spec.name.clone(), self.spec.run.uuid, action);
             self.client().send(command, move |answer| _ = reply.send(hold.heed(&answer)));
         }

@@ -13,6 +13,7 @@ mod run_start;
 mod serving;
 mod signals;
 mod sleep;
+mod suspicion;
 mod undo_turn;
 mod undoing;
 mod users;

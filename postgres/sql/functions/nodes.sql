@@ -89,6 +89,18 @@ begin
     where session = me and (kinds, free_kinds) is distinct from (accepted, free);
 end $$;
 
+-- Before sessions are evicted: records how long their runs with a crash had been at work. See `Suspect::lived`.
+create or replace function handover.note_lifetimes(evicted text[]) returns void language plpgsql as $$
+begin
+    update handover.tasks t
+    set lived_ms = greatest(lived_ms, (
+        select greatest(0, handover.unix_ms(beat_at) - handover.unix_ms(t.awake_at)) from handover.sessions where session = t.keeper))
+    where name = any (array(
+        select name from handover.tasks
+        where stage = 'started' and wake_at is null and keeper = any (evicted) and held and deaths > 0 and awake_at is not null and not is_waiting
+        for no key update skip locked));
+end $$;
+
 -- A live session of a release before 0.3.0.
 create or replace function handover.older_session() returns text
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $$

@@ -323,6 +323,7 @@ begin
         perform handover.note_kinds(me, kinds, rooms), handover.delete_expired();
     end if;
     if evict <> '{}' then
+        perform handover.note_lifetimes(evict);
         delete from handover.sessions
         where session in (select session from handover.sessions where session = any (evict) for update skip locked);
         update handover.tasks set keeper = null, held = false where name = any (array(

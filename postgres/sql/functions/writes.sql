@@ -57,7 +57,7 @@ begin
             (r.more->>'offer_lease')::bigint as offer_lease
         from unnest(requests) r left join lateral (
             select run, stage, owner, lease, epoch, held, paused, deaths, seq, state, output, error, delete_after, cancelling,
-                offer_epoch, command, quarantine, revision, crashed_revisions, stays_paused, is_waiting, undo
+                offer_epoch, command, quarantine, revision, crashed_revisions, stays_paused, is_waiting, awaits_turn, lived_ms, undo
             from handover.tasks where name = r.name for update skip locked
         ) row_ on true
     loop
@@ -87,7 +87,8 @@ begin
             if is_fresh and t.quarantine is not null and the_revisions[cardinality(the_revisions)] = '' then
                 the_revisions := handover.with_revision(the_revisions, t.more->>'revision');
             end if;
-            the_deaths := case when not is_fresh or t.paused or t.lease is null then t.deaths when t.is_waiting then 0 else t.deaths + 1 end;
+            the_deaths := case when not is_fresh or t.paused or t.lease is null or t.awaits_turn then t.deaths
+                when t.is_waiting then 0 else t.deaths + 1 end;
             if is_fresh and the_deaths >= (t.more->>'max_deaths')::integer then
                 t.stays_paused := t.paused and (t.quarantine is null or t.stays_paused);
                 is_paused := true;
@@ -146,14 +147,16 @@ begin
             reply := case when offer_is_current then (t.at, 'holds', reply.epoch, null, null, null, null, null)::handover.reply
                 else (t.at, 'holds_from', reply.epoch, null, null, t.seq, handover.whole_state(t.name, t.state), null)::handover.reply end;
             -- Not after one crash, because the count also rises when all nodes restart cleanly.
-            reply.text_ := case when the_deaths > 1 then 'suspect' end;
+            reply.text_ := case when the_deaths <= 1 then null
+                when t.more ? 'takes_turns' then concat_ws(' ', 'suspect', the_deaths, t.lived_ms) else 'suspect' end;
         end if;
         return next reply;
     end loop;
     if names is not null then
         update handover.tasks row_
         set stage = 'started', keeper = me, owner = me, lease = c.lease, epoch = c.epoch, deaths = c.deaths,
-            revision = c.revision, is_waiting = false,
+            revision = c.revision, is_waiting = false, awaits_turn = null,
+            awake_at = case when c.deaths > 0 then now() end, lived_ms = case when c.deaths > 1 then row_.lived_ms end,
             -- A claim of a run that sleeps, or waits for its retry, may be a delayed one. The run then
             -- counts as held only from its next write, so that a poll with `again` recovers it.
             held = row_.wake_at is null and (row_.stage = 'started' or not row_.retried),
@@ -306,6 +309,8 @@ begin
             deaths = case when k.op in ('release', 'sleep') or k.seq > row_.seq then 0 else row_.deaths end,
             crashed_revisions = case when k.seq > row_.seq and row_.quarantine is null then null else row_.crashed_revisions end,
             is_waiting = coalesce((k.more->>'waiting')::boolean, row_.is_waiting),
+            awaits_turn = case when k.more ? 'waiting' then k.more ? 'turn' else row_.awaits_turn end,
+            awake_at = case when k.more ? 'waiting' then now() else row_.awake_at end,
             seq = coalesce(k.seq, row_.seq), state = case when k.seq is null then row_.state else states[k.at] end
         from unnest(kept) k
         where row_.name = any (array(select name from unnest(kept))) and row_.name = k.name;

@@ -3,9 +3,11 @@
 use std::net::SocketAddr;
 
 use tokio::sync::SemaphorePermit;
+use uuid::Uuid;
 
 use super::{Client, PATIENCE, SESSION_REQUESTS, STARTING, patiently};
-use crate::store::{Assigned, Poll, StoreError};
+use crate::rules::ids::Name;
+use crate::store::{Assigned, Poll, Report, StoreError};
 
 impl Client {
     /// `claims` is as in `Ledger::assign_and_claim`.
@@ -59,6 +61,13 @@ impl Client {
         }
         self.ends.report(polled.as_ref().ok());
         polled
+    }
+
+    pub(crate) async fn report(
+        &self,
+        reports: &[(Name, Uuid, Option<Report>)],
+    ) -> Result<Vec<Name>, StoreError> {
+        patiently(PATIENCE, self.ledger()?.report(&self.session, reports)).await
     }
 
     pub(crate) async fn admit(&self, cluster: &str) -> Result<(), StoreError> {

@@ -17,6 +17,7 @@ pub(super) async fn check(store: &dyn Store, ledger: &dyn Ledger) -> Checked {
     quarantine_of_an_older_release_outlasts_the_upgrade(task("unnamed")?).await?;
     another_revision_ends_no_pause(task("pause-first")?, true).await?;
     another_revision_ends_no_pause(task("pause-last")?, false).await?;
+    wait_for_a_turn_keeps_the_count(task("turns")?).await?;
     crash_during_a_wait_does_not_count(task("waits")?).await
 }
 
@@ -69,6 +70,25 @@ async fn crash_during_a_wait_does_not_count(mut task: Crashing<'_>) -> Checked {
         }
     }
     task.expect("a crash after a wait counts", "old", Status::Quarantined).await
+}
+
+async fn wait_for_a_turn_keeps_the_count(mut task: Crashing<'_>) -> Checked {
+    task.crash("old", 2).await?;
+    task.case.ledger.assign(&task.session(), &Poll { beat: true, ..Poll::default() }).await?;
+    for (crashes, gets_turn) in [(2, false), (2, true), (3, false)] {
+        let Written { answers, evidence, .. } = task.start("old").await?;
+        let ([Answer::HoldsFrom(epoch, _)], [suspect]) = (&answers[..], &evidence[..]) else {
+            return expect("a store gives evidence always or never", task.lives, 3);
+        };
+        expect("only a crash during a turn counts", suspect.crashes, crashes)?;
+        expect("an eviction measures the lifetime", suspect.lived.is_some(), true)?;
+        let held = Held { lease: 1, epoch: *epoch };
+        let work = gets_turn.then_some(Action::Waiting { held, is_waiting: false });
+        for action in [Action::AwaitTurn(held)].into_iter().chain(work) {
+            task.case.apply_as(&task.session(), "t", action).await?;
+        }
+    }
+    Ok(())
 }
 
 /// A task whose clusters crash, one after the other.

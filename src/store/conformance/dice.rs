@@ -133,6 +133,8 @@ impl Dice {
         let states = [Paused, Quarantined, Finished, Failed, Cancelled, Waiting];
         let prefix = self.maybe(|dice| dice.pick(["", "p", "p~", "p~00000000/", "_", "%", "\\"]));
         Ok(Filter {
+            reported: false,
+            parked: None,
             kinds: if prefix.is_none() { vec![self.kind()?] } else { Vec::new() },
             prefix: prefix.map(|prefix| format!("{}/{prefix}", self.seed)).unwrap_or_default(),
             states: (0..self.below(3)).map(|_| self.pick(states)).collect(),

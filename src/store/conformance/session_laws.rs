@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::laws::{Checked, RUN, checkpoint, expect, keep};
 use super::ledger_laws::{Case, HOUR};
-use crate::store::{Change, Checkpoint, End, Filter, Ledger, Poll, Store};
+use crate::store::{Action, Change, Checkpoint, End, Filter, Ledger, Poll, Report, Store};
 
 pub(super) async fn check(store: &dyn Store, ledger: &dyn Ledger) -> Checked {
     let case = Case::new(store, ledger, "sessions")?;
@@ -51,7 +51,50 @@ pub(super) async fn check(store: &dyn Store, ledger: &dyn Ledger) -> Checked {
     let counts = ledger.list_active(&sessions, &last).await?.counts;
     expect("an ended run is not active", counts, vec![("lone".into(), kind.clone(), 1)])?;
 
+    reports_last_until_the_next_claim(&case).await?;
+
     let evict = vec!["lone".into(), "other".into()];
     ledger.assign("a", &Poll { evict, ..Poll::default() }).await?;
     expect("an evicted session is not listed", own().await?, None)
+}
+
+async fn reports_last_until_the_next_claim(case: &Case<'_>) -> Checked {
+    let (bench, ledger, name) = (&case.bench, case.ledger, case.bench.name("3")?);
+    let Some(held) = bench.claim("lone", "3", None).await? else { return Ok(()) };
+    let failing = Report { reason: "failing".into(), ..Report::default() };
+    let parked = Report { parked: Some("too large".into()), ..failing.clone() };
+    let report = |session: &'static str, report: Option<&Report>| {
+        let reports = [(name.clone(), RUN, report.cloned())];
+        async move { ledger.report(session, &reports).await }
+    };
+    let shown = async || -> Checked<_> {
+        Ok(ledger.describe(&name).await?.and_then(|it| Some(*it.report?)))
+    };
+    report("lone", Some(&failing)).await?;
+    if shown().await?.is_none() {
+        return Ok(());
+    }
+    report("other", None).await?;
+    expect("another session changes no report", shown().await?, Some(failing))?;
+    report("lone", None).await?;
+    expect("a report can be withdrawn", shown().await?, None)?;
+    expect("a held run is not parked", report("lone", Some(&parked)).await?, vec![name.clone()])?;
+
+    bench.write("lone", "3", Change::Keep { held, checkpoint: None, release: true }).await?;
+    bench.write("lone", "3", Change::Pause).await?;
+    report("lone", Some(&parked)).await?;
+    ledger.assign("lone", &Poll { again: true, ..Poll::default() }).await?;
+    for (parked, runs) in [(None, 1), (Some(true), 1), (Some(false), 0)] {
+        let filter = Filter { reported: true, parked, limit: 9, ..Filter::default() };
+        let active = ledger.list_active(&["lone".to_owned()], &filter).await?;
+        let counted = active.reported.iter().map(|(_, runs)| runs).sum();
+        expect(
+            "a parked run is listed without a keeper",
+            (active.runs.len(), counted),
+            (runs, runs),
+        )?;
+    }
+    case.apply("3", Action::Resume).await?;
+    bench.claim("other", "3", None).await?;
+    expect("a claim ends a report", shown().await?, None)
 }

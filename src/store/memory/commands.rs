@@ -78,10 +78,10 @@ impl Tables {
             (_, Some((end, _))) => return Answer::Ended(end.clone(), None),
             (Action::Retry | Action::CancelWithoutUndo { .. } | Action::Forward { .. }, None) => {}
             (Action::Sleep(sleep), None) => return self.sleep(me, name, sleep),
-            (Action::Waiting { held, is_waiting }, None) => {
+            (Action::Waiting { held, .. } | Action::AwaitTurn(held), None) => {
                 let confirmed = row.confirm(me, *held, &mut self.epochs);
                 if confirmed.is_ok() {
-                    row.crashes.is_waiting = *is_waiting;
+                    row.crashes.note_wait(action, self.now_ms);
                 }
                 return confirmed.map_or_else(|refusal| refusal, Answer::Holds);
             }

@@ -1,7 +1,9 @@
 //! Counts the crashes of whole clusters against a run, and begins and ends its quarantine.
 
+use std::time::Duration;
+
 use super::row::Row;
-use crate::store::MAX_DEATHS;
+use crate::store::{Action, MAX_DEATHS, Suspect};
 
 /// The most revisions for which a quarantine holds.
 const MAX_REVISIONS: usize = 8;
@@ -16,10 +18,21 @@ pub(super) struct Crashes {
     /// A command has paused the run too, so the end of its quarantine does not end its pause.
     stays_paused: bool,
     /// The holder has reported that the task only waits.
-    pub(super) is_waiting: bool,
+    is_waiting: bool,
+    /// That wait is for its turn among the suspects.
+    awaits_turn: bool,
+    /// The time of the last claim, or of the last report about a wait.
+    awake_ms: u64,
+    /// See [`Suspect::lived`].
+    lived_ms: Option<u64>,
 }
 
 impl Crashes {
+    pub(super) const fn note_wait(&mut self, report: &Action, now_ms: u64) {
+        self.is_waiting = !matches!(report, Action::Waiting { is_waiting: false, .. });
+        (self.awaits_turn, self.awake_ms) = (matches!(report, Action::AwaitTurn(_)), now_ms);
+    }
+
     fn add(&mut self, revision: String) {
         self.revisions.retain(|known| *known != revision);
         self.revisions.push(revision);
@@ -49,7 +62,8 @@ impl Row {
         if is_fresh && self.quarantine.is_some() && is_unnamed {
             self.crashes.add(revision.to_owned());
         }
-        if is_fresh && self.owner.is_some() && !self.paused && !self.lease_is_void {
+        let was_stopped = self.paused || self.lease_is_void || self.crashes.awaits_turn;
+        if is_fresh && self.owner.is_some() && !was_stopped {
             self.deaths = if self.crashes.is_waiting { 0 } else { self.deaths + 1 };
         }
         if is_fresh && self.deaths >= MAX_DEATHS {
@@ -73,7 +87,24 @@ impl Row {
         }
     }
 
-    pub(super) const fn is_suspect(&self) -> bool {
-        self.deaths > 1
+    /// A claim is granted.
+    pub(super) fn begin_life(&mut self, revision: &str, now_ms: u64) {
+        let crashes = &mut self.crashes;
+        revision.clone_into(&mut crashes.revision);
+        (crashes.is_waiting, crashes.awaits_turn, crashes.awake_ms) = (false, false, now_ms);
+        crashes.lived_ms.take_if(|_| self.deaths <= 1);
+    }
+
+    /// The run's keeper is evicted.
+    pub(super) fn end_life(&mut self, last_beat_ms: u64) {
+        let Crashes { is_waiting, awake_ms, lived_ms, .. } = self.crashes;
+        if self.held && self.deaths > 0 && !is_waiting {
+            self.crashes.lived_ms = lived_ms.max(Some(last_beat_ms.saturating_sub(awake_ms)));
+        }
+    }
+
+    pub(super) fn suspect(&self) -> Option<Suspect> {
+        let lived = self.crashes.lived_ms.map(Duration::from_millis);
+        (self.deaths > 1).then_some(Suspect::new(self.deaths, lived))
     }
 }

@@ -23,10 +23,11 @@ impl Tables {
             ended_ms: row.ended_ms(),
             has_children,
             version: row.version,
-            session: row.keeper.clone().or_else(|| Some(row.owner.as_ref()?.0.clone())),
+            session: row.session().cloned(),
             dismissed: row.is_dismissed(),
             paused_for: row.paused_for,
             is_undoing: row.is_undoing(),
+            report: row.current_report().cloned().map(Box::new),
             ..Summary::new(name.clone(), row.run, kind, status, note)
         }
     }

@@ -26,8 +26,8 @@ use self::row::{Epochs, Row};
 use self::sessions::LastBeat;
 use super::{
     Action, ActiveRuns, Answer, Applied, Assigned, Change, Checkpoint, Command, Count, Filter,
-    GENERATION_SHIFT, Ledger, Listing, MAX_PAYLOAD, Poll, Polled, Record, Sample, Session, Stage,
-    Stats, Store, StoreError, StoredSignal, Summary, Watched, Write, Written,
+    GENERATION_SHIFT, Ledger, Listing, MAX_PAYLOAD, Poll, Polled, Record, Report, Sample, Session,
+    Stage, Stats, Store, StoreError, StoredSignal, Summary, Watched, Write, Written,
 };
 use crate::clock::{SharedClock, SystemClock, ms};
 use crate::rules::controls::{ControlChange, Controls};
@@ -165,15 +165,17 @@ impl Store for MemoryStore {
         if writes.iter().zip(&answers).any(is_news) {
             self.wakes.send_replace(());
         }
-        let is_suspect = |(write, answer): &(&Write, &Answer)| {
+        let is_granted = |(write, answer): &(&Write, &Answer)| {
             matches!(
                 (&write.change, answer),
                 (Change::Claim(_), Answer::Holds(_) | Answer::HoldsFrom(..))
-            ) && tables.rows.get(&write.name).is_some_and(Row::is_suspect)
+            )
         };
-        let suspects = writes.iter().zip(&answers).filter(is_suspect);
-        let suspects = suspects.map(|(write, _)| write.name.clone()).collect();
-        Ok(Written { answers, suspects })
+        let granted = writes.iter().zip(&answers).filter(is_granted).map(|(write, _)| &write.name);
+        let (suspects, evidence) = granted
+            .filter_map(|name| Some((name.clone(), tables.rows.get(name)?.suspect()?)))
+            .unzip();
+        Ok(Written { answers, suspects, evidence })
     }
 
     async fn poll(&self, session: &str, poll: &Poll) -> Result<Polled, StoreError> {
@@ -276,6 +278,14 @@ impl Ledger for MemoryStore {
 
     async fn sessions(&self) -> Result<Vec<Session>, StoreError> {
         Ok(self.begin().sessions())
+    }
+
+    async fn report(
+        &self,
+        session: &str,
+        reports: &[(Name, Uuid, Option<Report>)],
+    ) -> Result<Vec<Name>, StoreError> {
+        Ok(self.begin().report(session, reports))
     }
 
     async fn list_active(

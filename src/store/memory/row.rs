@@ -13,8 +13,8 @@ use crate::rules::inbox::Inbox;
 use crate::rules::lease::Epoch;
 use crate::rules::undo::UndoStage;
 use crate::store::{
-    Action, Answer, Checkpoint, Claim, CommandLog, End, Enqueue, GENERATION_SHIFT, Held, Summary,
-    Waits, Work,
+    Action, Answer, Checkpoint, Claim, CommandLog, End, Enqueue, GENERATION_SHIFT, Held, Report,
+    Summary, Waits, Work,
 };
 
 #[derive(Clone, Debug, Default)]
@@ -56,6 +56,8 @@ pub(super) struct Row {
     pub(super) quarantine: Option<String>,
     pub(super) deaths: u32,
     pub(super) crashes: Crashes,
+    /// With the epoch of the last claim before it.
+    pub(super) report: Option<(Epoch, Report)>,
     pub(super) sleep: Option<Alarm>,
     /// The signals that end the sleep.
     pub(super) awaited: Vec<Name>,
@@ -146,6 +148,7 @@ impl Row {
             quarantine: None,
             deaths: 0,
             crashes: Crashes::default(),
+            report: None,
             sleep: None,
             awaited: Vec::new(),
             inbox: Inbox::default(),
@@ -270,6 +273,7 @@ impl Row {
         (me, revision): (&str, &str),
         claim: &Claim,
         epochs: &mut Epochs,
+        now_ms: u64,
     ) -> Answer {
         let last = self.sure_owner(epochs).cloned();
         let repeated = last
@@ -288,7 +292,7 @@ impl Row {
             self.deaths = 0;
             return Answer::Paused;
         }
-        (self.crashes.revision, self.crashes.is_waiting) = (revision.to_owned(), false);
+        self.begin_life(revision, now_ms);
         let epoch = repeated.map_or_else(|| epochs.mint(), |(_, held)| held.epoch);
         let stored = self.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.seq);
         let takes_offer = claim.offer.as_ref().is_some_and(|offer| {

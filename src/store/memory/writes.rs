@@ -51,7 +51,7 @@ impl Tables {
                 row.may_claim(me, claim, epochs)?;
                 Ok(match row.due_cancel() {
                     Some(retention) => self.cancel(name, retention, Some(me)),
-                    None => row.claim((me, revision), claim, epochs),
+                    None => row.claim((me, revision), claim, epochs, self.now_ms),
                 })
             }
             Change::Keep { held, checkpoint, release } => {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use tokio::time::sleep;
 
+use super::suspicion::Suspicion;
 use super::waits::Waits;
 use super::{Past, TaskLoop};
 use crate::checkpoint::envelope;
@@ -46,9 +47,9 @@ impl TaskLoop {
             };
             over = has_stopped.then_some(suspect);
         }
-        let is_suspect = loop {
+        let suspect = loop {
             let has = self.line.kept().map(|(header, _)| header);
-            let (answer, is_suspect) = tokio::select! {
+            let (answer, suspect) = tokio::select! {
                 biased;
                 () = must_go(&mut self.wires, &self.spec.name, len) => return Err(Unclaimed::Stop),
                 answer = hold.claim(has, over.take(), revives) => answer,
@@ -57,11 +58,11 @@ impl TaskLoop {
             match answer {
                 Answer::Holds(_) => {
                     self.line.adopt(self.line.checkpoint());
-                    break is_suspect;
+                    break suspect;
                 }
                 Answer::HoldsFrom(_, stored) => {
                     self.adopt(stored)?;
-                    break is_suspect;
+                    break suspect;
                 }
                 Answer::HeldBy(by) => {
                     self.forget_attempts();
@@ -79,6 +80,11 @@ impl TaskLoop {
                     match hold.client().describe(&self.spec.name).await {
                         Ok(Some(Summary { status: Status::Quarantined, note, .. })) => {
                             return Err(Unclaimed::Stuck(Stuck::Quarantined(note)));
+                        }
+                        // As a paused task, it would no longer call for an operator.
+                        Ok(Some(row)) if row.status == Status::Paused && row.parked().is_some() => {
+                            let cause = row.parked().unwrap_or_default().to_owned();
+                            return Err(Unclaimed::Stuck(Stuck::Unkeepable(cause)));
                         }
                         Ok(Some(Summary { status: Status::Paused, version: 0, .. })) => {
                             self.want(Want::Pause).await;
@@ -124,9 +130,17 @@ impl TaskLoop {
                 () = changed(&mut sights) => {}
             }
         };
-        if is_suspect && hold.client().has_ledger() {
+        if let Some(suspect) = suspect.filter(|_| hold.client().has_ledger()) {
+            let (shared, len) = (Arc::clone(self.cx.shared()), self.line.kept_len());
+            let turn =
+                Box::pin(Suspicion::begin(shared, Arc::clone(&hold), self.line.seq(), suspect));
+            let suspicion = tokio::select! {
+                biased;
+                () = must_go(&mut self.wires, &self.spec.name, len) => return Err(Unclaimed::Stop),
+                suspicion = turn => suspicion,
+            };
             let new = || Waits::new(Arc::clone(self.cx.shared()), self.wires.events.clone());
-            self.waits.get_or_insert_with(new).report_to(Arc::clone(&hold), self.line.seq());
+            self.waits.get_or_insert_with(new).report_to(suspicion);
         }
         if hold.client().has_ledger() {
             let limits = &mut self.manners.limits;

@@ -11,9 +11,9 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::idle::Woken;
+use super::suspicion::Suspicion;
 use crate::rules::io::Event;
 use crate::task::cx::Shared;
-use crate::task::hold::Hold;
 
 /// Shorter waits are not reported: each report is a new version of the task's claim.
 pub(super) const LONG_WAIT: Duration = Duration::from_secs(1);
@@ -32,8 +32,8 @@ pub(super) struct Waits {
     threshold: Duration,
     /// A wait was reported, and its end was not.
     is_resting: bool,
-    /// Set if the store counts crashes against the task, until a checkpoint after this step.
-    store: Option<(Arc<Hold>, u64)>,
+    /// Set if the store counts crashes against the task.
+    store: Option<Suspicion>,
 }
 
 impl Waits {
@@ -41,9 +41,9 @@ impl Waits {
         Box::new(Self { shared, events, threshold: FIRST_WAIT, is_resting: false, store: None })
     }
 
-    /// Reports the waits to the store too, until it has the checkpoint of a step after `seq`.
-    pub(super) fn report_to(&mut self, hold: Arc<Hold>, seq: u64) {
-        self.store = Some((hold, seq));
+    /// Reports the waits to the store too, until the task is cleared there.
+    pub(super) fn report_to(&mut self, store: Suspicion) {
+        self.store = Some(store);
     }
 
     pub(super) const fn is_resting(&self) -> bool {
@@ -53,17 +53,19 @@ impl Waits {
     /// Reports that the task waits.
     pub(super) async fn begin(&mut self) {
         (self.is_resting, self.threshold) = (true, LONG_WAIT);
-        self.store.take_if(|(_, seq)| has_stored_past(&self.shared, *seq));
-        self.store.iter().for_each(|(hold, _)| drop(hold.report_wait(true)));
+        self.store.take_if(|it| it.is_cleared());
+        self.store.iter_mut().for_each(Suspicion::report_wait);
         self.report(true).await;
     }
 
     /// Reports that the task wakes, and returns once a replica and the store know.
     pub(super) async fn end(&mut self) {
+        if let Some(store) = self.store.as_mut().filter(|it| !it.is_cleared()) {
+            store.take_turn(Duration::ZERO).await;
+        }
         let mut orders = self.shared.orders.clone();
         let before = orders.borrow().wakes;
-        let stored =
-            OptionFuture::from(self.store.as_ref().map(|(hold, _)| hold.report_wait(false)));
+        let stored = OptionFuture::from(self.store.as_ref().map(Suspicion::report_work));
         self.report(false).await;
         let known = async {
             stored.await;
@@ -76,8 +78,7 @@ impl Waits {
     /// Whether the task still has a crash against it, as of the last wake.
     pub(super) fn is_needed(&self) -> bool {
         let is_blamed = self.shared.orders.borrow().is_blamed;
-        is_blamed
-            || self.store.as_ref().is_some_and(|(_, seq)| !has_stored_past(&self.shared, *seq))
+        is_blamed || self.store.as_ref().is_some_and(|it| !it.is_cleared())
     }
 
     async fn report(&self, resting: bool) {
@@ -111,10 +112,6 @@ impl Waits {
     fn only_waits(&self) -> bool {
         self.shared.account.lock().waits() && self.shared.tracker.is_empty()
     }
-}
-
-fn has_stored_past(shared: &Shared, seq: u64) -> bool {
-    shared.orders.borrow().acknowledged.is_some_and(|position| position.seq > seq)
 }
 
 /// Runs a step, and reports its waits if the task has a crash against it.

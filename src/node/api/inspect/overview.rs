@@ -45,7 +45,7 @@ impl Node {
         let present: BTreeSet<&SessionId> = present.map(|(session, _)| session).collect();
         let (mut owned, mut ownerless) = (BTreeMap::<TaskState, usize>::new(), unlinked.ownerless);
         // The store has these as paused too.
-        let mut parked = 0;
+        let mut parked = unlinked.parked_as_paused;
         self.registry().scan(|entry| {
             *held.entry(entry.session.nonce).or_default() += usize::from(entry.is_active());
             if !backlog_unknown && self.backend().lists(entry) {
@@ -74,14 +74,17 @@ impl Node {
                 *tasks.entry(task_state(state)).or_default() += runs;
             }
         }
-        let running: usize = unlinked.nodes.iter().map(|info| info.tasks).sum();
-        if running + unlinked.ownerless > 0 {
-            *owned.entry(TaskState::Running).or_default() += running;
-            *tasks.entry(TaskState::Running).or_default() += running + unlinked.ownerless;
+        for count in unlinked.tasks.iter().filter(|it| it.tasks > 0) {
+            *owned.entry(count.state).or_default() += count.tasks as usize;
+            *tasks.entry(count.state).or_default() += count.tasks as usize;
+        }
+        if unlinked.ownerless > 0 {
+            owned.entry(TaskState::Running).or_default();
+            *tasks.entry(TaskState::Running).or_default() += unlinked.ownerless;
         }
         let (mut infos, mut answered) = (Vec::new(), BTreeSet::new());
         let (mut troubles, mut needs_you) = (Vec::new(), 0usize);
-        let (mut own, mut throttles) = (unlinked.running, Vec::new());
+        let (mut own, mut throttles) = (unlinked.tasks, Vec::new());
         for ((session, mut info), answer) in nodes.into_iter().zip(answers) {
             info.tasks = held.get(&session.nonce).copied().unwrap_or(0);
             match answer {
@@ -114,7 +117,11 @@ impl Node {
         let reported = troubles.len();
         troubles.extend(of_cluster.chain(unspoken));
         needs_you = needs_you.saturating_add(troubles.len() - reported);
-        for (key, trouble) in self.inactive_troubles(&in_backlog).await? {
+        let (in_rows, inactive) = tokio::try_join!(
+            self.troubles_in_rows(unlinked.troubled, &in_backlog),
+            self.inactive_troubles(&in_backlog)
+        )?;
+        for (key, trouble) in in_rows.into_iter().chain(inactive) {
             needs_you = needs_you.saturating_add(trouble.alike).saturating_add(1);
             troubles.push((key, trouble));
         }

@@ -45,7 +45,10 @@ impl Row {
         let run = RunId { number: 0, uuid: summary.run };
         Self {
             name: summary.name.clone(),
-            state: summary.status.state().map_or(TaskState::Running, task_state),
+            state: match summary.parked() {
+                Some(_) => TaskState::Parked,
+                None => summary.status.state().map_or(TaskState::Running, task_state),
+            },
             run,
             kind: Some(summary.kind.clone()),
             time_ms: time_of(run, summary.ended_ms),

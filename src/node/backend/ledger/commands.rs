@@ -177,6 +177,11 @@ impl LedgerBackend {
             changed += applied.changed;
             let registry = self.0.node.registry();
             applied.still_paused.retain(|name| !registry.get(name).is_some_and(|it| is_held(&it)));
+            let rows =
+                try_join_all(applied.still_paused.iter().map(|name| self.0.client.describe(name)))
+                    .await?;
+            let paused = rows.into_iter().flatten().filter(|row| row.parked().is_none());
+            applied.still_paused = paused.map(|row| row.name).collect();
             let is_done = applied.locked == 0 && applied.still_paused.is_empty();
             if is_done || pass != Pass::BacklogAgain || Instant::now() >= until {
                 return Ok(Applied { changed, ..applied });

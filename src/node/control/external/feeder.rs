@@ -1,17 +1,19 @@
 //! Brings the store's work into the cluster: tasks that wait, and tasks whose nodes are all gone.
 
 mod placing;
+mod sharing;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 use uuid::Uuid;
 
 use self::placing::{Origin, Placing};
+use self::sharing::{ROUND, Sharing};
 use crate::clock::SharedClock;
 use crate::node::control::Control;
 use crate::node::shared::board::Board;
@@ -85,10 +87,15 @@ struct Beats {
 impl Feeder {
     /// Polls until the node ends.
     pub(crate) async fn run(self) {
-        self.feed().await;
+        let (found, shared) = watch::channel(BTreeSet::new());
+        tokio::select! {
+            biased;
+            _ = self.feed(Sharing::new(shared)) => {}
+            () = self.find_shared_kinds(found) => {}
+        }
     }
 
-    async fn feed(&self) -> Option<()> {
+    async fn feed(&self, mut sharing: Sharing) -> Option<()> {
         let (mut placing, mut beats) = (Placing::default(), Beats::default());
         let (mut wakes, mut views) = (self.client.wakes(), self.board.views());
         let (mut poll, mut next_beat, mut next_work) = (Poll::default(), Instant::now(), None);
@@ -107,6 +114,7 @@ impl Feeder {
             }
             let is_regular = Instant::now() >= next_beat;
             let (lacks_kinds, mut claims) = self.ask_for_work(&placing, &mut poll).await?;
+            sharing.limit(&mut poll, |kind| self.client.short_ends(kind));
             poll.beat = is_regular || (self.beats_quickly(&beats) && Instant::now() >= next_quick);
             let is_due = (poll.room > 0 && has_more) || (has_news && Instant::now() >= next_news);
             if poll.beat || (is_due && self.client.trouble().is_none()) {
@@ -146,10 +154,16 @@ impl Feeder {
                         }
                         let of = |kind| polled.runs.iter().filter(|run| run.2.kind == kind).count();
                         has_news = woken.len() >= MAX_WOKEN;
-                        has_more = lacks_kinds
-                            || polled.runs.len() >= poll.room
-                            || poll.kinds.iter().any(|(kind, room)| of(kind.clone()) >= *room);
-                        next_work = polled.next.map(|next| Instant::now() + next.min(BEAT));
+                        sharing.record(&polled);
+                        let filled =
+                            poll.kinds.iter().filter(|(kind, room)| of(kind.clone()) >= *room);
+                        let (limited, full): (Vec<_>, Vec<_>) =
+                            filled.partition(|(kind, _)| sharing.has_limited(kind));
+                        has_more =
+                            lacks_kinds || polled.runs.len() >= poll.room || !full.is_empty();
+                        let next =
+                            polled.next.into_iter().chain(limited.first().map(|_| ROUND)).min();
+                        next_work = next.map(|next| Instant::now() + next.min(BEAT));
                         let is_review = poll.again && beats.until_review == 0;
                         (poll.again, poll.evict) = (false, Vec::new());
                         // The lost answer to a poll may have named any task. That poll can reach the
@@ -214,7 +228,12 @@ impl Feeder {
                 () = self.client.heartbeats.task_starts.notified(), if !beats.has_tasks => {
                     beats.has_tasks = true;
                 }
-                () = changed(&mut wakes) => (has_more, has_news) = (true, self.client.has_ledger()),
+                () = changed(&mut wakes) => {
+                    if !has_more && next_work.is_none_or(|at| at > Instant::now() + ROUND) {
+                        self.give_way(&sharing).await?;
+                    }
+                    (has_more, has_news) = (true, self.client.has_ledger());
+                }
                 () = sleep_until(next_news), if has_news && next_news > Instant::now() => {}
                 () = sleep_until(next_work.unwrap_or(next_beat)), if next_work.is_some() => {
                     (has_more, has_news, next_work) = (true, self.client.has_ledger(), None);

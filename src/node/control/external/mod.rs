@@ -5,6 +5,7 @@ mod feeder;
 mod import;
 mod paused;
 mod poll_claims;
+mod reports;
 mod stale_claims;
 
 use std::collections::BTreeSet;
@@ -51,6 +52,7 @@ pub(crate) struct Stored {
     feeder: AbortOnDropHandle<()>,
     import: import::Progress,
     _importer: Option<AbortOnDropHandle<Option<()>>>,
+    _reporter: Option<AbortOnDropHandle<Option<()>>>,
     _writer: AbortOnDropHandle<()>,
     _reader: AbortOnDropHandle<()>,
     /// The lock of `NodeBuilder::single_process`.
@@ -79,9 +81,11 @@ impl Stored {
             predecessors: ended.unwrap_or_default().into(),
         };
         let importer = client.has_ledger().then(|| tokio::spawn(feeder.clone().import_all()));
+        let reporter = client.has_ledger().then(|| tokio::spawn(feeder.clone().report_all()));
         Self {
             import: import::Progress::default(),
             _importer: importer.map(AbortOnDropHandle::new),
+            _reporter: reporter.map(AbortOnDropHandle::new),
             client,
             freed,
             ends_drain: false,

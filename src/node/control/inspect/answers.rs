@@ -211,7 +211,7 @@ impl Control {
     }
 
     /// This node's tasks that need a person, or whose last attempt failed, in the order of their names.
-    fn troubled(&self) -> Vec<TaskInfo> {
+    pub(in crate::node::control) fn troubled(&self) -> Vec<TaskInfo> {
         let (now, mut names) = (self.clock.boot(), Vec::new());
         self.runner.each_account(|name, account| {
             let is_held_up =

@@ -17,7 +17,7 @@ use crate::rules::ids::{Kind, NodeId, RunId};
 use crate::rules::mode::Mode;
 use crate::rules::record::NodeState;
 use crate::store::client::node_of;
-use crate::store::{State, Status, Summary};
+use crate::store::{Report, State, Status, Summary};
 
 impl Control {
     pub(crate) fn describe_summaries(
@@ -26,7 +26,8 @@ impl Control {
         unlinked: &[Unlinked],
     ) -> Vec<TaskInfo> {
         let mut admissions = BTreeMap::new();
-        let describe = |summary: Summary| {
+        let describe = |mut summary: Summary| {
+            let report = summary.report.take();
             let kind = &summary.kind;
             let admission =
                 admissions.entry(kind.clone()).or_insert_with(|| self.admission(kind, unlinked));
@@ -34,8 +35,13 @@ impl Control {
             let keeper = keeper.filter(|_| summary.status.state().is_none());
             let is_cancelled = summary.status == Status::Cancelling;
             let info = self.describe_summary(summary, admission);
-            match keeper {
+            let info = match keeper {
                 Some(keeper) => on_unlinked_node(info, keeper, is_cancelled),
+                None => info,
+            };
+            // The lack of a node comes first.
+            match report.filter(|_| !info.why.needs_you) {
+                Some(report) => as_reported(info, *report),
                 None => info,
             }
         };
@@ -285,4 +291,10 @@ fn on_unlinked_node(info: TaskInfo, keeper: &Unlinked, is_cancelled: bool) -> Ta
     // Tools add the node to the sentence of a run that has a number.
     let run = RunId { number: 0, ..info.run };
     TaskInfo { state, why, run, unanswered: Some(Unanswered::NoLink), ..info }
+}
+
+fn as_reported(info: TaskInfo, report: Report) -> TaskInfo {
+    let Report { parked, reason, needs_you, text, advice, command } = report;
+    let state = if parked.is_some() { TaskState::Parked } else { info.state };
+    TaskInfo { state, why: Why { reason, text, advice, command, needs_you }, ..info }
 }

@@ -14,7 +14,7 @@ async fn crash(shop: &Shop, mut node: Node, times: u32) -> Node {
     node
 }
 
-async fn with_quarantined_task(shop: &Shop) -> Node {
+pub(super) async fn with_quarantined_task(shop: &Shop) -> Node {
     let a = shop.node("a", None).await;
     a.run::<Planned>("t", Plan { work_s: 3600, ..Plan::default() }).await.unwrap();
     let a = crash(shop, a, MAX_DEATHS).await;

@@ -42,7 +42,7 @@ impl Task for Listen {
 }
 
 impl Shop {
-    async fn worker(&self, id: &str) -> Node {
+    pub(super) async fn worker(&self, id: &str) -> Node {
         let task = Planned { steps: self.steps.clone(), is_fixed: self.is_fixed };
         let node = builder(id, Seeds::None, Arc::new(AtomicBool::new(true)));
         let node = node.max_running(self.max_running).store(self.store.clone());
@@ -52,7 +52,7 @@ impl Shop {
     }
 
     /// A node that runs no kind.
-    async fn web(&self) -> Node {
+    pub(super) async fn web(&self) -> Node {
         let node = simulated(Node::builder(cluster_name())).node_id("web").timing(timing());
         ready(node.revision("r1").store(self.store.clone())).await
     }
@@ -163,7 +163,7 @@ async fn why_and_the_first_screen_show_the_other_nodes_and_their_tasks() {
     assert_eq!(screen.summary, "2 tasks: 1 running, 1 waiting; nothing needs you");
     assert_eq!(
         screen.view,
-        "as web sees it; it has no link to worker, whose problems it cannot see"
+        "as web sees it; it has no link to worker, and sees only what is in the store"
     );
     let nodes = screen.nodes.iter().map(|it| (it.node.as_str(), it.tasks, it.unanswered));
     assert_eq!(Vec::from_iter(nodes), [("web", 0, None), ("worker", 1, Some(Unanswered::NoLink))]);

@@ -1,0 +1,99 @@
+//! A task against which the store counts crashes: it works only during its turn, and tells the store
+//! when it does not (Rule 30).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::sleep;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::store::Suspect;
+use crate::task::activity::Held;
+use crate::task::cx::Shared;
+use crate::task::hold::Hold;
+use crate::task::orders::Orders;
+
+/// The time in which the other suspects of a batch report that they wait. The first may crash at once.
+const GATHERING: Duration = Duration::from_millis(250);
+
+/// See the module.
+pub(super) struct Suspicion {
+    shared: Arc<Shared>,
+    hold: Arc<Hold>,
+    /// A checkpoint after this step clears the task.
+    seq: u64,
+    /// None if the task takes no turns.
+    suspect: Option<Suspect>,
+    /// Holds the turn, and finishes when the task is cleared.
+    turn: Option<AbortOnDropHandle<()>>,
+}
+
+impl Suspicion {
+    /// Completes when the task may begin. Cancel-safe.
+    pub(super) async fn begin(
+        shared: Arc<Shared>,
+        hold: Arc<Hold>,
+        seq: u64,
+        suspect: Suspect,
+    ) -> Self {
+        // A cluster that knows the run tries its suspects itself (Rule 28).
+        let suspect = Some(suspect).filter(|it| it.crashes > 0 && hold.arrival.fresh);
+        let mut this = Self { shared, hold, seq, suspect, turn: None };
+        if suspect.is_some() {
+            this.take_turn(GATHERING).await;
+            this.report_work().await;
+        }
+        this
+    }
+
+    pub(super) fn is_cleared(&self) -> bool {
+        has_stored_past(&self.shared.orders.borrow(), self.seq)
+            || self.turn.as_ref().is_some_and(AbortOnDropHandle::is_finished)
+    }
+
+    /// Gives up the turn. Writes keep their order, so the store knows before the next suspect works.
+    pub(super) fn report_wait(&mut self) {
+        drop(self.hold.report_wait(true));
+        self.turn = None;
+    }
+
+    /// The future completes when the store knows.
+    pub(super) fn report_work(&self) -> impl Future<Output = ()> + use<> {
+        self.hold.report_wait(false)
+    }
+
+    /// Waits for at least `delay`, and then for a turn, unless the task is told to stop.
+    pub(super) async fn take_turn(&mut self, delay: Duration) {
+        let Some(suspect) = self.suspect else { return };
+        let (hold, mut orders, seq) =
+            (Arc::clone(&self.hold), self.shared.orders.clone(), self.seq);
+        hold.report_wait_for_turn();
+        self.show_wait(true);
+        sleep(delay).await;
+        let turn = tokio::select! {
+            biased;
+            turn = hold.client().suspects.turn(suspect) => Some(turn),
+            _ = orders.wait_for(|orders| orders.halt.is_some()) => None,
+        };
+        self.show_wait(false);
+        self.turn = Some(AbortOnDropHandle::new(tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                _ = orders.wait_for(|orders| has_stored_past(orders, seq)) => {}
+                // The task works on, but the next crash resets its count, as during a wait.
+                () = hold.client().suspects.end_of_turn(suspect) => drop(hold.report_wait(true)),
+            }
+            drop(turn);
+        })));
+    }
+
+    fn show_wait(&self, waits: bool) {
+        let (mut account, now) = (self.shared.account.lock(), self.shared.clock.boot());
+        account.held = waits.then_some(Held::Suspects(now));
+        if waits { account.queue(now) } else { account.dequeue(now) }
+    }
+}
+
+fn has_stored_past(orders: &Orders, seq: u64) -> bool {
+    orders.acknowledged.is_some_and(|position| position.seq > seq)
+}
