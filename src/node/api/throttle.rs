@@ -17,6 +17,7 @@ use crate::node::shared::board::Board;
 use crate::node::shared::throttled::{Group, MAX_HOLD_BACK};
 use crate::node::{Node, NodeClosed, WeakNode};
 use crate::rules::ids::Name;
+use crate::rules::limits;
 use crate::rules::rates::{Permits, Rate, TOLERANCE};
 use crate::task::rate_waits::RateWaits;
 use crate::task::yielding::PATIENCE;
@@ -164,6 +165,23 @@ impl Cx {
             biased;
             result = turn => result,
             () = async { sleep(PATIENCE).await; self.shared().yields().await } => Err(Error::moved()),
+        }
+    }
+
+    /// Waits for a turn under the rate that an operator has set for a key. Undos are counted apart
+    /// from the key's calls, and its pause does not hold them. Cancel-safe.
+    pub(crate) async fn throttle_undo(&self, key: &Name) {
+        let lane = limits::clipped(format!("handover.undo/{}", key.as_str()), Name::MAX_LEN);
+        let Ok(lane) = Name::new(lane) else { return };
+        let mut controls = self.shared().controls.clone();
+        loop {
+            let Some(rate) = controls.borrow_and_update().rates.get(key).copied() else { return };
+            let Ok(turn) = self.node().map(|node| join(&node, &lane, rate, false)) else { return };
+            tokio::select! {
+                biased;
+                _ = turn => return,
+                () = changed(&mut controls) => {}
+            }
         }
     }
 

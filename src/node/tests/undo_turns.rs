@@ -73,7 +73,7 @@ impl Shop {
         Self { order, store, node }
     }
 
-    async fn start(node: crate::NodeBuilder, store: Option<MemoryStore>) -> Node {
+    async fn start(node: NodeBuilder, store: Option<MemoryStore>) -> Node {
         ready(match store {
             Some(store) => node.store(store),
             None => node.queue(),
