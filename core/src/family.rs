@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::ids::{InvalidName, Name, RunId};
-use super::limits;
+use super::{aside, limits};
 
 /// Whether a child is cancelled with its parent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,6 +22,14 @@ pub struct Parent {
     pub name: Name,
     /// See [`tag`].
     pub run: u32,
+}
+
+impl Parent {
+    /// A run as the names of its children have it.
+    pub fn of(name: &Name, run: u32) -> Self {
+        let set_aside = aside::as_parent(name).filter(|it| it.run == run);
+        set_aside.unwrap_or_else(|| Self { name: name.clone(), run })
+    }
 }
 
 /// The children whose failures a task has handled, and which a retry of that task leaves alone.
@@ -53,6 +61,7 @@ pub fn child(
     bond: Bond,
     key: &str,
 ) -> Result<Option<Name>, InvalidName> {
+    let parent = &Parent::of(parent, tag(run)).name;
     let mark = if bond == Bond::Attached { '~' } else { '+' };
     let name = Name::new(format!("{parent}{mark}{:0DIGITS$x}/{key}", tag(run)))?;
     let is_own = parent_of(&name).is_some_and(|(found, _)| found.name == *parent);
@@ -74,6 +83,7 @@ pub fn parent_of(name: &Name) -> Option<(Parent, Bond)> {
 
 /// The key of a child of this run, attached or detached.
 pub fn key_of<'a>(child: &'a Name, parent: &Name, run: RunId) -> Option<&'a str> {
+    let parent = &Parent::of(parent, tag(run)).name;
     parent_of(child).filter(|(found, _)| found.name == *parent && found.run == tag(run))?;
     child.as_str().get(parent.as_str().len() + DIGITS + 2..)
 }

@@ -1,5 +1,5 @@
 -- Version 4 of the schema. Nodes that know only an earlier version keep working. Apply this file in one transaction.
--- Nothing here reads or rewrites a table, so the locks are brief whatever the tables' sizes.
+-- Nothing here scans or rewrites a table, so the locks are brief whatever the tables' sizes.
 
 do $$
 declare
@@ -54,6 +54,9 @@ end $$;
 alter table handover.tasks add awaits_turn boolean, add awake_at timestamptz, add lived_ms bigint, add report jsonb;
 
 alter table handover.meta alter version set default 4;
+
+-- See functions/retentions.sql.
+create table handover.retentions (kind text collate "C" primary key, retention interval not null);
 
 -- See functions/undo_queue.sql. Indexes on handover.tasks would have to read that table.
 create table handover.undo_queue (
@@ -127,9 +130,19 @@ begin
     end if;
 end $$;
 
+create or replace function handover.aside_name(name text, tag text) returns text language sql stable as $$
+    select case when octet_length(name) <= 239 then name else (
+        -- The first 59 characters, also if the database's encoding is SQL_ASCII.
+        select convert_from(substr(bytes, 1, at), 'UTF8') || '...'
+        from convert_to(name, 'UTF8') bytes, generate_series(0, 239) at
+        where get_byte(bytes, at) >> 6 <> 2 order by at offset 59 limit 1
+    ) end || '.failed-' || tag
+$$;
+
 create or replace function handover.cancel_by_name(name text, undoes boolean) returns boolean
 language plpgsql set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
 declare
+    -- For kinds that no node has recorded.
     retention constant interval := '7 days';
     task handover.found_task;
     is_fenced boolean;
@@ -182,6 +195,32 @@ begin
     return true;
 end $$;
 
+create or replace function handover.cancel_descendants(a_name text, a_run uuid, retention interval, most integer, out ended integer, out is_done boolean)
+language plpgsql as $$
+declare
+    -- '0' is the character after '/'.
+    low text collate "C" := handover.first_name(a_name, a_run) || '~' || handover.tag(a_run) || '/';
+    high text collate "C" := handover.first_name(a_name, a_run) || '~' || handover.tag(a_run) || '0';
+    detached constant text := '[+][0-9a-f]{8}/';
+    names text[];
+begin
+    names := array(
+        select name from handover.tasks
+        where name >= low and name < high and substr(name, length(low)) !~ detached
+            and case when undo is null then delete_after is null else command is distinct from 'cancel' end
+        order by name limit most for update skip locked);
+    ended := cardinality(names);
+    if ended > 0 then
+        perform handover.drop_follow_ups(names), handover.finish_cancelled(names, retention, null);
+    end if;
+    -- A new snapshot, which has the children that were created before their parents were locked.
+    perform from handover.tasks
+    where name >= low and name < high and substr(name, length(low)) !~ detached
+            and case when undo is null then delete_after is null else command is distinct from 'cancel' end
+    order by name limit 1;
+    is_done := not found;
+end $$;
+
 create or replace function handover.cancel_runs(names text[], retention interval) returns void language plpgsql as $$
 declare
     parent record;
@@ -190,7 +229,8 @@ begin
     for parent in
         select name, run from handover.tasks t where name = any (names) and (
             select min(name) from handover.tasks
-            where name >= t.name || '~' || handover.tag(t.run) || '/' and name < t.name || '~' || handover.tag(t.run) || '0'
+            where name >= handover.first_name(t.name, t.run) || '~' || handover.tag(t.run) || '/'
+                and name < handover.first_name(t.name, t.run) || '~' || handover.tag(t.run) || '0'
         ) is not null
     loop
         perform handover.cascade(parent.name, parent.run, retention, least(budget, 50));
@@ -657,6 +697,32 @@ begin
         ) c);
 end $$;
 
+create or replace function handover.delete_expired() returns void language plpgsql as $$
+declare
+    names text[] := array(
+        select name from handover.tasks where delete_after <= now() order by delete_after limit 10000 for update skip locked);
+    needed text[];
+    delays interval[];
+begin
+    delete from handover.notices where made_at < now() - interval '10 minutes' and ctid = any (array(
+        select ctid from handover.notices where made_at < now() - interval '10 minutes' limit 10000 for update skip locked));
+    if names = '{}' then
+        return;
+    end if;
+    select array_agg(child), array_agg(greatest(interval '1 minute', least(interval '1 day',
+        (now() - to_timestamp(('x' || left(replace(parent.run::text, '-', ''), 12))::bit(48)::bigint / 1000)) / 4)))
+    into needed, delays
+    from unnest(names) child, handover.parent_of(child) family,
+        lateral (select run, stage from handover.tasks where name = handover.parent_row(family) collate "C" limit 1) parent
+    where handover.tag(parent.run) = family[3] and parent.stage not in ('finished', 'cancelled');
+    for at in 1 .. coalesce(cardinality(needed), 0) loop
+        update handover.tasks set delete_after = now() + delays[at] where name = needed[at];
+    end loop;
+    names := array(select unnest(names) except select unnest(needed));
+    delete from handover.tasks where name = any (names);
+    delete from handover.signals where name = any (names) and (is_consumed or name not in (select name from handover.signalled));
+end $$;
+
 create or replace function handover.drop_outdated_undo(entry tid) returns boolean language plpgsql as $$
 declare
     key text;
@@ -671,16 +737,228 @@ begin
     return true;
 end $$;
 
+create or replace function handover.fence(name text, epoch bigint, session text) returns void
+language plpgsql set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
+declare
+    at tid;
+    task record;
+begin
+    -- A process that freezes inside this transaction must not keep the task from all other nodes.
+    if current_setting('idle_in_transaction_session_timeout')::interval not between '1 ms' and '60 s' then
+        perform set_config('idle_in_transaction_session_timeout', '60s', true);
+    end if;
+    if handover.is_serializable() then
+        at := (handover.find_task(name)).at;
+        select t.run, t.epoch, t.owner, t.stage into task from handover.tasks t where t.ctid = at for key share;
+    else
+        select t.run, t.epoch, t.owner, t.stage into task from handover.tasks t where t.name = fence.name for key share;
+    end if;
+    if task.epoch is distinct from epoch then
+        -- A run that was set aside knows only its first name. '.' is the character after '-'.
+        select t.name, t.run, t.epoch, t.owner, t.stage into task from handover.tasks t
+        where t.name > fence.name || '.failed-' and t.name < fence.name || '.failed.' and t.epoch = fence.epoch for key share;
+        name := coalesce(task.name, name);
+    end if;
+    if (task.epoch = epoch and task.owner = session and task.stage = 'started' and epoch >> 40 = handover.generation()) is not true then
+        raise exception 'handover: this copy of % has lost the task, or the database has failed over', name
+            using errcode = 'HO001';
+    end if;
+    insert into handover.fences (name, run) values (fence.name, task.run);
+end $$;
+
+create or replace function handover.finish(names text[], stages text[], outputs bytea[], errors text[], retentions interval[])
+returns void language plpgsql as $$
+declare
+    has_freed boolean;
+    awaited text[];
+begin
+    with ended as (
+        update handover.tasks t
+        set stage = e.stage, output = e.output, error = e.error, dismissed = false, keeper = null, held = false,
+            state = case when e.stage = 'failed' then t.state
+                when e.stage = 'cancelled' and t.state is not null then handover.remains(t.name, t.state) end,
+            undo = case when e.stage = 'failed' then nullif(t.undo, 'done') end,
+            delete_after = case when e.stage = 'failed' and t.undo <> 'done' then handover.never()
+                when e.stage = 'cancelled' then clock_timestamp() + handover.retention_of(t.kind, e.retention)
+                else clock_timestamp() + e.retention end,
+            wake_at = null, quarantine = null, cancelling = null, command = null, ended_ms = handover.unix_ms(clock_timestamp())
+        from unnest(names, stages, outputs, errors, retentions) e (name, stage, output, error, retention)
+        where t.name = any (names) and t.name = e.name collate "C"
+        returning t.name, t.limit_key, t.waiters
+    ), freed as (
+        insert into handover.freed (limit_key) select distinct limit_key from ended where limit_key is not null returning 1
+    ), followed as (
+        insert into handover.chores (what, name) select 'follow_up', name from handover.follow_ups where name = any (names)
+    )
+    select exists (select from freed), (select array_agg(name) from ended where waiters is not null) into has_freed, awaited;
+    if awaited is not null then
+        perform handover.tell_waiters(awaited);
+    end if;
+    if has_freed then
+        perform handover.notify();
+    end if;
+end $$;
+
+create or replace function handover.finish_cancelled_at(at tid, retention interval, is_fenced boolean) returns void language plpgsql as $$
+declare
+    t record;
+begin
+    select name, run, keeper, limit_key, waiters, paused and wake_at is null as is_kept into t from handover.tasks where ctid = at;
+    update handover.tasks
+    set stage = 'cancelled', output = null, error = null, keeper = null, held = false, state = handover.remains(name, state),
+        delete_after = clock_timestamp() + handover.retention_of(kind, retention),
+        wake_at = null, quarantine = null, cancelling = null, command = null,
+        ended_ms = handover.unix_ms(clock_timestamp()), has_open_fence = is_fenced, undo = null,
+        commands = case when undo is null then commands else handover.with_command(commands, 'cancel without undo') end
+    where ctid = at;
+    insert into handover.notices (keeper, name, run) select t.keeper, t.name, t.run where t.keeper is not null;
+    if t.keeper is null and t.is_kept then
+        insert into handover.notices (keeper, name, run) select session, t.name, t.run from handover.sessions;
+    end if;
+    insert into handover.notices (keeper, name, run) select handover.waiter(unnest(t.waiters)), t.name, t.run;
+    insert into handover.freed (limit_key) select t.limit_key where t.limit_key is not null;
+end $$;
+
+create or replace function handover.first_name(name text, run uuid) returns text language sql immutable as $$
+    select case when right(name, 16) = '.failed-' || handover.tag(run) then left(name, -16) else name end
+$$;
+
+create or replace function handover.forward_signal(
+    next handover.follow_ups, again boolean, a_id bigint, a_signal text, a_value bytea, a_json jsonb, a_trace text,
+    out outcome text, out the_kind text
+) language plpgsql set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
+declare
+    t handover.found_task := handover.find_task(next.name);
+    is_live boolean := coalesce(not t.has_ended and not t.is_cancelling, false);
+    starts boolean := t.run is null or (t.has_ended and again);
+    the_size integer := coalesce(octet_length(a_value), octet_length(a_json::text))
+        + coalesce(octet_length(next.args), octet_length(next.args_json::text));
+    -- The signals of an ended run take no room from the next run.
+    inbox uuid := case when is_live then t.run end;
+begin
+    the_kind := case when is_live then t.kind else next.kind end;
+    next.run := handover.run_after(t.run, next.run);
+    next.nodes := handover.traced_nodes(a_trace);
+    if the_kind <> next.kind then
+        outcome := 'kind';
+        return;
+    elsif handover.is_inbox_full(next.name, inbox, the_size) and not handover.has_reserve(next.name, inbox, a_signal, the_size) then
+        outcome := 'full';
+    end if;
+    -- A serializable transaction learns of a repeat from the insert.
+    if outcome is not null or not handover.is_serializable() then
+        if exists (select from handover.signals where name = next.name and run in (t.run, handover.any_run()) and id = a_id) then
+            outcome := 'repeated';
+        end if;
+        if outcome is not null then
+            return;
+        end if;
+    end if;
+    insert into handover.signals (name, run, id, signal, value, value_json, size, trace, next_kind, next_args, next_json, for_run, has_started)
+    values (next.name, handover.any_run(), a_id, a_signal, a_value, a_json, the_size, a_trace, next.kind, next.args, next.args_json,
+        case when starts then next.run else inbox end, starts)
+    on conflict do nothing;
+    outcome := case when found then 'stored' else 'repeated' end;
+    if found then
+        insert into handover.signalled (name, run) values (next.name, coalesce(t.run, next.run));
+        if starts and t.stage = 'failed' and not t.has_undo then
+            perform handover.set_aside(next.name);
+        end if;
+        perform handover.create_run(next, null, again, false) where starts;
+    end if;
+end $$;
+
+create or replace function handover.has_cancelled_parent(a_name text) returns boolean language plpgsql stable set enable_seqscan = off as $$
+declare
+    family text[] := handover.parent_of(a_name);
+begin
+    if family is null or family[2] <> '~' then
+        return false;
+    end if;
+    return exists (select from handover.tasks where name = handover.parent_row(family) and case when handover.tag(run) = family[3]
+        then stage = 'cancelled' or cancelling is not null
+        else handover.tag(previous_run) = family[3] and previous_stage = 'cancelled' end);
+end $$;
+
+create or replace function handover.has_children(a_name text, a_run uuid) returns boolean language plpgsql stable set enable_seqscan = off as $$
+declare
+    prefix text collate "C" := handover.first_name(a_name, a_run) || '~' || handover.tag(a_run);
+begin
+    return (select min(name) from handover.tasks where name >= prefix || '/' and name < prefix || '0') is not null;
+end $$;
+
 create or replace function handover.has_open_descendants(a_name text, a_run uuid) returns boolean
 language plpgsql stable set enable_seqscan = off as $$
 declare
-    low text collate "C" := a_name || '~' || handover.tag(a_run) || '/';
-    high text collate "C" := a_name || '~' || handover.tag(a_run) || '0';
+    low text collate "C" := handover.first_name(a_name, a_run) || '~' || handover.tag(a_run) || '/';
+    high text collate "C" := handover.first_name(a_name, a_run) || '~' || handover.tag(a_run) || '0';
 begin
     perform from handover.tasks
     where name >= low and name < high and substr(name, length(low)) !~ '[+][0-9a-f]{8}/' and (delete_after is null or undo is not null)
     order by name limit 1;
     return found;
+end $$;
+
+create or replace function handover.insert_run(
+    run_ handover.follow_ups, a_keeper text, replaced uuid, is_follow_up boolean
+) returns boolean language plpgsql set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
+declare
+    family text[] := handover.parent_of(run_.name);
+    the_stage text := case when a_keeper is null then handover.waiting_stage(run_.not_before, run_.limit_key) else 'started' end;
+    parent record;
+    old_at tid;
+    old_stage text;
+    old_owner text;
+    ancestors bigint := 0;
+begin
+    if family is not null then
+        ancestors := cardinality(regexp_split_to_array(substr(run_.name, 2), '[~+][0-9a-f]{8}/')) - 1;
+        -- The lock orders this child before or after a cancellation of its parent.
+        select run, stage, priority, cancelling, previous_run, previous_stage into parent
+        from handover.tasks where name = family[1] for key share;
+        if handover.tag(parent.run) is distinct from family[3] then
+            select run, stage, priority, cancelling, previous_run, previous_stage into parent
+            from handover.tasks where name = handover.parent_row(family) for key share;
+        end if;
+        if handover.tag(parent.run) = family[3] then
+            run_.priority := parent.priority;
+        end if;
+        if family[2] = '~' and (case when handover.tag(parent.run) = family[3]
+            then parent.stage = 'cancelled' or parent.cancelling is not null
+            else handover.tag(parent.previous_run) = family[3] and parent.previous_stage = 'cancelled' end) then
+            the_stage := 'cancelled';
+        end if;
+    end if;
+    if replaced is not null then
+        old_at := (handover.find_task(run_.name)).at;
+        delete from handover.tasks where ctid = old_at and run = replaced and delete_after is not null
+        returning stage, owner into old_stage, old_owner;
+        if found and handover.is_serializable() then
+            -- A poll deletes the signals of a run that is gone.
+            insert into handover.signalled (name, run) values (run_.name, replaced);
+        elsif found then
+            -- The poll that reports the other signals deletes them.
+            delete from handover.signals where name = run_.name and run = replaced and (is_consumed or is_reported);
+        end if;
+    end if;
+    insert into handover.tasks (
+        name, run, kind, args, args_json, is_large, nodes, keeper, stage, priority, not_before, limit_key, limit_max,
+        previous_run, previous_stage, previous_owner, delete_after, ended_ms, number
+    ) overriding system value values (
+        run_.name, run_.run, run_.kind, run_.args, run_.args_json, handover.exceeds(run_.args, run_.args_json, 4096),
+        coalesce(run_.nodes, ''), case when the_stage = 'started' then a_keeper end, the_stage, coalesce(run_.priority, 0),
+        run_.not_before, run_.limit_key, run_.limit_max, replaced, old_stage, case when is_follow_up then old_owner end,
+        case when the_stage = 'cancelled' then clock_timestamp() + interval '1 hour' end,
+        case when the_stage = 'cancelled' then handover.unix_ms(clock_timestamp()) end,
+        nextval('handover.tasks_number_seq') - (ancestors << 48)
+    ) on conflict (name) do nothing;
+    if not found then
+        return false;
+    end if;
+    if the_stage = 'blocked' then
+        insert into handover.freed (limit_key) values (run_.limit_key);
+    end if;
+    return true;
 end $$;
 
 create or replace function handover.next_undos(room integer, kinds text[], rooms integer[], paused_kinds text[])
@@ -706,6 +984,25 @@ begin
         select name from handover.tasks
         where stage = 'started' and wake_at is null and keeper = any (evicted) and held and deaths > 0 and awake_at is not null and not is_waiting
         for no key update skip locked));
+end $$;
+
+create or replace function handover.note_retentions(kinds text[], seconds float8[]) returns void language plpgsql as $$
+begin
+    -- A missing standby must not delay the start of a node.
+    perform set_config('synchronous_commit', 'local', true);
+    insert into handover.retentions as known (kind, retention)
+    select kind, time_ * interval '1 second' from unnest(kinds, seconds) noted (kind, time_) order by kind
+    on conflict (kind) do update set retention = excluded.retention where known.retention <> excluded.retention;
+end $$;
+
+create or replace function handover.parent_row(family text[]) returns text language plpgsql stable strict set enable_seqscan = off as $$
+begin
+    perform from handover.tasks where name = family[1] collate "C"
+        and (handover.tag(run) = family[3] or (handover.tag(previous_run) = family[3] and previous_stage = 'cancelled'));
+    if found then
+        return family[1];
+    end if;
+    return handover.aside_name(family[1], family[3]);
 end $$;
 
 create or replace function handover.poll_3(
@@ -963,6 +1260,42 @@ begin
     order by n.at;
 end $$;
 
+create or replace function handover.promote(a_name text) returns boolean language plpgsql set lock_timeout = '1ms' as $$
+declare
+    t record;
+    next handover.follow_ups;
+    keeps_failure boolean;
+begin
+    -- An end that has not committed may have missed the follow-up, so it must be waited for.
+    select ctid as at, run, stage, delete_after is not null as has_ended, undo into t
+    from handover.tasks where name = a_name for no key update skip locked;
+    if not found and exists (select from handover.tasks where name = a_name) then
+        return false;
+    elsif not t.has_ended then
+        return true;
+    end if;
+    select * into next from handover.follow_ups where name = a_name for update skip locked;
+    if not found then
+        return not exists (select from handover.follow_ups where name = a_name);
+    end if;
+    keeps_failure := t.stage = 'failed'
+        and exists (select from handover.signals where name = a_name and run = handover.any_run() and not is_consumed);
+    if t.undo is not null then
+        perform handover.set_aside(a_name) where keeps_failure;
+        -- The failed run is undone first. Its end leaves another chore.
+        perform handover.request_undo(array[t.at], interval '7 days');
+        return true;
+    end if;
+    begin
+        perform handover.set_aside(a_name) where keeps_failure;
+        next.run := coalesce(handover.run_after(t.run, next.run), next.run);
+        delete from handover.follow_ups where name = a_name and handover.insert_run(next, null, t.run, true);
+        return found;
+    exception when lock_not_available then
+        return false;
+    end;
+end $$;
+
 create or replace function handover.queue_undos(rows_ tid[]) returns void language plpgsql as $$
 begin
     with waiting as (
@@ -1040,6 +1373,27 @@ begin
     perform pg_notify('handover', '');
 end $$;
 
+create or replace function handover.retention_of(a_kind text, otherwise interval) returns interval language plpgsql stable as $$
+begin
+    return coalesce((select retention from handover.retentions where kind = a_kind collate "C"), otherwise);
+end $$;
+
+create or replace function handover.retry_runs(names text[]) returns void language plpgsql as $$
+begin
+    with queued as (
+        update handover.tasks
+        set stage = handover.waiting_stage(null, limit_key), not_before = null, error = null, delete_after = null,
+            command_version = handover.next_version(command_version, 'resume'),
+            commands = handover.with_command(commands, 'retry'),
+            retried = true, lease = null, paused = false, deaths = 0, queued_ms = default, ended_ms = null
+        -- An older node does not refuse a run that was set aside before its undos.
+        where name = any (names) and (error like '% (undone for the next run)' and name <> handover.first_name(name, run)) is not true
+        returning limit_key
+    )
+    insert into handover.freed (limit_key) select distinct limit_key from queued where limit_key is not null;
+    perform handover.notify();
+end $$;
+
 create or replace function handover.retry_undo(a_name text) returns void language plpgsql as $$
 begin
     with commanded as (
@@ -1050,6 +1404,27 @@ begin
     )
     insert into handover.notices (keeper, name, run, is_command) select keeper, name, run, true from commanded where keeper is not null;
     perform handover.notify();
+end $$;
+
+create or replace function handover.set_aside(a_name text) returns void language plpgsql as $$
+declare
+    t handover.tasks;
+begin
+    select * into t from handover.tasks where name = a_name and stage = 'failed' and not dismissed for no key update;
+    if not found then
+        return;
+    elsif t.undo is not null then
+        t.undo := null;
+        t.error := replace(t.error, ' (the run''s steps are not undone)', '') || ' (undone for the next run)';
+        t.delete_after := clock_timestamp() + handover.retention_of(t.kind, interval '7 days');
+    end if;
+    t.state := handover.whole_state(a_name, t.state);
+    t.name := handover.aside_name(a_name, handover.tag(t.run));
+    t.waiters := null;
+    t.previous_run := null;
+    t.previous_stage := null;
+    t.previous_owner := null;
+    insert into handover.tasks overriding system value select (t).* on conflict (name) do nothing;
 end $$;
 
 create or replace function handover.set_undos_blocked(a_key text, a_kind text, a_max integer, entries integer, blocks boolean)
@@ -1081,6 +1456,28 @@ begin
     select ctid from handover.undo_queue
     where not is_blocked and kind = a_kind and is_sleeper and priority >= coalesce(highest, -2147483648)
     order by priority desc, number limit 4 - kept;
+end $$;
+
+create or replace function handover.stop_descendants(a_name text, a_run uuid, retention interval, most integer) returns void language plpgsql as $$
+declare
+    low text collate "C" := handover.first_name(a_name, a_run) || '~' || handover.tag(a_run) || '/';
+    high text collate "C" := handover.first_name(a_name, a_run) || '~' || handover.tag(a_run) || '0';
+    names text[];
+begin
+    names := array(
+        select name from handover.tasks
+        where name >= low and name < high and delete_after is null and substr(name, length(low)) !~ '[+][0-9a-f]{8}/'
+            and held and cancelling is null
+        order by name limit most for no key update skip locked);
+    perform handover.drop_follow_ups(names);
+    with commanded as (
+        update handover.tasks
+        set cancelling = retention, command = 'cancel', command_version = handover.next_version(command_version, 'cancel'), paused = false,
+            commands = handover.with_command(commands, 'cancel')
+        where name = any (names) returning keeper, name, run
+    )
+    insert into handover.notices (keeper, name, run, is_command) select keeper, name, run, true from commanded where keeper is not null;
+    perform handover.notify() where found;
 end $$;
 
 create or replace function handover.take_turn(a_key text) returns boolean language plpgsql as $$
@@ -1293,14 +1690,20 @@ begin
     for right_ in
         with added (name, is_called) as (values
             ('handover.allowed_undos', true),
+            ('handover.aside_name', true),
             ('handover.drop_outdated_undo', true),
+            ('handover.first_name', true),
             ('handover.has_open_descendants', true),
             ('handover.next_undos', true),
             ('handover.note_lifetimes', true),
+            ('handover.note_retentions', false),
+            ('handover.parent_row', true),
             ('handover.queue_undos', true),
             ('handover.rated_starts', true),
             ('handover.report_of', false),
             ('handover.report_runs', false),
+            ('handover.retention_of', true),
+            ('handover.set_aside', true),
             ('handover.set_undos_blocked', true),
             ('handover.spare_undos', true),
             ('handover.take_undos', true),
@@ -1343,6 +1746,43 @@ begin
             ('columns UPDATE', 'update (not_before) on handover.tasks'),
             ('DELETE', 'select, update, delete on handover.undo_queue')
         ) needed (privilege_type, needs) using (privilege_type)
+    loop
+        execute format('grant %s to %s', right_.needs, right_.role);
+    end loop;
+end $$;
+
+---------------------------------------------------------------------------------------------------
+-- Rights. A role that could make a call with an earlier version can still make it.
+
+do $$
+declare
+    tasks constant regclass := 'handover.tasks';
+    added constant text := (select string_agg(quote_ident(attname), ', ') from pg_attribute where attrelid = tasks and not attisdropped
+        -- A report can contain an error, and only nodes use it.
+        and attname <> 'report' and attnum > (select attnum from pg_attribute where attrelid = tasks and attname = 'was_claimed_by_poll'));
+    right_ record;
+begin
+    for right_ in
+        with held (grantee, privilege, object) as (
+            select grantee, privilege_type, relname from pg_class, aclexplode(coalesce(relacl, acldefault('r', relowner)))
+            where oid in (tasks, 'handover.sessions'::regclass)
+            union
+            select grantee, privilege_type, 'columns' from pg_attribute, aclexplode(attacl) where attrelid = tasks and attname = 'undo'
+        )
+        select case when grantee = 0 then 'public' else grantee::regrole::text end as role, needs
+        from held join (values
+            -- Backups and cancellations.
+            ('SELECT', 'tasks', 'select on handover.retentions'),
+            ('UPDATE', 'tasks', 'select on handover.retentions'),
+            ('UPDATE', 'columns', 'select on handover.retentions'),
+            -- Nodes.
+            ('INSERT', 'sessions', 'select, insert, update, delete on handover.retentions'),
+            -- Roles with rights to single columns.
+            ('SELECT', 'columns', 'select (' || added || ') on handover.tasks'),
+            ('INSERT', 'columns', 'insert (' || added || ') on handover.tasks'),
+            ('UPDATE', 'columns', 'update (' || added || ') on handover.tasks')
+        ) needed (privilege, object, needs) using (privilege, object)
+        where needs is not null
     loop
         execute format('grant %s to %s', right_.needs, right_.role);
     end loop;

@@ -599,6 +599,13 @@ impl Ledger for Postgres {
         reads::answers(rows, keys.len(), controls::permits)
     }
 
+    async fn note_retentions(&self, kinds: &[(Kind, Duration)]) -> Result<(), StoreError> {
+        let (kinds, seconds): (Vec<_>, Vec<_>) =
+            kinds.iter().map(|(kind, time)| (kind.as_str(), writes::seconds(*time))).collect();
+        let params: [Param<'_>; 2] = [(&kinds, Type::TEXT_ARRAY), (&seconds, Type::FLOAT8_ARRAY)];
+        self.query(&self.reads, "select handover.note_retentions($1, $2)", &params).await.map(drop)
+    }
+
     async fn hold_back(&self, keys: &[(Kind, Name, Duration)]) -> Result<(), StoreError> {
         let (kinds, keys, seconds): (Vec<_>, Vec<_>, Vec<_>) = keys
             .iter()

@@ -358,6 +358,16 @@ pub trait Ledger: Send + Sync {
         singly(keys, |(key, rate, wanted)| self.reserve(key, *rate, *wanted)).await
     }
 
+    /// Records the retention of these kinds. From then on it replaces the retention that a cancel
+    /// names, whose caller may not know the kind of each run that it reaches. A node calls this when
+    /// it starts. By default it is ignored. A ledger that wraps another should forward this method.
+    ///
+    /// # Errors
+    /// After an error, any of the retentions may be recorded.
+    async fn note_retentions(&self, _kinds: &[(Kind, Duration)]) -> Result<(), StoreError> {
+        Ok(())
+    }
+
     /// For each kind and key, keeps the runs that have not started from starting for the given
     /// time, or until an earlier call's time if that is later. A node asks for this while many of
     /// its tasks wait in [`Cx::throttle`](crate::Cx::throttle) for their own key. The request need
@@ -511,6 +521,9 @@ pub enum Action {
     /// When a run has ended and such signals are unconsumed, a poll enqueues the work of the oldest.
     /// It does not if the run was started for all of them and has consumed none. A cancellation turns
     /// the earlier ones into ordinary signals of the cancelled run, and hides later ones from that run.
+    ///
+    /// A failed run that such a signal replaces should stay, unless it is dismissed: as a copy without
+    /// signals, under the name `NAME.failed-TAG`. `TAG` is the last 8 hexadecimal digits of its id.
     ///
     /// Answers [`Answer::Run`], with the kind of the name's live run if that differs and the signal is
     /// refused; [`INBOX_FULL`]; or [`Answer::HeldBy`] with a live session that cannot read the signal.

@@ -31,6 +31,7 @@ use crate::codec;
 use crate::error::{Error, Result};
 use crate::planted::{Bug, planted};
 use crate::post::{EventPosition, Inbox, MAX_BODY, Message, Request};
+use crate::rules::aside;
 use crate::rules::branch::Progress;
 use crate::rules::claim::Spec;
 use crate::rules::controls::{Controls, Target};
@@ -208,7 +209,7 @@ impl Cx {
 
     /// Returns the name under which the task was started.
     pub fn name(&self) -> &str {
-        self.shared.spec.name.as_str()
+        aside::first_name(&self.shared.spec.name, self.run())
     }
 
     /// Returns the id of the current run. Its UUID stays the same when the task moves.
@@ -354,8 +355,8 @@ impl Cx {
     fn key(&self, step: u64, label: &str) -> String {
         let spec = &self.shared.spec;
         let mut hash = Sha256::new();
-        hash.update((spec.name.as_str().len() as u64).to_be_bytes());
-        hash.update(spec.name.as_str());
+        hash.update((self.name().len() as u64).to_be_bytes());
+        hash.update(self.name());
         hash.update(spec.run.uuid);
         hash.update(step.to_be_bytes());
         hash.update(label);

@@ -18,6 +18,7 @@ use crate::rules::ids::{InvalidName, Kind};
 use crate::rules::mode::Mode;
 use crate::rules::record::Versions;
 use crate::store::MAX_PAYLOAD;
+use crate::store::client::retention;
 
 /// Why a kind of task could not be registered.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -145,6 +146,11 @@ impl Kinds {
     pub(crate) fn retentions(&self) -> BTreeMap<Kind, Duration> {
         let time = |(kind, of): (&Kind, &Registered)| Some((kind.clone(), of.times.retention?));
         self.kinds.iter().filter_map(time).collect()
+    }
+
+    /// How long a store keeps the ended runs of each kind.
+    pub(crate) fn retentions_in_store(&self) -> Vec<(Kind, Duration)> {
+        self.kinds.iter().map(|(kind, of)| (kind.clone(), retention(of.times.retention))).collect()
     }
 
     /// The kinds whose tasks are finished where they are, if there is time.

@@ -251,6 +251,8 @@ impl Line {
         {
             (self.seq, self.kept_seq) = (self.seq + 1, self.seq + 1);
             header.position = Position { epoch: self.lease.epoch, seq: self.seq };
+            // A store sets a run aside without rewriting its checkpoint.
+            header.name = self.spec.name.clone();
             header.writer = self.lease.session.clone();
             header.lineage.clone_from(&self.lineage);
             self.desk.stepped(self.seq, self.kept_seq);
@@ -340,6 +342,8 @@ impl Line {
         self.seq = chosen.as_ref().map_or(0, |(header, _)| header.position.seq);
         if let Some((header, _)) = &mut chosen {
             (header.position.epoch, header.run) = (self.lease.epoch, self.spec.run);
+            // A store sets a run aside without rewriting its checkpoint.
+            header.name = self.spec.name.clone();
             header.writer = self.lease.session.clone();
             header.lineage.clone_from(&self.lineage);
         }

@@ -169,6 +169,17 @@ pub enum Event {
         /// Orders the command among all others of the run.
         version: u64,
     },
+    /// A failed run is about to be replaced, and is to be [set aside](crate::aside).
+    SetAside {
+        /// Matches the reply.
+        call: u64,
+        /// The task.
+        name: Name,
+        /// The run that failed.
+        run: RunId,
+        /// What its end carries under the new name; none if its last state is lost.
+        last: Option<Bytes>,
+    },
     /// The user wants a run that has failed to go on.
     Retry {
         /// Matches the reply.

@@ -80,6 +80,7 @@ impl Machine {
             Event::Commanded { name, run, want, version } => {
                 self.on(&name, |task, env| task.on_commanded(env, run, want, version));
             }
+            Event::SetAside { call, name, run, last } => self.set_aside(call, &name, run, last),
             Event::Retry { call, name, run, last } => {
                 self.on(&name, |task, env| task.on_retry(env, call, run, last, Want::Run));
             }

@@ -11,7 +11,9 @@ begin
             command_version = handover.next_version(command_version, 'resume'),
             commands = handover.with_command(commands, 'retry'),
             retried = true, lease = null, paused = false, deaths = 0, queued_ms = default, ended_ms = null
-        where name = any (names) returning limit_key
+        -- An older node does not refuse a run that was set aside before its undos.
+        where name = any (names) and (error like '% (undone for the next run)' and name <> handover.first_name(name, run)) is not true
+        returning limit_key
     )
     insert into handover.freed (limit_key) select distinct limit_key from queued where limit_key is not null;
     perform handover.notify();
@@ -143,7 +145,8 @@ begin
     for parent in
         select name, run from handover.tasks t where name = any (names) and (
             select min(name) from handover.tasks
-            where name >= t.name || '~' || handover.tag(t.run) || '/' and name < t.name || '~' || handover.tag(t.run) || '0'
+            where name >= handover.first_name(t.name, t.run) || '~' || handover.tag(t.run) || '/'
+                and name < handover.first_name(t.name, t.run) || '~' || handover.tag(t.run) || '0'
         ) is not null
     loop
         perform handover.cascade(parent.name, parent.run, retention, least(budget, 50));

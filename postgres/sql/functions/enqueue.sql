@@ -91,6 +91,10 @@ begin
         -- The lock orders this child before or after a cancellation of its parent.
         select run, stage, priority, cancelling, previous_run, previous_stage into parent
         from handover.tasks where name = family[1] for key share;
+        if handover.tag(parent.run) is distinct from family[3] then
+            select run, stage, priority, cancelling, previous_run, previous_stage into parent
+            from handover.tasks where name = handover.parent_row(family) for key share;
+        end if;
         if handover.tag(parent.run) = family[3] then
             run_.priority := parent.priority;
         end if;

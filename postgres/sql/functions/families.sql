@@ -15,7 +15,7 @@ $$;
 
 create or replace function handover.has_children(a_name text, a_run uuid) returns boolean language plpgsql stable set enable_seqscan = off as $$
 declare
-    prefix text collate "C" := a_name || '~' || handover.tag(a_run);
+    prefix text collate "C" := handover.first_name(a_name, a_run) || '~' || handover.tag(a_run);
 begin
     return (select min(name) from handover.tasks where name >= prefix || '/' and name < prefix || '0') is not null;
 end $$;
@@ -28,7 +28,7 @@ begin
     if family is null or family[2] <> '~' then
         return false;
     end if;
-    return exists (select from handover.tasks where name = family[1] and case when handover.tag(run) = family[3]
+    return exists (select from handover.tasks where name = handover.parent_row(family) and case when handover.tag(run) = family[3]
         then stage = 'cancelled' or cancelling is not null
         else handover.tag(previous_run) = family[3] and previous_stage = 'cancelled' end);
 end $$;
@@ -37,8 +37,8 @@ end $$;
 create or replace function handover.has_open_descendants(a_name text, a_run uuid) returns boolean
 language plpgsql stable set enable_seqscan = off as $$
 declare
-    low text collate "C" := a_name || '~' || handover.tag(a_run) || '/';
-    high text collate "C" := a_name || '~' || handover.tag(a_run) || '0';
+    low text collate "C" := handover.first_name(a_name, a_run) || '~' || handover.tag(a_run) || '/';
+    high text collate "C" := handover.first_name(a_name, a_run) || '~' || handover.tag(a_run) || '0';
 begin
     perform from handover.tasks
     where name >= low and name < high and substr(name, length(low)) !~ '[+][0-9a-f]{8}/' and (delete_after is null or undo is not null)

@@ -13,7 +13,9 @@ begin
             state = case when e.stage = 'failed' then t.state
                 when e.stage = 'cancelled' and t.state is not null then handover.remains(t.name, t.state) end,
             undo = case when e.stage = 'failed' then nullif(t.undo, 'done') end,
-            delete_after = case when e.stage = 'failed' and t.undo <> 'done' then handover.never() else clock_timestamp() + e.retention end,
+            delete_after = case when e.stage = 'failed' and t.undo <> 'done' then handover.never()
+                when e.stage = 'cancelled' then clock_timestamp() + handover.retention_of(t.kind, e.retention)
+                else clock_timestamp() + e.retention end,
             wake_at = null, quarantine = null, cancelling = null, command = null, ended_ms = handover.unix_ms(clock_timestamp())
         from unnest(names, stages, outputs, errors, retentions) e (name, stage, output, error, retention)
         where t.name = any (names) and t.name = e.name collate "C"
@@ -110,8 +112,8 @@ create or replace function handover.cancel_descendants(a_name text, a_run uuid, 
 language plpgsql as $$
 declare
     -- '0' is the character after '/'.
-    low text collate "C" := a_name || '~' || handover.tag(a_run) || '/';
-    high text collate "C" := a_name || '~' || handover.tag(a_run) || '0';
+    low text collate "C" := handover.first_name(a_name, a_run) || '~' || handover.tag(a_run) || '/';
+    high text collate "C" := handover.first_name(a_name, a_run) || '~' || handover.tag(a_run) || '0';
     detached constant text := '[+][0-9a-f]{8}/';
     names text[];
 begin
@@ -136,8 +138,8 @@ end $$;
 -- transactions follow each other would otherwise never be found unlocked.
 create or replace function handover.stop_descendants(a_name text, a_run uuid, retention interval, most integer) returns void language plpgsql as $$
 declare
-    low text collate "C" := a_name || '~' || handover.tag(a_run) || '/';
-    high text collate "C" := a_name || '~' || handover.tag(a_run) || '0';
+    low text collate "C" := handover.first_name(a_name, a_run) || '~' || handover.tag(a_run) || '/';
+    high text collate "C" := handover.first_name(a_name, a_run) || '~' || handover.tag(a_run) || '0';
     names text[];
 begin
     names := array(

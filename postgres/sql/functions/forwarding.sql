@@ -51,6 +51,9 @@ begin
     outcome := case when found then 'stored' else 'repeated' end;
     if found then
         insert into handover.signalled (name, run) values (next.name, coalesce(t.run, next.run));
+        if starts and t.stage = 'failed' and not t.has_undo then
+            perform handover.set_aside(next.name);
+        end if;
         perform handover.create_run(next, null, again, false) where starts;
     end if;
 end $$;

@@ -126,9 +126,10 @@ create or replace function handover.promote(a_name text) returns boolean languag
 declare
     t record;
     next handover.follow_ups;
+    keeps_failure boolean;
 begin
     -- An end that has not committed may have missed the follow-up, so it must be waited for.
-    select ctid as at, run, delete_after is not null as has_ended, undo into t
+    select ctid as at, run, stage, delete_after is not null as has_ended, undo into t
     from handover.tasks where name = a_name for no key update skip locked;
     if not found and exists (select from handover.tasks where name = a_name) then
         return false;
@@ -138,12 +139,17 @@ begin
     select * into next from handover.follow_ups where name = a_name for update skip locked;
     if not found then
         return not exists (select from handover.follow_ups where name = a_name);
-    elsif t.undo is not null then
+    end if;
+    keeps_failure := t.stage = 'failed'
+        and exists (select from handover.signals where name = a_name and run = handover.any_run() and not is_consumed);
+    if t.undo is not null then
+        perform handover.set_aside(a_name) where keeps_failure;
         -- The failed run is undone first. Its end leaves another chore.
         perform handover.request_undo(array[t.at], interval '7 days');
         return true;
     end if;
     begin
+        perform handover.set_aside(a_name) where keeps_failure;
         next.run := coalesce(handover.run_after(t.run, next.run), next.run);
         delete from handover.follow_ups where name = a_name and handover.insert_run(next, null, t.run, true);
         return found;
@@ -205,7 +211,7 @@ begin
         (now() - to_timestamp(('x' || left(replace(parent.run::text, '-', ''), 12))::bit(48)::bigint / 1000)) / 4)))
     into needed, delays
     from unnest(names) child, handover.parent_of(child) family,
-        lateral (select run, stage from handover.tasks where name = family[1] collate "C" limit 1) parent
+        lateral (select run, stage from handover.tasks where name = handover.parent_row(family) collate "C" limit 1) parent
     where handover.tag(parent.run) = family[3] and parent.stage not in ('finished', 'cancelled');
     for at in 1 .. coalesce(cardinality(needed), 0) loop
         update handover.tasks set delete_after = now() + delays[at] where name = needed[at];

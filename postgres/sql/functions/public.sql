@@ -48,6 +48,7 @@ end $$;
 create or replace function handover.cancel_by_name(name text, undoes boolean) returns boolean
 language plpgsql set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
 declare
+    -- For kinds that no node has recorded.
     retention constant interval := '7 days';
     task handover.found_task;
     is_fenced boolean;
@@ -177,6 +178,12 @@ begin
         select t.run, t.epoch, t.owner, t.stage into task from handover.tasks t where t.ctid = at for key share;
     else
         select t.run, t.epoch, t.owner, t.stage into task from handover.tasks t where t.name = fence.name for key share;
+    end if;
+    if task.epoch is distinct from epoch then
+        -- A run that was set aside knows only its first name. '.' is the character after '-'.
+        select t.name, t.run, t.epoch, t.owner, t.stage into task from handover.tasks t
+        where t.name > fence.name || '.failed-' and t.name < fence.name || '.failed.' and t.epoch = fence.epoch for key share;
+        name := coalesce(task.name, name);
     end if;
     if (task.epoch = epoch and task.owner = session and task.stage = 'started' and epoch >> 40 = handover.generation()) is not true then
         raise exception 'handover: this copy of % has lost the task, or the database has failed over', name

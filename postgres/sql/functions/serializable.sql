@@ -62,7 +62,8 @@ begin
     select name, run, keeper, limit_key, waiters, paused and wake_at is null as is_kept into t from handover.tasks where ctid = at;
     update handover.tasks
     set stage = 'cancelled', output = null, error = null, keeper = null, held = false, state = handover.remains(name, state),
-        delete_after = clock_timestamp() + retention, wake_at = null, quarantine = null, cancelling = null, command = null,
+        delete_after = clock_timestamp() + handover.retention_of(kind, retention),
+        wake_at = null, quarantine = null, cancelling = null, command = null,
         ended_ms = handover.unix_ms(clock_timestamp()), has_open_fence = is_fenced, undo = null,
         commands = case when undo is null then commands else handover.with_command(commands, 'cancel without undo') end
     where ctid = at;

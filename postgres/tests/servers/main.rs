@@ -20,6 +20,7 @@ mod onboarding;
 mod operator;
 mod poll_claims;
 mod proxy;
+mod retention;
 mod retries;
 mod rights;
 mod searches;

@@ -153,9 +153,9 @@ async fn migration_outlasts_the_timeouts_of_its_role() {
 
 #[needs::postgres]
 #[tokio::test]
-async fn version_3_neither_reads_nor_rewrites_the_tasks() {
+async fn versions_after_2_neither_read_nor_rewrite_the_tasks() {
     let server = Server::new().await;
     server.execute(&MIGRATIONS[..2].concat()).await;
     server.execute("select handover.start(n::text, 'k') from generate_series(1, 9) n").await;
-    assert_eq!(rows_read(&server, MIGRATIONS[2]).await, 0);
+    assert_eq!(rows_read(&server, &MIGRATIONS[2..].concat()).await, 0);
 }

@@ -124,7 +124,7 @@ async fn documented_roles_keep_working_where_public_may_not_execute_functions() 
         server
             .execute(&format!("{HARDENED} {old}; create role shop login; {grants} {execute}"))
             .await;
-        if version == 2 {
+        if version >= 2 {
             let refused = Postgres::connect(&url(&server, "shop")).await.unwrap_err().to_string();
             assert!(refused.contains("as their owner"), "{refused}");
         }

@@ -14,7 +14,8 @@ use super::task::TaskRef;
 use super::{Backend, cluster};
 use crate::node::shared::command::Continuation;
 use crate::node::shared::error::{HandleError, RunError};
-use crate::registry::TaskState;
+use crate::registry::{Entry, TaskState};
+use crate::rules::aside;
 use crate::rules::claim::Want;
 use crate::rules::family::{self, Parent};
 use crate::rules::ids::{Name, RunId};
@@ -55,7 +56,9 @@ impl dyn Backend {
         if open.is_empty() {
             return Err(HandleError::Ended);
         }
-        if task.entry().is_some_and(|it| !it.in_store) && self.claim_to_cancel(task).await? {
+        let can_continue =
+            |it: Entry| !it.in_store && aside::obstacle(&it.name, it.run, &it.note).is_none();
+        if task.entry().is_some_and(can_continue) && self.claim_to_cancel(task).await? {
             let shown = async { while failed().is_some() && changes.next().await.is_ok() {} };
             timeout(task.node.hearsay(), shown).await.map_err(|_| HandleError::TimedOut)?;
             // This confirms the cancel, or gives it to a run that was retried meanwhile.
@@ -109,8 +112,8 @@ impl dyn Backend {
 
     /// Returns the open, attached descendants of a run.
     pub(crate) async fn open_descendants(&self, name: &Name, run: RunId) -> Result<Open, RunError> {
-        let root = Parent { name: name.clone(), run: family::tag(run) };
-        let prefix = format!("{}~{:08x}/", name.as_str(), root.run);
+        let root = Parent::of(name, family::tag(run));
+        let prefix = format!("{}~{:08x}/", root.name.as_str(), root.run);
         let mut open = match self.row(name).await.is_none_or(|row| row.has_children) {
             true => self.open_in_backlog(&prefix).await?,
             false => Open::new(),
@@ -139,11 +142,13 @@ impl dyn Backend {
         };
         let open = queued.into_keys().chain(self.open_in_gossip(prefix));
         let ancestors: BTreeSet<_> = open.flat_map(|it| family::attached_ancestors(&it)).collect();
-        let has_failed = |parent: &Parent| {
-            let entry = registry.get(&parent.name).filter(|it| family::tag(it.run) == parent.run);
-            entry.is_some_and(|it| it.state == TaskState::Failed && !it.expired && !it.in_store)
+        let failed = |parent: Parent| {
+            let find =
+                |name: &Name| registry.get(name).filter(|it| family::tag(it.run) == parent.run);
+            let entry = find(&parent.name).or_else(|| find(&aside::name(&parent.name, parent.run)));
+            entry.filter(|it| it.state == TaskState::Failed && !it.expired && !it.in_store)
         };
-        Ok(ancestors.into_iter().filter(has_failed).map(|it| it.name).collect())
+        Ok(ancestors.into_iter().filter_map(failed).map(|it| it.name).collect())
     }
 
     async fn open_in_backlog(&self, prefix: &str) -> Result<Open, RunError> {

@@ -47,6 +47,10 @@ impl Control {
                 let call = self.calls.add(reply);
                 self.feed(Event::Want { call, name, run, want });
             }
+            Command::SetAside { name, run, last, reply } => {
+                let call = self.calls.add(reply);
+                self.feed(Event::SetAside { call, name, run, last });
+            }
             Command::Retry { name, run, failure, how, last, reply } => {
                 let now = self.board.registry.get(&name).map(|it| (it.state, it.epoch));
                 // The registry does not show a claim that the previous command has made.

@@ -35,6 +35,13 @@ pub(crate) enum Command {
         want: Want,
         reply: oneshot::Sender<Result<RunId, CallError>>,
     },
+    /// Record a failure under its second name.
+    SetAside {
+        name: Name,
+        run: RunId,
+        last: Option<Bytes>,
+        reply: oneshot::Sender<Result<RunId, CallError>>,
+    },
     /// Go on with a run that has failed, from its last state.
     Retry {
         name: Name,

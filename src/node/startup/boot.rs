@@ -226,6 +226,7 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
     let client = settings.store.clone().map(new_client);
     if let Some(client) = &client {
         client.admit(&settings.cluster).await?;
+        client.note_retentions(&kinds.retentions_in_store()).await?;
         if client.has_ledger() {
             // After a failure, the node reads the controls before its first write.
             let _ = board.controls.refresh(client).await;

@@ -72,6 +72,7 @@ mod retries;
 mod run_lifetime;
 mod seeds;
 mod serving;
+mod set_aside;
 mod signals;
 mod single_process;
 mod sleepers;

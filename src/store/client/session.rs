@@ -1,12 +1,13 @@
 //! The requests that begin, continue and end a node's session in the store.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use tokio::sync::SemaphorePermit;
 use uuid::Uuid;
 
 use super::{Client, PATIENCE, SESSION_REQUESTS, STARTING, patiently};
-use crate::rules::ids::Name;
+use crate::rules::ids::{Kind, Name};
 use crate::store::{Assigned, Poll, Report, StoreError};
 
 impl Client {
@@ -72,6 +73,14 @@ impl Client {
 
     pub(crate) async fn admit(&self, cluster: &str) -> Result<(), StoreError> {
         patiently(STARTING, self.store.admit(cluster)).await
+    }
+
+    pub(crate) async fn note_retentions(
+        &self,
+        kinds: &[(Kind, Duration)],
+    ) -> Result<(), StoreError> {
+        let Some(ledger) = self.store.ledger() else { return Ok(()) };
+        patiently(STARTING, ledger.note_retentions(kinds)).await
     }
 
     pub(crate) async fn announce(

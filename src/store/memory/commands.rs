@@ -8,9 +8,10 @@ use super::row::{Alarm, Row};
 use super::writes::tag;
 use super::{Notice, Tables};
 use crate::clock::ms;
+use crate::rules::aside;
 use crate::rules::claim::Want;
 use crate::rules::family;
-use crate::rules::ids::Name;
+use crate::rules::ids::{Name, RunId};
 use crate::store::versions::{next_version, want_of};
 use crate::store::{
     Action, Answer, Applied, Checkpoint, Command, End, Filter, INBOX_FULL, Sleep, Summary,
@@ -268,12 +269,14 @@ impl Tables {
         };
         let notice = |keeper| Notice { keeper, name: name.clone(), run, at_ms, is_command: false };
         self.notices.extend(sessions.into_iter().map(notice));
+        let retention = self.retentions.get(&row.work.kind).copied().unwrap_or(retention);
         row.finish(End::Cancelled, at_ms, retention);
     }
 }
 
 /// Whether the cancel of a run reaches a task.
 fn descends(task: &Name, name: &Name, run: Uuid) -> bool {
-    task.as_str().starts_with(name.as_str())
-        && family::attached_ancestors(task).any(|it| it.name == *name && it.run == tag(run))
+    let name = aside::first_name(name, RunId { number: 0, uuid: run });
+    task.as_str().starts_with(name)
+        && family::attached_ancestors(task).any(|it| it.name.as_str() == name && it.run == tag(run))
 }

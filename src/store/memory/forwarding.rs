@@ -48,6 +48,10 @@ impl Row {
         self.inbox.consume(ids);
     }
 
+    pub(super) fn has_forwarded(&self) -> bool {
+        !self.forwarding.unread.is_empty()
+    }
+
     /// Whether a signal is for the next run only.
     pub(super) fn hides(&self, signal: &StoredSignal) -> bool {
         self.forwarding.unread.get(&signal.id).is_some_and(|it| it.is_late)
@@ -107,7 +111,7 @@ impl Tables {
         let starts = old.is_none_or(|row| row.end.is_some());
         if starts {
             let run = old.map_or(run, |row| after(row.run, run));
-            self.enqueue(name, run, next, &Enqueue::default().again());
+            self.start_next(name, run, next);
         }
         let Some(row) = self.rows.get_mut(name) else { return Answer::OtherRun };
         if !row.inbox.push(signal.clone()) {
@@ -119,6 +123,14 @@ impl Tables {
         row.forwarding.unread.insert(signal.id, forwarded);
         row.is_signalled = true;
         accepted
+    }
+
+    fn start_next(&mut self, name: &Name, run: Uuid, work: &Work) {
+        // A failure with undos is set aside when a poll has it undone.
+        if self.rows.get(name).is_some_and(|row| !row.is_open()) {
+            self.set_aside(name);
+        }
+        self.enqueue(name, run, work, &Enqueue::default().again());
     }
 
     /// Starts the next run of each ended run whose signals ask for that. Returns the signals that
@@ -142,7 +154,7 @@ impl Tables {
             }
         }
         for (name, run, work) in starts {
-            self.enqueue(&name, run, &work, &Enqueue::default().again());
+            self.start_next(&name, run, &work);
         }
         reports
     }

@@ -1,5 +1,6 @@
 //! The model of a store.
 
+mod aside;
 mod commands;
 mod crashes;
 mod forwarding;
@@ -31,6 +32,7 @@ use super::{
 };
 use crate::clock::{SharedClock, SystemClock, ms};
 use crate::rules::controls::{ControlChange, Controls};
+use crate::rules::family::Parent;
 use crate::rules::ids::{Kind, Name};
 use crate::rules::inbox::Wanted;
 use crate::rules::lease::Fence;
@@ -66,6 +68,7 @@ struct Tables {
     /// No run of the kind with the key starts before this Unix millisecond.
     held_back: BTreeMap<(Kind, Name), u64>,
     samples: BTreeMap<(u32, Kind), Stats>,
+    retentions: BTreeMap<Kind, Duration>,
     /// The time of the current request, in Unix milliseconds.
     now_ms: u64,
 }
@@ -120,10 +123,15 @@ impl MemoryStore {
     /// Claims wait until `effect` returns, as they wait for a fenced transaction.
     pub fn fenced<T>(&self, name: &str, fence: &Fence, effect: impl FnOnce() -> T) -> Option<T> {
         let tables = self.lock();
-        let row = tables.rows.get(&Name::new(name).ok()?).filter(|row| row.end.is_none())?;
-        let (owner, held) = row.owner.as_ref()?;
-        let is_newest = (owner, held.epoch) == (&fence.session, fence.epoch);
-        (is_newest && tables.epochs.is_present(held.epoch)).then(effect)
+        let is_held = |row: &Row| {
+            let owner = row.sure_owner(&tables.epochs).filter(|_| row.end.is_none());
+            owner.is_some_and(|(by, held)| (by, held.epoch) == (&fence.session, fence.epoch))
+        };
+        let name = Name::new(name).ok()?;
+        let began_so = |now, row: &Row| Parent::of(now, writes::tag(row.run)).name == name;
+        let is_current = tables.rows.get(&name).is_some_and(is_held)
+            || tables.rows.iter().any(|(now, row)| is_held(row) && began_so(now, row));
+        is_current.then(effect)
     }
 
     /// Whether the run sleeps, and another session made its last claim.
@@ -360,6 +368,11 @@ impl Ledger for MemoryStore {
         let mut tables = self.begin();
         let now = tables.now();
         Ok(tables.call_turns.reserve(key, rate, wanted, now))
+    }
+
+    async fn note_retentions(&self, kinds: &[(Kind, Duration)]) -> Result<(), StoreError> {
+        self.lock().retentions.extend(kinds.iter().cloned());
+        Ok(())
     }
 
     async fn hold_back(&self, keys: &[(Kind, Name, Duration)]) -> Result<(), StoreError> {

@@ -123,6 +123,9 @@ impl Tables {
         let due: Vec<_> =
             ended.filter_map(|(name, row)| Some((name.clone(), row.follow_up.clone()?))).collect();
         for (name, next) in due {
+            if self.rows.get(&name).is_some_and(Row::has_forwarded) {
+                self.set_aside(&name);
+            }
             match self.rows.get(&name).is_some_and(Row::is_open) {
                 true => self.request_undo(&name, super::undo::RETENTION),
                 false => drop(self.enqueue(&name, next.run, &next.work, &next.how)),
@@ -133,7 +136,7 @@ impl Tables {
     fn delete_expired(&mut self) {
         let is_needed = |name: &Name| {
             family::parent_of(name).is_some_and(|(parent, _)| {
-                self.rows.get(&parent.name).is_some_and(|row| {
+                self.parent_row(&parent).is_some_and(|row| {
                     tag(row.run) == parent.run
                         && matches!(row.end, None | Some((End::Failed(_), _)))
                 })

@@ -7,7 +7,7 @@ use uuid::Uuid;
 
 use super::Tables;
 use super::row::{FollowUp, Previous, Row};
-use crate::rules::family::{self, Bond};
+use crate::rules::family::{self, Bond, Parent};
 use crate::rules::ids::Name;
 use crate::rules::undo::UndoStage;
 use crate::store::{Action, Answer, Change, Claim, End, Enqueue, Work, Write};
@@ -153,7 +153,7 @@ impl Tables {
             row.follow_up = follow_up;
         }
         if let Some((parent, _)) = family::parent_of(name)
-            && let Some(record) = self.rows.get(&parent.name).filter(|it| tag(it.run) == parent.run)
+            && let Some(record) = self.parent_row(&parent).filter(|it| tag(it.run) == parent.run)
         {
             row.how.priority = record.how.priority;
         }
@@ -166,7 +166,7 @@ impl Tables {
     /// Whether this is an attached child whose parent was cancelled.
     pub(super) fn has_cancelled_parent(&self, name: &Name) -> bool {
         let Some((parent, Bond::Attached)) = family::parent_of(name) else { return false };
-        let Some(record) = self.rows.get(&parent.name) else { return false };
+        let Some(record) = self.parent_row(&parent) else { return false };
         if tag(record.run) == parent.run {
             return record.cancelling.is_some() || matches!(record.end, Some((End::Cancelled, _)));
         }
@@ -176,7 +176,7 @@ impl Tables {
 
     /// Whether a run has attached children, in any stage.
     pub(super) fn has_children(&self, name: &Name, run: Uuid) -> bool {
-        let prefix = format!("{}~{:08x}/", name.as_str(), tag(run));
+        let prefix = format!("{}~{:08x}/", Parent::of(name, tag(run)).name, tag(run));
         self.rows.keys().any(|child| child.as_str().starts_with(&prefix))
     }
 }

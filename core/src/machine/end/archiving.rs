@@ -5,6 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 use super::exchange::Exchange;
 use super::reminders::Reminders;
 use crate::archive::{Archive, Archives, Change, Failure, SharedArchives, Tombstone, is_dismissal};
+use crate::aside;
 use crate::claim::Phase;
 use crate::compat::Feature;
 use crate::family::{self, Parent};
@@ -202,7 +203,11 @@ impl Machine {
     /// Whether a parent may still ask for the results of its children (Rule 29).
     fn may_ask(&self, parent: &Parent) -> bool {
         let is_parent = |run| family::tag(run) == parent.run;
-        if let Some(task) = self.tasks.get(&parent.name) {
+        let second = aside::name(&parent.name, parent.run);
+        let is_set_aside =
+            self.tasks.get(&second).is_some() || self.env.tombstone(&second).is_some();
+        let name = if is_set_aside { &second } else { &parent.name };
+        if let Some(task) = self.tasks.get(name) {
             if let Some(claim) = task.claims.owner().filter(|claim| is_parent(claim.run)) {
                 let can_be_retried = claim.phase == Phase::Failed && task.is_retained(&self.env);
                 return can_be_retried || !claim.phase.is_terminal();
@@ -211,7 +216,7 @@ impl Machine {
                 return true;
             }
         }
-        match self.env.tombstone(&parent.name).filter(|it| is_parent(it.run)) {
+        match self.env.tombstone(name).filter(|it| is_parent(it.run)) {
             Some(it) => !it.phase.is_terminal() || it.phase == Phase::Failed && !it.is_expired(),
             // Gossip or a disk may yet bring the parent.
             None => {

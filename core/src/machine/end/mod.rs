@@ -1,6 +1,7 @@
 //! A task stops or ends; its record is replicated before anybody is told (Rules 12 and 15).
 
 pub(crate) mod archiving;
+mod aside;
 pub(crate) mod cleanup;
 pub(crate) mod exchange;
 pub(crate) mod outputs;

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::aside;
 use crate::claim::{Phase, Want};
 use crate::family::{self, Parent};
 use crate::ids::Name;
@@ -20,6 +21,8 @@ struct Family {
     is_cancelled: bool,
     /// Its children, and the further descendants that its cancel reaches.
     descendants: BTreeSet<Name>,
+    /// The parent is known under its second name.
+    is_set_aside: bool,
 }
 
 /// The state of a parent's run.
@@ -52,9 +55,14 @@ impl Env {
     pub(crate) fn add_child(&mut self, name: &Name) {
         for parent in families_of(name) {
             let family = self.families.0.entry(parent.clone()).or_insert_with(|| {
-                self.agenda.dirty.insert(parent.name);
+                self.agenda.dirty.extend([aside::name(&parent.name, parent.run), parent.name]);
                 let fate = Fate::Unknown(self.now.at);
-                Family { fate, is_cancelled: false, descendants: BTreeSet::new() }
+                Family {
+                    fate,
+                    is_cancelled: false,
+                    descendants: BTreeSet::new(),
+                    is_set_aside: false,
+                }
             });
             family.descendants.insert(name.clone());
         }
@@ -73,7 +81,7 @@ impl Env {
 
     /// The children of a run that are known here.
     pub(crate) fn children_of(&self, spec: &crate::claim::Spec) -> impl Iterator<Item = &Name> {
-        let parent = Parent { name: spec.name.clone(), run: family::tag(spec.run) };
+        let parent = Parent::of(&spec.name, family::tag(spec.run));
         let all = self.families.0.get(&parent).into_iter().flat_map(|family| &family.descendants);
         all.filter(|name| family::key_of(name, &spec.name, spec.run).is_some())
     }
@@ -82,6 +90,7 @@ impl Env {
     pub(crate) fn has_children(&self, name: &Name) -> bool {
         let of = |run| Parent { name: name.clone(), run };
         self.families.0.range(of(0)..=of(u32::MAX)).next().is_some()
+            || aside::as_parent(name).is_some_and(|it| self.families.0.contains_key(&it))
     }
 
     /// Whether a task is the child of a run that may still ask for its result.
@@ -100,10 +109,12 @@ impl Task {
         }
         let of = |run| Parent { name: self.name.clone(), run };
         let families = env.families.0.range(of(0)..=of(u32::MAX));
-        let known: Vec<(u32, Fate)> = families.map(|(of, family)| (of.run, family.fate)).collect();
-        for (run, before) in known {
-            let (fate, is_cancelled) = self.fate(env, run, before);
-            if let Some(family) = env.families.0.get_mut(&of(run))
+        let parents =
+            families.map(|(parent, _)| parent.clone()).chain(aside::as_parent(&self.name));
+        for parent in Vec::from_iter(parents) {
+            let Some(before) = self.answer_for_family(env, &parent) else { continue };
+            let (fate, is_cancelled) = self.fate(env, parent.run, before);
+            if let Some(family) = env.families.0.get_mut(&parent)
                 && (fate != before || (is_cancelled && !family.is_cancelled))
             {
                 family.fate = fate;
@@ -111,6 +122,16 @@ impl Task {
                 env.agenda.later.extend(family.descendants.iter().cloned());
             }
         }
+    }
+
+    /// The fate that a family has now, unless only the parent's other name can tell the next one.
+    fn answer_for_family(&self, env: &mut Env, parent: &Parent) -> Option<Fate> {
+        let run = self.claims.owner().map(|claim| claim.run);
+        let run = run.or_else(|| Some(env.tombstone(&self.name)?.run));
+        let has_run = run.is_some_and(|run| family::tag(run) == parent.run);
+        let (family, is_second) = (env.families.0.get_mut(parent)?, parent.name != self.name);
+        family.is_set_aside |= is_second && has_run;
+        (has_run || family.is_set_aside == is_second).then_some(family.fate)
     }
 
     /// Also returns whether the run is cancelled.

@@ -67,7 +67,9 @@ impl<T> Sending<T> {
     /// Such signals are read once and in order, and their [keys](Sending::key) hold from run to run.
     ///
     /// - When a run finishes or fails with such signals unread, the next run replaces it, with the
-    ///   `args` of the oldest signal. A failed run can then no longer be retried.
+    ///   `args` of the oldest signal.
+    /// - A failed run is kept as `NAME.failed-TAG`, with the signals that it has read. Retry or dismiss
+    ///   it there. A flow with undos is undone first, and can then only be inspected and dismissed.
     /// - A run that was started for its signals and reads none of them starts no further run.
     /// - A cancel drops the signals that were sent before it. Later ones start the next run.
     ///

@@ -68,7 +68,7 @@ impl Node {
         let page = rows.into_iter().skip(query.offset - skipped).take(limit);
         let mut tasks = self.describe_rows(page.collect()).await?;
         for task in &mut tasks {
-            if parents.contains(&Parent { name: task.name.clone(), run: family::tag(task.run) }) {
+            if parents.contains(&Parent::of(&task.name, family::tag(task.run))) {
                 task.children_prefix = children_prefix(&task.name, task.run);
             }
         }

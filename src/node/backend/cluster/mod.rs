@@ -1,5 +1,6 @@
 //! What the nodes do among themselves, without a ledger. These are the defaults of [`Backend`].
 
+pub(super) mod aside;
 pub(super) mod commands;
 pub(super) mod dismiss;
 pub(super) mod inspect;

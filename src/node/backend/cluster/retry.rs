@@ -16,8 +16,8 @@ use crate::node::wire::Query;
 use crate::node::wire::question::{Question, Reply};
 use crate::registry::{Entry, TaskState};
 use crate::rules::branch::Header;
-use crate::rules::family;
 use crate::rules::ids::Name;
+use crate::rules::{aside, family};
 use crate::store::{End, Record, Stage};
 
 /// Finds a run's failure, with the last state that the nodes have.
@@ -29,7 +29,10 @@ pub(crate) async fn failure(backend: &dyn Backend, task: &TaskRef) -> Result<Fou
     for attempt in 0..ATTEMPTS {
         let entry = task.node.registry().get(&name).ok_or(HandleError::Unknown)?;
         let run = entry.run;
-        if task.run.is_some_and(|asked| asked.is_replaced_by(run)) {
+        // The run that replaces it may still wait in the queue.
+        let is_set_aside =
+            task.node.registry().get(&aside::name(&name, family::tag(run))).is_some();
+        if is_set_aside || task.run.is_some_and(|asked| asked.is_replaced_by(run)) {
             return Err(HandleError::Superseded);
         }
         match entry.state {

@@ -21,6 +21,7 @@ use crate::rules::compat::Feature;
 use crate::rules::ids::Name;
 use crate::rules::import::ImportStage;
 use crate::rules::inbox::{Inbox, MAX_SIGNAL_BYTES, StoredSignal, Wanted};
+use crate::rules::{aside, family};
 use crate::store::Status;
 use crate::store::{End, Stage};
 use crate::task::signals::Inboxes;
@@ -105,6 +106,8 @@ impl Task for InboxTask {
         // The node ends with its last handle, so none is held while the step waits.
         let board = Arc::clone(&Inner::of(cx)?.local.board);
         let mut changes = board.registry.changes_of(task);
+        let second_name = aside::name(task, family::tag(cx.run()));
+        let mut second_changes = board.registry.changes_of(&second_name);
         let mut audit = Instant::now() + AUDIT;
         loop {
             state.answer();
@@ -115,6 +118,9 @@ impl Task for InboxTask {
             }
             let entry = board.registry.get(task).filter(|it| it.run.uuid == cx.run().uuid);
             let mut is_over = entry.as_ref().is_some_and(|it| it.is_final());
+            // A retry must not read the signals that have gone on to the next run.
+            is_over |= entry.as_ref().is_none_or(|it| it.state.is_ended())
+                && board.registry.get(&second_name).is_some();
             if Instant::now() >= audit {
                 is_over |= state.is_orphaned(cx, task).await?;
                 audit = Instant::now() + AUDIT;
@@ -129,6 +135,7 @@ impl Task for InboxTask {
             let first = tokio::select! {
                 biased;
                 Ok(()) = changes.next() => continue,
+                Ok(()) = second_changes.next() => continue,
                 () = sleep_until(audit) => continue,
                 () = next_stage => continue,
                 () = tokio::time::sleep(LOOK), if import == Import::AfterForwarder => continue,

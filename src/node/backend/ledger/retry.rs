@@ -12,6 +12,7 @@ use crate::node::backend::retry::{Failure, FailureRecord, Found, is_flow, no_rew
 use crate::node::backend::task::TaskRef;
 use crate::node::shared::error::{HandleError, RunError};
 use crate::registry::TaskState;
+use crate::rules::aside;
 use crate::rules::branch::Header;
 use crate::rules::compat::Feature;
 use crate::rules::ids::{Name, RunId};
@@ -70,7 +71,9 @@ impl LedgerBackend {
 
     /// Whether a run's retry concerns neither a journal nor children.
     fn is_simple(&self, run: &Summary) -> bool {
-        !run.has_children && is_flow(&self.0.node, &run.kind) == Some(false)
+        !run.has_children
+            && is_flow(&self.0.node, &run.kind) == Some(false)
+            && aside::obstacle(&run.name, RunId { number: 0, uuid: run.run }, &run.note).is_none()
     }
 
     pub(super) async fn retry_row(

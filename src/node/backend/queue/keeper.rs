@@ -18,6 +18,7 @@ use crate::node::shared::QUEUE;
 use crate::node::shared::error::{NodeClosed, RunError};
 use crate::node::shared::local::LocalNode;
 use crate::registry::{Change, Entry, TaskEvent, TaskState};
+use crate::rules::aside;
 use crate::rules::family::{self, Bond};
 use crate::rules::ids::Name;
 use crate::rules::machine::Intent;
@@ -351,8 +352,10 @@ async fn follows_cancelled_run(
 async fn has_cancelled_ancestor(node: &LocalNode, name: &Name) -> Result<bool, NodeClosed> {
     let attached = family::ancestors(name).take_while(|(_, bond)| *bond == Bond::Attached);
     for (parent, _) in attached {
-        let known = node.registry().get(&parent.name);
-        let is_cancelled = match known.filter(|it| family::tag(it.run) == parent.run) {
+        let find =
+            |name: &Name| node.registry().get(name).filter(|it| family::tag(it.run) == parent.run);
+        let known = find(&parent.name).or_else(|| find(&aside::name(&parent.name, parent.run)));
+        let is_cancelled = match known {
             Some(known) if known.state.is_ended() => known.state == TaskState::Cancelled,
             Some(known) => cancelled_run(node, &known.name).await? == Some(known.run.uuid),
             None => false,

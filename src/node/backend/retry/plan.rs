@@ -5,6 +5,7 @@ use bytes::Bytes;
 use crate::inspect::why::child_in;
 use crate::node::shared::error::HandleError;
 use crate::post::attachment::{Attachment, own_state};
+use crate::rules::aside;
 use crate::rules::branch::Header;
 use crate::rules::family;
 use crate::rules::ids::{Name, RunId};
@@ -50,6 +51,10 @@ impl RetryRequest<'_> {
     /// The retry would run nothing, or the step `from` cannot be forgotten.
     pub(crate) fn plan(self) -> Result<RetryPlan, HandleError> {
         let Self { name, run, error, from, .. } = self;
+        if let Some(obstacle) = aside::obstacle(name, run, error) {
+            let cause = format!("{name} {obstacle}");
+            return Err(HandleError::NothingToRetry { task: name.clone(), step: None, cause });
+        }
         let culprit = child_in(error).filter(|child| family::key_of(child, name, run).is_some());
         let handled = self.header.and_then(ChildKeys::of);
         let mut plan = RetryPlan {

@@ -19,6 +19,7 @@ use crate::node::wire::question::{
     Brief, MAX_COUNTS, MAX_TROUBLED, NodeOrder, Question, Reply, keyed,
 };
 use crate::registry::TaskState;
+use crate::rules::aside;
 use crate::rules::claim::{Claim, Phase, Spec};
 use crate::rules::controls::Target;
 use crate::rules::family;
@@ -125,7 +126,9 @@ impl Control {
         let error =
             account.as_ref().and_then(|(account, _)| account.failure.as_ref()?.error.as_ref());
         let child = child_in(error.unwrap_or(&entry.note)).filter(|child| {
-            family::parent_of(child).is_some_and(|(parent, _)| parent.name == *name)
+            family::parent_of(child).is_some_and(|(parent, _)| {
+                parent.name.as_str() == aside::first_name(name, entry.run)
+            })
         });
         let (trail, failed) = match &account {
             Some((account, _)) => (account.trail.clone(), account.attempts),

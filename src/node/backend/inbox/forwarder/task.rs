@@ -9,10 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
 use crate::error::{Error, Result};
+use crate::node::backend::cluster::aside::set_aside;
 use crate::node::backend::importing::ImportingBackend;
 use crate::node::backend::inbox::import;
 use crate::node::backend::inbox::listed::Listed;
@@ -45,6 +46,8 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const SOON: Duration = Duration::from_millis(200);
 /// The interval at which the forwarder looks at a run that gossip does not show.
 const AUDIT: Duration = Duration::from_secs(60);
+/// How long the next run waits for a node that has the last state of a failed run.
+const LAST_STATE_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) struct Forwarder;
 
@@ -88,6 +91,9 @@ pub(crate) struct State {
     /// Answered once the state is durable.
     #[serde(skip)]
     unanswered: Vec<Request<Letter>>,
+    /// Since when the next run waits for a failed run to be set aside.
+    #[serde(skip)]
+    delayed_since: Option<Instant>,
 }
 
 /// The run that gets the letters.
@@ -336,6 +342,11 @@ impl State {
                 Ok(Next::Wait(AUDIT))
             }
             None if target.is_new && is_vacant => {
+                let waited = self.delayed_since.get_or_insert_with(Instant::now).elapsed();
+                if !set_aside(backend, task, waited >= LAST_STATE_TIMEOUT).await? {
+                    return Ok(Next::Wait(SOON));
+                }
+                self.delayed_since = None;
                 // First, because the run may look for its signals only once.
                 self.post_all(backend, task, target.run).await?;
                 self.start(backend, target.run).await?;
@@ -428,7 +439,7 @@ impl State {
         }
         let passed_on = if self.may_start() { self.letters.len() } else { 0 };
         report_unread(task, kind.as_ref(), before - passed_on);
-        self.target = None;
+        (self.target, self.delayed_since) = (None, None);
         Ok(())
     }
 

@@ -1,0 +1,53 @@
+//! A failed run that a forwarded signal replaces is *set aside* as `NAME.failed-TAG` (Rule 33).
+//!
+//! The run keeps its id, so the name and the id together tell its first name. Its keys and the names
+//! of its children derive from that. `postgres/sql/functions/aside.sql` has the same formats.
+
+use crate::family::{self, Parent};
+use crate::ids::{Name, RunId};
+use crate::undo;
+
+const MARK: &str = ".failed-";
+/// The number of characters that leave room for the suffix, whatever their sizes.
+const CLIPPED: usize = 59;
+/// The end of the error of a failure whose undos run under its first name.
+const UNDONE: &str = " (undone for the next run)";
+
+/// The name under which the run with this [tag](family::tag) is set aside.
+pub fn name(first: &Name, tag: u32) -> Name {
+    let named = |start: &str| Name::new(format!("{start}{MARK}{tag:08x}"));
+    named(first.as_str())
+        .or_else(|_| named(&(String::from_iter(first.as_str().chars().take(CLIPPED)) + "...")))
+        .unwrap_or_else(|_| first.clone())
+}
+
+fn split(name: &Name) -> Option<(&str, u32)> {
+    let (start, digits) = name.as_str().split_at_checked(name.as_str().len().checked_sub(8)?)?;
+    Some((start.strip_suffix(MARK)?, u32::from_str_radix(digits, 16).ok()?))
+}
+
+/// The name under which a run began.
+pub fn first_name(name: &Name, run: RunId) -> &str {
+    split(name).filter(|(_, tag)| *tag == family::tag(run)).map_or(name.as_str(), |it| it.0)
+}
+
+/// The run that would be set aside under this name, as its children know it.
+pub(crate) fn as_parent(name: &Name) -> Option<Parent> {
+    let (first, run) = split(name)?;
+    Some(Parent { name: Name::new(first).ok()?, run })
+}
+
+/// The error with which a failure is set aside.
+pub fn error(original: &str) -> String {
+    let mark = if undo::is_pending(original) { UNDONE } else { "" };
+    format!("{}{mark}", undo::without_mark(original))
+}
+
+/// Why a failed run cannot continue, if the cause is that it was set aside.
+pub fn obstacle(name: &Name, run: RunId, error: &str) -> Option<&'static str> {
+    let first = Some(first_name(name, run)).filter(|first| *first != name.as_str())?;
+    if first.strip_suffix("...").is_some_and(|start| start.chars().count() == CLIPPED) {
+        return Some("had a name of over 239 bytes, and has lost its keys with that name");
+    }
+    error.ends_with(UNDONE).then_some("was undone for the next run, and its keys are used up")
+}

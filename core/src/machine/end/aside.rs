@@ -1,0 +1,64 @@
+//! A failure is recorded under a second name, before the next run takes its first (Rule 33).
+
+use bytes::Bytes;
+
+use crate::claim::{Claim, Phase, Spec};
+use crate::ids::{Name, RunId};
+use crate::io::{CallError, Cause};
+use crate::machine::doing::Doing;
+use crate::machine::local::{Arrival, Caller, Local, Purpose};
+use crate::machine::phases::Still;
+use crate::machine::task::Task;
+use crate::machine::{Env, Machine};
+use crate::record::NodeState;
+use crate::{aside, family};
+
+impl Machine {
+    /// Answers once the new end is stored and replicated, as any end is.
+    pub(crate) fn set_aside(&mut self, call: u64, name: &Name, run: RunId, last: Option<Bytes>) {
+        let caller = Caller::Here(call);
+        if self.env.said.state == NodeState::Joining || self.env.said.state.is_fenced() {
+            return self.env.reply_to(caller, Err(CallError::NotReady));
+        }
+        let Some((failure, spec)) = self.on(name, |task, env| task.failure_of(env, run)) else {
+            return self.env.reply_to(caller, Err(CallError::Superseded));
+        };
+        let record = self.flow_record(name, run).map(Box::new);
+        self.on(&aside::name(name, family::tag(run)), |task, env| {
+            if !task.claims.is_empty() || env.tombstone(&task.name).is_some() {
+                return env.reply_to(caller, Ok(run));
+            }
+            let note = aside::error(&failure.note);
+            let claim = Claim {
+                name: task.name.clone(),
+                session: env.config.me.clone(),
+                number: env.take_number(),
+                version: 0,
+                replicas: Vec::new(),
+                note: String::new(),
+                // The new name has had no command.
+                heeded: 0,
+                ..failure
+            };
+            let spec = Spec { name: task.name.clone(), ..spec };
+            task.set_spec(spec.clone());
+            // If this node dies before the end is replicated, no peer starts the run.
+            let doing = Doing::Kept(Still::parked(true));
+            let arrival = Arrival::new(Cause::Start, Purpose::Custody);
+            let local = Local::new(claim.with_phase(()), spec, doing, arrival);
+            task.replace_local(env, Local { record, callers: vec![caller], ..local });
+            task.end(env, Phase::Failed, last, note);
+        });
+    }
+}
+
+impl Task {
+    /// The end and the spec of a run, if it is the name's last and has failed.
+    fn failure_of(&self, env: &Env, run: RunId) -> Option<(Claim, Spec)> {
+        let (end, spec) = match self.last_tombstone(env) {
+            Some(retired) => (retired.claim(), retired.spec()),
+            None => (self.claims.owner()?.clone(), self.spec_of(run)?.clone()),
+        };
+        (end.run == run && end.phase == Phase::Failed).then_some((end, spec))
+    }
+}
