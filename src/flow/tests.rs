@@ -43,6 +43,7 @@ macro_rules! flow {
 }
 
 mod concurrent;
+mod order;
 mod retry;
 mod undo;
 

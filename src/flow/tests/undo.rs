@@ -197,7 +197,7 @@ fn deploy_can_add_an_undo_to_a_finished_step() {
 }
 
 #[test]
-fn build_without_the_undo_parks_the_flow_until_resume_skips_it() {
+fn build_without_the_undo_parks_the_flow_and_resume_skips_nothing() {
     let old = flow!(|f, world| {
         book(f, world, "a").await?;
         book(f, world, "b").await?;
@@ -214,6 +214,42 @@ fn build_without_the_undo_parks_the_flow_until_resume_skips_it() {
     let error = run.finish().unwrap_err();
     assert!(error.contains("\"b\" must be undone"), "{error}");
     run.resume();
+    assert_eq!(run.finish().unwrap_err(), error);
+    run.roll_back();
     assert_eq!(run.finish().unwrap_err(), "final");
-    assert_eq!(run.effects(), ["a", "b", "undo \"a\""]);
+    assert_eq!(run.effects(), ["a", "b", "undo \"b\"", "undo \"a\""]);
+}
+
+#[test]
+fn loop_that_collects_ids_grows_with_its_rounds_and_undoes_each_with_its_value() {
+    let mut run = trial(flow!(|f, world| {
+        let mut rounds = f.repeat("rows", Vec::new());
+        loop {
+            let (f, ids) = rounds.round().await;
+            let count = ids.len();
+            if count == 120 {
+                return f.sleep("rest", DAY).await.and(give_up());
+            }
+            if count % 7 != 3 {
+                let undo = async |_, _| {
+                    sleep(SECOND).await;
+                    world.append(count).await
+                };
+                f.step("hold", async |_| Ok(())).undo(undo).await?;
+            }
+            let hash = |part: usize| xxhash_rust::xxh3::xxh3_128(&(count * 8 + part).to_le_bytes());
+            ids.push(String::from_iter((0..8).map(|part| format!("{:032x}", hash(part)))));
+        }
+    }))
+    .start();
+    let [half, whole] = ["rows#61/hold", "rows#121/rest"].map(|step| {
+        run.run_to(step);
+        run.checkpoint().unwrap().len()
+    });
+    assert!(whole < half * 2, "{half} bytes, and then {whole}");
+    run.advance(DAY + 30 * SECOND);
+    run.hand_over();
+    assert_eq!(run.finish().unwrap_err(), "final");
+    let undone = (0..120).rev().filter(|count| count % 7 != 3).map(|count| count.to_string());
+    assert_eq!(run.effects(), Vec::from_iter(undone));
 }

@@ -50,6 +50,7 @@ mod forwarding;
 mod fourth_release;
 #[cfg(feature = "redb")]
 mod full_stop;
+mod hash_order;
 mod hostile;
 mod inspecting;
 mod large;
