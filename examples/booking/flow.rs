@@ -16,9 +16,9 @@ pub(crate) struct Booking<A>(pub(crate) A);
 impl<A: Agency> Flow for Booking<A> {
     const KIND: &'static str = "booking";
     type Args = String;
-    type Output = (u64, u64);
+    type Output = Option<(u64, u64)>;
 
-    async fn run(&self, f: &mut FlowCx, trip: &String) -> Result<(u64, u64)> {
+    async fn run(&self, f: &mut FlowCx, trip: &String) -> Result<Self::Output> {
         let api = &self.0;
         let release = |s: StepCx, _| api.release(s.step_key(), s.key());
         let both = f.join(|f| {
@@ -31,8 +31,8 @@ impl<A: Agency> Flow for Booking<A> {
             .undo(|s, _| api.refund(s.step_key(), s.key()))
             .await?;
         match f.signal("approval", APPROVED).within(3 * DAY).await? {
-            true => Ok(tickets),
-            false => Err(Error::fatal("the trip was declined")),
+            true => Ok(Some(tickets)),
+            false => f.undo_and_finish(None).await,
         }
     }
 

@@ -59,7 +59,8 @@ async fn main() -> Result<()> {
             None => booking.cancel().await?,
         }
         match booking.output().await {
-            Ok(tickets) => println!("{trip}: tickets {tickets:?}"),
+            Ok(Some(tickets)) => println!("{trip}: tickets {tickets:?}"),
+            Ok(None) => println!("{trip}: declined"),
             Err(error) => println!("{trip}: {error}"),
         }
     }

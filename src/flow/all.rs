@@ -9,8 +9,8 @@ use futures_util::FutureExt;
 use super::call::Options;
 use super::concurrent::{Item, OnFailure, Work};
 use super::engine::{Engine, Found, encode};
-use super::journal::{EntryKind, Misfit, Stage, item_path};
-use super::undo::Items;
+use super::journal::{EntryKind, Misfit, Stage, UNDO, item_path, unescaped};
+use super::undo::{BegunItem, Items};
 use super::watch::{Role, Watch};
 use super::{Call, FlowCx, StepCx, StepError, Storable, kind};
 use crate::error::Result;
@@ -108,7 +108,13 @@ impl FlowCx {
                 Some(Stage::Done(values)) => engine.decode(&path, &values).await,
                 _ => BTreeMap::new(),
             };
-            for id in ids.iter() {
+            // Items that have begun are undone even if the function no longer passes them.
+            let mut others = BTreeSet::from_iter(values.keys().cloned());
+            for (item, _) in engine.lock().journal.inside(&path) {
+                others.extend((!item.ends_with(UNDO)).then(|| unescaped(&item[path.len() + 1..])));
+            }
+            ids.iter().for_each(|id| _ = others.remove(id));
+            for id in ids.iter().chain(&others) {
                 let stage = engine.lock().journal.stage(&item_path(&path, id));
                 let result = match (values.remove(id).map(|value| encode(&value)), stage) {
                     (Some(value), _) => Some(engine.or_raise(value).await),
@@ -116,7 +122,7 @@ impl FlowCx {
                     (None, Some(_)) => None,
                     (None, None) => continue,
                 };
-                items.push((id.clone(), result));
+                items.push(BegunItem { id: id.clone(), text: id.clone(), result });
             }
             items
         };

@@ -9,6 +9,7 @@ use serde::Serialize;
 use tokio::sync::{mpsc, oneshot};
 
 use super::call::{Options, Repetition};
+use super::inputs::Displaced;
 use super::journal::{EntryKind, Journal, Misfit, Stage};
 use super::{StepError, StepErrorKind, Storable};
 use crate::codec;
@@ -65,6 +66,9 @@ pub(super) struct State {
     pub(super) is_urgent: bool,
     /// The entry that this call of the function is to reach and undo.
     pub(super) undo_target: Option<String>,
+    /// The function has called `undo_and_finish`.
+    pub(super) is_finishing: bool,
+    pub(super) displaced: Vec<Displaced>,
 }
 
 /// How a call finds its entry.
@@ -94,6 +98,9 @@ impl State {
 
     /// Ends the previous call for good, because the function has continued.
     pub(super) fn next_call(&mut self) -> Result<(), Misfit> {
+        if self.is_finishing {
+            return Err(Misfit::AfterFinish);
+        }
         for (path, error) in std::mem::take(&mut self.failures) {
             self.advance(&path, Stage::Failed(error), true);
         }
@@ -104,18 +111,35 @@ impl State {
         self.open_call.clone().map_or(Ok(()), |path| Err(Misfit::Dropped(path)))
     }
 
-    /// Refuses anything new until the function has asked for every stored entry. A flow that
-    /// undoes its work runs nothing but undos.
+    /// Refuses anything new until this executable has once asked for every stored entry. After
+    /// that, the calls may come in any order. A flow that undoes its work runs nothing but undos.
     pub(super) fn check_replayed(
         &mut self,
         instead: impl FnOnce() -> String,
     ) -> Result<(), Misfit> {
         if let Some(target) = &self.undo_target {
-            return Err(Misfit::UndoMissing(target.clone()));
+            return Err(Misfit::UndoMissing { target: target.clone(), instead: instead() });
         }
-        let Some(stored) = self.journal.first_unasked() else { return Ok(()) };
+        if self.journal.written_here_after().is_none() {
+            self.check_all_asked("", instead)?;
+            self.journal.adopt();
+        }
+        Ok(())
+    }
+
+    /// Refuses to leave an entry under `prefix` behind, unless the operator has said so.
+    pub(super) fn check_all_asked(
+        &mut self,
+        prefix: &str,
+        instead: impl FnOnce() -> String,
+    ) -> Result<(), Misfit> {
+        let Some(stored) = self.journal.first_unasked(prefix) else { return Ok(()) };
         if !self.cx.shared().accepts_loss {
-            return Err(Misfit::Unasked { stored: stored.to_owned(), instead: instead() });
+            let (stored, instead) = (stored.to_owned(), instead());
+            return Err(match self.journal.written_here_after() {
+                Some(_) => Misfit::OtherBranch { stored, instead },
+                None => Misfit::Unasked { stored, instead },
+            });
         }
         self.journal.waive_unasked();
         (self.has_changed, self.needs_ack) = (true, true);
@@ -154,11 +178,12 @@ impl State {
 
 impl Engine {
     pub(super) fn new(
-        journal: Journal,
+        mut journal: Journal,
         cx: Cx,
         yields: mpsc::UnboundedSender<(Yield, oneshot::Sender<()>)>,
         (retry, timeout): (Retry, Option<Duration>),
     ) -> Self {
+        journal.executable = cx.shared().executable;
         let state = State {
             undo_target: journal.next_undo().map(str::to_owned),
             journal,
@@ -171,6 +196,8 @@ impl Engine {
             in_flight: 0,
             probed: None,
             is_urgent: false,
+            is_finishing: false,
+            displaced: Vec::new(),
         };
         Self { state: Mutex::new(state), yields, retry, timeout }
     }
@@ -228,9 +255,6 @@ impl Engine {
             Ok(value) => return value,
             Err(misfit) => misfit,
         };
-        if self.skip_unreachable_undo() {
-            return self.restart().await;
-        }
         self.raise(Error::unreadable(misfit)).await
     }
 

@@ -11,6 +11,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::engine::{Engine, Yield};
 use super::journal::Journal;
+use super::undo_search::UndoSearch;
 use super::{Flow, FlowCx};
 use crate::error::{Error, Result};
 use crate::rules::mode::Mode;
@@ -65,11 +66,13 @@ impl<F: Flow> AnyKind for FlowKind<F> {
         Writing { limits, .. }: Writing,
     ) -> Result<Box<dyn Instance>, Unreadable> {
         let upgrade = |_, bytes: &[u8]| Ok(codec::decode(bytes, Value::State, &limits)?);
+        let encoded_args = Bytes::copy_from_slice(args);
         let (args, journal) = decode(args, state, &limits, self.versions(), upgrade)?;
         let (flow, args) = (Arc::clone(&self.0), Arc::new(args));
         Ok(Box::new(FlowInstance {
             flow,
             args,
+            encoded_args,
             journal,
             called: None,
             has_stopped_children: false,
@@ -117,6 +120,7 @@ impl<F: Flow> AnyKind for FlowKind<F> {
 struct FlowInstance<F: Flow> {
     flow: Arc<F>,
     args: Arc<F::Args>,
+    encoded_args: Bytes,
     /// Empty while `called` has the journal.
     journal: Journal,
     called: Option<Called>,
@@ -146,19 +150,25 @@ impl Called {
         let engine = Arc::new(Engine::new(journal.rewound(), cx.share(), sender, defaults));
         let mut f = FlowCx::new(Arc::clone(&engine));
         let function = Box::pin(async move {
-            f.engine.end_if_undone().await;
+            if let Some(output) = f.engine.end_if_undone().await {
+                return output;
+            }
             let result = AssertUnwindSafe(flow.run(&mut f, &args)).catch_unwind().await;
             let result = result.unwrap_or_else(|panic| Err(Error::panicked("the flow", &*panic)));
             if result.as_ref().err().is_none_or(Error::is_fatal) {
                 f.engine.checked(|state| state.check_no_open_call()).await;
                 f.engine.checked(|state| state.check_replayed(|| "ends".to_owned())).await;
             }
+            let is_finishing = f.engine.lock().is_finishing;
+            let is_final = |error: &Error| is_finishing || flow.is_final(error);
             match result.and_then(|it| encode(&it, Value::Output, &limits)) {
+                Ok(output) if is_finishing => f.engine.undo_before(output).await,
                 Ok(output) => {
+                    f.engine.checked(|state| state.check_all_asked("", || "ends".to_owned())).await;
                     f.engine.let_cancel_pass().await;
                     output
                 }
-                Err(error) if fails_run(&f.engine, &error) && flow.is_final(&error) => {
+                Err(error) if fails_run(&f.engine, &error) && is_final(&error) => {
                     f.engine.undo_after(error).await
                 }
                 Err(error) => f.engine.raise(error).await,
@@ -226,15 +236,27 @@ impl<F: Flow> Instance for FlowInstance<F> {
                 Box::pin(cx.await_undo_slot()).await?;
                 self.has_stopped_children = true;
             }
-            let called = self.called.get_or_insert_with(|| {
-                let flow = (Arc::clone(&self.flow), Arc::clone(&self.args));
-                Called::new(flow, std::mem::take(&mut self.journal), cx, self.limits)
-            });
-            let step = called.step(cx).await;
-            if called.must_restart {
-                self.drop_function();
+            let mut search = UndoSearch::default();
+            loop {
+                let called = self.called.get_or_insert_with(|| {
+                    let flow = (Arc::clone(&self.flow), Arc::clone(&self.args));
+                    Called::new(flow, std::mem::take(&mut self.journal), cx, self.limits)
+                });
+                let step = called.step(cx).await;
+                let is_searching = step.as_ref().is_err_and(|error| search.continues_after(error));
+                if called.must_restart || is_searching {
+                    self.drop_function();
+                }
+                if !is_searching {
+                    return step;
+                }
+                // A set in the args gets another order too.
+                self.args = Arc::new(codec::decode_args(&self.encoded_args, &self.limits)?);
+                tokio::task::yield_now().await;
+                if cx.is_leaving() {
+                    return Err(Error::moved());
+                }
             }
-            step
         })
     }
 

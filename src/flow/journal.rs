@@ -2,6 +2,7 @@
 
 mod earlier;
 mod rewind;
+mod rounds;
 mod undo;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,6 +14,8 @@ use serde::{Deserialize, Serialize};
 pub(super) use self::undo::UNDO;
 use self::undo::UndoMark;
 use super::StepError;
+use super::inputs::Inputs;
+use crate::task::inputs::Unmatched;
 use crate::task::undo::UndoCause;
 
 /// The entries of a flow by path. A path is `NAME`, `LOOP#ROUND/PATH`, `NAME/ITEM` or `PATH~undo`.
@@ -30,9 +33,28 @@ pub(super) struct Journal {
     /// The entries from before each retry that has forgotten a step with an undo.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     earlier: Vec<earlier::Entries>,
-    /// The stored entries that the function has not asked for since it was called.
+    /// By the path of the call. A retry forgets entries, but not their children, so it keeps these.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) inputs: BTreeMap<String, Inputs>,
+    /// The output with which the run finishes once its work is undone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) output: Option<Bytes>,
+    /// The last executable that has asked for all entries, and `created` when it first did.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    writer: Option<(u64, u64)>,
+    /// The executable that runs the function, if it is known.
+    #[serde(skip)]
+    pub(super) executable: Option<u64>,
+    /// The earlier round of each loop that was read last, with its value.
+    #[serde(skip)]
+    read_rounds: BTreeMap<String, (u64, Bytes)>,
+    /// The stored entries that the function has not asked for since it was called. Empty while the
+    /// flow undoes its work, because nothing new can run then.
     #[serde(skip)]
     unasked: BTreeSet<String>,
+    /// Instead, the numbers of the entries that it has asked for on its way to an undo.
+    #[serde(skip)]
+    asked: BTreeSet<u64>,
     /// The highest number among the entries that it has asked for.
     #[serde(skip)]
     reached: u64,
@@ -109,11 +131,31 @@ pub(super) enum Stage {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Misfit {
     #[error(
-        "the flow has stored the step \"{stored}\", but this build {instead} without it: mark a \
-         renamed step with `.was`, a removed step with `retired` and an inserted step with \
-         `.added`, and branch only on args and results; `resume` ignores the stored step"
+        "the flow has stored the step \"{stored}\", but this build {instead} without it. Either the \
+         code has changed: mark a renamed step with `.was`, a removed one with `retired`, an inserted \
+         one with `.added`. Or the calls vary, as in a loop over a `HashSet`: sort it or use `all`, and \
+         branch only on args and results. `resume` continues, and runs a renamed step again"
     )]
     Unasked { stored: String, instead: String },
+    #[error(
+        "the flow has run the step \"{stored}\", but the same code now {instead} without it: take \
+         names and branches only from args and results, and sort a `HashSet` before you choose from \
+         it; `resume` ignores the stored step"
+    )]
+    OtherBranch { stored: String, instead: String },
+    #[error(transparent)]
+    Unmatched(#[from] Unmatched),
+    #[error(
+        "the child \"{to}\" has the input with which \"{from}\" began, and that child's input has \
+         changed: name each child after its input, or use `children`; `resume` continues, and may run \
+         the input twice"
+    )]
+    MovedInput { from: String, to: String },
+    #[error(
+        "the flow makes another call after `undo_and_finish`: return its result from the flow's \
+         function"
+    )]
+    AfterFinish,
     #[error(
         "the flow uses the name \"{0}\" twice: give each step its own name, or put the loop into \
          `repeat`"
@@ -139,10 +181,11 @@ pub(super) enum Misfit {
     )]
     Dropped(String),
     #[error(
-        "the step \"{0}\" must be undone, but this build does not reach its undo: deploy a build \
-         that has it; `resume` skips the undo"
+        "the step \"{target}\" must be undone, but its undo is not reached: the flow {instead} first. \
+         Deploy a build that has the undo, and that makes the same calls as before on the way to it; \
+         `handover cancel --without-undo` gives up all remaining undos"
     )]
-    UndoMissing(String),
+    UndoMissing { target: String, instead: String },
     #[error("the call \"{0}\" has no items: use `.undo` instead of `.undo_each`")]
     NoItems(String),
     #[error("the call \"{0}\" does not belong to this `join`: make it on the closure's argument")]
@@ -152,15 +195,21 @@ pub(super) enum Misfit {
 impl Journal {
     /// Prepares a decoded journal for a new call of the function.
     pub(super) fn rewound(mut self) -> Self {
-        let asked = self.entries.iter().filter(|(_, it)| !it.is_past || self.undoing.is_some());
+        let asked = self.entries.iter().take_while(|_| self.undoing.is_none());
+        let asked = asked.filter(|(_, it)| !it.is_past);
         (self.unasked, self.reached) = (asked.map(|(path, _)| path.clone()).collect(), 0);
+        self.asked.clear();
         self
     }
 
     /// Returns the stage of an entry, if it is stored.
     pub(super) fn ask(&mut self, path: &str, asked: EntryKind) -> Result<Option<Stage>, Misfit> {
         let Some(entry) = self.entries.get(path) else { return Ok(None) };
-        if !self.unasked.remove(path) {
+        let is_first = match self.undoing {
+            Some(_) => self.asked.insert(entry.number),
+            None => self.unasked.remove(path),
+        };
+        if !is_first {
             return Err(Misfit::Repeated(path.to_owned()));
         }
         if entry.kind != asked {
@@ -175,14 +224,27 @@ impl Journal {
         self.unasked.retain(|other| other != path && !is_inside(other, path));
     }
 
-    /// Whether the flow has already got further than the call `path`.
+    /// Whether another build has already got further than the call `path`.
     pub(super) fn has_passed(&self, path: &str) -> bool {
-        self.unasked().any(|(other, entry)| entry.number > self.reached && !is_inside(other, path))
+        let later = self.reached.saturating_add(1)..=self.written_here_after().unwrap_or(u64::MAX);
+        self.unasked()
+            .any(|(other, entry)| later.contains(&entry.number) && !is_inside(other, path))
     }
 
-    /// The oldest entry that the function must ask for before anything new may run.
-    pub(super) fn first_unasked(&self) -> Option<&str> {
-        let required = self.unasked().filter(|(_, entry)| !entry.is_optional);
+    /// If this executable wrote the state, the number of the last entry from before that.
+    pub(super) fn written_here_after(&self) -> Option<u64> {
+        self.writer.filter(|(id, _)| Some(*id) == self.executable).map(|(_, created)| created)
+    }
+
+    /// Notes that this executable knows all entries.
+    pub(super) fn adopt(&mut self) {
+        self.writer = self.executable.map(|id| (id, self.created));
+    }
+
+    /// The oldest entry under `prefix` that the function still has to ask for.
+    pub(super) fn first_unasked(&self, prefix: &str) -> Option<&str> {
+        let required =
+            self.unasked().filter(|(path, it)| !it.is_optional && path.starts_with(prefix));
         required.min_by_key(|(_, entry)| entry.number).map(|(path, _)| path.as_str())
     }
 
@@ -221,11 +283,11 @@ impl Journal {
         match earlier {
             Stage::Round(number, _) => {
                 let round = Entry { stage: earlier, is_past: true, ..entry.clone() };
-                let path = format!("{path}#{number}");
-                let is_needed = self.inside(&path).any(|(_, entry)| entry.is_undo_due());
-                self.close(&path, is_needed);
+                let of_round = format!("{path}#{number}");
+                let is_needed = self.inside(&of_round).any(|(_, entry)| entry.is_undo_due());
+                self.close(&of_round, is_needed);
                 if is_needed {
-                    self.entries.insert(path, round);
+                    self.keep_round(path, round);
                 }
             }
             _ if entry.kind == EntryKind::All => {
@@ -243,12 +305,15 @@ impl Journal {
             self.unasked.remove(&path);
             match self.entries.get_mut(&path) {
                 Some(entry) if is_kept => entry.is_past = true,
-                _ => self.remove(&path),
+                _ => {
+                    self.remove(&path);
+                    self.inputs.remove(&path);
+                }
             }
         }
     }
 
-    fn inside(&self, path: &str) -> impl Iterator<Item = (&String, &Entry)> {
+    pub(super) fn inside(&self, path: &str) -> impl Iterator<Item = (&String, &Entry)> {
         // '0' follows '/'.
         self.entries.range(format!("{path}/")..format!("{path}0"))
     }
@@ -266,6 +331,7 @@ impl Journal {
         let mut entries = Vec::from_iter(&self.entries);
         entries.sort_by_key(|(_, entry)| entry.number);
         let results = entries.into_iter().filter_map(|(path, entry)| match &entry.stage {
+            Stage::Round(_, value) if rounds::is_delta(value) => None,
             Stage::Done(value) | Stage::Round(_, value) => Some((path.as_str(), entry.kind, value)),
             _ => None,
         });
@@ -310,4 +376,15 @@ pub(super) fn join(prefix: &str, name: &str) -> String {
         }
     }
     path
+}
+
+/// The name that [`join`] has escaped.
+pub(super) fn unescaped(part: &str) -> String {
+    let mut pieces = part.split('%');
+    let mut name = pieces.next().unwrap_or_default().to_owned();
+    for (code, rest) in pieces.filter_map(|piece| piece.split_at_checked(2)) {
+        name.extend(u8::from_str_radix(code, 16).map(char::from));
+        name.push_str(rest);
+    }
+    name
 }

@@ -33,7 +33,10 @@
 //! finished steps return their stored results. So the code between steps repeats: put every effect,
 //! clock reading and random number into a step. `docs/guides/flows.md` in the repository has the
 //! rules for loops, errors and deploys. A step can name its [undo](Call::undo), which runs if the
-//! flow is cancelled.
+//! flow is cancelled, or calls [`FlowCx::undo_and_finish`].
+//!
+//! To handle each member of a collection, use [`FlowCx::all`] or [`FlowCx::children`]. They match
+//! their results by item, so the order of a `HashSet` or `HashMap` does not matter.
 //!
 //! A flow makes one call at a time, and the compiler refuses two steps at once. Use
 //! [`FlowCx::join`] or [`FlowCx::all`] for concurrency.
@@ -61,6 +64,7 @@ mod concurrent;
 mod context;
 mod engine;
 mod error;
+mod inputs;
 mod instance;
 mod join;
 mod journal;
@@ -74,6 +78,7 @@ mod step;
 mod tests;
 mod trail;
 mod undo;
+mod undo_search;
 mod waits;
 pub(crate) mod watch;
 
@@ -121,6 +126,7 @@ pub trait Flow: Send + Sync + 'static {
     /// Whether the error with which the run fails is final. The flow then stops its children, runs
     /// its [undos](Call::undo), and fails for good. Default: `false`, so that a failed run keeps
     /// its work for [`Handle::retry`](crate::Handle::retry), and only a cancel undoes it.
+    /// For an end that needs no operator, call [`FlowCx::undo_and_finish`] instead.
     fn is_final(&self, error: &Error) -> bool {
         let _ = error;
         false

@@ -34,9 +34,9 @@ fn flow_state_of_the_third_release_keeps_its_meaning() {
         journal.get_mut("repeat").unwrap().may_lose_fields = true;
         [("empty", Journal::default()), ("every_stage", journal)]
     });
-    assert_eq!(empty.rewound().first_unasked(), None);
+    assert_eq!(empty.rewound().first_unasked(""), None);
     let mut journal = full.rewound();
-    assert_eq!(journal.first_unasked(), Some("partial"));
+    assert_eq!(journal.first_unasked(""), Some("partial"));
     assert!(journal.get_mut("repeat").unwrap().may_lose_fields);
     for (path, kind, stage) in entries {
         assert_eq!(

@@ -66,7 +66,7 @@ impl<V: Storable> Repeat<'_, V> {
                 return Ok(None);
             }
             let target = state.undo_target.as_deref();
-            let past = target.and_then(|target| state.journal.past_round(path, target));
+            let past = target.map_or(Ok(None), |target| state.journal.past_round(path, target))?;
             Ok(past.or(state.journal.ask(path, EntryKind::Repeat)?))
         });
         let number = if let Some(Stage::Round(number, value)) = stored.await {
@@ -76,7 +76,11 @@ impl<V: Storable> Repeat<'_, V> {
             let number = last.map_or(1, |(number, _)| number.saturating_add(1));
             let stage = Stage::Round(number, engine.or_raise(encode(&self.value)).await);
             let begin = engine.checked(|state| {
-                state.check_replayed(|| format!("begins round {number} of \"{path}\""))?;
+                let instead = || format!("begins round {number} of \"{path}\"");
+                state.check_replayed(instead)?;
+                if last.is_some() {
+                    state.check_all_asked(&self.inner.prefix, instead)?;
+                }
                 match last {
                     Some(_) => state.advance(path, stage, false),
                     None => state.journal.create(path, EntryKind::Repeat, stage, false),

@@ -472,6 +472,7 @@ proptest! {
     fn different_names_have_different_paths(a in "[a%2F3/#\n]{0,4}", b in "[a%2F3/#\n]{0,4}") {
         let paths = [&a, &b].map(|name| journal::join("", name));
         prop_assert_eq!(paths[0] == paths[1], a == b);
+        prop_assert_eq!(journal::unescaped(&paths[0]), a);
         prop_assert!(!paths[0].contains(['/', '#', '\n']));
     }
 }

@@ -11,18 +11,59 @@ use futures_util::future::BoxFuture;
 
 use super::call::Options;
 use super::concurrent::{Item, OnFailure, Work};
-use super::engine::{Engine, Found, MAX_MESSAGE, encode};
+use super::engine::{Engine, Found, MAX_MESSAGE, State, encode};
 use super::journal::{EntryKind, Misfit, Stage, UNDO, item_path};
 use super::watch::{Role, Watch};
-use super::{Call, StepCx, Storable, kind};
+use super::{Call, FlowCx, StepCx, Storable, kind};
 use crate::error::{Error, Result};
 use crate::rules::limits;
 use crate::rules::timeline::UNDO_SUFFIX;
 use crate::task::undo::{UndoCause, UndoState};
 
-/// Given a call's path, lists its items that have begun, in order, with the results that are known.
-pub(super) type Items<'a> =
-    Box<dyn FnOnce(String) -> BoxFuture<'a, Vec<(String, Option<Bytes>)>> + Send + 'a>;
+/// Given a call's path, lists its items that have begun, in order.
+pub(super) type Items<'a> = Box<dyn FnOnce(String) -> BoxFuture<'a, Vec<BegunItem>> + Send + 'a>;
+
+/// An item of `all`, or a child of `children`.
+pub(super) struct BegunItem {
+    /// Its name in paths and keys.
+    pub(super) id: String,
+    /// Its name for the user's undo. A child's input may have another position than at first.
+    pub(super) text: String,
+    pub(super) result: Option<Bytes>,
+}
+
+impl FlowCx {
+    /// Undoes the flow's steps, and then finishes the run with `output`. Use it for an end that is
+    /// no incident, such as a declined card: nothing is logged as an error, and no operator is called.
+    ///
+    /// Return the result from [`Flow::run`](super::Flow::run). The flow then stops its children and
+    /// runs its [undos](Call::undo) as after a cancel, and shows as `cancelling` meanwhile. Callers get
+    /// the output after the last undo. A flow that makes another call instead is parked.
+    ///
+    /// # Errors
+    /// None. The `Result` is that of the flow's function, so the compiler checks the output's type.
+    ///
+    /// ```
+    /// # use handover::prelude::*;
+    /// # async fn reserve(_: String) -> Result<()> { Ok(()) }
+    /// # async fn release(_: String) -> Result<()> { Ok(()) }
+    /// # async fn charge(_: String) -> Result<Option<u64>> { Ok(None) }
+    /// enum Order { Paid(u64), Declined }
+    ///
+    /// async fn order(f: &mut FlowCx) -> Result<Order> {
+    ///     f.step("reserve", |s| reserve(s.key())).undo(|s, _| release(s.step_key())).await?;
+    ///     match f.step("charge", |s| charge(s.key())).await? {
+    ///         Some(receipt) => Ok(Order::Paid(receipt)),
+    ///         None => f.undo_and_finish(Order::Declined).await,
+    ///     }
+    /// }
+    /// ```
+    pub async fn undo_and_finish<O>(&mut self, output: O) -> Result<O> {
+        self.engine.checked(State::next_call).await;
+        self.engine.lock().is_finishing = true;
+        Ok(output)
+    }
+}
 
 impl<'a, T: Send + 'a, K> Call<'a, T, K> {
     /// Names the work that undoes this step after a cancel, after the
@@ -33,9 +74,9 @@ impl<'a, T: Send + 'a, K> Call<'a, T, K> {
     /// effect: find that by [`StepCx::step_key`], and succeed if there is nothing to undo.
     ///
     /// An undo is a step itself. It survives deploys and crashes, has its own [key](StepCx::key),
-    /// and is retried as [`Flow::retry`](super::Flow::retry) allows. A run that finishes undoes
-    /// nothing. A [loop](super::FlowCx::repeat) keeps each round that has an undo, so its state
-    /// grows.
+    /// and is retried as [`Flow::retry`](super::Flow::retry) allows. A run that returns `Ok` undoes
+    /// nothing, except through [`FlowCx::undo_and_finish`]. A [loop](FlowCx::repeat) keeps each round
+    /// that has an undo: its results, and what it has changed in the loop's value.
     ///
     /// ```
     /// # use handover::prelude::*;
@@ -69,8 +110,8 @@ impl<'a, T: Storable, K: kind::Many> Call<'a, Vec<T>, K> {
     /// Like [`Call::undo`], for each item of `all` or each child of `children` that has begun, the
     /// last one first. As many undos run at a time as items did; those of children run one by one.
     ///
-    /// `undo` gets the item's text, or the child's position from 0, and its part of the call's
-    /// result if that is known.
+    /// `undo` gets the item's text, or the position of the child's input from 0, and its part of the
+    /// call's result if that is known.
     pub fn undo_each<Fut>(
         mut self,
         undo: impl Fn(StepCx, String, Option<T>) -> Fut + Send + Sync + 'a,
@@ -89,13 +130,13 @@ impl<'a, T: Storable, K: kind::Many> Call<'a, Vec<T>, K> {
             }
             let (undo, mut work) = (&undo, Vec::new());
             let items = items(options.path.clone()).await;
-            for (id, result) in items.into_iter().rev() {
+            for BegunItem { id, text, result } in items.into_iter().rev() {
                 let result: Option<T> = match result {
                     Some(value) => Some(engine.decode(&options.path, &value).await),
                     None => None,
                 };
-                let (item, role) = (id.clone(), Role::Undo { has_result: result.is_some() });
-                let undo = move |s| Watch::of(&s, role).around(undo(s, item, result));
+                let role = Role::Undo { has_result: result.is_some() };
+                let undo = move |s| Watch::of(&s, role).around(undo(s, text, result));
                 let attempt = move |s| undo(s).map(|it| Ok((encode(&it?)?, ()))).boxed();
                 work.push((id, Work::Once(Box::new(attempt))));
             }
@@ -124,7 +165,22 @@ impl Engine {
 
     /// Begins to undo the flow's work after a failure that the flow declares final.
     pub(super) async fn undo_after<T>(&self, error: Error) -> T {
-        let cause = UndoCause::Failure(limits::clipped(error.to_string(), MAX_MESSAGE));
+        self.turn_to_undos(UndoCause::Failure(limits::clipped(error.to_string(), MAX_MESSAGE)))
+            .await
+    }
+
+    /// Stores the output before the undos begin. Their beginning spreads as a command, and a node
+    /// that has that command without the output would end the run as cancelled.
+    pub(super) async fn undo_before<T>(&self, output: Bytes) -> T {
+        {
+            let mut state = self.lock();
+            (state.journal.output, state.needs_ack) = (Some(output), true);
+        }
+        self.save_and_continue().await;
+        self.turn_to_undos(UndoCause::Cancel).await
+    }
+
+    async fn turn_to_undos<T>(&self, cause: UndoCause) -> T {
         {
             let mut state = self.lock();
             state.journal.begin_undo(cause);
@@ -133,24 +189,23 @@ impl Engine {
         self.restart().await
     }
 
-    /// Runs before each call of the function. Ends the run if all its work is undone.
-    pub(super) async fn end_if_undone(&self) {
-        let UndoState::Done(cause) = self.lock().journal.undo_state() else { return };
-        let message = match cause {
-            UndoCause::Cancel => "the run was cancelled".to_owned(),
-            UndoCause::Failure(message) => message,
+    /// Runs before each call of the function. Once all work is undone, ends the run, or returns the
+    /// output with which it finishes.
+    pub(super) async fn end_if_undone(&self) -> Option<Bytes> {
+        let (undo_state, output) = {
+            let state = self.lock();
+            (state.journal.undo_state(), state.journal.output.clone())
         };
-        self.raise::<()>(Error::fatal(message)).await;
-    }
-
-    /// Gives up on an undo that this build cannot reach, if the operator has said so.
-    pub(super) fn skip_unreachable_undo(&self) -> bool {
-        let mut state = self.lock();
-        let accepts_loss = state.cx.shared().accepts_loss;
-        let Some(step) = state.undo_target.take_if(|_| accepts_loss) else { return false };
-        tracing::warn!(target: "handover::task", step, "the step is not undone: this build does not reach its undo");
-        state.journal.end_undo(&step);
-        true
+        let message = match (undo_state, output) {
+            (UndoState::Done(_), Some(output)) => return Some(output),
+            (UndoState::Done(UndoCause::Cancel), None) => "the run was cancelled".to_owned(),
+            (UndoState::Done(UndoCause::Failure(message)), None) => message,
+            (UndoState::Nothing | UndoState::Pending, Some(_)) => {
+                return self.turn_to_undos(UndoCause::Cancel).await;
+            }
+            _ => return None,
+        };
+        self.raise(Error::fatal(message)).await
     }
 
     fn undo_options(&self, of: &Options) -> Options {

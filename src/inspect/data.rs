@@ -129,6 +129,8 @@ fn flow_results(journal: &ValueRef<'_>) -> Option<Value> {
     for (path, entry) in entries {
         let stage = field(entry, "s")?;
         let round = field(stage, "Round").and_then(|it| it.as_array()?.last());
+        // An earlier round may have a delta instead of its value.
+        let round = round.filter(|it| !matches!(it, ValueRef::Binary([0xc1, ..])));
         let mut result = field(stage, "Done").or(field(stage, "Begun")).or(round).and_then(nested);
         if *field(entry, "k")? == ValueRef::from("Signal") {
             result = result.and_then(|signal| nested(field(&signal, "value")?));

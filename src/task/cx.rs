@@ -85,6 +85,8 @@ pub(crate) struct Shared {
     pub(crate) reader: OnceLock<Reader>,
     /// The operator has resumed the task, although this build does not fit its state.
     pub(crate) accepts_loss: bool,
+    /// See `Kinds::executable`.
+    pub(crate) executable: Option<u64>,
     pub(crate) account: SharedAccount,
     pub(crate) host: Host,
     pub(crate) controls: watch::Receiver<Arc<Controls>>,

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -50,6 +50,8 @@ pub enum RegisterError {
 pub(crate) struct Kinds {
     kinds: BTreeMap<Kind, Registered>,
     limits: Limits,
+    /// Identifies the code of the flows. Unset in a trial, where each move stands for a deploy.
+    pub(crate) executable: OnceLock<u64>,
 }
 
 /// A kind, and what its code says of it. Asked once, where it is registered: no code of a user's
@@ -73,7 +75,7 @@ impl Kinds {
     /// None yet.
     #[cfg(any(test, feature = "testing"))]
     pub(crate) fn new(limits: Limits) -> Self {
-        Self { kinds: BTreeMap::new(), limits }
+        Self { limits, ..Self::default() }
     }
 
     /// Adds a kind.
@@ -171,6 +173,10 @@ impl Kinds {
 
     pub(super) fn meters(&self) -> impl Iterator<Item = (&Kind, &KindMeter)> {
         self.kinds.iter().map(|(kind, of)| (kind, &*of.meter))
+    }
+
+    pub(crate) fn has_flows(&self) -> bool {
+        self.kinds.values().any(|kind| kind.erased.is_flow())
     }
 
     pub(crate) fn limits(&self) -> Limits {

@@ -17,6 +17,7 @@ pub(crate) mod dropped;
 pub(crate) mod erased;
 pub(crate) mod failed_children;
 mod hold;
+pub(crate) mod inputs;
 mod kinds;
 pub(crate) mod last;
 mod line;

@@ -79,6 +79,7 @@ pub(crate) struct Prober {
     pub(crate) office: Arc<Office>,
     pub(crate) inboxes: Arc<dyn Inboxes>,
     pub(crate) limits: Limits,
+    pub(crate) executable: Option<u64>,
 }
 
 impl Prober {
@@ -137,6 +138,7 @@ impl Prober {
             queue: None,
             reader: OnceLock::new(),
             accepts_loss: false,
+            executable: self.executable,
             account: SharedAccount::new(Account::resumed(1, 0, self.clock.boot())),
             host: Arc::default(),
             controls: watch::channel(Arc::default()).1,

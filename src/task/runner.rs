@@ -268,6 +268,7 @@ impl Runner {
             queue: self.config.queue.clone().filter(|_| may_be_queued),
             reader: OnceLock::new(),
             accepts_loss: past.as_is,
+            executable: self.config.kinds.executable.get().copied(),
             account: SharedAccount::new(account),
             host: Arc::clone(&self.config.host),
             controls: self.config.controls.clone(),

@@ -113,7 +113,7 @@ impl<J: Job<Output: PartialEq + Debug>> Trial<J> {
     ///
     /// If the undisturbed run has a step with an [undo](crate::flow::Call::undo), the task is also
     /// cancelled at each point, and each step fails for good. A second fault then strikes at each
-    /// point of each undo. Unless such a run finishes, each of its effects must be
+    /// point of each undo. Unless such a run finishes with its work, each effect must be
     /// [undone](super::Effects::undoing) once, or be [lasting](super::Effects::lasting).
     ///
     /// # Errors
@@ -174,6 +174,7 @@ impl<J: Job<Output: PartialEq + Debug>> Trial<J> {
         first.fails_with(match (&first.output, self.must_fail) {
             (Err(error), false) => Some(format!("the run fails: {error}")),
             (Ok(_), true) => Some("the run finishes, although it is expected to fail".to_owned()),
+            (Ok(_), false) if first.has_undone() => first.left_behind(),
             _ => None,
         })?;
         let second = play(setup)?;
@@ -188,9 +189,9 @@ impl<J: Job<Output: PartialEq + Debug>> Trial<J> {
     fn flaw_of_undo(&self, played: &Played, fault: Fault, expected: &[Played]) -> Option<String> {
         match (&played.output, fault, &self.judge) {
             // The flow has handled the error, and only its author knows what is right.
-            (Ok(_), Fault::FailedStep, None) => None,
-            (Ok(_), ..) => self.difference(played, expected),
-            (Err(_), _, judge) => (played.left_behind())
+            (Ok(_), Fault::FailedStep, None) if !played.has_undone() => None,
+            (Ok(_), ..) if !played.has_undone() => self.difference(played, expected),
+            (.., judge) => (played.left_behind())
                 .or_else(|| played.undone_in_vain(&expected[0]))
                 .or_else(|| played.repeated_by_undo().filter(|_| judge.is_none())),
         }

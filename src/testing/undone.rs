@@ -8,6 +8,7 @@ use super::steps::Attempt;
 use super::world::Deed;
 use crate::flow::watch::Role;
 use crate::rules::ids::Name;
+use crate::rules::undo::UndoStage;
 
 const MAY_STAY: &str = "If the effect may stay, make it through `Effects::lasting`";
 
@@ -43,6 +44,12 @@ impl TriedUndos {
 }
 
 impl Played {
+    /// Whether the trial's task has turned to its undos.
+    pub(super) fn has_undone(&self) -> bool {
+        let stage = self.bench.root().commits.last().and_then(|it| it.checkpoint.0.undo());
+        stage.is_some_and(|it| it != UndoStage::Pending)
+    }
+
     /// Describes the effects that are not undone, and what to do about the first.
     pub(super) fn left_behind(&self) -> Option<String> {
         let log = self.bench.probe.lock();

@@ -77,7 +77,7 @@ pub struct Body {
         deserialize_with = "limits::text::<_, { Claim::MAX_NOTE }>"
     )]
     pub note: String,
-    /// The args of a failed run, for a retry.
+    /// The args of a failed run, for a retry, or the short args of a child, for its parent.
     #[serde(
         rename = "a",
         default,
@@ -128,7 +128,7 @@ impl Tombstone {
         }
     }
 
-    /// The run's spec. Only a failed run can start again, so no other run has its args.
+    /// The run's spec. Only a failed run can start again, so any other may lack its args.
     pub fn spec(&self) -> Spec {
         let Body { args, nodes, context, .. } = self.body.clone().unwrap_or_default();
         Spec {

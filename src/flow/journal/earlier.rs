@@ -52,6 +52,7 @@ impl Journal {
         let next = self.earlier.iter_mut().max_by_key(|copy| last_due(copy));
         if let Some(copy) = next.filter(|copy| last_due(copy) > last_due(&self.entries)) {
             std::mem::swap(copy, &mut self.entries);
+            self.read_rounds.clear();
         }
         self.earlier.retain(|copy| last_due(copy).is_some());
     }

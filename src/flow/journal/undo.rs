@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Entry, Journal, Stage};
+use super::{Entry, Journal};
 use crate::task::undo::{UndoCause, UndoState};
 
 /// The end of an undo's path. No name contains `~`, because `join` escapes it.
@@ -63,11 +63,5 @@ impl Journal {
         }
         self.entries.retain(|other, _| !other.ends_with(UNDO));
         self.turn_to_next_undo();
-    }
-
-    /// The earlier round of a loop that contains the entry `inner`.
-    pub(in crate::flow) fn past_round(&self, of_loop: &str, inner: &str) -> Option<Stage> {
-        let (number, _) = inner.strip_prefix(of_loop)?.strip_prefix('#')?.split_once('/')?;
-        self.stage(&format!("{of_loop}#{number}"))
     }
 }

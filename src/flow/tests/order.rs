@@ -38,7 +38,8 @@ const FIRST: Build = flow!(|f, _| batches(f, &[&[1], &[2], &[3]]).await);
 #[test]
 fn equal_inputs_find_their_children_during_and_after_the_call() {
     for days in [1, 5] {
-        let mut run = deployed_after(days, FIRST, flow!(|f, _| batches(f, &[&[3], &[1], &[2]]).await));
+        let mut run =
+            deployed_after(days, FIRST, flow!(|f, _| batches(f, &[&[3], &[1], &[2]]).await));
         assert_eq!(run.finish(), Ok(312));
         assert_eq!(run.effects(), ["1", "2", "3"]);
     }
@@ -108,7 +109,8 @@ fn item_that_is_no_longer_passed_is_undone_too() {
         f.sleep("rest", DAY).await.and(Err(Error::fatal("final")))
     }
     let old = flow!(|f, world| undone(f, world, vec!["a".into(), "b/1".into()]).await);
-    let mut run = deployed_after(0, old, flow!(|f, world| undone(f, world, vec!["a".into()]).await));
+    let mut run =
+        deployed_after(0, old, flow!(|f, world| undone(f, world, vec!["a".into()]).await));
     run.finish().unwrap_err();
     assert_eq!(run.effects(), ["b/1", "a"]);
 }

@@ -253,3 +253,34 @@ fn loop_that_collects_ids_grows_with_its_rounds_and_undoes_each_with_its_value()
     let undone = (0..120).rev().filter(|count| count % 7 != 3).map(|count| count.to_string());
     assert_eq!(run.effects(), Vec::from_iter(undone));
 }
+
+#[test]
+fn undo_and_finish_leaves_nothing_booked_and_keeps_its_output_through_every_fault() {
+    fn declined(releases: Body) -> Trial<Script> {
+        Trial::new(move |effects| Script(effects, releases), ())
+    }
+    async fn order(f: &mut FlowCx, world: &Effects, releases: bool) -> Result<u64> {
+        let undo = async |s: StepCx, _| match releases {
+            true => world.undoing(s.step_key()).keyed(s.key(), "release").await,
+            false => Ok(()),
+        };
+        act(f, world, "book").undo(undo).await?;
+        f.undo_and_finish(7).await
+    }
+    let report = declined(|f, world| Box::pin(order(f, world, true))).assert_survives();
+    assert_eq!(report.undisturbed.output, Ok(7));
+    let failure = declined(|f, world| Box::pin(order(f, world, false))).check().unwrap_err();
+    assert!(failure.case.is_none() && failure.problem.contains("is left"), "{failure}");
+}
+
+#[test]
+fn undo_and_finish_needs_no_undo_and_allows_no_further_call() {
+    assert_eq!(trial(flow!(|f, _| f.undo_and_finish(7).await)).start().finish(), Ok(7));
+    let mut run = trial(flow!(|f, world| {
+        f.undo_and_finish(7).await?;
+        acts(f, world, &["ship"]).await
+    }))
+    .start();
+    assert!(run.finish().unwrap_err().contains("after `undo_and_finish`"));
+    assert!(run.effects().is_empty());
+}

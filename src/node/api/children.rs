@@ -228,7 +228,7 @@ impl Cx {
         Ok(Handle::new(&node, Ok(task)))
     }
 
-    fn child_name(&self, bond: Bond, key: &str) -> Result<Name> {
+    pub(super) fn child_name(&self, bond: Bond, key: &str) -> Result<Name> {
         match family::child(self.task(), self.run(), bond, key) {
             Ok(Some(name)) => Ok(name),
             Ok(None) => Err(Error::fatal(format!(

@@ -14,8 +14,8 @@ use super::retried_children::Failures;
 use crate::error::{Error, Result};
 use crate::node::shared::error::OutputError;
 use crate::registry::TaskState;
-use crate::rules::family::Bond;
 use crate::rules::ids::Name;
+use crate::task::inputs::{FanOut, Fingerprint};
 use crate::task::{ChildWait, Cx, Job, Wait};
 use crate::{AnyTask, Handle};
 
@@ -31,9 +31,12 @@ impl Cx {
     /// its end, also while it is queued, sleeps or is paused. An `at_once` of 0 counts as 1.
     ///
     /// When the step repeats, as after a move or a crash, the call joins the existing children and
-    /// continues within the bound. The inputs must therefore be the same, and in the same order, in
-    /// every attempt. This task waits as in [`Cx::wait`]. Cancel-safe: children that have started
-    /// keep running.
+    /// continues within the bound. Equal inputs find their own children, in any order. Changed inputs
+    /// join by position, with a warning in the log. If inputs have both moved and changed, the task is
+    /// parked. Without a store, an input over 512 bytes counts as changed once its child has left
+    /// gossip. A `Trial` matches only by position.
+    ///
+    /// This task waits as in [`Cx::wait`]. Cancel-safe: children that have started keep running.
     ///
     /// # Errors
     /// Returns a retryable [`ChildError`] as soon as a child fails or is cancelled, and starts no
@@ -69,8 +72,12 @@ impl Cx {
         at_once: usize,
         inputs: impl IntoIterator<Item = T::Args>,
     ) -> Result<Vec<T::Output>> {
-        self.in_window::<T, _>(key.as_ref(), at_once, None, inputs.into_iter(), |result| result)
-            .await
+        let (key, inputs) = (key.as_ref(), Vec::from_iter(inputs));
+        let fingerprints = inputs.iter().map(Fingerprint::of).collect();
+        let (matching, found) = self.match_children(key, fingerprints).await?;
+        let fan =
+            FanOut { key, at_once, inputs: matching.by_child(inputs), first_new: Some(found) };
+        Ok(matching.by_input(self.outputs_of::<T>(fan).await?))
     }
 
     /// Like [`Cx::fan_out`], but continues after a child has failed or was cancelled. Returns each
@@ -90,6 +97,27 @@ impl Cx {
         at_once: usize,
         inputs: impl IntoIterator<Item = T::Args>,
     ) -> Result<Vec<Result<T::Output, ChildError>>> {
+        let (key, inputs) = (key.as_ref(), Vec::from_iter(inputs));
+        let fingerprints = inputs.iter().map(Fingerprint::of).collect();
+        let (matching, found) = self.match_children(key, fingerprints).await?;
+        let fan =
+            FanOut { key, at_once, inputs: matching.by_child(inputs), first_new: Some(found) };
+        Ok(matching.by_input(self.results_of::<T>(fan).await?))
+    }
+
+    /// [`Cx::fan_out`] in the order of the children.
+    pub(crate) async fn outputs_of<T: Job>(
+        &self,
+        fan: FanOut<'_, T::Args>,
+    ) -> Result<Vec<T::Output>> {
+        self.in_window::<T, _>(fan, None, |result| result).await
+    }
+
+    /// [`Cx::fan_out_results`] in the order of the children.
+    pub(crate) async fn results_of<T: Job>(
+        &self,
+        fan: FanOut<'_, T::Args>,
+    ) -> Result<Vec<Result<T::Output, ChildError>>> {
         let keep = |result: Result<T::Output, ChildError>| match result {
             // After any other error the child may still be running.
             Ok(_)
@@ -98,11 +126,10 @@ impl Cx {
             }
             Err(error) => Err(error),
         };
-        let (key, inputs) = (key.as_ref(), inputs.into_iter());
+        let key = fan.key;
         // Other children take the place of a failed one, so its retry has to know the bound.
-        let has_more = inputs.size_hint().1.is_none_or(|count| count > at_once);
-        let bound = u32::try_from(at_once).ok().filter(|_| has_more);
-        let results = self.in_window::<T, _>(key, at_once, bound, inputs, keep).await?;
+        let bound = u32::try_from(fan.at_once).ok().filter(|_| fan.inputs.len() > fan.at_once);
+        let results = self.in_window::<T, _>(fan, bound, keep).await?;
         if results.iter().any(Result::is_err) {
             self.note_failed_fan_out(key);
         }
@@ -115,13 +142,11 @@ impl Cx {
     /// repeated step therefore counts all of them before it starts a new one, and needs no state.
     async fn in_window<T: Job, R>(
         &self,
-        key: &str,
-        at_once: usize,
+        FanOut { key, at_once, inputs, first_new }: FanOut<'_, T::Args>,
         bound: Option<u32>,
-        inputs: impl Iterator<Item = T::Args>,
         keep: impl Fn(Result<T::Output, ChildError>) -> Result<R, ChildError>,
     ) -> Result<Vec<R>> {
-        let (mut inputs, mut results) = (inputs.fuse(), Vec::new());
+        let (mut inputs, mut results) = (inputs.into_iter(), Vec::new());
         let (mut under_way, mut outputs) = (BTreeMap::new(), FuturesUnordered::new());
         let mut starting = pin!(Fuse::terminated());
         // A joined child that has failed. Its result may stop the fan-out, so it is read first.
@@ -140,7 +165,7 @@ impl Cx {
             {
                 let key = format!("{key}/{}", results.len());
                 let start =
-                    async move { self.typed_child::<T>(Bond::Attached, &key, &args, bound).await };
+                    self.numbered_child::<T>(key, args, bound, first_new == Some(results.len()));
                 starting.set(Box::pin(start).fuse());
             }
             // Gossip does not show a retry that waits in a store, so the failures are read again.

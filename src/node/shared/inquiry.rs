@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -14,7 +15,7 @@ use crate::inspect::{Happened, Unanswered};
 use crate::node::wire::Answer;
 use crate::node::wire::question::{Question, Reply};
 use crate::rules::compat::Feature;
-use crate::rules::ids::{Name, SessionId};
+use crate::rules::ids::{Name, RunId, SessionId};
 
 /// How long a node is given to answer.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(1);
@@ -29,6 +30,19 @@ impl LocalNode {
         read: impl FnOnce(&mut dyn ControlLoop) -> R + Send + 'static,
     ) -> Result<R, NodeClosed> {
         self.request(|reply| Command::Read(Read::new(read, reply))).await
+    }
+
+    /// The args of a run, from gossip or from its tombstone. Empty if neither has kept them.
+    pub(crate) async fn args_of(
+        &self,
+        name: Name,
+        run: RunId,
+    ) -> Result<Option<Bytes>, NodeClosed> {
+        self.read(move |it| match it.machine().spec_of(&name, run) {
+            Some(spec) => Some(spec.args.clone()),
+            None => it.body_of(&name, run).map(|body| body.args),
+        })
+        .await
     }
 
     /// Asks one session, which may be this node's own.

@@ -213,6 +213,11 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
         None => spawn_blocking(revision::detect).await.unwrap_or_else(|_| "unknown".into()),
     };
     let revision = limits::clipped(revision, limits::TEXT);
+    if kinds.has_flows()
+        && let Some(id) = revision::executable_id(&revision, &settings.executor).await
+    {
+        kinds.executable.get_or_init(|| id);
+    }
     let rollout = match settings.rollout {
         Some(rollout) => Some(rollout),
         None => revision::rollout()?,

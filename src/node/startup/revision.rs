@@ -4,9 +4,11 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader};
 use std::sync::OnceLock;
 
-use xxhash_rust::xxh3::Xxh3Default;
+use tokio::task::spawn_blocking;
+use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
 use crate::node::shared::error::StartError;
+use crate::node::shared::executor::Executor;
 
 /// Overrides the revision when set and not empty.
 const VARIABLE: &str = "HANDOVER_REVISION";
@@ -37,9 +39,23 @@ pub(crate) fn detect() -> String {
     {
         return label;
     }
+    cached_hash().unwrap_or("unknown").to_owned()
+}
+
+/// Identifies the running code, because different builds can have one revision. The revision is a
+/// part of it, because one executable can get its flows from elsewhere.
+pub(crate) async fn executable_id(revision: &str, executor: &Executor) -> Option<u64> {
+    let hash = match executor {
+        Executor::Simulated(_) => "",
+        _ => spawn_blocking(cached_hash).await.ok()??,
+    };
+    Some(xxh3_64(format!("{hash}{revision}").as_bytes()))
+}
+
+fn cached_hash() -> Option<&'static str> {
     // Once in a process: what runs stays what it is, whatever takes its place on the disk.
-    static HASH: OnceLock<String> = OnceLock::new();
-    HASH.get_or_init(|| hash_of_executable().unwrap_or_else(|_| "unknown".into())).clone()
+    static HASH: OnceLock<Option<String>> = OnceLock::new();
+    HASH.get_or_init(|| hash_of_executable().ok()).as_deref()
 }
 
 /// What runs, also where a deploy has put another file in its place.

@@ -54,6 +54,7 @@ enum Then {
     BackOff,
     Fail,
     FailForGood,
+    Decline,
     /// Starts a middle task with these children, and a detached child. Continues after 20 s.
     Family(Vec<(String, Then)>, Box<Then>),
 }
@@ -83,6 +84,7 @@ impl Flow for Trip {
             Then::Sleep => f.sleep("wait", HOUR).await,
             Then::Listen => f.signal("go", GO).await.map(drop),
             Then::BackOff => f.step("pay", async |_| Err(Error::retry_after(HOUR))).await,
+            Then::Decline => f.undo_and_finish(()).await,
             Then::Fail => Err(Error::fatal("a bug")),
             Then::FailForGood => Err(Error::fatal("declined")),
         }
@@ -190,6 +192,19 @@ impl Agency {
         let owner = self.nodes[0].whereis("t").unwrap().node;
         let at = self.nodes.iter().position(|it| it.local().session.node == owner);
         self.nodes.remove(at.unwrap())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_declined_run_undoes_its_work_and_finishes_also_after_a_crash() {
+    for keeps in ALL {
+        let mut agency = Agency::new(keeps, None).await;
+        agency.start(Then::Decline).await;
+        sleep(SECOND * 3 / 2).await;
+        agency.take_owner().close().await;
+        agency.end().await.unwrap();
+        assert_eq!(agency.effects.all(), ["book t", "release t"]);
+        assert!(!until_reason(&agency.nodes[1], "t", "finished").await.why.needs_you);
     }
 }
 

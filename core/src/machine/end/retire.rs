@@ -19,6 +19,8 @@ use crate::time::Time;
 /// The tombstone of a ledger's run keeps an output of up to this many bytes, so that the nodes can
 /// store it again after a database failover.
 const CACHED_OUTPUT: usize = 1024;
+/// A child's tombstone keeps args of up to this many bytes, by which a fan-out finds the child.
+const CHILD_ARGS: usize = 512;
 
 /// The most ends that a publisher keeps whole. A drain has to hand each of them on.
 const KEPT_WHOLE: usize = 256;
@@ -190,6 +192,10 @@ impl Task {
         if can_be_retried {
             (body.args, body.nodes) = (local.spec.args.clone(), local.spec.nodes.clone());
         }
+        let pinned = !in_ledger && !claim.expired && env.has_living_parent(&self.name);
+        if pinned && local.spec.args.len() <= CHILD_ARGS {
+            body.args = local.spec.args.clone();
+        }
         let highest = self.claims.epoch().filter(|_| !can_be_retried);
         Some(Tombstone {
             name: claim.name,
@@ -201,7 +207,7 @@ impl Task {
             age: Duration::ZERO,
             retention: env.retention_of(&local.spec.kind),
             checkpointed: claim.checkpointed,
-            pinned: !in_ledger && !claim.expired && env.has_living_parent(&self.name),
+            pinned,
             in_ledger,
             body: (!claim.expired).then_some(body),
         })

@@ -39,13 +39,13 @@ fn trial() -> Trial<Booking<Fake>> {
 #[test]
 fn booking_survives_every_fault_and_leaves_nothing_booked() {
     let report = trial().signal_after(DAY, APPROVED, true).assert_survives();
-    assert_eq!(report.undisturbed.output, Ok((7, 7)));
+    assert_eq!(report.undisturbed.output, Ok(Some((7, 7))));
 }
 
 #[test]
 fn booking_that_is_declined_or_gets_no_answer_is_undone() {
-    for trial in [trial().signal_after(DAY, APPROVED, false), trial()] {
-        let report = trial.expect_failure().assert_survives();
+    for trial in [trial().signal_after(DAY, APPROVED, false), trial().expect_failure()] {
+        let report = trial.assert_survives();
         assert_eq!(report.undisturbed.effects[3..], ["refund", "release", "release"]);
         assert_eq!(report.runs, report.cases);
     }

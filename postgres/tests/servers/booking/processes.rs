@@ -262,8 +262,8 @@ async fn cancel_and_kill_at_every_point(url: Option<String>) {
         let output = tokio::time::timeout(crate::support::SOON, handle(trip).output()).await;
         let Ok(output) = output else { panic!("{trip}: {:?}", node.task(trip).why().await) };
         let booked: &[&str] = match (case.fate, output) {
-            (Fate::KilledThenApproved, Ok(_)) => &BOOKED,
-            (Fate::DeclinedThenKilledInUndo, Err(OutputError::Failed(_))) => &[],
+            (Fate::KilledThenApproved, Ok(Some(_))) => &BOOKED,
+            (Fate::DeclinedThenKilledInUndo, Ok(None)) => &[],
             (Fate::KilledThenApproved | Fate::DeclinedThenKilledInUndo, output) => {
                 panic!("{trip}: {output:?}")
             }

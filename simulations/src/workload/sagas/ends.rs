@@ -5,7 +5,7 @@ use handover::OutputError;
 use super::Verb;
 use super::bookings::Item;
 use super::flows::{OUTAGE, REFUSED, RUN_TIMEOUT, Ticket};
-use super::plan::{LONG_WAIT, Saga, Wait};
+use super::plan::{LONG_WAIT, Obstacle, Saga, Wait};
 use crate::fabric::{Nanos, nanos};
 use crate::verdict::{Excuse, Invariant, seconds};
 use crate::workload::model::{Doubt, Model};
@@ -101,7 +101,9 @@ impl Model {
         let (now, doubt) = (self.now(), self.doubt());
         let saga = self.sagas.0.get_mut(name).filter(|_| doubt == Doubt::None);
         let Some(Saga { plan, facts, bookings }) = saga else { return };
+        let is_declined = output.as_ref().is_ok_and(|it| *it == Ticket::DECLINED);
         let has_cause = match output {
+            Ok(_) if is_declined => plan.args.obstacle == Some(Obstacle::CardRefused),
             Ok(ticket) => *ticket == Ticket::expected(plan.args) && bookings.has(Item::Charge),
             Err(OutputError::Cancelled) => facts.may_be_cancelled,
             Err(OutputError::Failed(error)) if error.contains(OUTAGE) => {
@@ -120,7 +122,7 @@ impl Model {
         facts.end = Some(now);
         let findings = &mut self.findings;
         findings.check(Invariant::W1, name, has_cause, || format!("has ended with {output:?}"));
-        if output.is_ok() {
+        if output.is_ok() && !is_declined {
             findings.check(Invariant::W9, name, bookings.undone.is_empty(), || {
                 format!("has finished after the undos {:?}", bookings.undone)
             });

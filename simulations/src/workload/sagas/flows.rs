@@ -35,6 +35,8 @@ pub(in crate::workload) struct Ticket {
 }
 
 impl Ticket {
+    pub(super) const DECLINED: Self = Self { seats: Vec::new(), itinerary_hash: 0 };
+
     pub(super) fn expected(args: Args) -> Self {
         Self { seats: vec![true, false, true], itinerary_hash: xxh3_64(itinerary(args).as_bytes()) }
     }
@@ -89,6 +91,9 @@ impl Flow for Trip {
         if let Err(error) = charge.undo(|s, key| undo(world, s, Item::Charge, key)).await {
             // After this step, a plain retry would find the error stored.
             f.step("alert", async |_| Ok(())).await?;
+            if error.to_string().contains(REFUSED) && !args.is_large {
+                return f.undo_and_finish(Ticket::DECLINED).await;
+            }
             return Err(error);
         }
         let seats = seats.iter().map(Result::is_ok).collect();

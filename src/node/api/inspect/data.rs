@@ -81,12 +81,7 @@ impl AnyTask {
         if let Some(record) = record.filter(|record| !record.work.args.is_empty()) {
             return Ok(Some(record.work.args.clone()));
         }
-        let (name, run) = (info.name.clone(), info.run);
-        let known = self.node.local().read(move |it| match it.machine().spec_of(&name, run) {
-            Some(spec) => Some(spec.args.clone()),
-            None => it.body_of(&name, run).map(|body| body.args),
-        });
-        Ok(known.await?)
+        Ok(self.node.local().args_of(info.name.clone(), info.run).await?)
     }
 
     async fn output(

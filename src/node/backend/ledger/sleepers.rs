@@ -75,6 +75,7 @@ impl Sleepers {
                 office: Arc::clone(&board.tasks),
                 inboxes: board.clone(),
                 limits: Limits { args: MAX_PAYLOAD, ..node.kinds.limits() },
+                executable: node.kinds.executable.get().copied(),
             },
             board,
             dice: node.session.nonce.as_u128() as usize,
