@@ -229,7 +229,7 @@ mod tests {
     #[test]
     fn fingerprint_keeps_its_format() {
         let input = json!({"id": 7, "tags": ["a", -1, 0.5, true, null]});
-        assert_eq!(Fingerprint::of(&input), (0, 0).into());
+        assert_eq!(Fingerprint::of(&input), (11_009_512_941_671_220_445, 3_181_937_275).into());
     }
 
     #[test]
