@@ -26,6 +26,7 @@ static SYSTEM_ROOTS: LazyLock<Vec<CertificateDer<'static>>> =
     LazyLock::new(|| rustls_native_certs::load_native_certs().certs);
 
 static HAS_WARNED_OF_PLAINTEXT: AtomicBool = AtomicBool::new(false);
+static HAS_WARNED_OF_SSL_TRUE: AtomicBool = AtomicBool::new(false);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Mode {
@@ -39,6 +40,8 @@ enum Mode {
 
 pub(super) struct Tls {
     mode: Mode,
+    /// The mode comes from `ssl=true`, with which JDBC checks the certificate and libpq does not.
+    is_ssl_true: bool,
     /// A path, or `system`.
     sslrootcert: Option<String>,
     sslcert: Option<String>,
@@ -50,6 +53,7 @@ impl Tls {
     pub(super) fn take_from(parameters: &mut Parameters) -> Result<Self, Error> {
         let sslrootcert = parameters.remove("sslrootcert");
         let uses_system = sslrootcert.as_deref() == Some("system");
+        let is_ssl_true = parameters.contains_key("ssl") && !parameters.contains_key("sslmode");
         // JDBC's spelling, and libpq's old one. Any other value is refused later.
         let mut ssl = None;
         for (key, required) in [("ssl", "true"), ("requiressl", "1")] {
@@ -76,7 +80,7 @@ impl Tls {
             }
         };
         let (sslcert, sslkey) = (parameters.remove("sslcert"), parameters.remove("sslkey"));
-        Ok(Self { mode, sslrootcert, sslcert, sslkey })
+        Ok(Self { mode, is_ssl_true, sslrootcert, sslcert, sslkey })
     }
 
     /// Whether no parameter differs from its default.
@@ -115,12 +119,19 @@ impl Tls {
 
     async fn open_encrypted(self: &Arc<Self>, config: Config) -> Result<Opened, Error> {
         let tls = self.clone();
-        let client =
+        let (client, checks_certificate) =
             spawn_blocking(move || tls.client_config()).await.map_err(Error::settings)??;
+        if self.is_ssl_true
+            && !checks_certificate
+            && !HAS_WARNED_OF_SSL_TRUE.swap(true, Ordering::Relaxed)
+        {
+            tracing::warn!(target: "handover::store", "ssl=true encrypts the connection to the database, but unlike in JDBC it checks no certificate: write sslmode=verify-full to check it, or sslmode=require to accept any");
+        }
         Ok(connector(Encryption(Arc::new(client)))(config).await?)
     }
 
-    fn client_config(&self) -> Result<ClientConfig, Error> {
+    /// Also returns whether the server's certificate is checked.
+    fn client_config(&self) -> Result<(ClientConfig, bool), Error> {
         #[allow(
             deprecated,
             reason = "the library already builds ring, and aws-lc is a large C build"
@@ -128,7 +139,9 @@ impl Tls {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let (own, root) = self.certificate_files()?;
         let algorithms = provider.signature_verification_algorithms;
-        let verifier = Verifier::new(self.trust(root)?, algorithms);
+        let trust = self.trust(root)?;
+        let checks_certificate = trust.is_some();
+        let verifier = Verifier::new(trust, algorithms);
         let builder = ClientConfig::builder_with_provider(provider.clone())
             .with_safe_default_protocol_versions()
             .map_err(Error::settings)?
@@ -146,7 +159,7 @@ impl Tls {
         };
         // Required by `sslnegotiation=direct`.
         config.alpn_protocols = vec![b"postgresql".to_vec()];
-        Ok(config)
+        Ok((config, checks_certificate))
     }
 
     /// The client's certificate, and the value of `sslrootcert`. As in libpq, a client certificate

@@ -87,7 +87,7 @@ async fn each_sslmode_protects_as_in_libpq() {
         (SHOP, "sslmode=allow", false),
         ("encrypted", "sslmode=allow", true),
         ("plain", "", false),
-        (SHOP, "ssl=true&gssencmode=disable&target_session_attrs=primary", true),
+        (SHOP, "gssencmode=disable&target_session_attrs=primary", true),
         (SHOP, "sslmode=require&channel_binding=require", true),
         (SHOP, "sslmode=require&sslrootcert=FOLDER/missing.crt", true),
         (SHOP, "sslmode=verify-ca&sslrootcert=FOLDER/own.crt", true),
@@ -235,5 +235,29 @@ async fn channel_binding_uses_the_hash_of_the_certificates_signature() {
         serve(&mut server, "own", "").await;
         let url = url(&server, SHOP, "127.0.0.1", "channel_binding=require");
         assert!(is_encrypted(&url).await.unwrap(), "{key} {signature}");
+    }
+}
+
+#[needs::postgres]
+#[tokio::test]
+async fn ssl_true_warns_once_if_it_checks_no_certificate() {
+    let mut server = server().await;
+    self_signed(&server, "own", "/CN=localhost", &[]);
+    serve(&mut server, "own", "").await;
+    // A second subscriber keeps other tests' threads from disabling the warning.
+    let _second = tracing::Dispatch::new(tracing::subscriber::NoSubscriber::default());
+    for (query, warnings) in [
+        ("ssl=true&sslmode=require", 0),
+        ("ssl=true&sslrootcert=FOLDER/own.crt", 0),
+        ("ssl=true", 1),
+    ] {
+        let log = std::sync::Mutex::new(fs::File::create(server.path("warnings")).unwrap());
+        let _listening =
+            tracing::subscriber::set_default(tracing_subscriber::fmt().with_writer(log).finish());
+        for _ in 0..2 {
+            assert!(is_encrypted(&url(&server, SHOP, "127.0.0.1", query)).await.unwrap());
+        }
+        let log = fs::read_to_string(server.path("warnings")).unwrap();
+        assert_eq!(log.matches("sslmode=verify-full").count(), warnings, "{query}: {log}");
     }
 }
