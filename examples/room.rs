@@ -118,6 +118,14 @@ mod tests {
         assert_eq!(report.undisturbed.events, [r#""hello""#, r#""again""#]);
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn room_answers_on_a_real_node() -> Result<()> {
+        let node = Node::builder("test").single_process().task(Room).start().await?;
+        let room = node.run::<Room>("lobby", ()).await?;
+        assert_eq!(room.ask(Call::Say("hello".into())).await, Ok(1));
+        Ok(())
+    }
+
     #[test]
     fn repeated_key_adds_one_line() {
         let mut run = Trial::new(|_| Room, ()).start();

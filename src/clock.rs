@@ -1,8 +1,10 @@
 //! The clock that a node reads. Simulations supply their own; services keep [`SystemClock`].
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use tokio::time::Instant;
 
 use crate::rules::io::Now;
 #[doc(inline)]
@@ -44,6 +46,27 @@ impl Clock for SystemClock {
 
     fn wall_ms(&self) -> u64 {
         SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
+    }
+}
+
+/// Follows the clock of the current tokio runtime. Its wall clock starts at the real time.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct TokioClock;
+
+/// The boot time of [`TokioClock`], as an instant and in Unix milliseconds. It lies an hour back,
+/// before the start of every test's runtime.
+static BOOT: LazyLock<(Instant, u64)> = LazyLock::new(|| {
+    let uptime = Duration::from_secs(3600);
+    (Instant::from_std(std::time::Instant::now() - uptime), SystemClock.wall_ms() - ms(uptime))
+});
+
+impl Clock for TokioClock {
+    fn boot(&self) -> Time {
+        Time::from_micros(BOOT.0.elapsed().as_micros() as u64)
+    }
+
+    fn wall_ms(&self) -> u64 {
+        BOOT.1 + ms(BOOT.0.elapsed())
     }
 }
 

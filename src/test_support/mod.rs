@@ -8,36 +8,13 @@
 
 mod network;
 
-use std::sync::LazyLock;
 use std::time::Duration;
 
-use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 pub(crate) use self::network::MemoryNetwork;
-use crate::clock::{Clock, SystemClock, Time, ms};
+pub(crate) use crate::clock::TokioClock;
 use crate::net::{Network, SystemNetwork};
-
-/// Follows the clock of the current tokio runtime. Its wall clock starts at the real time.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct TokioClock;
-
-/// The boot time of [`TokioClock`], as an instant and in Unix milliseconds. It lies an hour back,
-/// before the start of every test's runtime.
-static BOOT: LazyLock<(Instant, u64)> = LazyLock::new(|| {
-    let uptime = Duration::from_secs(3600);
-    (Instant::from_std(std::time::Instant::now() - uptime), SystemClock.wall_ms() - ms(uptime))
-});
-
-impl Clock for TokioClock {
-    fn boot(&self) -> Time {
-        Time::from_micros(BOOT.0.elapsed().as_micros() as u64)
-    }
-
-    fn wall_ms(&self) -> u64 {
-        BOOT.1 + ms(BOOT.0.elapsed())
-    }
-}
 
 /// The network underneath a test's own faults.
 #[derive(Clone, Copy, Debug, Default)]

@@ -168,6 +168,12 @@ pub enum StartError {
     /// The node's own thread could not be created, or ended during startup.
     #[error("the node's own thread did not start: {0}")]
     Thread(io::Error),
+    /// The runtime's clock is paused, and the node has a store, a data directory or seeds.
+    #[error(
+        "the runtime's clock is paused, so each wait for a store, a data directory or a peer would \
+         time out at once: remove `start_paused`, or start the node without them"
+    )]
+    PausedClock,
 }
 
 /// The reason why `run`, `rerun`, `enqueue` or one of their variants returned no handle.

@@ -59,6 +59,8 @@ const EVENTS: usize = 4096;
 const PORT_ATTEMPTS: usize = 16;
 /// How long the calls of a node with a ledger wait for it to learn whether its peers have the store.
 const JOINS_WITHIN: Duration = Duration::from_secs(5);
+/// How long the start of a single process waits for it to be ready.
+const READY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What a started control loop tells its node.
 struct Up {
@@ -77,6 +79,8 @@ pub(crate) fn start(config: Config) -> BoxFuture<'static, Result<Node, StartErro
 
 async fn start_unboxed(mut config: Config) -> Result<Node, StartError> {
     let tasks = Handle::try_current().map_err(|_| StartError::NoRuntime)?;
+    super::paused::adapt(&mut config.settings)?;
+    let is_alone = config.settings.is_single_process && !config.settings.seeds.any();
     metrics::describe();
     metrics::create_alert_series();
     let promises = config.promises();
@@ -162,6 +166,10 @@ async fn start_unboxed(mut config: Config) -> Result<Node, StartError> {
     tokio::spawn(crate::node::backend::casts::forward_casts(Arc::downgrade(&inner), board));
     let node = Node(inner);
     tokio::spawn(crate::node::api::gauge::gauge(node.downgrade()));
+    if is_alone {
+        // A node that waits for former peers or for voters must still start, to say so.
+        let _ = tokio::time::timeout(READY_TIMEOUT, node.wait_ready()).await;
+    }
     Ok(node)
 }
 

@@ -177,7 +177,9 @@ impl NodeBuilder {
         self
     }
 
-    /// Declares that this process is the cluster's only node, as on a laptop. It is ready at once.
+    /// Declares that this process is the cluster's only node, as on a laptop or in a test.
+    /// [`start`](Self::start) then returns a ready node, unless that takes over 5 s.
+    ///
     /// After a crash and a restart, it resumes the tasks of its store or data directory within a
     /// second, because it waits neither for peers nor for the failure timeout of its predecessor.
     ///
@@ -489,7 +491,7 @@ impl NodeBuilder {
 
     /// Replaces the system's clock, for simulations.
     pub fn clock(mut self, clock: SharedClock) -> Self {
-        self.0.clock = clock;
+        (self.0.clock, self.0.has_own_clock) = (clock, true);
         self
     }
 
@@ -521,6 +523,9 @@ impl NodeBuilder {
     ///
     /// The call returns as soon as the node listens. Use [`Node::wait_ready`] to wait until it has
     /// joined the cluster. Tasks run on the runtime on which you call this method.
+    ///
+    /// A [`single_process`](Self::single_process) is ready already. Under `start_paused`, the node
+    /// follows tokio's clock, or fails with [`StartError::PausedClock`].
     ///
     /// Unreachable seeds are not an error. The node reports them in an event and keeps trying.
     ///

@@ -6,6 +6,7 @@ mod config;
 #[cfg(any(test, feature = "testing"))]
 pub(crate) mod detached;
 mod location;
+mod paused;
 pub(super) mod revision;
 pub(super) mod seeds;
 mod settings;

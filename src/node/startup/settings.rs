@@ -64,6 +64,7 @@ pub(crate) struct Settings {
     pub(crate) advertised_within: Vec<String>,
     pub(crate) network: Arc<dyn Network>,
     pub(crate) clock: SharedClock,
+    pub(crate) has_own_clock: bool,
     pub(crate) executor: Executor,
 }
 
@@ -113,6 +114,7 @@ impl Settings {
             advertised_within: Vec::new(),
             network: Arc::new(SystemNetwork),
             clock: Arc::new(SystemClock),
+            has_own_clock: false,
             executor: Executor::default(),
         }
     }

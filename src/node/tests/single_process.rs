@@ -24,7 +24,8 @@ async fn resumes_within_a_second(builder: impl Fn() -> NodeBuilder) {
     count(&node).await;
     node.close().await;
     // It dies before it can tell the store of its predecessor.
-    builder().start().await.unwrap().close().await;
+    // With a seed, the start does not wait until the node is ready.
+    builder().seeds(node.address()).start().await.unwrap().close().await;
     let began = Instant::now();
     let node = builder().start().await.unwrap();
     until("it resumes", || runs_here(&node)).await;
@@ -57,4 +58,45 @@ async fn a_second_process_is_refused_or_takes_no_task() {
     sleep(Duration::from_secs(15)).await;
     assert!(runs_here(&first) && !runs_here(&other));
     tokio::join!(first.close(), other.close());
+}
+
+/// Returns the minutes that pass on the node's clock during a sleep.
+struct Nap;
+
+impl crate::flow::Flow for Nap {
+    const KIND: &'static str = "nap";
+    type Args = ();
+    type Output = u64;
+
+    async fn run(&self, f: &mut crate::flow::FlowCx, (): &()) -> crate::Result<u64> {
+        let began = f.step("before", |s| async move { Ok(s.now()) }).await?;
+        f.sleep("nap", Duration::from_secs(120)).await?;
+        f.step("after", |s| async move { Ok(s.now().duration_since(began)?.as_secs() / 60) }).await
+    }
+}
+
+fn as_in_a_users_test() -> NodeBuilder {
+    Node::builder(cluster_name()).node_id("a").revision("r1").single_process().task(Nap)
+}
+
+#[tokio::test]
+async fn node_is_ready_when_it_has_started() {
+    let node = as_in_a_users_test().start().await.unwrap();
+    assert!(node.is_ready());
+    node.run::<Nap>("nap", ()).await.unwrap();
+    node.close().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn lone_node_follows_a_paused_clock() {
+    let node = as_in_a_users_test().start().await.unwrap();
+    let nap = node.run::<Nap>("nap", ()).await.unwrap();
+    assert_eq!(timeout(SOON * 5, nap.output()).await.unwrap(), Ok(2));
+    node.leave().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_that_cannot_follow_a_paused_clock_says_so() {
+    let refused = as_in_a_users_test().store(MemoryStore::default()).start().await.unwrap_err();
+    assert!(refused.to_string().contains("start_paused"), "{refused}");
 }
