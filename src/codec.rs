@@ -1,8 +1,14 @@
 //! Users' values as bytes: MessagePack with field names, so that a field can be added on either
 //! side of a deploy, and an unknown enum variant is an error rather than another variant.
 
+mod buffered;
+pub(crate) mod json;
 mod mismatch;
+mod sample;
+#[cfg(any(test, feature = "testing"))]
+mod sorted;
 mod trail;
+mod tree;
 
 use std::io;
 
@@ -11,8 +17,10 @@ use rmp_serde::decode::ReadRefReader;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Deserializer, Serialize};
 
+use self::buffered::Plan;
 use self::mismatch::Mismatch;
-use self::trail::Recorder;
+pub(crate) use self::sample::spot_check;
+use self::trail::{Recorder, Trail};
 
 /// Bound on containers inside containers, the same as serde_json's: deeper values would overflow
 /// the stack of whoever decodes them.
@@ -83,30 +91,63 @@ pub(crate) fn encode<T: Serialize + ?Sized>(value: &T, limit: usize) -> Result<B
     Ok(out.bytes.into())
 }
 
+/// Like [`encode`], for a message, an answer or an event, which a trial compares as bytes.
+pub(crate) fn encode_message<T: Serialize + ?Sized>(
+    value: &T,
+    limit: usize,
+) -> Result<Bytes, EncodeError> {
+    #[cfg(any(test, feature = "testing"))]
+    let value = &sorted::Sorted(value);
+    encode(value, limit)
+}
+
 /// Decodes a value.
 ///
 /// # Errors
 /// See [`DecodeError`].
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     check(bytes)?;
-    read(&mut deserializer(bytes))
-        .ok_or_else(|| DecodeError::Mismatch(mismatch::<T>(bytes).to_string()))
+    read_checked(bytes).ok_or_else(|| DecodeError::Mismatch(mismatch::<T>(bytes).to_string()))
 }
 
 /// Decodes a value, without the second pass that finds the cause of a failure.
 pub(crate) fn try_decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     check(bytes).ok()?;
-    read(&mut deserializer(bytes))
+    read_checked(bytes)
 }
 
 /// Finds where a well-formed value does not fit a type.
 pub(crate) fn mismatch<T: DeserializeOwned>(bytes: &[u8]) -> Mismatch {
-    Mismatch::find::<T>(&mut deserializer(bytes))
+    Mismatch::find::<T>(&mut deserializer(bytes), Some(Plan::default()))
+}
+
+/// Decodes a well-formed value, and once more if serde's [buffers](buffered) need conversions.
+fn read_checked<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    let read = |trail: &Trail| T::deserialize(Recorder(trail).follow(&mut deserializer(bytes)));
+    let trail = Trail::default();
+    let plain = read(&trail).ok();
+    if trail.buffers.count.get() == 0 {
+        return plain;
+    }
+    // Also after a success, for which `untagged` may have taken a later variant.
+    if buffered::may_have_address(bytes)
+        && let Ok(value) = read(&Trail::converting())
+    {
+        return Some(value);
+    }
+    plain.or_else(|| {
+        let plan = buffered::search(bytes.len(), &|plan| {
+            let trail = Trail::recording(Some(plan));
+            let error = read(&trail).err().map(|error| error.to_string());
+            (trail.buffers, error)
+        })?;
+        read(&Trail::recording(Some(plan))).ok()
+    })
 }
 
 /// Decodes with the same compiled code as [`Mismatch::find`].
 fn read<'de, T: Deserialize<'de>>(from: impl Deserializer<'de>) -> Option<T> {
-    T::deserialize(Recorder(None).follow(from)).ok()
+    T::deserialize(Recorder(&Trail::default()).follow(from)).ok()
 }
 
 fn deserializer(bytes: &[u8]) -> rmp_serde::Deserializer<ReadRefReader<'_, [u8]>> {
@@ -116,13 +157,17 @@ fn deserializer(bytes: &[u8]) -> rmp_serde::Deserializer<ReadRefReader<'_, [u8]>
 }
 
 /// Decodes a value that may have been converted from JSON without knowing its type. Types such as
-/// `Uuid`, or maps with numbers as keys, have another form there.
+/// `Uuid`, or maps with numbers as keys, have another form there. Released nodes convert JSON without
+/// a [mark](json), so a value without one is tried in both forms.
 ///
 /// # Errors
 /// Returns the description of the mismatch.
 pub(crate) fn decode_or_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+    if json::is_marked(bytes) {
+        return json::decode(bytes);
+    }
     check(bytes).map_err(DecodeError::into_cause)?;
-    if let Some(value) = read(&mut deserializer(bytes)) {
+    if let Some(value) = read_checked(bytes) {
         return Ok(value);
     }
     let json = try_decode::<serde_json::Value>(bytes);
@@ -130,7 +175,7 @@ pub(crate) fn decode_or_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Str
         return Ok(value);
     }
     let why = mismatch::<T>(bytes);
-    Err(match json.as_ref().map(Mismatch::find::<T>) {
+    Err(match json.as_ref().map(|it| Mismatch::find::<T>(it, None)) {
         Some(as_json) if as_json != why => format!("{why}; read as JSON: {as_json}"),
         _ => why.to_string(),
     })

@@ -82,7 +82,7 @@ pub(crate) fn assigned(
             "run" => match Name::new(row.try_get::<_, &str>("text_")?) {
                 Ok(name) => {
                     let mut work = work(row)?;
-                    // JSON from version 1 of the schema may grow when it is encoded.
+                    // JSON may grow when it is encoded: by its mark, or unmeasured by version 1 of the schema.
                     if work.args.len() > MAX_INLINE_ARGS && uses_ledger {
                         work.args.clear();
                     }
@@ -155,7 +155,7 @@ pub(crate) fn signal(row: &Row) -> Result<StoredSignal, Unreadable> {
 /// Reads a value that is in one of two columns: encoded, or as JSON.
 fn payload(row: &Row, encoded: &str, json: &str) -> Result<Bytes, Unreadable> {
     Ok(match row.try_get::<_, Option<&str>>(json)? {
-        Some(json) => from_json(json),
+        Some(json) => Work::encode_jsonb(json),
         None => row.try_get::<_, Option<Vec<u8>>>(encoded)?.unwrap_or_default().into(),
     })
 }
@@ -164,10 +164,4 @@ fn work(row: &Row) -> Result<Work, Unreadable> {
     let args = payload(row, "args_", "json_")?;
     let (kind, nodes): (&str, Vec<u8>) = (row.try_get("kind_")?, row.try_get("nodes_")?);
     Ok(Work { kind: Kind::new(kind)?, args, nodes: nodes.into() })
-}
-
-/// JSON that Postgres takes and Rust does not, as 1e999, goes on as a text: the task is then parked as unreadable.
-fn from_json(json: &str) -> Bytes {
-    let value = serde_json::from_str(json).unwrap_or_else(|_| serde_json::Value::from(json));
-    rmp_serde::to_vec_named(&value).unwrap_or_default().into()
 }

@@ -9,6 +9,7 @@ use std::fmt;
 
 use serde::{Deserialize, Deserializer};
 
+use super::buffered::Plan;
 use super::trail::{Recorder, Trail};
 
 /// serde's word for what it has found, and ours.
@@ -35,17 +36,23 @@ pub(crate) struct Mismatch {
 
 impl Mismatch {
     /// Decodes a value that has failed to decode once more, to find the place.
-    pub(super) fn find<'de, T: Deserialize<'de>>(from: impl Deserializer<'de>) -> Self {
-        let trail = Trail::default();
-        let error = T::deserialize(Recorder(Some(&trail)).follow(from)).err();
+    pub(super) fn find<'de, T: Deserialize<'de>>(
+        from: impl Deserializer<'de>,
+        plan: Option<Plan>,
+    ) -> Self {
+        let trail = Trail::recording(plan);
+        let error = T::deserialize(Recorder(&trail).follow(from)).err();
         Self::at(&trail, error.map(|error| error.to_string()).as_deref(), type_name::<T>())
     }
 
     fn at(trail: &Trail, message: Option<&str>, whole_type: &str) -> Self {
-        let problem = message.and_then(without_value).unwrap_or_else(|| {
+        let mut problem = message.and_then(without_value).unwrap_or_else(|| {
             let expected = short_type_name(trail.type_name().unwrap_or(whole_type));
             format!("{expected} does not accept the value")
         });
+        if trail.ends_in_buffer() {
+            problem += message.and_then(|it| limit_of_buffers(it, trail)).unwrap_or_default();
+        }
         Self { path: trail.path(), problem }
     }
 }
@@ -57,6 +64,21 @@ impl fmt::Display for Mismatch {
             path => write!(f, "in `{path}`: {}", self.problem),
         }
     }
+}
+
+/// The limit of serde's buffers that can cause this message.
+fn limit_of_buffers(message: &str, trail: &Trail) -> Option<&'static str> {
+    if message.ends_with("128 is not supported") {
+        return Some("; inside `tag`, `untagged` and `flatten`, serde reads no 128-bit integer");
+    }
+    let is_json = trail.buffers.plan.is_none();
+    let found = message.strip_prefix("invalid ").and_then(|it| it.split_once(": "));
+    let is_compact = found.is_some_and(|(_, found)| {
+        ["integer", "byte array", "sequence", "map"].iter().any(|it| found.starts_with(it))
+    });
+    (!is_json && (is_compact || message.contains("untagged enum"))).then_some(
+        "; inside `tag`, `untagged` and `flatten`, serde cannot read a type that has a binary form besides its text",
+    )
 }
 
 /// One of serde's own messages, without the value. `None` for any other message.

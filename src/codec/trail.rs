@@ -3,15 +3,19 @@
 //! `serde_path_to_error` does the same, but its paths contain the keys of maps, which are data.
 //!
 //! serde compiles a type's decoder once for each type of deserializer. So the first attempt to decode
-//! a value uses [`Followed`] too, but without a trail.
+//! a value uses [`Followed`] too, but records no steps.
 
 use std::any::type_name;
 use std::cell::{Cell, RefCell};
 use std::fmt;
 
+use serde::Deserialize;
 use serde::de::{
     DeserializeSeed, Deserializer, EnumAccess, Error, MapAccess, SeqAccess, VariantAccess, Visitor,
 };
+
+use super::buffered::{Buffers, Plan};
+use super::tree::Tree;
 
 /// The way from the whole value to the part that is being decoded.
 #[derive(Default)]
@@ -21,9 +25,43 @@ pub(super) struct Trail {
     /// The name of the field or the variant whose value comes next. A name that the type does not
     /// know is in no path, because skipping its value cannot fail.
     name: Cell<Option<String>>,
+    is_recording: bool,
+    /// A buffer is being filled with a value that is converted already.
+    is_replaying: Cell<bool>,
+    /// No step has begun since serde last filled a buffer.
+    follows_buffer: Cell<bool>,
+    pub(super) buffers: Buffers,
 }
 
 impl Trail {
+    pub(super) fn recording(plan: Option<Plan>) -> Self {
+        Self { is_recording: true, buffers: Buffers::new(plan), ..Self::default() }
+    }
+
+    /// Makes only the conversions that need no field's name.
+    pub(super) fn converting() -> Self {
+        Self { buffers: Buffers::new(Some(Plan::default())), ..Self::default() }
+    }
+
+    pub(super) fn ends_in_buffer(&self) -> bool {
+        self.follows_buffer.get()
+    }
+
+    /// Counts a visitor that fills one of serde's buffers, which only its name reveals.
+    fn begins_buffer(&self, visitor: &str) -> bool {
+        let is_buffer = !self.is_replaying.get()
+            && visitor.starts_with("serde")
+            && visitor.contains("ContentVisitor");
+        self.buffers.count.set(self.buffers.count.get() + usize::from(is_buffer));
+        is_buffer
+    }
+
+    fn convert(&self, tree: &mut Tree) {
+        let steps = self.steps.borrow();
+        let field = steps.iter().rev().find_map(|(text, _)| text.strip_prefix('.'));
+        self.buffers.convert(tree, field.unwrap_or_default());
+    }
+
     pub(super) fn path(&self) -> String {
         let path: String = self.steps.borrow().iter().map(|(text, _)| text.as_str()).collect();
         path.trim_start_matches('.').to_owned()
@@ -38,6 +76,7 @@ impl Trail {
     /// Returns the number of steps before it.
     #[cold]
     fn push(&self, index: Option<usize>, type_name: &'static str) -> usize {
+        self.follows_buffer.set(false);
         let text = match index {
             Some(index) => format!("[{index}]"),
             None => format!(".{}", self.name.take().as_deref().unwrap_or("*")),
@@ -58,9 +97,9 @@ impl Trail {
     }
 }
 
-/// Writes to a trail, if it has one. Its work is not generic, so that it is compiled once.
+/// Writes to a trail, if that is recording. Its work is not generic, so that it is compiled once.
 #[derive(Clone, Copy)]
-pub(super) struct Recorder<'a>(pub(super) Option<&'a Trail>);
+pub(super) struct Recorder<'a>(pub(super) &'a Trail);
 
 impl<'a> Recorder<'a> {
     pub(super) const fn follow<X>(self, inner: X) -> Followed<'a, X> {
@@ -70,21 +109,21 @@ impl<'a> Recorder<'a> {
     /// Begins a part, and returns the depth for [`Self::leave`].
     #[inline]
     fn enter(self, index: Option<usize>, type_name: &'static str) -> usize {
-        self.0.map_or(0, |trail| trail.push(index, type_name))
+        if self.0.is_recording { self.0.push(index, type_name) } else { 0 }
     }
 
     /// Ends a part. A part that failed stays on the trail.
     #[inline]
     fn leave(self, depth: usize, is_decoded: bool) {
-        if let (Some(trail), true) = (self.0, is_decoded) {
-            trail.truncate(depth);
+        if self.0.is_recording && is_decoded {
+            self.0.truncate(depth);
         }
     }
 
     #[inline]
     fn set_name(self, name: Option<&str>) {
-        if let Some(trail) = self.0 {
-            trail.set_name(name);
+        if self.0.is_recording {
+            self.0.set_name(name);
         }
     }
 }
@@ -120,7 +159,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Followed<'_, D> {
     type Error = D::Error;
 
     deserialize! {
-        deserialize_any() deserialize_ignored_any() deserialize_bool() deserialize_char()
+        deserialize_ignored_any() deserialize_bool() deserialize_char()
         deserialize_i8() deserialize_i16() deserialize_i32() deserialize_i64() deserialize_i128()
         deserialize_u8() deserialize_u16() deserialize_u32() deserialize_u64() deserialize_u128()
         deserialize_f32() deserialize_f64() deserialize_str() deserialize_string()
@@ -131,6 +170,23 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Followed<'_, D> {
         deserialize_tuple_struct(name: &'static str, len: usize)
         deserialize_struct(name: &'static str, fields: &'static [&'static str])
         deserialize_enum(name: &'static str, variants: &'static [&'static str])
+    }
+
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
+        let trail = self.trail.0;
+        let is_buffer = trail.begins_buffer(type_name::<V>());
+        let value = if is_buffer && trail.buffers.plan.is_some() {
+            let mut tree = Tree::deserialize(self.inner)?;
+            trail.convert(&mut tree);
+            trail.is_replaying.set(true);
+            let value = tree.deserialize_any(self.trail.follow(visitor));
+            trail.is_replaying.set(false);
+            value.map_err(Error::custom)
+        } else {
+            self.inner.deserialize_any(self.trail.follow(visitor))
+        };
+        trail.follows_buffer.set(is_buffer && value.is_ok());
+        value
     }
 
     #[inline]

@@ -74,6 +74,7 @@ impl<V: Storable> Repeat<'_, V> {
             number
         } else {
             let number = last.map_or(1, |(number, _)| number.saturating_add(1));
+            crate::codec::spot_check(&self.value);
             let stage = Stage::Round(number, engine.or_raise(encode(&self.value)).await);
             let begin = engine.checked(|state| {
                 let instead = || format!("begins round {number} of \"{path}\"");

@@ -98,6 +98,7 @@ impl StepCx {
         &mut self,
         partial: &P,
     ) -> impl Future<Output = ()> + Send + use<'_, P> {
+        crate::codec::spot_check(partial);
         let partial = encode(partial);
         async move {
             let partial = self.engine.or_raise(partial).await;

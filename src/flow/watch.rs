@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::TryFutureExt;
 use futures_util::future::Either;
 
 use super::engine::encode;
@@ -55,6 +56,7 @@ impl Watch {
         self,
         work: Fut,
     ) -> impl Future<Output = Result<T>> {
+        let work = work.inspect_ok(codec::spot_check);
         let Some((watcher, path, role)) = self.0 else { return Either::Left(work) };
         Either::Right(Box::pin(async move {
             let (attempt, mut work) = (watcher.begin(&path, role)?, pin!(work));

@@ -87,6 +87,7 @@ fn convert(value: &ValueRef<'_>) -> Value {
         ValueRef::F32(it) => float(it.to_string().parse().unwrap_or(f64::NAN)),
         ValueRef::F64(it) => float(*it),
         ValueRef::String(it) => json!(String::from_utf8_lossy(it.as_bytes())),
+        ValueRef::Ext(crate::codec::json::DIGITS, it) => json!(String::from_utf8_lossy(it)),
         ValueRef::Binary(bytes) | ValueRef::Ext(_, bytes) => Uuid::from_slice(bytes)
             .map_or_else(|_| json!(format!("<{} bytes>", bytes.len())), |id| json!(id)),
         ValueRef::Array(items) => items.iter().map(convert).collect(),

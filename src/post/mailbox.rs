@@ -41,7 +41,7 @@ pub(crate) enum Body {
 impl Body {
     pub(crate) fn new<M: Message>(message: M) -> Self {
         Self::Here(Box::new(message), |message| match message.downcast_ref::<M>() {
-            Some(message) => codec::encode(message, MAX_BODY),
+            Some(message) => codec::encode_message(message, MAX_BODY),
             None => {
                 Err(EncodeError::Unencodable("the value has a different type than expected".into()))
             }

@@ -1,11 +1,13 @@
 //! Args, states and outputs as bytes: MessagePack with field names, so that fields can be added and
 //! removed between revisions in both directions.
 
+use std::panic::catch_unwind;
+
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::codec;
+use crate::codec::{self, json};
 use crate::rules::limits;
 
 /// The part of a task that is encoded or decoded. Each part has its own size limit.
@@ -90,7 +92,7 @@ pub enum EncodeError {
         /// The limit in bytes.
         limit: usize,
     },
-    /// Serialization failed, or the value is nested too deeply to be decoded again.
+    /// Serialization failed, or the value could not be decoded again.
     #[error("{} cannot be encoded: {why}; check its Serialize implementation", what.noun())]
     Refused {
         /// The part of the task that could not be encoded.
@@ -149,6 +151,24 @@ pub(crate) fn encode<T: Serialize>(
     })
 }
 
+/// Encodes the arguments of a new run, in a form that their type reads.
+pub(crate) fn encode_args<T: Serialize + DeserializeOwned>(
+    args: &T,
+    limits: &Limits,
+) -> Result<Bytes, EncodeError> {
+    // A decoder's panic is reported by the task's node, and must not reach the caller.
+    let mismatch = |bytes: &[u8]| catch_unwind(|| codec::decode_or_json::<T>(bytes).err()).ok()?;
+    let compact = encode(args, Value::Args, limits)?;
+    let Some(why) = mismatch(&compact) else { return Ok(compact) };
+    match json::instead_of(&compact, serde_json::to_value(args), limits.args) {
+        Some((json, _)) if mismatch(&json).is_none() => Ok(json),
+        _ => Err(EncodeError::Refused {
+            what: Value::Args,
+            why: format!("the type cannot read what it writes ({why})"),
+        }),
+    }
+}
+
 /// Decodes a value; bytes over the limit are refused unread.
 pub(crate) fn decode<T: DeserializeOwned>(
     bytes: &[u8],
@@ -166,16 +186,23 @@ pub(crate) fn decode<T: DeserializeOwned>(
     })
 }
 
-/// Decodes a task's arguments, which a store may have converted from JSON.
+/// Decodes a task's arguments, which a store may have converted from JSON. A run that has begun
+/// may owe that to the wider reading of 0.3.0, and keeps it.
 pub(crate) fn decode_args<T: DeserializeOwned>(
     bytes: &[u8],
+    has_begun: bool,
     limits: &Limits,
 ) -> Result<T, DecodeError> {
     let (what, len, limit) = (Value::Args, bytes.len(), limits.args);
     if len > limit {
         return Err(DecodeError::TooLarge { what, len, limit });
     }
-    codec::decode_or_json(bytes).map_err(|why| DecodeError::Mismatch { what, len, why })
+    codec::decode_or_json(bytes)
+        .or_else(|why| match json::unmarked(bytes) {
+            Some(released) if has_begun => codec::decode_or_json(&released).or(Err(why)),
+            _ => Err(why),
+        })
+        .map_err(|why| DecodeError::Mismatch { what, len, why })
 }
 
 #[cfg(test)]
@@ -218,6 +245,19 @@ mod tests {
             error.to_string(),
             "args over the limit of 4096 bytes: put the data where every node can read it and pass its address"
         );
+    }
+
+    #[test]
+    fn only_a_run_that_has_begun_reads_a_number_in_json_as_a_variant() {
+        #[derive(Deserialize)]
+        enum Decision {
+            Approve,
+        }
+        for has_begun in [false, true] {
+            let read =
+                decode_args::<Decision>(&json::from_text("0"), has_begun, &Limits::default());
+            assert_eq!(read.is_ok(), has_begun);
+        }
     }
 
     #[test]

@@ -417,7 +417,7 @@ impl Cx {
     /// A fatal error if the event cannot be encoded, or takes more than 16 MiB.
     pub fn emit<E: Serialize + ?Sized>(&self, event: &E) -> Result<EventPosition> {
         let refused = |error| Error::fatal(format!("an event cannot be emitted: {error}"));
-        Ok(self.shared.inbox.desk().emit(codec::encode(event, MAX_BODY).map_err(refused)?))
+        Ok(self.shared.inbox.desk().emit(codec::encode_message(event, MAX_BODY).map_err(refused)?))
     }
 
     /// Returns the position of the run's last event. Send it with a copy of the state, so that the

@@ -16,6 +16,7 @@ use super::dropped::{Loss, forgotten, loss};
 use super::reconcile::Branch;
 use super::undo::{UndoCause, UndoState};
 use super::{Cx, Retry, Step, Task};
+use crate::codec::json;
 use crate::error::{Error, Result};
 use crate::planted::{Bug, planted};
 use crate::rules::mode::Mode;
@@ -239,7 +240,11 @@ where
     S: Serialize + DeserializeOwned,
 {
     let told = |loss: Loss, what: Value| format!("reading {}: {}", what.noun(), loss.told(what));
-    let of_args = loss::<A>(args, Value::Args, limits).map(|loss| told(loss, Value::Args));
+    // No build has written JSON, so its extra and missing keys are no sign of a rename.
+    let from_rust = (!json::is_marked(args)).then_some(args);
+    let of_args = from_rust
+        .and_then(|args| loss::<A>(args, Value::Args, limits))
+        .map(|loss| told(loss, Value::Args));
     let of_state = || Some(told(loss::<S>(state?, Value::State, limits)?, Value::State));
     of_args.or_else(of_state)
 }
@@ -253,7 +258,8 @@ pub(crate) fn decode<A: DeserializeOwned, S: Default + DeserializeOwned>(
     upgrade: impl FnOnce(u32, &[u8]) -> Result<S>,
 ) -> Result<(A, S), Unreadable> {
     let why = |error: Error| Unreadable(error.to_string());
-    let args = codec::decode_args(args, limits).map_err(|error| why(error.into()))?;
+    let args =
+        codec::decode_args(args, state.is_some(), limits).map_err(|error| why(error.into()))?;
     let Some((version, bytes)) = state else {
         return Ok((args, S::default()));
     };

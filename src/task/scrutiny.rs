@@ -49,7 +49,7 @@ impl Trouble {
                 "the state of {name} (kind {kind}) has {len} bytes, more than half of the limit of {limit}: above the limit, the task is parked; keep bulk data in a file or a store, and its address in the state"
             ),
             Self::Unreadable(why) => format!(
-                "the state of {name} (kind {kind}) was written and cannot be read again ({why}): the task continues on this node, but stops when it moves or a step fails; fix how {state_type} is serialised: `skip_serializing_if` needs a default, and inside `flatten`, `tag` and `untagged` serde cannot read addresses or 128-bit numbers"
+                "the state of {name} (kind {kind}) was written and cannot be read again ({why}): the task continues on this node, but stops when it moves or a step fails; fix how {state_type} is serialised; for example, `skip_serializing_if` needs a default"
             ),
             Self::Forgotten(fields) => format!(
                 "the state of {name} (kind {kind}) is read again without {}: the task continues on this node, but loses that data when it moves or a step fails; fix how {state_type} is serialised: with `untagged`, serde takes the first variant that fits",

@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 
-use super::codec::{self, Limits, Value};
+use super::codec::{self, Limits};
 use super::{EncodeError, Job};
+use crate::codec::json;
 use crate::rules::ids::InvalidName;
 use crate::store::{Enqueue, MAX_PAYLOAD, Work};
 
@@ -18,11 +19,17 @@ impl Enqueue {
 }
 
 impl Work {
+    /// Encodes the text of a `jsonb` with arguments or a signal's value, for `handover-postgres`.
+    #[doc(hidden)]
+    pub fn encode_jsonb(text: &str) -> Bytes {
+        json::within(json::from_text(text), MAX_PAYLOAD)
+    }
+
     /// Encodes a task's arguments as the library does.
     ///
     /// # Errors
-    /// Serialization fails, or the encoded arguments exceed 1 MiB.
+    /// Serialization fails, or the encoded arguments cannot be decoded or exceed 1 MiB.
     pub fn encode_args<T: Job>(args: &T::Args) -> Result<Bytes, EncodeError> {
-        codec::encode(args, Value::Args, &Limits { args: MAX_PAYLOAD, ..Limits::default() })
+        codec::encode_args(args, &Limits { args: MAX_PAYLOAD, ..Limits::default() })
     }
 }

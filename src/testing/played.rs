@@ -92,7 +92,7 @@ impl Played {
     pub(super) fn outcome<O: serde::de::DeserializeOwned>(&self) -> Outcome<O> {
         let (effects, values) = (self.world.effects.clone(), self.world.values.clone());
         let output = self.output.clone().and_then(|it| match self.bench.root().end {
-            Some(_) => codec::decode(&it).map_err(|error| error.to_string()),
+            Some(_) => codec::decode(&it).map_err(codec::DecodeError::into_cause),
             None => Err("the task has not ended".to_owned()),
         });
         let (answers, events) = (self.bench.answers.clone(), self.events.clone());

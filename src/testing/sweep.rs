@@ -117,7 +117,8 @@ impl<J: Job<Output: PartialEq + Debug>> Trial<J> {
     /// [undone](super::Effects::undoing) once, or be [lasting](super::Effects::lasting).
     ///
     /// # Errors
-    /// Two undisturbed runs differ. Or in any run: an effect is missing or doubled, a key has two
+    /// Two undisturbed runs differ, or their output cannot be decoded.
+    /// Or in any run: an effect is missing or doubled, a key has two
     /// contents, a value, an answer, an event or the output differs,
     /// the run fails, is parked or does not end, or a step
     /// outlasts the drain budget. Or an effect is left, or an undo has its effect twice.
@@ -177,6 +178,11 @@ impl<J: Job<Output: PartialEq + Debug>> Trial<J> {
             (Ok(_), false) if first.has_undone() => first.left_behind(),
             _ => None,
         })?;
+        // A new build may have another type of output.
+        if build == Build::Old && first.output.is_ok() && first.bench.root().end.is_some() {
+            let why = first.outcome::<J::Output>().output.err();
+            first.fails_with(why.map(|why| format!("no caller can read the output: {why}")))?;
+        }
         let second = play(setup)?;
         let second = ids::pin((&first, &second), |setup| play(setup).ok()).unwrap_or(second);
         let lead = if self.judge.is_some() { "" } else { "two runs differ: " };

@@ -14,6 +14,7 @@ use crate::tasks::{Job, Run, RunCx, Running};
 mod ids;
 mod serving;
 mod undo;
+mod values;
 
 const HOUR: Duration = Duration::from_secs(3600);
 const GO: Signal<u64> = Signal::new("go");

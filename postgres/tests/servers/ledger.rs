@@ -232,7 +232,8 @@ async fn encoded_size_of_json_is_that_of_its_arguments() {
     server.execute(&format!("select handover.start('t', 'k', {args})")).await;
     let record = store.read(&Name::new("t").unwrap()).await.unwrap().unwrap();
     let size = server.number("select handover.encoded_size(args_json) from handover.tasks").await;
-    assert_eq!(size, record.work.args.len() as i64);
+    // The mark of JSON widens the first header.
+    assert_eq!(size + 4, record.work.args.len() as i64);
 }
 
 /// `ROWS=2000000` with `--nocapture` prints the times for a million of each.

@@ -14,6 +14,7 @@ mod faults;
 mod forwarding;
 mod functions;
 mod growth;
+mod json;
 mod ledger;
 mod migration;
 mod onboarding;

@@ -1,15 +1,11 @@
 //! A database that has other users: other clusters, an administrator, and the service's own code.
 
-use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::process::Command;
 use std::time::Duration;
 
 use handover::store::conformance;
-use handover::{Cx, Enqueue, Node, Result, Seeds, Step, Task, Timing};
+use handover::{Enqueue, Node, Seeds, Timing};
 use handover_postgres::{Call, Error, MIGRATIONS, Postgres, Schema, Settings};
-use serde::{Deserialize, Serialize};
-use uuid::Uuid;
 
 use crate::cluster::{Count, Order, ready, soon};
 use crate::support::{Server, until};
@@ -100,37 +96,6 @@ async fn nodes_find_each_other_through_the_store() {
     }
     start("d").await.close().await;
     assert!(count.without_store("e").seeds(Seeds::Store).start().await.is_err());
-}
-
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-struct Typed {
-    id: Uuid,
-    from: Option<IpAddr>,
-    prices: BTreeMap<u32, f64>,
-}
-
-struct Echo;
-
-impl Task for Echo {
-    const KIND: &'static str = "echo";
-    type Args = Typed;
-    type State = ();
-    type Output = Typed;
-
-    async fn step(&self, _: &mut Cx, args: &Typed, (): &mut ()) -> Result<Step<Typed>> {
-        Ok(Step::Done(args.clone()))
-    }
-}
-
-#[needs::postgres]
-#[tokio::test(flavor = "multi_thread")]
-async fn json_arguments_decode_as_with_serde_json() {
-    let server = Server::new().await;
-    let a = ready(Count::default().builder("a", &server.url()).await.task(Echo), None).await;
-    let json = format!(r#"{{"id": "{}", "from": "::1", "prices": {{"7": 2}}}}"#, Uuid::now_v7());
-    server.execute(&format!("select handover.start('t', 'echo', '{json}')")).await;
-    assert_eq!(soon(a.get::<Echo>("t").output()).await, Ok(serde_json::from_str(&json).unwrap()));
-    a.close().await;
 }
 
 #[needs::postgres]

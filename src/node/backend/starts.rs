@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 use uuid::Uuid;
 
 use super::Backend;
@@ -18,7 +19,7 @@ use crate::rules::nodes::Nodes;
 use crate::store::Enqueue;
 use crate::task::codec::{self, Limits};
 use crate::task::yielding::is_internal_step;
-use crate::task::{Cx, EncodeError, Job, Value};
+use crate::task::{Cx, EncodeError, Job};
 
 /// The name, kind and arguments of a run that a caller wants.
 #[derive(Clone, Copy)]
@@ -45,9 +46,9 @@ trait Args: Sync {
     fn encode(&self, limits: &Limits) -> Result<Bytes, EncodeError>;
 }
 
-impl<A: Serialize + Sync> Args for A {
+impl<A: Serialize + DeserializeOwned + Sync> Args for A {
     fn encode(&self, limits: &Limits) -> Result<Bytes, EncodeError> {
-        codec::encode(self, Value::Args, limits)
+        codec::encode_args(self, limits)
     }
 }
 

@@ -46,6 +46,7 @@ impl Work {
     pub(in crate::node) fn into_spec(self, name: Name, uuid: Uuid) -> Result<Spec, String> {
         let Self { kind, args, nodes } = self;
         let limit = crate::rules::limits::ARGS;
+        let args = crate::codec::json::within(args, limit);
         if args.len() > limit {
             return Err(format!("its args take {} bytes, and the limit is {limit}", args.len()));
         }

@@ -88,6 +88,7 @@ mod undo_turns;
 mod unlinked;
 mod unstoppable;
 mod using;
+mod values;
 mod watching;
 mod yielding;
 

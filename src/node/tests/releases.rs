@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
-use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Mutex;
 
 use futures_util::FutureExt;
@@ -285,11 +284,11 @@ async fn a_failed_run_goes_on_from_its_last_state_with_the_keys_that_it_had() {
     }
 }
 
-/// Inside `flatten` serde reads an address as text, and MessagePack has written it as numbers.
+/// Inside `flatten` serde reads no 128-bit integer.
 #[derive(Default, Serialize, Deserialize)]
 struct Visits {
     #[serde(flatten)]
-    from: BTreeMap<String, IpAddr>,
+    from: BTreeMap<String, u128>,
 }
 
 struct Visit;
@@ -307,7 +306,7 @@ impl Task for Visit {
         at: &mut Visits,
     ) -> crate::error::Result<Step<usize>> {
         sleep(Duration::from_millis(5)).await;
-        at.from.insert(format!("v{}", at.from.len()), IpAddr::V4(Ipv4Addr::LOCALHOST));
+        at.from.insert(format!("v{}", at.from.len()), 1);
         Ok(if at.from.len() < 20 { Step::More } else { Step::Done(at.from.len()) })
     }
 }

@@ -20,6 +20,7 @@ pub(crate) use self::reader::{Inboxes, Reader, SignalFacts};
 pub(crate) use self::unread::{is_full, report_unread};
 use super::{Cx, Wait};
 use crate::codec;
+use crate::codec::json::{self, Likeness};
 use crate::error::{Classify, Error, Result};
 use crate::rules::ids::{InvalidName, Name};
 use crate::rules::inbox::{MAX_SIGNAL_BYTES, StoredSignal};
@@ -99,8 +100,27 @@ impl<T> Signal<T> {
     where
         T: Serialize,
     {
-        let value = codec::encode(value, MAX_SIGNAL_BYTES);
-        let value = value.map_err(|error| InvalidSignal::Value(error.to_string()))?;
+        // The sender need not be able to decode a `T`, so it cannot try which form is read.
+        self.encode_as(value, key, Likeness::Textual)
+    }
+
+    /// Sends the value as JSON, if that form differs at least as much as `json_from`.
+    pub(crate) fn encode_as(
+        &self,
+        value: &T,
+        key: Option<&str>,
+        json_from: Likeness,
+    ) -> Result<StoredSignal, InvalidSignal>
+    where
+        T: Serialize,
+    {
+        let compact = codec::encode(value, MAX_SIGNAL_BYTES);
+        let compact = compact.map_err(|error| InvalidSignal::Value(error.to_string()))?;
+        let value = match json::instead_of(&compact, serde_json::to_value(value), MAX_SIGNAL_BYTES)
+        {
+            Some((json, likeness)) if likeness >= json_from => json::marked(&json),
+            _ => compact,
+        };
         let mut signal = StoredSignal::new(rand::random(), Name::new(self.name())?, value);
         signal.trace = crate::trace::current();
         match key {

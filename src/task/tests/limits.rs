@@ -1,7 +1,6 @@
 //! A state that grows, or that cannot be read again: told while there is time, and nothing that went well is lost.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr};
 
 use super::*;
 use crate::task::{Run, RunCx, Running};
@@ -139,7 +138,7 @@ async fn a_state_that_reaches_half_of_its_limit_is_told_once_before_the_task_is_
     }
 }
 
-/// Inside `flatten` serde reads an address as text, and MessagePack has written it as numbers.
+/// Inside `flatten` serde reads no 128-bit integer.
 #[derive(Default, Serialize, Deserialize)]
 struct Peers {
     #[serde(flatten)]
@@ -148,7 +147,7 @@ struct Peers {
 
 #[derive(Serialize, Deserialize)]
 struct Peer {
-    at: IpAddr,
+    at: u128,
 }
 
 /// What is skipped once it is empty has no default.
@@ -210,8 +209,7 @@ where
 #[tokio::test(start_paused = true)]
 async fn a_state_that_encodes_and_cannot_be_decoded_is_told_at_once_while_the_run_goes_on() {
     let address = |peers: &mut Peers| {
-        let at = IpAddr::V4(Ipv4Addr::LOCALHOST);
-        peers.by_name.insert(format!("n{}", peers.by_name.len()), Peer { at });
+        peers.by_name.insert(format!("n{}", peers.by_name.len()), Peer { at: 1 });
         peers.by_name.len() == 20
     };
     is_told::<Peers>(address, "Peers", "cannot be read again").await;

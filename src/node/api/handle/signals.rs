@@ -8,6 +8,7 @@ use serde::Serialize;
 use tokio::time::timeout;
 
 use super::Handle;
+use crate::codec::json::Likeness;
 use crate::node::api::node::Node;
 use crate::node::backend::starts::NewRun;
 use crate::node::backend::task::TaskRef;
@@ -152,5 +153,11 @@ impl<T> Handle<T> {
     /// ```
     pub fn signal<V: Serialize>(&self, signal: Signal<V>, value: V) -> Sending<T> {
         Sending { to: self.clone(), signal: signal.encode(&value, None), target: Target::Run }
+    }
+
+    /// Sends a value whose sender does not know the task's type.
+    pub(in crate::node) fn signal_as_json(&self, name: &str, value: impl Serialize) -> Sending<T> {
+        let signal = Signal::named(name).encode_as(&value, None, Likeness::Same);
+        Sending { to: self.clone(), signal, target: Target::Run }
     }
 }

@@ -14,7 +14,6 @@ use crate::rules::branch::Header;
 use crate::rules::ids::{InvalidName, Name, NodeId};
 use crate::rules::timeline::FlowRecord;
 use crate::store::{State, Status};
-use crate::task::signals::Signal;
 
 /// How often a task that moves is followed to its next node.
 const HOPS: usize = 3;
@@ -240,7 +239,7 @@ impl AnyTask {
         value: impl Serialize,
         key: Option<&str>,
     ) -> Result<(), SignalError> {
-        let sending = self.handle().signal(Signal::named(signal), value);
+        let sending = self.handle().signal_as_json(signal, value);
         key.into_iter().fold(sending, Sending::key).await?;
         Ok(self.note(&format!("signal \"{signal}\""), None).await?)
     }
