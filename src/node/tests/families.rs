@@ -254,6 +254,7 @@ async fn cancel_of_a_failed_parent_reaches_its_descendants() {
                     node.task(name).cancel().await.unwrap();
                 }
                 until_reason(&a, name, "cancelled").await;
+                until("gossip agrees", || a.whereis(name).is_none_or(|it| !it.is_active())).await;
                 assert_eq!(a.task(name).retry().await, Err(HandleError::Cancelled));
             }
             until("all are released", || world.effects() == ["release"; 6]).await;
