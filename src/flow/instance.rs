@@ -251,7 +251,7 @@ impl<F: Flow> Instance for FlowInstance<F> {
                     return step;
                 }
                 // A set in the args gets another order too.
-                self.args = Arc::new(codec::decode_args(&self.encoded_args, &self.limits)?);
+                self.args = Arc::new(codec::decode_args(&self.encoded_args, true, &self.limits)?);
                 tokio::task::yield_now().await;
                 if cx.is_leaving() {
                     return Err(Error::moved());
