@@ -37,6 +37,8 @@ impl Task for Render {
 /// Restarts a node until all jobs are finished or quarantined. Returns the number of crashes.
 async fn run_batch(jobs: u32, healthy: Job, poison: &[u32], crash_ms: u64) -> u32 {
     let (shop, mut crashes) = (Shop::new(), 0);
+    // A takeover, eight turns and one job: far less than the jobs would take in a row.
+    let longest_life = SOON + Duration::from_millis(8 * 2 * (crash_ms + 1000) + healthy.work_ms);
     loop {
         let crash = Arc::<Notify>::default();
         let node = builder("a", Seeds::None, Arc::default()).store(shop.store.clone());
@@ -61,7 +63,7 @@ async fn run_batch(jobs: u32, healthy: Job, poison: &[u32], crash_ms: u64) -> u3
         };
         tokio::select! {
             () = crash.notified() => crashes += 1,
-            settled = timeout(Duration::from_secs(150), settled) => {
+            settled = timeout(longest_life, settled) => {
                 return settled.map(|()| crashes).unwrap();
             }
         }
