@@ -40,7 +40,8 @@ impl FlowCx {
     }
 
     /// Stands in the place of a step, wait or loop that this build has removed. Flows that have
-    /// stored it ignore it. Remove the line when all runs from before the deploy have ended.
+    /// stored it ignore it. Remove the line when all runs from before the deploy have ended. A run that
+    /// needs the step's undo is parked, so keep a step with an undo until then.
     pub fn retired(&mut self, name: impl AsRef<str>) {
         self.engine.lock().journal.retire(&join(&self.prefix, name.as_ref()));
     }
