@@ -301,15 +301,16 @@ async fn resume_by_filter_reaches_or_reports_a_waking_task_that_an_older_node_ha
 }
 
 #[tokio::test(start_paused = true)]
-async fn resume_by_filter_leaves_a_parked_task_and_reports_it_only_without_a_link() {
+async fn resume_by_filter_leaves_a_parked_task_with_and_without_a_link() {
     let shop = Shop::new();
     let (worker, unlinked) = (shop.node("worker", None).await, shop.node("web", None).await);
     let too_large = Plan { text: "x".repeat(1024), copies: 1025, ..Plan::default() };
     worker.run::<Planned>("t", too_large).await.unwrap();
     shop.until("t", |status| *status == Status::Paused).await;
-    for (node, failed) in [(&worker, 0), (&unlinked, 1)] {
+    for node in [&worker, &unlinked] {
         let progress = node.bulk(BulkCommand::Resume, &TaskQuery::default()).await.unwrap();
-        assert_eq!((progress.changed, progress.failed), (0, failed), "{progress:?}");
+        assert_eq!((progress.changed, progress.failed), (0, 0), "{progress:?}");
+        assert_eq!(node.task("t").info().await.unwrap().state, TaskState::Parked);
     }
     assert_eq!(worker.whereis("t").unwrap().state, TaskState::Parked);
 }
