@@ -16,7 +16,7 @@ const BUDGET: (usize, usize) = (128, 256 << 20);
 /// The keys of a larger map are taken for data, so its values share a site.
 const MAX_FIELDS: usize = 32;
 
-/// What a list may stand for. Only the type knows whether it does.
+/// A value that a list may stand for. Only the type knows whether it does.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Meaning {
     Address,

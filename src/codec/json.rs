@@ -17,7 +17,7 @@ use super::{DecodeError, check, encode, read, try_decode};
 /// change them.
 pub(crate) const DIGITS: i8 = 1;
 
-/// Converts the text of a `jsonb`. JSON that Rust refuses, such as 1e999, goes on as a text, which
+/// Converts the text of a `jsonb`. JSON that Rust refuses, such as 1e999, is passed as a text, which
 /// its task then cannot decode.
 pub(crate) fn from_text(text: &str) -> Bytes {
     match serde_json::from_str(&quote_long_numbers(text)) {

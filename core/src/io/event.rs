@@ -177,7 +177,7 @@ pub enum Event {
         name: Name,
         /// The run that failed.
         run: RunId,
-        /// What its end carries under the new name; none if its last state is lost.
+        /// The payload of its end under the new name; none if its last state is lost.
         last: Option<Bytes>,
     },
     /// The user wants a run that has failed to go on.

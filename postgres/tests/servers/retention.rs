@@ -13,7 +13,7 @@ use crate::support::{Server, connect, until};
 
 const EVENT: Signal<u32> = Signal::new("event");
 
-/// Has a state that is stored as deltas, and fails for an odd event until it is mended.
+/// Has a state that is stored as deltas, and fails for an odd event until it is fixed.
 struct Digest {
     url: String,
     is_mended: Arc<AtomicBool>,

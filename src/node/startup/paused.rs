@@ -27,7 +27,7 @@ pub(super) fn adapt(settings: &mut Settings) -> Result<(), StartError> {
     Ok(())
 }
 
-/// tokio has no call for this. A paused clock differs from the system's, and stands still.
+/// tokio has no call for this. A paused clock differs from the system's, and does not advance.
 fn is_paused() -> bool {
     let (before, now, after) =
         (std::time::Instant::now(), Instant::now(), std::time::Instant::now());

@@ -21,7 +21,7 @@ enum Plan {
     Undo,
 }
 
-/// A mail service that refuses the event 1 until it is mended.
+/// A mail service that refuses the event 1 until it is fixed.
 #[derive(Default)]
 struct Service {
     is_mended: AtomicBool,

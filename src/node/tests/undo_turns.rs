@@ -14,7 +14,7 @@ use crate::store::{Enqueue, MemoryStore};
 const SECOND: Duration = Duration::from_secs(1);
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// What an order does after its charge.
+/// An order's action after its charge.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 enum Then {
     Sell,

@@ -14,7 +14,7 @@ use crate::record::NodeState;
 
 impl Task {
     /// Claims the run above its failure, which is no end from then on (Rule 9), and keeps its last state here. The run
-    /// goes on here, or where it is offered if this node cannot take it. With a cancel as `want`, it only ends anew.
+    /// goes on here, or where it is offered if this node cannot take it. With a cancel as `want`, it only ends again.
     pub(crate) fn on_retry(
         &mut self,
         env: &mut Env,

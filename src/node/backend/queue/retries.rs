@@ -73,7 +73,7 @@ impl RetryQueue for Board {
     }
 }
 
-/// What the runs of one line wait for.
+/// The condition that the runs of one line wait for.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Line {
     key: Name,
