@@ -31,6 +31,11 @@ pub fn first_name(name: &Name, run: RunId) -> &str {
     split(name).filter(|(_, tag)| *tag == family::tag(run)).map_or(name.as_str(), |it| it.0)
 }
 
+/// Whether the run has this name because it was set aside.
+pub fn is_set_aside(name: &Name, run: RunId) -> bool {
+    first_name(name, run) != name.as_str()
+}
+
 /// The run that would be set aside under this name, as its children know it.
 pub(crate) fn as_parent(name: &Name) -> Option<Parent> {
     let (first, run) = split(name)?;

@@ -38,6 +38,8 @@ pub enum Feature {
     Restarts,
     /// Tells the last run of a name to a node that is about to start it (Rule 8).
     LastRuns,
+    /// Gives a run that was set aside the keys of its first name (Rule 33).
+    SetAside,
     /// Applies the deltas of checkpoints (Rule 38).
     Deltas,
     /// Reads large messages, keyed calls, and the attachments of checkpoints; serves events (Rules 40 to 42).
@@ -53,7 +55,8 @@ impl NodeRecord {
             Feature::StoreCommands | Feature::Forwarding => self.reads_commands,
             Feature::Dismissals => self.dismisses,
             Feature::Restarts => self.orders_restarts,
-            Feature::LastRuns => self.tells_runs,
+            // Both came with 0.4.0.
+            Feature::LastRuns | Feature::SetAside => self.tells_runs,
             Feature::Serving => self.serves,
             Feature::Deltas => self.applies_deltas,
             // 0.2.0 announces all of these with one flag.

@@ -163,6 +163,14 @@ fn of_all_crates(release: &'static Release) -> Vec<Trial> {
             workers::deploys(workers().await?, release.and_today("worker")?).await;
             Ok(())
         }));
+        if release.commit == fixtures::FOURTH {
+            let name = format!("retry_of_a_replaced_failure_with_{with}_waits_for_the_deploy");
+            tests.push(with_release(release, &name, async move |release| {
+                fourth::retry_of_a_replaced_failure(workers().await?, release.and_today("worker")?)
+                    .await;
+                Ok(())
+            }));
+        }
         let name = format!("takeover_with_{with}_works_in_both_directions");
         tests.push(with_release(release, &name, async move |release| {
             let Builds { old, today } = release.and_today("worker")?;

@@ -10,8 +10,8 @@ use handover::flow::StepCx;
 use handover::prelude::*;
 
 use crate::Worker;
-use crate::orders::{FourthWork, Trip};
-use crate::tasks::{CENTURY, PAUSE, Shared};
+use crate::orders::{FourthWork, Script, Trip};
+use crate::tasks::{CENTURY, PAUSE, Scripted, Shared};
 
 const NOTE: Signal<String> = Signal::new("note");
 const GO: Signal<String> = Signal::new("go");
@@ -130,6 +130,10 @@ impl Worker {
             FourthWork::Forward(name) => {
                 let task = node.get::<Booking>(&name);
                 task.signal(NOTE, "forwarded".to_owned()).or_follow_up(Trip::ReadsNote).await?;
+            }
+            FourthWork::Replace(name) => {
+                let task = node.get::<Scripted>(&name);
+                task.signal(NOTE, String::new()).or_follow_up(Script::Retrying).await?;
             }
             FourthWork::Reason(name) => return Ok(node.task(name).info().await?.why.reason),
             FourthWork::Timeline(name) => {

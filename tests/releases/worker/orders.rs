@@ -113,6 +113,8 @@ pub enum FourthWork {
     Dismiss(String),
     /// Sends a signal that only the flow's next run reads.
     Forward(String),
+    /// Starts the next run of a scripted task with a signal.
+    Replace(String),
     /// Returns the reason of `why`.
     Reason(String),
     /// Returns the kind and the name of each entry.

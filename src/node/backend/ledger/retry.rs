@@ -73,7 +73,7 @@ impl LedgerBackend {
     fn is_simple(&self, run: &Summary) -> bool {
         !run.has_children
             && is_flow(&self.0.node, &run.kind) == Some(false)
-            && aside::obstacle(&run.name, RunId { number: 0, uuid: run.run }, &run.note).is_none()
+            && !aside::is_set_aside(&run.name, RunId { number: 0, uuid: run.run })
     }
 
     pub(super) async fn retry_row(

@@ -19,10 +19,12 @@ use super::task::TaskRef;
 use super::{Backend, cluster};
 use crate::inspect::scope::children_prefix;
 use crate::node::shared::command::Continuation;
-use crate::node::shared::error::HandleError;
+use crate::node::shared::error::{HandleError, RunError};
 use crate::node::shared::local::LocalNode;
 use crate::registry::Entry;
+use crate::rules::aside;
 use crate::rules::branch::Header;
+use crate::rules::compat::Feature;
 use crate::rules::family::{self, Bond};
 use crate::rules::ids::{Kind, Name, RunId};
 use crate::store::{Status, Summary};
@@ -225,6 +227,13 @@ async fn plan(
     failure: &Failure,
     from: Option<&str>,
 ) -> Result<RetryPlan, HandleError> {
+    // An older node would give the run other idempotency keys.
+    if aside::is_set_aside(&task.name, failure.run)
+        && let Some(node) = task.node.older_node(Feature::SetAside).await?
+    {
+        let older = RunError::OlderNode { feature: "the retry of a run that was set aside", node };
+        return Err(HandleError::Refused(older.to_string()));
+    }
     let request = RetryRequest {
         name: &task.name,
         run: failure.run,
