@@ -195,7 +195,8 @@ impl<T> Handle<T> {
     /// run is parked until [`Handle::resume`] or [`Handle::cancel_without_undo`].
     ///
     /// The cancel reaches the run's [children](crate::Cx::child) at any depth. So a failed run can be
-    /// cancelled too, while one of them has not ended or has steps to undo.
+    /// cancelled too, while one of them has not ended or has failed with steps to undo. A child that
+    /// has finished runs no undo: give the parent's call an [`undo`](crate::flow::Call::undo) for it.
     ///
     /// # Errors
     /// The same as for [`Handle::pause`], except that cancelling a cancelled run succeeds. With

@@ -31,10 +31,11 @@ impl Task {
         here.is_some_and(|(run, heeded)| *run == spec.run && !self.is_resumed(spec, *heeded))
     }
 
-    /// Whether somebody has resumed a run after the order of this version.
+    /// Whether somebody has resumed or cancelled a run after the command of this version. A build
+    /// that cannot continue a flow may still reach its undos.
     pub(crate) fn is_resumed(&self, spec: &Spec, heeded: u64) -> bool {
         self.desired.as_deref().is_some_and(|desired| {
-            let resumes = matches!(desired.want, Want::Run | Want::RetryUndo);
+            let resumes = !matches!(desired.want, Want::Pause | Want::CancelWithoutUndo);
             desired.run == spec.run && resumes && desired.version > heeded
         })
     }
@@ -86,13 +87,14 @@ impl Task {
     /// written anew.
     pub(crate) fn accepts_loss(&mut self) -> bool {
         let Some(local) = &self.local else { return false };
-        let accepts =
+        let tries_again =
             local.draft.unread.is_some() && self.is_resumed(&local.spec, local.draft.heeded);
-        if accepts && let Some(local) = &mut self.local {
+        if tries_again && let Some(local) = &mut self.local {
             local.draft.unread = None;
             self.unread_here = None;
         }
-        accepts
+        // A cancel is no consent to drop a field that an undo may need.
+        tries_again && matches!(self.wanted(), Want::Run | Want::RetryUndo)
     }
 
     /// What a task that is kept for another node waits for, for people.
