@@ -3,6 +3,7 @@
 #![cfg(feature = "testing")]
 #![allow(clippy::unwrap_used, dead_code)]
 
+use std::ops::ControlFlow::{Break, Continue};
 use std::time::Duration;
 use std::time::SystemTime;
 
@@ -72,15 +73,13 @@ impl Flow for Digest {
 
     async fn run(&self, f: &mut FlowCx, (): &()) -> Result<()> {
         let first = f.signal("first", EVENT).await?;
-        let mut rounds = f.repeat("more", vec![first]);
-        loop {
-            let (f, events) = rounds.round().await;
-            match f.signal("next", EVENT).within(QUIET).or_none().await? {
-                Some(event) => events.push(event),
-                None => break,
-            }
-        }
-        let events = rounds.into_value();
+        let rounds = f.repeat("more", vec![first]).run(async |mut f, mut events| {
+            let next = f.signal("next", EVENT).within(QUIET).or_none().await?;
+            let Some(event) = next else { return Ok(Break(events)) };
+            events.push(event);
+            Ok(Continue(events))
+        });
+        let events = rounds.await?;
         f.step("mail", |s| mail(&events, s.key())).await
     }
 }
@@ -111,15 +110,13 @@ async fn step(cx: &mut Cx, deadline: &mut Option<SystemTime>) -> Result<Step<boo
 }
 
 async fn copy_all(f: &mut FlowCx, copy_page: fn(u64) -> Page) -> Result<u64> {
-    let mut pages = f.repeat("pages", 0);
-    loop {
-        let (f, cursor) = pages.round().await;
-        match f.step("copy", |_| copy_page(*cursor)).await? {
-            Some(last) => *cursor = last,
-            None => break,
+    let pages = f.repeat("pages", 0).run(async |mut f, cursor| {
+        match f.step("copy", |_| copy_page(cursor)).await? {
+            Some(last) => Ok(Continue(last)),
+            None => Ok(Break(cursor)),
         }
-    }
-    let last = pages.into_value();
+    });
+    let last = pages.await?;
     Ok(last)
 }
 

@@ -1,5 +1,6 @@
 //! Lets a flow sleep until the next time of a cron expression.
 
+use std::ops::ControlFlow::{Break, Continue};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use handover::flow::FlowCx;
@@ -33,12 +34,12 @@ impl Times {
     /// # async fn send_report(_date: String, _key: String) -> Result<()> { Ok(()) }
     /// async fn reports(f: &mut FlowCx, cron: &str, zone: &str) -> Result<()> {
     ///     let times = Times::new(cron, zone, Missed::Once).fatal()?;
-    ///     let mut rounds = f.repeat("reports", None);
-    ///     loop {
-    ///         let (f, last) = rounds.round().await;
-    ///         let time = times.sleep(f, "due", last).await?;
+    ///     let reports = f.repeat("reports", None).run(async |mut f, mut last| {
+    ///         let time = times.sleep(&mut f, "due", &mut last).await?;
     ///         f.step("send", |s| send_report(time.date().to_string(), s.key())).await?;
-    ///     }
+    ///         Ok(std::ops::ControlFlow::Continue(last))
+    ///     });
+    ///     reports.await
     /// }
     /// ```
     pub async fn sleep(
@@ -47,23 +48,17 @@ impl Times {
         name: impl AsRef<str>,
         last: &mut Option<SystemTime>,
     ) -> Result<ZonedDateTime> {
-        let mut rounds = f.repeat(name, last.map(second).transpose()?);
-        loop {
-            let (f, passed) = rounds.round().await;
-            let after = *passed;
+        let rounds = f.repeat(name, last.map(second).transpose()?).run(async |mut f, after| {
             // The sleep commits the first step, and the flow's next call commits the second.
             let next = f.step("next", |s| async move { self.next(after, second(s.now())?) });
             let due = next.cheap().await?;
             f.sleep_until("sleep", system_time(due)).await?;
             let wake = f.step("wake", |s| async move { Ok(self.at_wake(due, second(s.now())?)) });
-            match wake.cheap().await? {
-                Some(time) => {
-                    *last = Some(system_time(time));
-                    return Ok(self.local(time)?);
-                }
-                None => *passed = Some(due),
-            }
-        }
+            Ok(wake.cheap().await?.map_or(Continue(Some(due)), Break))
+        });
+        let time = rounds.await?;
+        *last = Some(system_time(time));
+        Ok(self.local(time)?)
     }
 
     fn next(&self, last: Option<i64>, now: i64) -> Result<i64> {

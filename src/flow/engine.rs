@@ -9,6 +9,7 @@ use serde::Serialize;
 use tokio::sync::{mpsc, oneshot};
 
 use super::call::{Options, Repetition};
+use super::hash_order::Reordered;
 use super::inputs::Displaced;
 use super::journal::{EntryKind, Journal, Misfit, Stage};
 use super::{StepError, StepErrorKind, Storable};
@@ -69,6 +70,10 @@ pub(super) struct State {
     /// The function has called `undo_and_finish`.
     pub(super) is_finishing: bool,
     pub(super) displaced: Vec<Displaced>,
+    /// The number of calls that have begun or continued since the function was called.
+    pub(super) begun_calls: u64,
+    /// The loop whose finished round is being replayed as a check.
+    pub(super) replayed_loop: Option<String>,
 }
 
 /// How a call finds its entry.
@@ -120,6 +125,9 @@ impl State {
         if let Some(target) = &self.undo_target {
             return Err(Misfit::UndoMissing { target: target.clone(), instead: instead() });
         }
+        if let Some(path) = &self.replayed_loop {
+            return Err(Misfit::HashOrder(path.clone()));
+        }
         if self.journal.written_here_after().is_none() {
             self.check_all_asked("", instead)?;
             self.journal.adopt();
@@ -170,6 +178,15 @@ impl State {
         !unstarted.is_empty()
     }
 
+    /// Runs when the flow ends, because only then has it counted all of its work.
+    pub(super) fn warn_of_numbered_work(&self) {
+        if self.probed.is_none()
+            && let Some(warning) = self.journal.reordered.numbered_work(&self.journal)
+        {
+            tracing::warn!(target: "handover::task", task = self.cx.name(), "{warning}");
+        }
+    }
+
     fn end_call(&mut self, options: &Options, error: Option<&StepError>) {
         self.show_ended(options, error);
         self.open_call = None;
@@ -198,6 +215,8 @@ impl Engine {
             is_urgent: false,
             is_finishing: false,
             displaced: Vec::new(),
+            begun_calls: 0,
+            replayed_loop: None,
         };
         Self { state: Mutex::new(state), yields, retry, timeout }
     }
@@ -301,6 +320,7 @@ impl Engine {
             if state.probed.is_some() {
                 return Ok(());
             }
+            state.begun_calls += 1;
             state.show_begun(options, new.as_ref().map(|(kind, _)| *kind));
             state.open_call = Some(options.path.clone());
             if let Some(new) = new {
@@ -388,7 +408,15 @@ impl Engine {
     pub(super) async fn decode<T: Storable>(&self, path: &str, bytes: &[u8]) -> T {
         let value = codec::decode(bytes).map_err(codec::DecodeError::into_cause);
         let loss = dropped::loss::<T>(bytes, Value::State, &Limits::default());
+        let source = || format!("the value of \"{path}\"");
+        let reordered =
+            value.as_ref().map(|it| Reordered::of(it, bytes, source)).unwrap_or_default();
         self.checked(|state| {
+            // A set in a loop's value often has one member for each round.
+            if state.journal.kind(path) != Some(EntryKind::Repeat) && state.replayed_loop.is_none()
+            {
+                state.journal.reordered.add(reordered);
+            }
             let unreadable = |why| Misfit::Unreadable(path.to_owned(), why);
             let accepts_loss = state.cx.shared().accepts_loss;
             match (loss, state.journal.get_mut(path)) {

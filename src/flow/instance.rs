@@ -10,6 +10,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot};
 
 use super::engine::{Engine, Yield};
+use super::hash_order::Reordered;
 use super::journal::Journal;
 use super::undo_search::UndoSearch;
 use super::{Flow, FlowCx};
@@ -67,7 +68,15 @@ impl<F: Flow> AnyKind for FlowKind<F> {
     ) -> Result<Box<dyn Instance>, Unreadable> {
         let upgrade = |_, bytes: &[u8]| Ok(codec::decode(bytes, Value::State, &limits)?);
         let encoded_args = Bytes::copy_from_slice(args);
-        let (args, journal) = decode(args, state, &limits, self.versions(), upgrade)?;
+        let (args, mut journal): (F::Args, Journal) =
+            decode(args, state, &limits, self.versions(), upgrade)?;
+        // Args from JSON have their sender's order of fields, so two decodings are compared.
+        if state.is_some()
+            && let Ok(first) = encode(&args, Value::State, &limits)
+            && let Some(second) = crate::codec::try_decode::<F::Args>(&first)
+        {
+            journal.reordered.add(Reordered::of(&second, &first, || "its args".to_owned()));
+        }
         let (flow, args) = (Arc::clone(&self.0), Arc::new(args));
         Ok(Box::new(FlowInstance {
             flow,
@@ -166,6 +175,7 @@ impl Called {
                 Ok(output) => {
                     f.engine.checked(|state| state.check_all_asked("", || "ends".to_owned())).await;
                     f.engine.let_cancel_pass().await;
+                    f.engine.lock().warn_of_numbered_work();
                     output
                 }
                 Err(error) if fails_run(&f.engine, &error) && is_final(&error) => {

@@ -1,6 +1,7 @@
 //! A flow's state, and the rules by which a build's calls are matched with it. No I/O and no clock.
 
 mod earlier;
+mod misfit;
 mod rewind;
 mod rounds;
 mod undo;
@@ -11,11 +12,12 @@ use std::fmt::Write;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub(super) use self::misfit::Misfit;
 pub(super) use self::undo::UNDO;
 use self::undo::UndoMark;
 use super::StepError;
+use super::hash_order::Reordered;
 use super::inputs::Inputs;
-use crate::task::inputs::Unmatched;
 use crate::task::undo::UndoCause;
 
 /// The entries of a flow by path. A path is `NAME`, `LOOP#ROUND/PATH`, `NAME/ITEM` or `PATH~undo`.
@@ -45,6 +47,8 @@ pub(super) struct Journal {
     /// The executable that runs the function, if it is known.
     #[serde(skip)]
     pub(super) executable: Option<u64>,
+    #[serde(skip)]
+    pub(super) reordered: Reordered,
     /// The earlier round of each loop that was read last, with its value.
     #[serde(skip)]
     read_rounds: BTreeMap<String, (u64, Bytes)>,
@@ -78,7 +82,7 @@ pub(super) struct Entry {
     undo: Option<UndoMark>,
     /// The entry belongs to an earlier round or to a failed `all`, and is kept only for an undo.
     #[serde(rename = "p", default, skip_serializing_if = "std::ops::Not::not")]
-    is_past: bool,
+    pub(super) is_past: bool,
     /// Only for concurrent steps. The task loop counts the failures of any other step.
     #[serde(rename = "f", default, skip_serializing_if = "Option::is_none")]
     pub(super) failures: Option<Box<Failures>>,
@@ -127,71 +131,6 @@ pub(super) enum Stage {
     Round(u64, Bytes),
 }
 
-/// Why this build cannot continue the flow.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum Misfit {
-    #[error(
-        "the flow has stored the step \"{stored}\", but this build {instead} without it. Either the \
-         code has changed: mark a renamed step with `.was`, a removed one with `retired`, an inserted \
-         one with `.added`. Or the calls vary, as in a loop over a `HashSet`: sort it or use `all`, and \
-         branch only on args and results. `resume` continues, and runs a renamed step again"
-    )]
-    Unasked { stored: String, instead: String },
-    #[error(
-        "the flow has run the step \"{stored}\", but the same code now {instead} without it: take \
-         names and branches only from args and results, and sort a `HashSet` before you choose from \
-         it; `resume` ignores the stored step"
-    )]
-    OtherBranch { stored: String, instead: String },
-    #[error(transparent)]
-    Unmatched(#[from] Unmatched),
-    #[error(
-        "the child \"{to}\" has the input with which \"{from}\" began, and that child's input has \
-         changed: name each child after its input, or use `children`; `resume` continues, and may run \
-         the input twice"
-    )]
-    MovedInput { from: String, to: String },
-    #[error(
-        "the flow makes another call after `undo_and_finish`: return its result from the flow's \
-         function"
-    )]
-    AfterFinish,
-    #[error(
-        "the flow uses the name \"{0}\" twice: give each step its own name, or put the loop into \
-         `repeat`"
-    )]
-    Repeated(String),
-    #[error("the item \"{0}\" occurs twice: pass distinct ids to `all`")]
-    RepeatedItem(String),
-    #[error(
-        "the step \"{path}\" has finished without the item \"{item}\": take the items only from args \
-         and results, and give new items a step of their own"
-    )]
-    NewItem { path: String, item: String },
-    #[error(
-        "the step \"{path}\" is stored as {stored:?}, but is {asked:?} in this build: give it a new \
-         name, and mark the old name with `retired`"
-    )]
-    OtherKind { path: String, stored: EntryKind, asked: EntryKind },
-    #[error("the stored value of the step \"{0}\" does not fit this build's type: {1}")]
-    Unreadable(String, String),
-    #[error(
-        "the flow has dropped its call \"{0}\" before that returned: use `.timeout` or `.within` \
-         instead of `select!` or `timeout` around a call"
-    )]
-    Dropped(String),
-    #[error(
-        "the step \"{target}\" must be undone, but its undo is not reached: the flow {instead} first. \
-         Deploy a build that has the undo, and that makes the same calls as before on the way to it; \
-         `handover cancel --without-undo` gives up all remaining undos"
-    )]
-    UndoMissing { target: String, instead: String },
-    #[error("the call \"{0}\" has no items: use `.undo` instead of `.undo_each`")]
-    NoItems(String),
-    #[error("the call \"{0}\" does not belong to this `join`: make it on the closure's argument")]
-    NotJoined(String),
-}
-
 impl Journal {
     /// Prepares a decoded journal for a new call of the function.
     pub(super) fn rewound(mut self) -> Self {
@@ -229,6 +168,21 @@ impl Journal {
         let later = self.reached.saturating_add(1)..=self.written_here_after().unwrap_or(u64::MAX);
         self.unasked()
             .any(|(other, entry)| later.contains(&entry.number) && !is_inside(other, path))
+    }
+
+    /// Whether a call has followed the present round of a loop. `round` is that round's prefix.
+    pub(super) fn has_left(&self, of_loop: &str, round: &str) -> bool {
+        let inside = self.inside(round.trim_end_matches('/')).map(|(_, entry)| entry);
+        let last = inside.chain(self.get(of_loop)).map(|it| it.number).max();
+        self.unasked().any(|(_, entry)| !entry.is_optional && Some(entry.number) > last)
+    }
+
+    /// Lets the function replay the round with this prefix.
+    pub(super) fn ask_again(&mut self, round: &str) {
+        let inside = self.inside(round.trim_end_matches('/')).filter(|(_, it)| !it.is_past);
+        let inside = Vec::from_iter(inside.map(|(path, _)| path.clone()));
+        self.unasked.extend(inside);
+        self.reached = 0;
     }
 
     /// If this executable wrote the state, the number of the last entry from before that.

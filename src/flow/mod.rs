@@ -36,7 +36,8 @@
 //! flow is cancelled, or calls [`FlowCx::undo_and_finish`].
 //!
 //! To handle each member of a collection, use [`FlowCx::all`] or [`FlowCx::children`]. They match
-//! their results by item, so the order of a `HashSet` or `HashMap` does not matter.
+//! their results by item, so the order of a `HashSet` or `HashMap` does not matter. It changes with
+//! each resumption, so never number such members: a position cannot be matched.
 //!
 //! A flow makes one call at a time, and the compiler refuses two steps at once. Use
 //! [`FlowCx::join`] or [`FlowCx::all`] for concurrency.
@@ -64,6 +65,7 @@ mod concurrent;
 mod context;
 mod engine;
 mod error;
+mod hash_order;
 mod inputs;
 mod instance;
 mod join;

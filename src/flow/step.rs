@@ -41,7 +41,8 @@ struct TimedOut(Duration);
 
 impl FlowCx {
     /// Runs `work` until it succeeds, and stores its result. A step that has finished is never run
-    /// again: the call then returns the stored result.
+    /// again: the call then returns the stored result. So return what the step has found, instead of
+    /// writing it to a variable of the function.
     ///
     /// The step begins once a replica or the store has all earlier results, so a crash repeats only
     /// the step that was running. Make that repetition harmless with [`StepCx::key`].

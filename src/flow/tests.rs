@@ -1,3 +1,4 @@
+#![allow(deprecated, reason = "`Repeat::round` must keep working")]
 #![allow(clippy::unwrap_used)]
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -43,6 +44,7 @@ macro_rules! flow {
 }
 
 mod concurrent;
+mod loops;
 mod order;
 mod retry;
 mod undo;

@@ -196,6 +196,9 @@ impl Engine {
             let state = self.lock();
             (state.journal.undo_state(), state.journal.output.clone())
         };
+        if let UndoState::Done(_) = undo_state {
+            self.lock().warn_of_numbered_work();
+        }
         let message = match (undo_state, output) {
             (UndoState::Done(_), Some(output)) => return Some(output),
             (UndoState::Done(UndoCause::Cancel), None) => "the run was cancelled".to_owned(),

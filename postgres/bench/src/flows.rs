@@ -1,5 +1,7 @@
 //! Flows and signals on one node with default settings, beside DBOS on the same server.
 
+#![allow(deprecated, reason = "`Repeat::round` must keep working")]
+
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};

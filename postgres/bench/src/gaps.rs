@@ -1,5 +1,7 @@
 //! Three node processes. The first has all tasks and gets a signal.
 
+#![allow(deprecated, reason = "`Repeat::round` must keep working")]
+
 use std::time::Duration;
 
 use anyhow::{Context, Result};

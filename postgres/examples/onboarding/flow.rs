@@ -1,5 +1,6 @@
 //! The onboarding itself.
 
+use std::ops::ControlFlow::{Break, Continue};
 use std::time::Duration;
 
 use handover::prelude::*;
@@ -22,10 +23,11 @@ impl<P: Providers> Flow for Onboard<P> {
         let Self { providers: api, day } = self;
         let id = f.step("account", |s| api.create_account(email, s.key())).await?;
         f.step("charge", |s| api.charge(id, s.key())).await?;
-        let mut pages = f.repeat("import", Some(0));
-        while let (f, next @ &mut Some(page)) = pages.round().await {
-            *next = f.step("page", |s| api.import_page(id, page, s.key())).cheap().await?;
-        }
+        let pages = f.repeat("import", 0).run(async |mut f, page| {
+            let next = f.step("page", |s| api.import_page(id, page, s.key())).cheap().await?;
+            Ok(next.map_or(Break(()), Continue))
+        });
+        pages.await?;
         if f.signal("approval", APPROVED).within(*day * 90).or_none().await? != Some(true) {
             f.step("refund", |s| api.refund(id, s.key())).await?;
             return Ok(false);

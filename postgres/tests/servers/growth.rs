@@ -1,6 +1,8 @@
 //! The bytes that flows write to the WAL and send over links, by their number of steps.
 //! `docs/reference/performance.md` quotes the output.
 
+#![allow(deprecated, reason = "`Repeat::round` must keep working")]
+
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,5 +1,7 @@
 //! A schedule of every second, on real nodes.
 
+#![allow(deprecated, reason = "`Repeat::round` must keep working")]
+
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};

@@ -2,6 +2,7 @@
 //! them, and ends. The client sends each event twice with `or_follow_up`, often just as a run ends.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow::{Break, Continue};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -109,15 +110,13 @@ impl Flow for Collect {
 
     async fn run(&self, f: &mut FlowCx, quiet: &Duration) -> Result<()> {
         let first = f.signal("first", EVENT).await?;
-        let mut rounds = f.repeat("more", vec![first]);
-        loop {
-            let (f, events) = rounds.round().await;
-            let Some(event) = f.signal("next", EVENT).within(*quiet).or_none().await? else {
-                break;
-            };
+        let rounds = f.repeat("more", vec![first]).run(async |mut f, mut events| {
+            let next = f.signal("next", EVENT).within(*quiet).or_none().await?;
+            let Some(event) = next else { return Ok(Break(events)) };
             events.push(event);
-        }
-        let events = rounds.into_value();
+            Ok(Continue(events))
+        });
+        let events = rounds.await?;
         f.step("mail", |s| self.mail(s, &events)).await
     }
 }

@@ -1,6 +1,8 @@
 //! Flows and signals. Each account is a flow that books deposits, which the client sends as keyed
 //! signals, each twice. Its steps take no time, so the model need not count their slots.
 
+#![allow(deprecated, reason = "`Repeat::round` must keep working")]
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;

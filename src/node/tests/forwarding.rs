@@ -1,5 +1,7 @@
 //! Signals at the end of a run: with a ledger, with the nodes' queue, and with neither.
 
+#![allow(deprecated, reason = "`Repeat::round` must keep working")]
+
 use std::sync::Mutex;
 
 use metrics_exporter_prometheus::PrometheusBuilder;

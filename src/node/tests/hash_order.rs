@@ -1,8 +1,10 @@
 //! Tasks and flows that meet their inputs in another order in each attempt, as with a `HashSet`.
 
 use std::collections::HashSet;
+use std::ops::ControlFlow::{Break, Continue};
 use std::sync::Mutex;
 
+use super::logging::log_of_this_thread;
 use super::stopping::cluster;
 use super::*;
 use crate::error::{Error, Result};
@@ -45,7 +47,11 @@ impl Paid {
     async fn cluster(&self, mode: &str) -> [Node; 2] {
         let store = MemoryStore::with_clock(Arc::new(TokioClock));
         cluster(|node| {
-            let node = node.task(Pay(self.clone())).task(Payroll(self.clone())).task(PlainPayroll);
+            let node = node
+                .task(Pay(self.clone()))
+                .task(Payroll(self.clone()))
+                .task(PlainPayroll)
+                .task(Careless(self.clone()));
             match mode {
                 "store" => node.store(store.clone()),
                 "queue" => node.queue(),
@@ -170,4 +176,109 @@ async fn a_cancel_reaches_each_undo_in_any_order() {
     flow.cancel().await.unwrap();
     assert!(matches!(timeout(SOON, flow.output()).await, Ok(Err(OutputError::Cancelled))));
     assert!(paid.ids().is_empty(), "{:?}", paid.ids());
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+enum Mistake {
+    None,
+    NumberedSteps,
+    NumberedItems,
+    Cursor,
+    ForAroundRound,
+    NameTwice,
+}
+
+struct Careless(Paid);
+
+impl Flow for Careless {
+    const KIND: &'static str = "careless";
+    type Args = Mistake;
+    type Output = ();
+
+    #[allow(deprecated, reason = "`Repeat::round` allows one of the mistakes")]
+    async fn run(&self, f: &mut FlowCx, mistake: &Mistake) -> Result<()> {
+        let ids = f.step("load", async |_| Ok(HashSet::<u64>::from_iter(50..50 + MEMBERS))).await?;
+        let (ids, paid) = (Vec::from_iter(ids), &self.0);
+        match mistake {
+            Mistake::None => _ = f.all("pay", 1, ids, |_, id| paid.pay(id)).await?,
+            Mistake::NumberedSteps => {
+                for (at, id) in ids.into_iter().enumerate() {
+                    f.step(format!("pay-{at}"), |_| paid.pay(id)).await?;
+                }
+            }
+            Mistake::NumberedItems => {
+                f.all("pay", 1, 0..ids.len(), |_, at| paid.pay(ids[at])).await?;
+            }
+            Mistake::Cursor => {
+                let rounds = f.repeat("pay", 0).run(async |mut f, at: usize| {
+                    let Some(id) = ids.get(at) else { return Ok(Break(())) };
+                    f.step("one", |_| paid.pay(*id)).await.map(|_| Continue(at + 1))
+                });
+                rounds.await?;
+            }
+            Mistake::ForAroundRound => {
+                let mut rounds = f.repeat("pay", ());
+                for id in 0..6 {
+                    rounds.round().await.0.step("one", |_| paid.pay(id)).await?;
+                }
+                f.step("last", |_| paid.pay_unreliably(6)).await?;
+            }
+            Mistake::NameTwice => {
+                for id in 0..2 {
+                    f.step("pay", |_| paid.pay(id)).undo(|_, _| paid.refund(id)).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn numbered_members_of_a_hash_set_are_reported_after_a_deploy() {
+    for it in [Mistake::None, Mistake::NumberedSteps, Mistake::NumberedItems, Mistake::Cursor] {
+        let ((log, _listening), paid) = (log_of_this_thread(), Paid::default());
+        let nodes = paid.cluster("neither").await;
+        nodes[0].run::<Careless>("p", it).await.unwrap();
+        let node = paid.deploy_halfway(nodes).await;
+        timeout(SOON, node.get::<Careless>("p").output()).await.unwrap().unwrap();
+        let log = std::fs::read_to_string(log.path()).unwrap();
+        let count = log.matches("in the value of \"load\" in another order").count();
+        assert_eq!(count, usize::from(it != Mistake::None), "{it:?}: {log}");
+    }
+}
+
+async fn parked(node: &Node, mistake: Mistake) -> Handle<Careless> {
+    let flow = node.run::<Careless>("p", mistake).await.unwrap();
+    until("it is parked", || flow.entry().is_some_and(|it| it.state == TaskState::Parked)).await;
+    flow
+}
+
+#[tokio::test(start_paused = true)]
+async fn loop_that_has_ended_does_not_run_again_after_a_failed_attempt() {
+    let paid = Paid::default();
+    let nodes = paid.cluster("neither").await;
+    parked(&nodes[0], Mistake::ForAroundRound).await;
+    assert_eq!(paid.ids(), [0, 1, 2, 3, 4, 5]);
+    let why = nodes[0].task("p").why().await.unwrap().text;
+    assert!(why.contains("has left its loop \"pay\""), "{why}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn cancel_undoes_a_flow_that_is_parked_for_its_calls() {
+    for (mode, is_moved) in [("store", false), ("store", true), ("queue", true), ("neither", false)]
+    {
+        let paid = Paid::default();
+        let mut nodes = paid.cluster(mode).await;
+        let owner = parked(&nodes[0], Mistake::NameTwice).await.entry().unwrap().session;
+        nodes.sort_by_key(|it| *it.session() == owner);
+        let [other, owner] = nodes;
+        if is_moved {
+            owner.leave().await.unwrap();
+        }
+        assert_eq!(paid.ids(), [0]);
+        let flow = other.get::<Careless>("p");
+        flow.cancel().await.unwrap();
+        until("it is undone", || paid.ids().is_empty()).await;
+        assert!(matches!(timeout(SOON, flow.output()).await, Ok(Err(OutputError::Cancelled))));
+    }
 }

@@ -1,5 +1,7 @@
 //! A failed run that a forwarded signal replaces: with a ledger, with the nodes' queue, and with neither.
 
+#![allow(deprecated, reason = "`Repeat::round` must keep working")]
+
 use std::sync::Mutex;
 
 use super::inspecting::until_reason;

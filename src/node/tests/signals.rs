@@ -1,5 +1,7 @@
 //! Signals and flows in a cluster, with and without a store.
 
+#![allow(deprecated, reason = "`Repeat::round` must keep working")]
+
 use super::inspecting::until_reason;
 use super::*;
 use crate::error::{Error, Result};

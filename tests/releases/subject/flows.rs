@@ -1,5 +1,7 @@
 //! The subject's flows, which need calls that 5d8bce0 lacks.
 
+#![allow(deprecated, reason = "`Repeat::round` must keep working")]
+
 use handover::flow::StepCx;
 use handover::prelude::*;
 use tokio::time::sleep;

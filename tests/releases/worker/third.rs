@@ -1,5 +1,7 @@
 //! A worker's flows, signals and controls. These came with 5d8bce0: use nothing that came later.
 
+#![allow(deprecated, reason = "`Repeat::round` must keep working")]
+
 use std::time::Duration;
 
 use anyhow::Context;

@@ -1,5 +1,7 @@
 //! Runs in every stage, and the check that each of them continues.
 
+#![allow(deprecated, reason = "`Repeat::round` must keep working")]
+
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
