@@ -1,7 +1,7 @@
-//! Notices work that is numbered beside a `HashSet` or `HashMap`. No I/O and no clock.
+//! Notices work that depends on the order of a `HashSet` or `HashMap`. No I/O and no clock.
 //!
-//! Such a collection has another order each time it is decoded, so a number may then stand for
-//! another member. Whether the function has sorted the members cannot be seen, so this only warns.
+//! Such a collection has another order each time it is decoded, so a position may then stand for
+//! another member.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,9 +19,16 @@ use crate::codec;
 const MIN_MEMBERS: usize = 3;
 const MAX_COLLECTIONS: usize = 64;
 
-/// The collections that were decoded in another order: for each size, the value that has one.
+/// The collections that were decoded in another order, each with the value that contains it.
 #[derive(Debug, Default)]
-pub(super) struct Reordered(BTreeMap<u64, String>);
+pub(super) struct Reordered(BTreeMap<Collection, String>);
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Collection {
+    size: u64,
+    /// Its members are consecutive numbers, from 0 or 1.
+    is_range: bool,
+}
 
 impl Reordered {
     /// Compares a decoded value with its stored form. `source` names the value for people.
@@ -30,60 +37,72 @@ impl Reordered {
         mut stored: &[u8],
         source: impl Fn() -> String,
     ) -> Self {
-        let mut sizes = BTreeSet::new();
+        let mut found = BTreeSet::new();
         if let Some(again) =
             encode(value).ok().filter(|it| it.len() == stored.len() && it != stored)
             && let (Ok(old), Ok(new)) =
                 (read_value_ref(&mut stored), read_value_ref(&mut &again[..]))
         {
-            find_reordered(&old, &new, &mut sizes);
+            find_reordered(&old, &new, &mut found);
         }
-        Self(sizes.into_iter().map(|size| (size, source())).collect())
+        Self(found.into_iter().map(|it| (it, source())).collect())
     }
 
     pub(super) fn add(&mut self, more: Self) {
         self.0.extend(more.0.into_iter().take(MAX_COLLECTIONS.saturating_sub(self.0.len())));
     }
 
-    /// Describes calls, items or rounds that count up to the size of a reordered collection.
+    /// Describes calls, items or rounds that count up to the size of a reordered collection. Whether
+    /// the function has sorted the members cannot be seen, so this is only a warning.
     pub(super) fn numbered_work(&self, journal: &Journal) -> Option<String> {
         self.0.first_key_value()?;
-        counts(journal).into_iter().find_map(|(name, count)| {
-            let source = self.0.get(&count)?;
+        counts(journal).into_iter().find_map(|(name, kind, count)| {
+            let (Collection { size, .. }, source) = self.0.iter().find(|(it, _)| match kind {
+                // Items that are the members 1, 2, 3 only look numbered.
+                EntryKind::All => count == it.size && !it.is_range,
+                // A cancel may have stopped the count.
+                _ => count == it.size || (journal.is_undoing() && count < it.size),
+            })?;
             Some(format!(
-                "the flow numbers \"{name}\" up to {count}, and has resumed with the {count} members of a `HashSet` or `HashMap` in {source} in another order. Unless it sorts them, its steps and undos have met the wrong members: use `BTreeSet` or `BTreeMap`, or name each call after its member"
+                "the flow numbers its work \"{name}\", and has resumed with the {size} members of a `HashSet` or `HashMap` in {source} in another order. If the numbers are positions in that order, steps and undos have met the wrong members: use `BTreeSet` or `BTreeMap`, or name each call after its member"
             ))
         })
     }
 }
 
-/// How far each loop, each `all` over numbers, and each series of numbered names has counted.
-fn counts(journal: &Journal) -> Vec<(String, u64)> {
+/// How far each loop with an index, each `all` over numbers, and each series of names has counted.
+fn counts(journal: &Journal) -> Vec<(String, EntryKind, u64)> {
     let (mut series, mut counts) = (BTreeMap::<String, Vec<u64>>::new(), Vec::new());
-    for (path, kind, value) in journal.results() {
+    for (path, kind, mut value) in journal.results().into_iter().map(|it| (it.0, it.1, &it.2[..])) {
         match (kind, journal.stage(path)) {
             (_, Some(Stage::Round(..))) if journal.get(path).is_some_and(|it| it.is_past) => {}
-            // The last round may only have found the end.
-            (_, Some(Stage::Round(last, _))) => {
-                counts.extend([last.saturating_sub(1), last].map(|it| (path.to_owned(), it)));
+            (_, Some(Stage::Round(round, _))) => {
+                let index = round.saturating_sub(1);
+                let is_index = |it: &ValueRef<'_>| it.as_u64() == Some(index);
+                let has_index = |it| is_index(&it) || members(&it).iter().any(|it| is_index(it.1));
+                if read_value_ref(&mut value).is_ok_and(has_index) {
+                    // The last round may only have found the end.
+                    counts.extend([index, round].map(|it| (path.to_owned(), kind, it)));
+                }
             }
             (EntryKind::All, _) => {
                 let items = codec::try_decode::<BTreeMap<String, IgnoredAny>>(value);
                 let items = items.into_iter().flatten().filter_map(|(id, _)| id.parse().ok());
-                series.insert(path.to_owned(), Vec::from_iter(BTreeSet::from_iter(items)));
+                let items = Vec::from_iter(BTreeSet::from_iter(items));
+                counts.extend(
+                    is_numbering(&items).then(|| (path.to_owned(), kind, items.len() as u64)),
+                );
             }
             (EntryKind::Step, _) if !path.contains('/') => {
                 let number = path.trim_matches(|it: char| !it.is_ascii_digit());
-                series
-                    .entry(path.replacen(number, "N", 1))
-                    .or_default()
-                    .extend(number.parse::<u64>());
+                let numbers = series.entry(path.replacen(number, "N", 1)).or_default();
+                numbers.extend(number.parse::<u64>());
             }
             _ => {}
         }
     }
-    series.retain(|_, numbers| is_numbering(numbers));
-    counts.extend(series.into_iter().map(|(name, numbers)| (name, numbers.len() as u64)));
+    series.retain(|_, numbers| numbers.len() > 1 && is_numbering(numbers));
+    counts.extend(series.into_iter().map(|(name, it)| (name, EntryKind::Step, it.len() as u64)));
     counts
 }
 
@@ -91,16 +110,36 @@ fn is_numbering(numbers: &[u64]) -> bool {
     matches!(numbers, [first @ (0 | 1), ..] if numbers.iter().zip(*first..).all(|(a, b)| *a == b))
 }
 
-fn find_reordered(old: &ValueRef<'_>, new: &ValueRef<'_>, sizes: &mut BTreeSet<u64>) {
-    let (old, new) = (members(old), members(new));
-    if old.iter().map(|it| hash(it.0)).eq(new.iter().map(|it| hash(it.0))) {
-        old.iter().zip(&new).for_each(|(old, new)| find_reordered(old.1, new.1, sizes));
-        return;
+fn find_reordered(old: &ValueRef<'_>, new: &ValueRef<'_>, found: &mut BTreeSet<Collection>) {
+    let parts = members(old);
+    if !is_reordered(old, new) {
+        parts.iter().zip(members(new)).for_each(|(old, new)| find_reordered(old.1, new.1, found));
+    } else if parts.len() >= MIN_MEMBERS {
+        let numbers = BTreeSet::from_iter(parts.iter().filter_map(|it| it.0.as_u64()));
+        let is_range = numbers.len() == parts.len() && is_numbering(&Vec::from_iter(numbers));
+        found.insert(Collection { size: parts.len() as u64, is_range });
     }
-    // Calls that are named after the members 1, 2, 3 only look numbered.
-    let numbers = BTreeSet::from_iter(old.iter().filter_map(|it| it.0.as_u64()));
-    let is_range = numbers.len() == old.len() && is_numbering(&Vec::from_iter(numbers));
-    sizes.extend((old.len() >= MIN_MEMBERS && !is_range).then_some(old.len() as u64));
+}
+
+/// Whether a round has changed other members of a collection, because that had another order.
+/// Takes the loop's value in two orders, and the next value that the round has made of each.
+/// Other differences, as in a text or in the winner of a tie, do not count.
+pub(super) fn changes_other_members(before: [&[u8]; 2], after: [&[u8]; 2]) -> bool {
+    fn differs(before: [&ValueRef<'_>; 2], after: [&ValueRef<'_>; 2]) -> bool {
+        if is_reordered(before[0], before[1]) {
+            return hash(after[0]) != hash(after[1]);
+        }
+        let ([a, b], [c, d]) = (before.map(members), after.map(members));
+        let is_list = matches!(after[0], ValueRef::Array(_));
+        let mut parts = a.iter().zip(b).zip(c.iter().zip(d));
+        parts.any(|((a, b), (c, d))| (is_list || c.0 == d.0) && differs([a.1, b.1], [c.1, d.1]))
+    }
+    let trees = [before, after].map(|pair| pair.map(|mut it| read_value_ref(&mut it)));
+    matches!(&trees, [[Ok(a), Ok(b)], [Ok(c), Ok(d)]] if differs([a, b], [c, d]))
+}
+
+fn is_reordered(old: &ValueRef<'_>, new: &ValueRef<'_>) -> bool {
+    members(old).iter().map(|it| hash(it.0)).ne(members(new).iter().map(|it| hash(it.0)))
 }
 
 /// The keys and values of a map. A list's item is its own key.
@@ -112,12 +151,7 @@ fn members<'v, 'a>(value: &'v ValueRef<'a>) -> Vec<(&'v ValueRef<'a>, &'v ValueR
     }
 }
 
-/// A hash of an encoded value that ignores the order in each list and map. It also ignores floats,
-/// because the order of a sum changes its last digits.
-pub(super) fn unordered_hash(mut bytes: &[u8]) -> Option<u64> {
-    read_value_ref(&mut bytes).ok().map(|it| hash(&it))
-}
-
+/// Ignores the order in each list and map. Also ignores floats, whose sum depends on that order.
 fn hash(value: &ValueRef<'_>) -> u64 {
     let mix = |it: u64| xxh3_64(&it.to_le_bytes());
     match value {

@@ -278,7 +278,7 @@ impl<F: Flow> Instance for FlowInstance<F> {
                 UndoState::Begun(_) => UndoStage::Begun.version(),
                 UndoState::Done(_) => UndoStage::Done.version(),
             };
-            Ok((version, encode(journal, Value::State, &self.limits)?))
+            Ok((version, journal.encode(&self.limits)?))
         })
     }
 

@@ -18,6 +18,8 @@ use self::undo::UndoMark;
 use super::StepError;
 use super::hash_order::Reordered;
 use super::inputs::Inputs;
+use crate::task::codec::{Limits, Value};
+use crate::task::erased;
 use crate::task::undo::UndoCause;
 
 /// The entries of a flow by path. A path is `NAME`, `LOOP#ROUND/PATH`, `NAME/ITEM` or `PATH~undo`.
@@ -41,6 +43,9 @@ pub(super) struct Journal {
     /// The output with which the run finishes once its work is undone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) output: Option<Bytes>,
+    /// The prefix of a round that depends on a hash order. Its undos may get other members.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) misordered: Option<String>,
     /// The last executable that has asked for all entries, and `created` when it first did.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     writer: Option<(u64, u64)>,
@@ -132,6 +137,14 @@ pub(super) enum Stage {
 }
 
 impl Journal {
+    /// Encodes the journal for a commit. Its depth is fixed, so it needs no second pass to check that.
+    pub(super) fn encode(&self, limits: &Limits) -> crate::Result<Bytes> {
+        match rmp_serde::to_vec_named(self) {
+            Ok(bytes) if bytes.len() <= limits.state => Ok(bytes.into()),
+            _ => erased::encode(self, Value::State, limits),
+        }
+    }
+
     /// Prepares a decoded journal for a new call of the function.
     pub(super) fn rewound(mut self) -> Self {
         let asked = self.entries.iter().take_while(|_| self.undoing.is_none());

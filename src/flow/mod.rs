@@ -37,7 +37,8 @@
 //!
 //! To handle each member of a collection, use [`FlowCx::all`] or [`FlowCx::children`]. They match
 //! their results by item, so the order of a `HashSet` or `HashMap` does not matter. It changes with
-//! each resumption, so never number such members: a position cannot be matched.
+//! each resumption, also for undos. So before you number, split or zip such members, sort them, or
+//! return them from a step as a `Vec`.
 //!
 //! A flow makes one call at a time, and the compiler refuses two steps at once. Use
 //! [`FlowCx::join`] or [`FlowCx::all`] for concurrency.

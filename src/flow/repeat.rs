@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::engine::{State, encode};
-use super::hash_order::unordered_hash;
+use super::hash_order::changes_other_members;
 use super::journal::{EntryKind, Misfit, Stage, join};
 use super::{FlowCx, Storable};
 use crate::error::Result;
@@ -104,7 +104,8 @@ impl<V: Storable> Repeat<'_, V> {
     /// ```
     ///
     /// If the value has a `HashSet` or a `HashMap`, rounds 1, 2, 4, 8 and so on are replayed with
-    /// their stored results. A flow whose round depends on the members' order is then parked.
+    /// their stored results. A flow that takes that collection's members by their order is parked.
+    /// To count through a list, return it from a step as a `Vec`, so that its order is stored.
     ///
     /// # Errors
     /// The first error of `body`.
@@ -153,6 +154,12 @@ impl Rounds {
                 return Ok(None);
             }
             let target = state.undo_target.as_deref();
+            let misordered = state.journal.misordered.as_deref();
+            if target.zip(misordered).is_some_and(|(target, round)| target.starts_with(round))
+                && !state.cx.shared().accepts_loss
+            {
+                return Err(Misfit::HashOrder(path.clone()));
+            }
             let past = target.map_or(Ok(None), |target| state.journal.past_round(path, target))?;
             Ok(past.or(state.journal.ask(path, EntryKind::Repeat)?))
         });
@@ -200,7 +207,7 @@ impl Rounds {
         f
     }
 
-    /// Parks the flow if the round that has just ended gives another value when its sets have
+    /// Parks the flow if the round that has just ended changes other members when its sets have
     /// another order. A resumption or an undo would pair such a round's steps with other members.
     async fn check_order<V: Storable, T: Send, Fut>(
         &self,
@@ -216,18 +223,24 @@ impl Rounds {
         }
         engine.checked(State::next_call).await;
         for _ in 0..(ORDER_CHECK_BYTES / before.len().max(1)).clamp(1, ORDER_CHECKS) {
-            let is_reordered = |it: Bytes| it != *before && it.len() == before.len();
-            let value = crate::codec::try_decode::<V>(before);
-            let Some(value) = value.filter(|it| encode(it).is_ok_and(is_reordered)) else {
-                continue;
-            };
+            let Some(value) = crate::codec::try_decode::<V>(before) else { return };
+            let is_reordered = |it: &Bytes| it != before && it.len() == before.len();
+            let Some(reordered) = encode(&value).ok().filter(is_reordered) else { continue };
             engine.lock().journal.ask_again(&self.inner.prefix);
             let outer = engine.lock().replayed_loop.replace(self.path.clone());
             let again = body(self.context(), value).await.ok();
-            let again = again.and_then(|it| unordered_hash(&encode(&it.continue_value()?).ok()?));
-            engine.lock().replayed_loop = outer;
-            let is_same = (again == unordered_hash(after)).then_some(());
-            engine.checked(|_| is_same.ok_or_else(|| Misfit::HashOrder(self.path.clone()))).await;
+            let again = again.and_then(|it| encode(&it.continue_value()?).ok());
+            let verdict = engine.checked(|state| {
+                state.replayed_loop = outer;
+                if again.is_none_or(|it| changes_other_members([before, &reordered], [after, &it]))
+                {
+                    (state.journal.misordered, state.needs_ack) =
+                        (Some(self.inner.prefix.clone()), true);
+                    return Err(Misfit::HashOrder(self.path.clone()));
+                }
+                Ok(())
+            });
+            verdict.await;
         }
     }
 }

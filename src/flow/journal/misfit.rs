@@ -46,14 +46,15 @@ pub(in crate::flow) enum Misfit {
     #[error(
         "a round of the loop \"{0}\" has another result when it is replayed, with its `HashSet` or \
          `HashMap` in another order: choose members from a `BTreeSet`, `BTreeMap` or `Vec`, and read \
-         clocks in steps. After that fix or a `resume`, this run may take its last member for another"
+         clocks in steps. After that fix or a `resume`, the steps and undos of that round may \
+         get another member"
     )]
     HashOrder(String),
     #[error("the item \"{0}\" occurs twice: pass distinct ids to `all`")]
     RepeatedItem(String),
     #[error(
         "the step \"{path}\" has finished without the item \"{item}\": take the items only from args \
-         and results, and give new items a step of their own"
+         and results, sort a `HashSet` before you split it, and give new items a step of their own"
     )]
     NewItem { path: String, item: String },
     #[error(

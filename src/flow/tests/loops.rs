@@ -87,3 +87,29 @@ fn round_that_ignores_the_order_of_its_hash_set_runs_each_step_and_undo_once() {
     let expected = (0..16).chain((100..116).rev()).map(|it| it.to_string());
     assert_eq!(run.effects(), Vec::from_iter(expected));
 }
+
+#[test]
+fn cancel_does_not_undo_another_member_of_a_hash_set() {
+    let build = flow!(|f, world| crawl(f, world, |_| "visit".into(), |it| it.iter().next()).await);
+    let mut run = trial(build).start();
+    run.finish().unwrap_err();
+    run.cancel();
+    let error = run.finish().unwrap_err();
+    assert!(error.contains("undos of that round"), "{error}");
+    assert_eq!(run.effects().len(), 1);
+}
+
+#[test]
+fn text_and_tie_that_follow_a_hash_order_are_harmless() {
+    let build = flow!(|f, _| {
+        let value = (HashSet::<u64>::from_iter(0..16), String::new(), None);
+        let rounds = f.repeat("rounds", value).run(async |_, (mut open, ..)| {
+            let Some(&first) = open.iter().min() else { return Ok(Break(0)) };
+            open.remove(&first);
+            let (text, any) = (format!("{open:?}"), open.iter().copied().max_by_key(|it| it % 2));
+            Ok(Continue((open, text, any)))
+        });
+        rounds.await
+    });
+    assert_eq!(trial(build).start().finish(), Ok(0));
+}

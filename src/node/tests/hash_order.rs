@@ -212,7 +212,8 @@ impl Flow for Careless {
             Mistake::Cursor => {
                 let rounds = f.repeat("pay", 0).run(async |mut f, at: usize| {
                     let Some(id) = ids.get(at) else { return Ok(Break(())) };
-                    f.step("one", |_| paid.pay(*id)).await.map(|_| Continue(at + 1))
+                    let step = f.step("one", |_| paid.pay(*id)).undo(|_, _| paid.refund(*id));
+                    step.await.map(|_| Continue(at + 1))
                 });
                 rounds.await?;
             }
@@ -245,6 +246,18 @@ async fn numbered_members_of_a_hash_set_are_reported_after_a_deploy() {
         let count = log.matches("in the value of \"load\" in another order").count();
         assert_eq!(count, usize::from(it != Mistake::None), "{it:?}: {log}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn numbered_members_of_a_hash_set_are_reported_after_a_cancel() {
+    let ((log, _listening), paid) = (log_of_this_thread(), Paid::default());
+    let nodes = paid.cluster("neither").await;
+    let flow = nodes[0].run::<Careless>("p", Mistake::Cursor).await.unwrap();
+    until("some are paid", || paid.ids().len() >= 4).await;
+    flow.cancel().await.unwrap();
+    timeout(SOON, flow.output()).await.unwrap().unwrap_err();
+    let log = std::fs::read_to_string(log.path()).unwrap();
+    assert_eq!(log.matches("the flow numbers its work \"pay\"").count(), 1, "{log}");
 }
 
 async fn parked(node: &Node, mistake: Mistake) -> Handle<Careless> {
