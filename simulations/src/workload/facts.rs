@@ -144,6 +144,8 @@ pub(super) struct Facts {
     pub(super) due: Nanos,
     /// The latest end of a `Step::Wait` of any copy, whose state may win a conflict.
     pub(super) sleeps_until: Nanos,
+    /// When the nap would have ended that the last step has cut short, or 0.
+    pub(super) nap_until: Nanos,
     /// The task naps, and the client calls it from this time on.
     pub(super) call_due: Option<Nanos>,
     /// The task was retried, and has had no step since. It waits for the queue again.

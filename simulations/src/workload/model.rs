@@ -24,6 +24,7 @@ use super::waits::Watch;
 use super::{GOSSIP, PATIENCE, SECOND};
 use crate::fabric::{Nanos, nanos};
 use crate::observer::Life;
+use crate::scenario::FaultKind;
 use crate::timeline::Timeline;
 use crate::verdict::{Excuse, Invariant, seconds};
 
@@ -152,6 +153,22 @@ impl Model {
         self.note_faults_for_rooms();
         self.ready = ready.into_iter().collect();
         self.informed.update(self.now(), timeline, &self.ready, self.is_calm_for(0));
+        self.restore_naps(timeline);
+    }
+
+    /// A node that dies before the commit of the step after a nap leaves the task asleep.
+    fn restore_naps(&mut self, timeline: &Timeline) {
+        let now = self.now();
+        for task in self.tasks.values_mut().filter(|it| it.nap_until > now) {
+            let Some((Exit::Next, life)) = &task.exit else { continue };
+            let commit = task.changed..task.changed + SECOND;
+            let mut faults = timeline.happenings.iter().filter(|it| commit.contains(&it.from));
+            if !self.ready.contains(life)
+                && faults.any(|it| matches!(it.kind, FaultKind::Crash | FaultKind::PowerOff))
+            {
+                (task.due, task.exit_is_doubtful) = (std::mem::take(&mut task.nap_until), true);
+            }
+        }
     }
 
     /// Whether the cluster has been calm for this long.
@@ -248,6 +265,7 @@ impl Model {
         }
         task.first_step.get_or_insert(now);
         (task.is_requeued, task.is_held) = (false, false);
+        task.nap_until = task.call_due.map_or(0, |_| task.nap_until.max(task.sleeps_until));
         // In a partition, the step may be that of a second copy, while the first one naps on.
         if task.call_due.take().is_some() && !self.health.is_partitioned {
             (task.due, task.sleeps_until) = (now, 0);
@@ -439,6 +457,7 @@ impl Model {
         // In a partition, the call may be for an open step of a second copy, while the first one naps on.
         let naps = |task: &&mut Facts| task.call_due.is_some() && task.open.is_empty();
         if let Some(task) = self.tasks.get_mut(name).filter(naps) {
+            task.nap_until = task.nap_until.max(task.sleeps_until);
             (task.due, task.sleeps_until) = (task.due.min(now), 0);
         }
     }

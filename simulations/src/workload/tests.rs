@@ -160,6 +160,23 @@ fn the_step_of_a_second_copy_does_not_end_a_nap() {
 }
 
 #[test]
+fn a_nap_continues_only_if_its_node_dies_in_the_commit_of_the_next_step() {
+    for (fault, woken, dead, until, is_allowed) in [
+        (Crash, 100, 0, 200, true),
+        (Crash, 100, 0, 240, false),
+        (Crash, 97, 0, 200, false),
+        (Crash, 100, 1, 200, false),
+        (FaultKind::Drain, 100, 0, 200, false),
+    ] {
+        let mut history = History::new(fault, false);
+        history.at(90).submit(JOB, queued()).step(JOB, "run", NAP).model.naps(JOB, 0);
+        history.at(woken).model.called(JOB);
+        history.step(JOB, "run", Exit::Next).at(100).ready[dead].number = 1;
+        history.at(until).assert_verdict(is_allowed, "its next step");
+    }
+}
+
+#[test]
 fn a_call_to_a_second_copy_does_not_end_a_nap() {
     for has_second_copy in [true, false] {
         let mut history = History::new(Cut, false);
