@@ -201,7 +201,7 @@ impl Reader {
         place.is_done = true;
         let may_have_missed = match end {
             End::Complete | End::NodeClosed => false,
-            End::Empty => place.is_known && log.is_none(),
+            End::Empty => place.is_behind(log.as_ref()),
             End::Incomplete => true,
         };
         Poll::Ready(may_have_missed.then_some(Item::Lagged(None)))
@@ -234,6 +234,12 @@ impl State {
 }
 
 impl Place {
+    /// Whether the reader may lack events at the feed's end. The owner can save its last events,
+    /// and crash before it reports that.
+    fn is_behind(&self, log: Option<&Log>) -> bool {
+        log.map_or(self.is_known, |log| self.position.is_some_and(|it| it.number() < log.last()))
+    }
+
     /// Moves on by one item, but not beyond the event `last`.
     fn advance(&mut self, log: &Log, last: u64, trusts_log: bool) -> Option<Item> {
         let position = self.position.as_mut()?;
